@@ -1,4 +1,4 @@
-"""Compares the cost of queries in a real mesh with the simulator (docs/protocol.md, 4.7, 4.8).
+"""Compares the cost of queries in a real mesh with the simulator (PROTOCOL 4.7, 4.8).
 
     scripts/live                      20 processes, 6 neighbours each, 50 queries; 1 to 3 minutes
     scripts/live --nodes 6 --degree 3 --queries 5 --origins 2

@@ -19,17 +19,20 @@ SIMPLE = {
 }
 
 
-def tables() -> dict[str, list[tuple[str, ...]]]:
-    """The heading and the rows of each generated table of docs/admin-api.md."""
+def lists() -> dict[str, list[str]]:
+    """The lines of each generated list of docs/admin-api.md."""
     rows = list(_rows())
     plain = [request for request, keys, note in rows if not keys and not note]
     return {
-        "routes": [("request", "keys", "notes"), *(row for row in rows if row[0] not in plain)],
+        "routes": [_item(*row) for row in rows if row[0] not in plain],
         "plain routes": [
-            ("further requests, without keys",),
-            *((", ".join(each for each in plain if method in each),) for method in ("GET", "POST")),
+            f"- {', '.join(each for each in plain if method in each)}" for method in ("GET", "POST")
         ],
     }
+
+
+def _item(request: str, keys: str, note: str) -> str:
+    return f"- {request}: {'. '.join(filter(None, (keys, note)))}"
 
 
 def _rows() -> Iterator[tuple[str, ...]]:

@@ -15,7 +15,7 @@ import conformance_tables
 import route_tables
 from meshpacs.cli.main import command_groups, meshpacs
 from meshpacs.cli.options import CommandWithOthers
-from meshpacs.common.home_layout import HOME_FILES
+from meshpacs.common.home_layout import HOME_FILES, IfDamaged
 from meshpacs.node.core.config import SETTINGS, Config
 from meshpacs.node.core.config_file import toml_value
 
@@ -28,7 +28,7 @@ COMMON_OPTIONS = {"--home", "--json", "--help"}
 COMMANDS_INTRODUCTION = """\
 `meshpacs COMMAND --help` explains each option, with examples. Every command accepts `--home DIR`,
 the node's data directory. Its default is `$MESHPACS_HOME`, then your own node, then the system
-service. For `--json` and exit codes, see [Admin API](admin-api.md).
+service. See also [JSON output](json-output.md) and [exit codes](admin-api.md).
 
 `AE` is a listed AE title, `TITLE@HOST:PORT`, or `HOST:PORT` with `--called`. Port 0 means any free
 port, and IPv6 addresses are written in brackets. Options that end in `…` can be repeated."""
@@ -36,24 +36,25 @@ port, and IPv6 addresses are written in brackets. Options that end in `…` can 
 SETTINGS_INTRODUCTION = """\
 The settings are in `config.toml` in the node's home (its data directory). `meshpacs config check`
 validates the file and shows all values. A running node applies changes at once, except for keys
-marked *restart*. It refuses an invalid file as a whole, and `meshpacs status` says why."""
+marked *restart*. It refuses an invalid file as a whole, and `meshpacs status` says why.
+Each key is shown with its default."""
 
 HOME_INTRODUCTION = """\
 The *home* is a node's data directory. Only the node's user may read it.
 
 - **Backup:** a [backup](backup-and-restore.md#protected-files) never gives up its good copy of a
   *protected* file. It also has all files that you put into the home.
-- **If damaged:** with *no start* and *its feature fails*, the file stays as it is until you replace
-  or delete it. A missing file counts as empty, unless it is *required*.
+- **If damaged:** the headings say what happens. In the first two cases the file stays as it is
+  until you replace or delete it. A missing file counts as empty, unless it is *required*.
 - **Import:** [`import OLD_HOME`](connect-clinics.md#join-again) takes the contents over.
 - **Patients:** it can contain names or Patient IDs. See
-  [erasure](patients-and-privacy.md) for the records that are removed."""
+  [erasure](erasure.md) for the records that are removed."""
 
 
 def pages() -> dict[Path, str]:
     """The current text of each generated page."""
     api = DOCS / "admin-api.md"
-    return _product_pages() | {api: _with_tables(api, route_tables.tables)}
+    return _product_pages() | {api: _with_blocks(api, route_tables.lists())}
 
 
 def _product_pages() -> dict[Path, str]:
@@ -76,12 +77,20 @@ def _product_pages() -> dict[Path, str]:
 
 def _with_tables(page: Path, tables: Tables) -> str:
     """The text of a page, with the current table below each `<!-- generated: NAME -->`."""
+    return _with_blocks(page, {name: _table(*rows) for name, rows in tables().items()})
+
+
+def _table(heading: Sequence[str], *rows: Sequence[str]) -> list[str]:
+    return [_row(*heading), "|---" * len(heading) + "|", *(_row(*row) for row in rows)]
+
+
+def _with_blocks(page: Path, blocks: Mapping[str, Sequence[str]]) -> str:
+    """The text of a page, with each block's lines between its marker and the next empty line."""
     text = page.read_text(encoding="utf-8")
-    for name, (heading, *rows) in tables().items():
-        lines = (_row(*heading), "|---" * len(heading) + "|", *(_row(*row) for row in rows))
+    for name, lines in blocks.items():
         marker = f"<!-- generated: {name} -->\n"
         before, after = text.split(marker)
-        text = before + marker + "\n".join(lines) + "\n" + re.sub(r"\A(\|.*\n)*", "", after)
+        text = before + marker + "\n".join(lines) + "\n" + re.sub(r"\A(.+\n)*", "", after)
     return text
 
 
@@ -111,11 +120,13 @@ def _command_rows(command: click.Command, path: str) -> Iterator[str]:
     arguments = [piece for each in command.params for piece in each.get_usage_pieces(context)]
     summary = " ".join((command.help or "").partition("\n\n")[0].split())
     options = [
-        f"`{' '.join(each.opts)}{'…' if each.multiple else ''}`"
+        "/".join(each.opts) + "…" * each.multiple
         for each in command.params
         if isinstance(each, click.Option) and not each.hidden and not COMMON_OPTIONS & {*each.opts}
     ]
-    yield _row(f"`{' '.join((path, *arguments))}`", summary, " ".join(options))
+    yield _row(
+        f"`{' '.join((path, *arguments))}`", summary, f"`{' '.join(options)}`" * bool(options)
+    )
     if isinstance(command, CommandWithOthers):
         for other in command.others:
             yield from _command_rows(other, f"{path} {other.name}")
@@ -125,33 +136,37 @@ def _settings_page() -> Iterator[str]:
     yield from ("# Settings", "", SETTINGS_INTRODUCTION)
     defaults = Config(name="")
     for table, settings in groupby(SETTINGS.items(), key=lambda item: item[1].table):
-        if table:
-            yield from ("", f"## `[{table}]`")
-        yield from ("", "| key | default | meaning |", "|---|---|---|")
+        yield from ("", f"## `[{table}]`", "") if table else ("",)
         for field, setting in settings:
             value = getattr(defaults, field)
             meaning = setting.comment.replace("*", r"\*")
             if value in ("", ()):
                 meaning += f" Example: `{setting.example}`"
-            yield _row(
-                f"`{setting.name}`{' (*restart*)' if setting.restart else ''}",
-                f"`{toml_value(value)}`" if table else "required",
-                meaning,
+            key = (
+                f"`{setting.name} = {toml_value(value)}`"
+                if table
+                else f"`{setting.name}` (required)"
             )
+            yield f"- {key}{' (*restart*)' * setting.restart}: {meaning}"
 
 
 def _home_page() -> Iterator[str]:
-    yield from ("# Files of a home", "", HOME_INTRODUCTION, "")
-    yield from ("| file | contents | backup | if damaged | import | patients |", "|---" * 6 + "|")
-    for file in sorted(HOME_FILES, key=lambda file: (file.name.startswith("*"), file.name)):
-        yield _row(
-            f"`{file.name}`",
-            file.contents,
-            file.backup.value,
-            file.damaged.value + "; required" * file.required,
-            "yes" * file.imported,
-            "yes" * file.patients,
+    yield from ("# Files of a home", "", HOME_INTRODUCTION)
+    files = sorted(HOME_FILES, key=lambda file: (file.name.startswith("*"), file.name))
+    for outcome in IfDamaged:
+        rows = (
+            (
+                f"`{file.name}`" + " (required)" * file.required,
+                file.contents,
+                file.backup.value,
+                "yes" * file.imported,
+                "yes" * file.patients,
+            )
+            for file in files
+            if file.damaged is outcome
         )
+        yield from ("", f"## If damaged: {outcome.value}", "")
+        yield from _table(("file", "contents", "backup", "import", "patients"), *rows)
 
 
 def _row(*cells: str) -> str:

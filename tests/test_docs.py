@@ -32,9 +32,10 @@ def links_of(page: Path) -> list[tuple[Path, str]]:
 
 
 def anchors_of(page: Path) -> set[str]:
-    """The anchors that GitHub makes of the headings."""
+    """The anchors that GitHub makes of the headings, and those that are written as HTML."""
     headings = re.findall(r"^#+ (.+)$", prose_of(page), re.MULTILINE)
-    return {re.sub(r"[^\w -]", "", each.lower()).replace(" ", "-") for each in headings}
+    made = {re.sub(r"[^\w -]", "", each.lower()).replace(" ", "-") for each in headings}
+    return made | set(re.findall(r'<a id="(.*?)">', prose_of(page)))
 
 
 def test_the_generated_references_are_current() -> None:
@@ -43,9 +44,8 @@ def test_the_generated_references_are_current() -> None:
 
 
 def test_the_protocol_lists_every_message_with_its_type() -> None:
-    rows = re.findall(
-        r"^\| ([\d, ]+) \| (`.*?`) \|", text_of(ROOT / "docs" / "protocol.md"), re.MULTILINE
-    )
+    page = text_of(ROOT / "docs" / "protocol-messages.md")
+    rows = re.findall(r"^\| ([\d, ]+) \| (`.*?`) \|", page, re.MULTILINE)
     listed = {
         (int(number), name)
         for numbers, names in rows
@@ -83,6 +83,24 @@ def test_pages_that_the_code_names_exist() -> None:
         if not (ROOT / page).exists()
     }
     assert not missing
+
+
+def test_sections_of_the_protocol_that_the_code_cites_exist() -> None:
+    protocol = "".join(map(text_of, ROOT.glob("docs/protocol*.md")))
+    sections = set(re.findall(r"^#+ ([\d.]+) ", protocol, re.MULTILINE))
+    missing = {
+        f"{file.relative_to(ROOT)}: {section}"
+        for folder in ("meshpacs", "sim")
+        for file in (ROOT / folder).rglob("*.py")
+        for section in re.findall(r"\bPROTOCOL\s+(\d+(?:\.\d+)*)", text_of(file))
+        if section not in sections
+    }
+    assert not missing
+
+
+def test_the_glossary_is_in_alphabetical_order() -> None:
+    terms = re.findall(r"^\| (.*?) \|", text_of(ROOT / "docs" / "glossary.md"), re.MULTILINE)[1:]
+    assert terms == sorted(terms, key=str.lower)
 
 
 def command_of(words: list[str]) -> click.Command:

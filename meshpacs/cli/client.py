@@ -21,7 +21,7 @@ ANSWER_S = 15.0
 """Seconds to wait for a response."""
 
 FIND_S = 45.0
-"""Seconds to wait for the result of a query, which may take 30 s (docs/protocol.md, 4.4)."""
+"""Seconds to wait for the result of a query, which may take 30 s (PROTOCOL 4.4)."""
 
 START_S = 5.0
 """Seconds to wait for a node that is starting."""

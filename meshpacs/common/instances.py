@@ -1,4 +1,4 @@
-"""Digests that identify the content of instances and studies (docs/protocol.md 9)."""
+"""Digests that identify the content of instances and studies (PROTOCOL 9)."""
 
 import hashlib
 from collections.abc import Iterable

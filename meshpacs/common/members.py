@@ -1,4 +1,4 @@
-"""Members of a mesh, and what their roles allow (docs/protocol.md 1.3)."""
+"""Members of a mesh, and what their roles allow (PROTOCOL 1.3)."""
 
 import re
 from collections.abc import Mapping

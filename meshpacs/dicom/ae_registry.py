@@ -75,7 +75,7 @@ class RemoteAe(Frozen, forbid_unknown_fields=True):
     """Transfer syntax, by keyword or UID, in which instances are sent to it if it accepts that and
     they can be converted; empty: as they are stored, if it accepts that."""
     shared: bool = False
-    """Whether other members may have this node send to the AE (docs/protocol.md, 12)."""
+    """Whether other members may have this node send to the AE (PROTOCOL 12)."""
     online: bool = False
     """Whether other members' studies are reported to the AE as ONLINE: some viewers hide
     NEARLINE."""

@@ -60,7 +60,7 @@ OrderHandler = Callable[[DeliveryOrder, SubOperationCounts, trio.Event], Awaitab
 
 
 class SharedDestinationView(Frozen):
-    """An AE that another member sends to (docs/protocol.md 12)."""
+    """An AE that another member sends to (PROTOCOL 12)."""
 
     title: str
     node: NodeId

@@ -1,4 +1,4 @@
-"""Deliveries: one member sends instances to an AE for another (docs/protocol.md 12)."""
+"""Deliveries: one member sends instances to an AE for another (PROTOCOL 12)."""
 
 from collections import Counter
 from typing import Self

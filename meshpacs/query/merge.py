@@ -1,4 +1,4 @@
-"""Merges the rows of several holders into one result (docs/protocol.md 5.6).
+"""Merges the rows of several holders into one result (PROTOCOL 5.6).
 
 Studies, series and instances are merged by their UID, patients by PatientID and its issuer. A
 PatientID without issuer is valid only at its holder, and patients without one are never merged.

@@ -1,4 +1,4 @@
-"""Chooses which rows can be merged while the holders still send theirs (docs/protocol.md 5.7).
+"""Chooses which rows can be merged while the holders still send theirs (PROTOCOL 5.7).
 
 Each holder sends its rows in the order of their unique keys. Once all holders have sent a larger
 key than that of a row, no further row can belong to the same match.

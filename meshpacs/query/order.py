@@ -1,4 +1,4 @@
-"""The orders in which studies can be listed (docs/protocol.md 5.10).
+"""The orders in which studies can be listed (PROTOCOL 5.10).
 
 All members must compute the same sort keys, so a changed key needs a new name for its column.
 """

@@ -36,7 +36,7 @@ REPORT_S = 24 * 3600
 """Longest wait for a report of storage commitment: some archives check at night."""
 
 BUDGET_S = 30.0
-"""Longest time that a query may take (docs/protocol.md, 4.4)."""
+"""Longest time that a query may take (PROTOCOL 4.4)."""
 
 
 ROUTES = Routes()

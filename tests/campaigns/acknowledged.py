@@ -21,7 +21,7 @@ from testbed.images import Study, slices
 from tests.campaigns.campaign import Outcome
 
 Roots = Mapping[str, str]
-"""Content roots (docs/protocol.md, 9.1) by SOP Instance UID, in hexadecimal."""
+"""Content roots (PROTOCOL 9.1) by SOP Instance UID, in hexadecimal."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,4 +1,4 @@
-"""docs/admin-api.md names every key of the JSON documents, every state and every route."""
+"""docs/json-output.md and docs/admin-api.md name every JSON key, every state and every route."""
 
 import re
 from enum import StrEnum
@@ -53,7 +53,10 @@ from meshpacs.node.study_state.views import (
 )
 from meshpacs.query.query import MemberAnswer, Status
 
-PAGE = (Path(__file__).parents[2] / "docs" / "admin-api.md").read_text(encoding="utf-8")
+PAGE = "".join(
+    (Path(__file__).parents[2] / "docs" / name).read_text(encoding="utf-8")
+    for name in ("json-output.md", "admin-api.md")
+)
 WORDS = set(re.findall(r"[a-z_0-9]+", " ".join(re.findall(r"`([^`]+)`", PAGE))))
 
 

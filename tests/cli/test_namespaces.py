@@ -1,4 +1,4 @@
-"""Delivery for another member, between clinics in network namespaces (docs/protocol.md, 12).
+"""Delivery for another member, between clinics in network namespaces (PROTOCOL 12).
 
 A veth pair connects the clinics `nord` and `sued`, another one `sued` and the workstation `ward`.
 `nord` cannot reach `ward`, so its C-MOVE to the workstation is carried out by `sued`.

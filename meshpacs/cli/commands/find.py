@@ -1,6 +1,6 @@
 """`meshpacs find`: searches the mesh, and says how complete the answer is.
 
-Every answer ends with who answered, who did not, and since when (docs/protocol.md, 5.4).
+Every answer ends with who answered, who did not, and since when (PROTOCOL 5.4).
 """
 
 import re

@@ -6,7 +6,7 @@ from meshpacs.common.structs import Frozen
 
 
 class ReachView(Frozen):
-    """How other members connect to this node (docs/protocol.md 14)."""
+    """How other members connect to this node (PROTOCOL 14)."""
 
     dialled: bool | None = None
     """Whether others can dial it; None: not known yet, or nobody can try."""

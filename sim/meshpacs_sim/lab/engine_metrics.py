@@ -4,7 +4,7 @@
 A query is signed but not encrypted, so every member that receives it learns who searches for whom.
 Answers are encrypted for the origin, and every member sends one, so a relay only sees their size.
 Receipts have one size. Only an answer part above the smallest size reveals that some member behind
-the sender found something (docs/protocol.md, 5.1). Every relay of such a part is counted, though
+the sender found something (PROTOCOL 5.1). Every relay of such a part is counted, though
 most cannot tell which member it was.
 
 `simulation/observers.py` has a counter for tests, which keeps everything. These observers forget

@@ -264,5 +264,5 @@ def _precision_warnings(evaluation: Evaluation) -> Iterator[str]:
     if evaluation.engine.refused:
         yield (
             f"{plain(evaluation.engine.refused)} queries of the first repetition were not sent,"
-            " because the node was offline or over its rate limit (docs/protocol.md, 4.6)."
+            " because the node was offline or over its rate limit (docs/protocol-search.md, 4.6)."
         )

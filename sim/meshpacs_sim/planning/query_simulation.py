@@ -58,7 +58,7 @@ class EngineAnswers:
     """The sites that answered with the study, by number of the lookup."""
     took_us: list[int] = field(default_factory=list)
     refused: int = 0
-    """Lookups that were not sent: the node was over its rate limit (docs/protocol.md, 4.6) or
+    """Lookups that were not sent: the node was over its rate limit (PROTOCOL 4.6) or
     offline."""
     events: int = 0
 
