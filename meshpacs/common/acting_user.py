@@ -29,5 +29,8 @@ def acting_user() -> ActingUser:
 
 
 def act_for(user: ActingUser) -> None:
-    """Set the user for whom the current task, and tasks that it starts, work from now on."""
+    """Set the user for whom the current task works from now on.
+
+    Tasks that it starts inherit this user.
+    """
     _acting.set(user)

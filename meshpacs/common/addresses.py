@@ -51,7 +51,7 @@ def is_address(text: str) -> bool:
 
 
 def plain_host(host: str) -> str:
-    """The host; if it is an IPv4 address or network, without zeros before its numbers.
+    """Remove leading zeros from an IPv4 address or network; other hosts are unchanged.
 
     Some modalities show such zeros. The operating system would read 192.168.010.020 as octal
     numbers, and connect to 192.168.8.16.
@@ -66,7 +66,7 @@ def write_address(host: str, port: int) -> str:
 
 
 def is_loopback(host: str) -> bool:
-    """Whether only this host can reach the host. Of names, only localhost counts."""
+    """Whether `host` is a loopback address. Among host names, only localhost counts."""
     if host.lower() == "localhost":
         return True
     try:
@@ -76,7 +76,7 @@ def is_loopback(host: str) -> bool:
 
 
 def is_private(host: str) -> bool:
-    """Whether this is an IPv4 address of a local network (RFC 1918). A name is none."""
+    """Whether `host` is a private IPv4 address (RFC 1918). A host name never counts as one."""
     try:
         address = ipaddress.ip_address(host)
     except ValueError:
@@ -101,7 +101,7 @@ def subscriber_network(host: str) -> str:
 
 
 def is_wildcard(host: str) -> bool:
-    """Whether the host means every address of a host, so that nobody can connect to it."""
+    """Whether `host` is a wildcard address such as 0.0.0.0, to which nobody can connect."""
     try:
         return ipaddress.ip_address(host).is_unspecified
     except ValueError:

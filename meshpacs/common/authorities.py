@@ -16,7 +16,7 @@ OTHER_HOST = 62, 64
 
 
 def read_authorities(file: str, key: str) -> str:
-    """The certificates of a PEM or DER file as PEM, without anything else that it has.
+    """Read the certificates of a PEM or DER file as PEM, dropping its other contents.
 
     Raises:
         LocalFault: it has none. The error names the setting `key`.
@@ -36,7 +36,7 @@ def read_authorities(file: str, key: str) -> str:
 
 
 def client_context(file: str, key: str) -> ssl.SSLContext:
-    """A context that trusts the system's authorities, and those of `file` unless it is empty."""
+    """A TLS context that trusts the system's authorities, plus those in `file` if given."""
     context = ssl.create_default_context()
     if file:
         try:
@@ -47,7 +47,10 @@ def client_context(file: str, key: str) -> ssl.SSLContext:
 
 
 def tls_failure(error: BaseException | None, server: str) -> MeshError | None:
-    """Cause and remedy, if an error stems from a TLS handshake. The setting is `archive.ca`."""
+    """Explain an error of a TLS handshake, with its cause and remedy; None for other errors.
+
+    The remedy may name the setting `archive.ca`.
+    """
     # urllib3 compares the host names itself, and has an error of its own for that.
     while error and not isinstance(error, ssl.SSLError) and not _is_of_urllib3(error):
         error = error.__cause__ or error.__context__
@@ -81,7 +84,7 @@ def tls_failure(error: BaseException | None, server: str) -> MeshError | None:
 
 
 def unanswered_http(server: str) -> MeshError:
-    """The fault if a server drops a request to `http://`, as those do that expect TLS."""
+    """The fault for a server that drops an `http://` request, as one that expects TLS does."""
     return Unavailable(
         "{server} ends the connection without an answer.",
         "If it speaks TLS on this port, begin the address with https://. Otherwise check its log.",

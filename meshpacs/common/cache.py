@@ -1,4 +1,4 @@
-"""`Cache`: keeps values in memory that take long to parse or compute."""
+"""`Cache`: keeps values in memory that are slow to parse or compute."""
 
 import time
 from collections import OrderedDict
@@ -26,7 +26,7 @@ class Cache(Generic[V]):
     def __init__(
         self, max_weight: int, idle_s: float, clock: Callable[[], float] = time.monotonic
     ) -> None:
-        """`idle_s` is the time after which an unused value is removed, at the next call."""
+        """A value that is unused for `idle_s` seconds is removed at the next call."""
         self._max_weight = max_weight
         self._idle_s = idle_s
         self._clock = clock

@@ -1,12 +1,12 @@
-"""Limits the connections to a listener: those that are not identified yet, and all others.
+"""Limits the connections to a listener, separately for unidentified and identified callers.
 
 Identified means that a caller has proved who it is, such as with a token or an accepted
 association. Honest callers do that in their first packet, so they are unidentified for milliseconds
 only, however slow their connection.
 
 A new connection never waits for old ones. When there are too many, the oldest one of the source
-with the most connections is closed. So whoever opens many connections from one address closes their
-own, and no unidentified connection closes an identified one.
+with the most connections is closed. So a caller that opens many connections from one address closes
+its own, and no unidentified connection closes an identified one.
 """
 
 import errno
@@ -33,18 +33,20 @@ BACKLOG = 64
 """Connections that the operating system queues until they are accepted."""
 
 PAUSE_S = 0.1
-"""Time until the next attempt after such an error; the same as in trio."""
+"""Seconds until the next attempt after an `OVERLOADED` error; the same as in trio."""
 
 OVERLOADED_S = 60.0
-"""Time after such an error in which few unidentified connections are kept. Otherwise they would
-take each file that becomes free, and the archive could open none."""
+"""Seconds after an `OVERLOADED` error during which few unidentified connections are kept.
+
+Otherwise they would take every file handle that becomes free, and the archive could open no file.
+"""
 
 LOG_INTERVAL_S = 60.0
-"""Minimum time between two log lines about such errors."""
+"""Minimum seconds between two log lines about `OVERLOADED` errors."""
 
 
 class LimitedConnection(Mutable, eq=False):
-    """One connection that counts for a limit."""
+    """One connection that counts towards a limit."""
 
     source: str
     """The address or network for which the connection is counted."""
@@ -60,9 +62,10 @@ class ConnectionLimiter:
     """Accepts connections from some listeners and limits their number."""
 
     def __init__(self, unidentified: int, identified: int, *, reserve: bool = False) -> None:
-        """Set the maximum number of connections of both kinds.
+        """Set the maximum numbers of unidentified and of identified connections.
 
-        With `reserve`, a file is kept open whose handle a caller gets when no other is left.
+        With `reserve`, a spare file handle is held, and is given up for a caller when no other
+        handle is left.
         """
         self._wants_reserve = reserve
         self._reserve: int | None = None
@@ -205,7 +208,7 @@ async def _serve_and_close(
 async def open_listeners(
     addresses: Sequence[str], service: str, option: str
 ) -> list[trio.SocketListener]:
-    """Listen on all addresses, or on none.
+    """Listen on all the given addresses; if one of them fails, listen on none.
 
     Raises:
         LocalFault: one cannot be bound; the error names it, and the `option` that sets it.
@@ -240,7 +243,10 @@ def peer_address(stream: trio.SocketStream) -> str:
 
 
 def admin_connection_limiter() -> ConnectionLimiter:
-    """The limits of the admin API, which must be able to say that the handles are used up."""
+    """The limits of the admin API.
+
+    It reserves a file handle, so that it can still report that the handles are used up.
+    """
     return ConnectionLimiter(
         limits.MAX_UNIDENTIFIED_ADMIN_CLIENTS, limits.MAX_ADMIN_CLIENTS, reserve=True
     )

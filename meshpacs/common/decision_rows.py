@@ -14,7 +14,7 @@ from meshpacs.common.table_files import at_line, read_table
 FILE = "decisions.csv"
 
 DEPTH = 4
-"""Folders above an imported path in which its export may begin: PART0001/DICOM/S…/SE…."""
+"""How many folders above an imported path its export's root may be: PART0001/DICOM/S…/SE…."""
 
 README_BYTES = 4096
 
@@ -32,7 +32,7 @@ class Kind(StrEnum):
     HOLD = "legal hold"
     UNRELEASED = "unreleased"
     UNDECIDED = "patient undecided"
-    """An unreleased study that a release of all leaves out."""
+    """An unreleased study that is left out when all studies are released at once."""
     NO_CONSENT = "no consent"
     """A study of a clinic that requires consents."""
 
@@ -43,7 +43,7 @@ OF_PAIRS = Kind.LINK, Kind.REJECTION
 
 
 class Decision(Frozen):
-    """A row. Field names are the headings."""
+    """One row of `decisions.csv`. The field names are the column headings."""
 
     decision: Kind
     patient_id: str = ""
@@ -63,7 +63,7 @@ class Decision(Frozen):
     other_study_uid: str = ""
 
     def check(self) -> None:
-        """Raise `LocalFault` unless the row says whom or what it is about."""
+        """Raise `LocalFault` unless the row names the patients or the study that it is about."""
         if self.decision in OF_STUDIES:
             needed = {"study_uid": self.study_uid}
         elif self.decision in OF_PAIRS:
@@ -79,7 +79,7 @@ COLUMNS: tuple[str, ...] = Decision.__struct_fields__
 
 
 def find_tables(paths: Iterable[Path]) -> list[Path]:
-    """The tables of the exports that these paths are in, or have directly below them.
+    """Find `decisions.csv` of each export that contains these paths or is directly below them.
 
     Raises:
         LocalFault: an export lacks the table that its README.txt names, or is in a zip file.
@@ -110,7 +110,10 @@ def _readme(folder: Path) -> bytes:
 
 
 def _rows_written(readme: bytes) -> int | None:
-    """The rows of the table by an export's README.txt; 0 if it does not say. None: no export."""
+    """The number of rows in `decisions.csv` according to an export's README.txt.
+
+    Returns 0 if the README does not say, and None if it does not belong to an export.
+    """
     if FILE.encode() not in readme or b"meshpacs" not in readme:
         return None
     found = re.search(rb"^decisions\.csv .* Rows: (\d{1,9})", readme, re.MULTILINE)
@@ -161,7 +164,9 @@ def check_patients(file: Path, rows: Mapping[int, Decision]) -> None:
 
 
 def read_decisions(file: Path) -> dict[int, Decision]:
-    """The rows by their lines. Only `decision` and the columns that a row needs must exist.
+    """Read the rows of a table, keyed by line number.
+
+    Only the column `decision` and the columns that a row needs must exist.
 
     Raises:
         LocalFault: the table or one of its rows cannot be read.

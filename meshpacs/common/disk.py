@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 Result = TypeVar("Result")
 
 FULL_FLUSH = "PRAGMA fullfsync = ON"
-"""Makes an SQLite connection flush as `sync_file` does. It changes nothing but on macOS."""
+"""Makes an SQLite connection flush as `sync_file` does. It has an effect only on macOS."""
 
 WAITS_S = (0.001, 0.004, 0.015, 0.03, 0.05, 0.1, 0.2, 0.3, 0.3, 0.5, 0.5, 0.5, 0.5)
 """The pauses, 3 s in all, between attempts to rename or remove a file that is open on Windows."""
@@ -31,7 +31,10 @@ IN_USE = frozenset({5, 32, 33, 145})
 
 
 def sync_file(handle: int) -> None:
-    """Wait until the disk has what was written. On macOS `fsync` leaves it in the disk's cache."""
+    """Wait until the written data is on the disk.
+
+    On macOS, `fsync` alone would leave it in the disk's cache.
+    """
     if sys.platform == "darwin":
         import fcntl
 
@@ -81,7 +84,7 @@ def remove_folder(folder: Path) -> None:
 
 
 def sqlite_uri(path: Path, options: str) -> str:
-    """The URI of a database. SQLite takes the server of a share only as part of the path."""
+    """The URI of a database. SQLite accepts the server of a network share only in the path."""
     uri = path.absolute().as_uri()
     if not uri.startswith("file:///"):
         uri = "file://" + uri.removeprefix("file:")
@@ -124,7 +127,7 @@ def make_folder(folder: Path) -> None:
 def write_durably(path: Path, data: bytes, *, shared: bool = False) -> None:
     """Replace a file atomically: after a crash it has either the old or the new content.
 
-    It is private, unless it is `shared` with all who may use its folder.
+    The file is private, unless `shared` is set: then everyone who may use its folder may use it.
     """
     handle, name = tempfile.mkstemp(dir=path.parent, prefix=f".{path.name}.", suffix=".tmp")
     try:
@@ -147,7 +150,7 @@ def write_durably(path: Path, data: bytes, *, shared: bool = False) -> None:
 def write_secret(path: Path, data: bytes) -> None:
     """Write a file that only its owner can read, with mode 0600 or an ACL on Windows.
 
-    `write_durably` sets them before it writes, so others can never read the content.
+    `write_durably` sets these permissions before it writes, so others can never read the content.
     """
     write_durably(path, data)
 
@@ -289,11 +292,14 @@ class BucketUnavailable(Unavailable):
 
 
 class ObjectUnavailable(BucketUnavailable):
-    """The S3 store works, but not for this object. A job names it, and goes on with the next."""
+    """The S3 store works, but not for this object.
+
+    A job reports the object and continues with the next one.
+    """
 
 
 class ObjectUnreadable(ObjectUnavailable):
-    """The store fails again and again to return this object. Uploading a good copy repairs it."""
+    """The store keeps failing to return this object. Uploading a good copy repairs it."""
 
 
 class ObjectInColdStorage(ObjectUnavailable):
@@ -317,7 +323,7 @@ READ_ONLY = frozenset({errno.EROFS, errno.EACCES, errno.EPERM})
 
 
 def no_file_handles(error: BaseException) -> Unavailable | None:
-    """The fault to report if an error has occurred because no further file can be opened."""
+    """The fault to report if the error means that file handles are used up; otherwise None."""
     import sqlite3
 
     if isinstance(error, BaseExceptionGroup):
@@ -403,10 +409,11 @@ def _message(error: "OSError | sqlite3.Error") -> str:
 
 
 def write_all(file: BinaryIO, *pieces: bytes | bytearray | memoryview) -> None:
-    """Write all pieces in this order; an unbuffered file may take less at a time.
+    """Write all pieces in order, even if an unbuffered file accepts only a part at a time.
 
-    In one call where the system can: a preface written by itself shifts what follows across the
-    edges of the system's pages, which cost a quarter (0.27 ms/MB instead of 0.20, measured).
+    One system call is used where possible. A preface that is written separately shifts the
+    following data across page boundaries, which cost a quarter of the time (0.27 ms/MB instead of
+    0.20, measured).
     """
     left = [memoryview(piece) for piece in pieces if piece]
     while left:

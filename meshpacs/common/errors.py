@@ -25,7 +25,7 @@ class Reason(StrEnum):
     TOO_LARGE = "too-large"
     DICOMDIR = "dicomdir"
     MISMATCH = "mismatch"
-    """Not what was announced: the SOP Instance UID or the content's digest differs."""
+    """The SOP Instance UID or the content's digest differs from the announced one."""
     UNREADABLE = "unreadable"
     """The source cannot be read: no permission, a damaged medium or zip file."""
     NO_ROOM = "no-room"
@@ -40,7 +40,7 @@ class MeshError(Exception):
     """Base class of all errors that meshpacs raises."""
 
     def __init__(self, what: str, mend: str = "") -> None:
-        """`what` is wrong, and what to do about it."""
+        """`what` says what is wrong, and `mend` how to fix it."""
         super().__init__(what, mend)
         self.what = phrase(what)
         self.mend = phrase(mend)
@@ -87,9 +87,9 @@ class Damaged(MeshError):
 
 
 def fault_within(group: BaseExceptionGroup[BaseException]) -> MeshError | None:
-    """The cause of an exception group from a nursery; None if it has other errors than `MeshError`.
+    """The cause of an exception group from a nursery; None unless it has only `MeshError`s.
 
-    A `PeerFault` comes first, as it usually causes the others.
+    A `PeerFault` is preferred, as it usually causes the others.
     """
     faults, rest = group.split(MeshError)
     if rest is not None or faults is None:

@@ -26,7 +26,10 @@ class FetchDone(Frozen):
     bytes: int
     """Bytes received from other members."""
     from_members: Mapping[NodeId, int]
-    """Instances from each member. The member that sent the last chunk counts."""
+    """The number of instances from each member.
+
+    An instance counts for the member that sent its last chunk.
+    """
     already_here: bool
     """Whether nothing had to be fetched."""
     partial: bool

@@ -5,7 +5,7 @@ from pathlib import Path
 
 
 class FileWatch:
-    """Compares the status of some files with the one at their last reading."""
+    """Detects changed files by comparing their status with that at the last reading."""
 
     def __init__(self, files: Callable[[], Iterable[Path]]) -> None:
         self._files = files
@@ -16,11 +16,14 @@ class FileWatch:
         return self._stamps() != self._read
 
     def note_reading(self) -> None:
-        """Call it before the files are read, so that a change meanwhile is noticed."""
+        """Record the status of the files.
+
+        Call this before reading them, so that a change during the reading is noticed.
+        """
         self._read = self._stamps()
 
     def forget(self) -> None:
-        """Let the files count as changed."""
+        """Forget the last reading, so that the files count as changed."""
         self._read = None
 
     def _stamps(self) -> object:

@@ -17,7 +17,10 @@ class InBackup(Enum):
     NO = "no"
     YES = "yes"
     KEPT = "protected"
-    """It cannot be made again, so a missing or damaged file never replaces the backup's copy."""
+    """The file cannot be recreated.
+
+    So a missing or damaged file never replaces the backup's copy.
+    """
     KEPT_OFFLINE = "protected, may be offline"
     """As `KEPT`, but users may take it out of the home, so its absence is no problem."""
 
@@ -37,10 +40,13 @@ STOPS, FAILS, ANEW, UNREAD = IfDamaged
 
 @dataclass(frozen=True, slots=True)  # no `Struct`: commands start without msgspec
 class HomeFile:
-    """One row. As an attribute of a `HomeLayout` it is the path in that home."""
+    """One row of the table of files.
+
+    As an attribute of a `HomeLayout`, it evaluates to the file's path in that home.
+    """
 
     name: str
-    """Relative to the home. A folder ends with a slash, and `*` stands for any text."""
+    """The path relative to the home. A folder ends with a slash, and `*` stands for any text."""
     contents: str
     backup: InBackup
     damaged: IfDamaged
@@ -64,7 +70,7 @@ class HomeFile:
 
 
 class HomeLayout:
-    """The rows. The first one that matches a file applies."""
+    """The table of a home's files. The first row that matches a file applies."""
 
     __slots__ = ()
     folder: Path
@@ -244,7 +250,7 @@ HOME_FILES = tuple(each for each in vars(HomeLayout).values() if isinstance(each
 
 
 def home_file(name: str) -> HomeFile | None:
-    """The row of a file, by its path in the home. None: a user has put it there."""
+    """Find a file's row by its path in the home. None means that a user has put it there."""
     for each in HOME_FILES:
         if fnmatchcase(name, each.name + "*" * each.name.endswith("/")):
             return each

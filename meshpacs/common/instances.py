@@ -67,7 +67,7 @@ def leaf_count(size_bytes: int) -> int:
 
 
 class Content(NamedTuple):
-    """Identifies the bytes of a data set: two instances are equal if and only if this is equal."""
+    """Identifies the bytes of a data set: two instances are equal exactly if their `Content` is."""
 
     transfer_syntax: str
     size_bytes: int
@@ -76,7 +76,7 @@ class Content(NamedTuple):
 
 
 class InstanceEntry(NamedTuple):
-    """One instance in a manifest: what is needed to count a study and to fetch it."""
+    """One instance in a manifest, with the facts needed to count a study and to fetch it."""
 
     sop_uid: str
     sop_class: str
@@ -139,7 +139,10 @@ def _file_name(uid: str) -> str:
 def is_leaf(
     content: Content, leaves: bytes, index: int, data: bytes | bytearray | memoryview
 ) -> bool:
-    """Whether `data` is this leaf of a content. `leaves` is its leaf list, if it has several."""
+    """Whether `data` is the chunk of a content with this index.
+
+    `leaves` is the content's leaf list, if it has several chunks.
+    """
     if len(data) != min(LEAF_BYTES, content.size_bytes - index * LEAF_BYTES):
         return False
     digest = leaf(data)

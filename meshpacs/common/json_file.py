@@ -22,10 +22,17 @@ _IF_DAMAGED = {row.name.rpartition("/")[2]: row.damaged for row in HOME_FILES}
 
 
 class JsonFile(Generic[T]):
-    """One file. Its only writer uses `now` and `write`; several writers take turns by `locked`."""
+    """One JSON file of a home.
+
+    A sole writer uses `now` and `write`; several writers take turns with `locked`.
+    """
 
     def __init__(self, path: Path, document: type[T], again: str = "start again") -> None:
-        """A file whose damage stops the start is read at once. `again` ends the remedy."""
+        """A file whose damage prevents a start is read at once.
+
+        `again` is the end of the remedy in the error for a damaged file, as in "delete it and start
+        again".
+        """
         self.path = path
         self._type, self._again = document, again
         self._if_damaged = _IF_DAMAGED.get(path.name, FAILS)
@@ -34,7 +41,7 @@ class JsonFile(Generic[T]):
         self._now = self.read() if self._if_damaged is STOPS else None
 
     def read(self) -> T:
-        """Read the file. Never raises for one that is made anew.
+        """Read the file. This never raises for a file that is simply recreated when damaged.
 
         Raises:
             LocalFault: other users of the host can read it.
@@ -59,7 +66,10 @@ class JsonFile(Generic[T]):
 
     @property
     def now(self) -> T:
-        """The contents as first read or last written. For any thread; raises as `read` does."""
+        """The contents as first read or last written.
+
+        Any thread may call this. It raises the same errors as `read`.
+        """
         with self._lock:
             if self._now is None:
                 self._now = self.read()
@@ -77,13 +87,13 @@ class JsonFile(Generic[T]):
 
     @contextmanager
     def locked(self) -> Iterator[T]:
-        """Give the present contents, and keep other threads and processes from changing them."""
+        """Yield the current contents, and keep other threads and processes from changing them."""
         with disk_faults(self.path), locked(self.path):
             yield self.read()
 
 
 class WatchedFile(Generic[T]):
-    """A value that is read from a file, and again whenever that has changed."""
+    """A value that is read from a file, and read again whenever the file has changed."""
 
     def __init__(self, file: Path, read: Callable[[Path], T], unusable: T) -> None:
         """While `read` fails, the value is `unusable`."""

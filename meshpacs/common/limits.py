@@ -24,7 +24,10 @@ founder, and 1 KiB more for each further founder."""
 MAX_LINKS = 1024
 """Links for all purposes. An idle one takes 27 KiB."""
 MAX_RELAYED_QUERY_LINKS = 512
-"""Direct links at a relay besides `relay.connections`: one for each pair of 30 clinics."""
+"""Direct query links at a relay, in addition to `relay.connections`.
+
+This is enough for one link for each pair of 30 clinics.
+"""
 MAX_LINKS_PER_MEMBER = 32
 """Links with one member: enough for a few fetches, and no member can take them all."""
 
@@ -49,7 +52,10 @@ MAX_OUTBOX_BYTES = 16 * MIB
 MAX_INVITE_CHARACTERS = 300
 MAX_MEMBERS = 10_000
 MAX_MONITORED_MEMBERS = 100
-"""Largest mesh in which a node checks non-neighbours by itself: each change costs it one dial."""
+"""The largest mesh in which a node checks non-neighbours by itself.
+
+Each change costs the node one dial.
+"""
 MAX_NAME_CHARACTERS = 64
 MAX_VERSION_CHARACTERS = 32
 MAX_WEB_ADDRESS_CHARACTERS = 200
@@ -167,27 +173,38 @@ MAX_COPY_BYTES = 1 << 44
 """Size of a study of which copies are made: 16 TiB. SQLite cannot add up much larger ones."""
 
 MAX_UNKNOWN_STUDIES_PER_MEMBER = 10_000
-"""Studies of which this node knows only one member's lease, 0.7 KB each. A node that has lost
-everything learns of this many at a time from each member: 1 TB if a study has 100 MB."""
+"""Studies that this node knows only from one member's lease, per member, at 0.7 KB each.
+
+A node that has lost everything learns of this many at a time from each member: 1 TB if a study has
+100 MB.
+"""
 MAX_LISTED_READERS = 64
 """Members in `readers.browse`, and in `readers.blocked`: 2 KiB each in a node record."""
 MAX_ALLOWED_HOLDERS = 256
 """Members of `copies.members` that get copies: 9 KiB in a node record."""
 
 MAX_NAMED_HOLDERS = 32
-"""Holders of one study that others may name."""
+"""Holders of one study that this node records because other members have named them."""
 MAX_ACCEPTED_PER_MEMBER = 1_024
 """Studies of one member that are accepted and not copied yet. Nodes offer 64 at a time."""
 MAX_RETRIEVALS_PER_DAY = 2_048
-"""Retrievals that count in a day for each clinic that makes them, and each that reports them. They
-are kept for 112 days: 25 MB."""
+"""Retrievals that are counted per day, for each retrieving and each reporting clinic.
+
+They are kept for 112 days, which takes 25 MB.
+"""
 
 MAX_NOTES_PER_MEMBER = 20_000
-"""Notes about studies of one signer until 2027, and for ever in releases before 0.4.0."""
+"""Notes about studies that are stored for each signer.
+
+This limit applies until 2027, and permanently in releases before 0.4.0.
+"""
 MAX_NOTES_PER_YEAR = 20_000
-"""By how many notes that limit grows in each later year."""
+"""The number of notes by which `MAX_NOTES_PER_MEMBER` grows in each later year."""
 MAX_NOTE_NAMES = 50_000
-"""Names of notes, 16 bytes each, after which an answer takes no further group, or cuts one."""
+"""Note names, 16 bytes each, in one answer.
+
+At this limit the answer takes no further group of names, or cuts one short.
+"""
 MAX_LISTED_ERASURES = 1_000
 """Expired studies that a list of erasures names one by one; older ones appear as their batches."""
 MAX_NOTES_PER_MESSAGE = 1_024
@@ -240,7 +257,9 @@ MAX_ZIP_DIRECTORY_BYTES = 16 * MIB
 """Central directory of a zip file: 150,000 files. Python needs six times as much memory for it."""
 MAX_COMPRESSION_RATIO = 200
 """Uncompressed size divided by compressed size, of a zip file, its members and deflated data sets.
-Above it, what has more than `MAX_HEADER_BYTES` is refused as a decompression bomb."""
+
+Above this ratio, data larger than `MAX_HEADER_BYTES` is refused as a decompression bomb.
+"""
 MAX_TYPED_BYTES = 16 * MIB
 """A hand-written text file, such as a scenario."""
 MAX_TABLE_BYTES = 64 * MIB
@@ -254,8 +273,11 @@ up to three times. Uncompressed CT, MR and US are smaller."""
 MAX_CONVERSIONS = 4
 """Concurrent conversions. A large result counts until it is sent."""
 UNCOUNTED_CONVERSION_BYTES = 4 * MIB
-"""A converted data set up to this size does not count while it is sent: 256 MiB for 64
-associations. Most CT and MR instances are smaller."""
+"""Size up to which a converted data set is not counted while it is being sent.
+
+Larger ones count towards `MAX_CONVERSIONS`. This allows 256 MiB for 64 associations. Most CT and MR
+instances are smaller.
+"""
 MAX_DECODERS = 2
 """Processes that decode compressed pixels, each on one processor."""
 DECODE_TIMEOUT_S = 300
@@ -286,13 +308,16 @@ MAX_ANIMATED_PIXELS = 64_000_000
 # ---------------------------------------------------------------- exports and attachments
 
 MAX_VENDOR_HEADER_BYTES = 2 * MIB
-"""A private value that is de-identified, also after unpacking. A larger one is dropped."""
+"""Size of a private value that is de-identified, even after unpacking.
+
+A larger value is dropped.
+"""
 
 CACHED_VENDOR_HEADERS = 8
 """Long private values whose de-identified form a process remembers."""
 
 CACHED_VENDOR_ENTRIES = 512
-"""The same for short private values, and for entries of CSA headers."""
+"""Short private values and CSA header entries whose de-identified form a process remembers."""
 
 REVIEW_BATCH = 64
 """Instances whose findings are in memory together, and are inspected again after a crash."""
@@ -301,7 +326,10 @@ MAX_REVIEW_PICTURES = 64
 """Pictures of one series in a review. Further images are laid over them."""
 
 MAX_REVIEW_PICTURE_SIDE = 8192
-"""Pixels along a picture in a review. A larger image is reduced, and needs a person."""
+"""Pixels along each side of a picture in a review.
+
+A larger image is scaled down, and a person must check it.
+"""
 
 MAX_MASKS = 200
 """Masks that are drawn in one series."""
@@ -375,13 +403,16 @@ MAX_WORKLIST_STEPS = 10_000
 """Scheduled steps in a worklist folder, and in one answer. A large hospital schedules 2,000 a
 day."""
 MAX_SCHEDULED_ENTRIES = 5_000
-"""Entries of staff and of orders. The others of `MAX_WORKLIST_STEPS` are left for files."""
+"""Worklist entries made by staff or from orders.
+
+The rest of `MAX_WORKLIST_STEPS` is left for worklist files.
+"""
 MAX_GDT_BYTES = 99_999
 """One GDT file. The length of a record has five digits."""
 MAX_GDT_RECORDS = 100
 """Records in one GDT file."""
 MAX_GDT_FILES = 200
-"""GDT files that are read at once, and workstations whose requests to show wait."""
+"""GDT files that are read at once, and workstations with a pending request to show a patient."""
 MAX_RESULT_REASON_CHARACTERS = 300
 """The part that is kept of a receiver's reason for refusing a result."""
 MAX_HL7_MESSAGE_BYTES = 8 * MIB
@@ -397,17 +428,17 @@ MAX_HL7_GROUPS = 100
 MAX_HL7_OBSERVATIONS = 2_000
 """OBX segments in one HL7 message. A report may have one for each line."""
 MAX_HL7_CONNECTIONS = 16
-"""Connections that have sent an HL7 message, and as many that have not yet."""
+"""Connections that have sent an HL7 message. The same number again may be open without one."""
 MAX_REFUSED_MESSAGES = 1_000
 """Refused messages of practice software that wait for staff. Further ones are only refused."""
 MAX_REFUSED_BYTES = 256 * MIB
-"""The size of all of them."""
+"""The total size of the refused messages that wait for staff."""
 MAX_QUESTION_CHARACTERS = 4_000
 """The text of a question to another clinic, or of an answer."""
 MAX_QUESTION_STUDIES = 20
 MAX_QUESTION_ANSWERS = 10
 MAX_OPEN_QUESTIONS, MAX_QUESTIONS_A_MONTH = 200, 2_000
-"""Questions that a node takes from one member within 30 days: unanswered ones, and all."""
+"""Questions that a node accepts from one member within 30 days: unanswered, and in total."""
 MAX_PREFETCH_ARRIVALS = 10_000
 """New studies of one day whose priors are prefetched."""
 PREFETCH_PRIORS, MAX_PREFETCH_PRIORS = 3, 20
@@ -515,7 +546,7 @@ MAX_TEXT_TERMS = 32
 MAX_TEXT_DEPTH = 8
 """Parentheses, negations and attributes within each other in a text query."""
 MAX_DOCUMENT_CHARACTERS = 4 * MIB
-"""Distinct values of one series in the text index. UIDs are the first that are left out."""
+"""Characters of one series' distinct values in the text index. UIDs are left out first."""
 MAX_KEPT_FILTERS = 20
 """Filters of the study list that one user keeps."""
 MAX_KEPT_VALUES = 200
@@ -532,7 +563,7 @@ consents. Each search for another clinic looks for their studies."""
 MAX_IDS_OF_PERSON = 20
 """Patient IDs that are linked as one person's. More are a mistake, such as a test patient."""
 MAX_KNOWN_PATIENTS = 1_000
-"""Studies whose patient is remembered for a minute, so that not each image is searched for."""
+"""Studies whose patient is remembered for a minute, to avoid a search for each image."""
 
 # ---------------------------------------------------------------- collections
 
@@ -545,7 +576,7 @@ MAX_COLLECTION_STUDIES = 10_000
 """Studies of one source in a collection, with withdrawn ones. Their release, at 120 bytes each,
 must fit into a frame, with a withdrawal of 46 bytes each."""
 MAX_OLDER_RELEASE_BYTES = 32 * KIB
-"""A release for a reader with 0.3.0, which decodes no more."""
+"""Size of a collection's release for a reader that runs 0.3.0, which cannot decode a larger one."""
 MAX_DEFINITION_BYTES = 64 * KIB
 """The signed definition of a collection."""
 MAX_LABEL_KEYS = 200
@@ -558,7 +589,10 @@ MAX_COUNTS_A_MONTH = 100
 MAX_OPT_OUTS = 20_000
 
 CONSENTS_AT_ONCE = 1_000
-"""Changed consents whose studies are looked up. After more, all studies are evaluated anew."""
+"""Changed consents whose studies are looked up.
+
+If more have changed, all studies are evaluated again.
+"""
 
 MAX_DIAGNOSIS_CHARACTERS = 200
 MAX_DISCUSSION_CHARACTERS = 8_000
@@ -591,15 +625,17 @@ MAX_REJECTION_NOTE_BYTES = 16 * MIB
 """A Key Object Selection that is read to see whether it rejects instances: about 50,000."""
 
 MAX_UNREADABLE_IMAGES = 1_000
-"""Unreadable images that a node lists, and failed transfers to or from S3 that it goes past."""
+"""Unreadable images that a node lists, and failed transfers to or from S3 that it skips."""
 MAX_TALLY_ROWS = 10_000
 """Items that the closing count of a job names; about 3 MB. Further ones are counted by reason."""
 
 # ---------------------------------------------------------------- migration
 
 MAX_MIGRATION_CORRECTIONS = 5_000
-"""Correction notes of a node, beyond which a migration corrects no patient: erasures need the rest
-of `MAX_NOTES_PER_MEMBER`."""
+"""A migration stops correcting patients once the node has signed this many correction notes.
+
+Erasures need the rest of `MAX_NOTES_PER_MEMBER`.
+"""
 MAX_MIGRATION_REFUSALS = 1_000
 """Refused instances of a source whose reason is kept until their study is finished."""
 MAX_MIGRATION_MATCHES = 20_000

@@ -25,7 +25,11 @@ class Role(StrEnum):
 
 
 FORWARDING_ROLES = frozenset({Role.MEMBER, Role.CUSTODIAN, Role.RELAY})
-"""Releases before 0.4.0 send queries to all of these, and rely on them to forward those."""
+"""The roles that forward queries.
+
+Releases before 0.4.0 send queries to members with any of these roles, and rely on them to forward
+the queries.
+"""
 ANSWERING_ROLES = frozenset({Role.MEMBER})
 QUERYING_ROLES = frozenset({Role.MEMBER})
 

@@ -22,7 +22,10 @@ ONLY_IMAGES = "Keep the home on a local disk, and put only the images on the sha
 
 
 def _table(file: Path) -> Iterator[tuple[Path, str]]:
-    """Mount point and type of each line in the format of fstab(5). Nothing if it is missing."""
+    """Yield the mount point and type of each line of a file in fstab(5) format.
+
+    A missing file yields nothing.
+    """
     with suppress(OSError):
         for fields in map(bytes.split, file.read_bytes().splitlines()):
             if len(fields) >= 3 and not fields[0].startswith(b"#"):
@@ -43,7 +46,7 @@ def network_type(path: Path) -> str:
 
 
 def network_fault(folder: Path) -> LocalFault | None:
-    """Why a folder is no place for databases and keys; None if it is on a local disk.
+    """The reason why a folder cannot hold databases and keys; None if it is on a local disk.
 
     SQLite's write-ahead log needs locks and shared memory of one host (sqlite.org/wal.html).
     """
@@ -65,7 +68,10 @@ def absent_mount(path: Path) -> Path | None:
 
 
 def are_apart(one: Path, other: Path) -> bool:
-    """Whether a file cannot be renamed from one folder into the other. False if one is missing."""
+    """Whether two folders are on different mounts, so that no file can be renamed between them.
+
+    Returns False if one of them is missing.
+    """
     try:
         if one.stat().st_dev != other.stat().st_dev:
             return True

@@ -23,7 +23,10 @@ class Phrase(StrEnum):
 
     template: str
     values: dict[str, str]
-    """The text of each placeholder. A `Phrase` is translated, too; any other text never is."""
+    """The text of each placeholder.
+
+    A value that is a `Phrase` is translated too; other values never are.
+    """
 
     __repr__ = str.__repr__
     __hash__ = str.__hash__
@@ -39,7 +42,11 @@ def _made(text: str, template: str, values: dict[str, str]) -> Phrase:
 
 
 def phrase(template: str, /, **values: object) -> str:
-    """Fill a literal template. Braces in values stay, and so does a text that is a `Phrase`."""
+    """Fill a literal template, and return a `Phrase`.
+
+    Braces in the values are kept as they are. A template that is already a `Phrase` is returned
+    unchanged.
+    """
     if isinstance(template, Phrase):
         return template
     written: dict[str, str] = {}
@@ -61,7 +68,7 @@ def joined(*parts: str, by: str = " ") -> str:
 
 
 def naming(template: str, names: Iterable[str]) -> Iterator[str]:
-    """Yield a message that lists `{names}`, unless there are none."""
+    """Yield a message with the names filled into `{names}`; nothing if there are no names."""
     if listed := ", ".join(names):
         yield phrase(template, names=listed)
 

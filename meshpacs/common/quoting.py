@@ -1,4 +1,4 @@
-"""Words of the commands that messages suggest, quoted for the shells of this system."""
+"""Quotes the words of commands that messages suggest, for the shells of this system."""
 
 import re
 import shlex
@@ -7,7 +7,10 @@ from collections.abc import Iterable
 
 _PLAIN = re.compile(r"[\w:\\/.=+-]+")
 _NOT_QUOTABLE = re.compile(r'["`“”„\x00-\x1f]|\$(?=[\w{(?^$:"`“”„\x00-\x1f])|%(?=.*%)', re.DOTALL)
-"""What cmd or PowerShell interprets between double quotes. They share no way to escape it."""
+"""Characters that cmd or PowerShell interprets even between double quotes.
+
+The two shells have no common way to escape them.
+"""
 
 
 def quote(word: str) -> str:
@@ -21,9 +24,10 @@ def join(words: Iterable[str]) -> str:
 
 
 def quote_for_windows(word: str) -> str:
-    """One word for both cmd and PowerShell; `?` stands for what one of them would interpret.
+    """Quote one word for both cmd and PowerShell.
 
-    A word can come from the network, as an AE title does, so a pasted hint must never run it.
+    A character that either shell would interpret is replaced by `?`. A word can come from the
+    network, as an AE title does, so pasting a hint must never execute it.
     """
     if _PLAIN.fullmatch(word):
         return word

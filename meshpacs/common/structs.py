@@ -32,11 +32,17 @@ Secret = Annotated[T, SECRET]
 
 LONG = "long"
 Long = Annotated[T, LONG]
-"""A field that only the frame limits, although the codec has a lower limit for its name."""
+"""The type of a field that is limited only by the frame size.
+
+The codec would otherwise apply a lower limit to a field of this name.
+"""
 
 OMITTED_IF_NONE = "omitted if None"
 OmittedIfNone = Annotated[T | None, OMITTED_IF_NONE]
-"""The type of a class's last fields, if they are sent only up to the last value (PROTOCOL 3.4)."""
+"""The type of a class's trailing fields that are not sent while they are None (PROTOCOL 3.4).
+
+The fields are sent up to the last one that has a value.
+"""
 
 
 @dataclass_transform(field_specifiers=(field,))
@@ -61,7 +67,7 @@ class Frozen(Struct, frozen=True):
 
 @dataclass_transform(field_specifiers=(field,), eq_default=False)
 class Component(Struct, eq=False, dict=True):
-    """An object whose fields are the others that it uses. `__post_init__` adds its own state."""
+    """An object whose fields are its dependencies. `__post_init__` adds its own state."""
 
     __repr__ = object.__repr__
 

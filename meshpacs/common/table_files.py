@@ -22,7 +22,10 @@ TITLE_ROWS = 50
 """Rows that may stand above the headings."""
 
 _ID = re.compile(r"(?!#)\S*\d\S*")
-"""A cell that can identify a row, such as a UID. It tells a row from other text."""
+"""Matches a cell that can identify a row, such as a UID.
+
+This distinguishes a row from other text.
+"""
 
 _FORMULA = r"\s*[=+\-@＝＋－＠].*|[\t\r\n'].*"
 _NUMBER = r"0\d+|\d{12,}|[\d.,]+e[+-]?\d+|\d+([.,/:-]\d+){1,2}|\d{1,3}(\.\d{3})+"
@@ -36,7 +39,7 @@ _INNER_FORMULA = re.compile(r"(?<=[,;\t\r\n])(?=[=+\-@])")
 class Row(Frozen):
     line: int
     cells: list[str]
-    """One for each heading, without blanks around it."""
+    """One cell for each heading, without surrounding spaces."""
 
 
 class TableFile(Frozen):
@@ -46,12 +49,14 @@ class TableFile(Frozen):
     headings: list[str]
     rows: list[Row]
     comments: list[int]
-    """The lines that begin with # and have no id, and so are no rows."""
+    """The numbers of the lines that begin with # and have no id, and so are not rows."""
     is_guessed: bool
     """The file is not in Unicode, and was read as Windows-1252."""
 
     def column(self, *names: str) -> int:
-        """The column of the first of these headings that exists; only letters and digits count.
+        """Find the column of the first of these headings that exists.
+
+        Only letters and digits are compared.
 
         Raises:
             LocalFault: there is none, or there are two.
@@ -97,7 +102,7 @@ def read_table(
 
 
 def at_line(file: Path, line: int, fault: LocalFault) -> LocalFault:
-    """An error about a row, with its place."""
+    """Add the file and line to an error about a row."""
     return LocalFault("{file}, line {line}: {cause}", fault.mend).format(
         file=file, line=line, cause=fault.what
     )
@@ -128,7 +133,10 @@ def _is_repeated(cells: Sequence[str], headings: Sequence[str]) -> bool:
 
 
 def _has_rows(cells: Sequence[str], delimiter: str, column: int) -> bool:
-    """Whether a record is several rows, because a stray quotation mark closes an open one."""
+    """Whether one CSV record has swallowed several rows.
+
+    That happens when a stray quotation mark closes an open one.
+    """
     rows = [line.split(delimiter) for line in delimiter.join(cells).split("\n")]
     ids = (row[column].strip() for row in rows if len(row) > max(column, 1))
     return len(rows) > 1 and sum(bool(_ID.fullmatch(each)) for each in ids) > 1
@@ -171,7 +179,11 @@ def _find_headings(text: str, ids: Sequence[str], file: Path) -> tuple[int, str]
 def _records(
     text: str, delimiter: str, file: Path, *, strict: bool = True
 ) -> Iterator[tuple[int, list[str]]]:
-    """Numbered CSV records. Unless `strict`, an open quotation mark swallows all further ones."""
+    """Yield the CSV records with their line numbers.
+
+    An unclosed quotation mark is an error if `strict` is set; otherwise it swallows all further
+    records.
+    """
     lines, line = io.StringIO(text, newline=None), 1
     reader = csv.reader(lines, delimiter=delimiter, skipinitialspace=True, strict=strict)
     try:

@@ -1,8 +1,8 @@
 """`Tally`: the closing count of a job that moves many images, such as a backup or a migration.
 
-A job takes `expected` from another source than the loop that does its work, such as the index or
-a listing. `Tally.of` lists what neither was done nor has a reason, so the counts always add up.
-Field names are JSON keys, below the key `tally` of the job's result.
+A job takes `expected` from a source other than the loop that does its work, such as the index or a
+listing. `Tally.of` also lists the items that were not done and have no reason, so the counts always
+add up. Field names are JSON keys, below the key `tally` of the job's result.
 """
 
 from collections import Counter
@@ -23,23 +23,23 @@ class NotDone(Frozen):
     """Items of one study that a job has not done, for one reason."""
 
     study_uid: str
-    """Empty if the study is unknown, or if the row stands for many."""
+    """The study's UID; empty if the study is unknown, or if the row stands for many studies."""
     reason: str
     count: int = 1
     item: str = ""
-    """The SOP Instance UID or the file, if the row is about one."""
+    """The SOP Instance UID or the file, if the row is about a single item."""
     is_fault: bool = True
     """False for items that are left out on purpose, such as erased ones."""
 
 
 class Tally(Frozen):
-    """`expected` is `done` plus the counts of `not_done`."""
+    """The closing count of a job: `expected` equals `done` plus the counts of `not_done`."""
 
     unit: Unit = "images"
     expected: int = 0
     done: int = 0
     not_done: tuple[NotDone, ...] = ()
-    """Faults come first."""
+    """The items that were not done, faults first."""
     complete: bool = True
     """Whether there is no fault. Otherwise, the command exits with 1."""
 
@@ -47,7 +47,10 @@ class Tally(Frozen):
     def of(
         cls, expected: int, done: int, not_done: Iterable[NotDone] = (), unit: Unit = "images"
     ) -> Self:
-        """Close the count. Items that have arrived since `expected` was counted raise it."""
+        """Build the closing count.
+
+        If items have arrived since `expected` was counted, it is raised to include them.
+        """
         rows = sorted((row for row in not_done if row.count), key=_order)
         rest = Counter[NotDone]()
         for row in rows[MAX_TALLY_ROWS:]:
@@ -60,14 +63,17 @@ class Tally(Frozen):
         return cls(unit, max(expected, explained), done, tuple(rows), complete)
 
     def summary(self, verb: str) -> str:
-        """`6 images expected: 4 exported, 1 left out, 1 failed.`, for the verb `exported`."""
+        """Sum the count up in one sentence, in which `verb` says what was done.
+
+        For example: `6 images expected: 4 exported, 1 left out, 1 failed.`
+        """
         failed = sum(row.count for row in self.not_done if row.is_fault)
         others = {"left out": self.expected - self.done - failed, "failed": failed}
         parts = [f"{self.done} {verb}", *(f"{n} {word}" for word, n in others.items() if n)]
         return f"{self._amount(self.expected)} expected: {', '.join(parts)}."
 
     def describe(self, row: NotDone) -> str:
-        """`Study 1.2.3, image 1.2.3.4: The file is damaged.`"""
+        """Describe one row, as in `Study 1.2.3, image 1.2.3.4: The file is damaged.`"""
         parts = [f"Study {row.study_uid}"] if row.study_uid else []
         if row.item:
             parts.append(f"{'file' if self.unit == 'files' else 'image'} {row.item}")

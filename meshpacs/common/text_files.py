@@ -50,8 +50,8 @@ def encoding_of(start: bytes, file: str) -> str:
 def text_lines(file: BufferedReader, name: str) -> TextIOWrapper:
     """The text of an open file, for files that are read line by line.
 
-    Bytes that are not valid become U+FFFD: in a comment they do no harm, in a value they are
-    refused with it.
+    Invalid bytes become U+FFFD. In a comment they do no harm, and a value that contains them is
+    refused.
 
     Raises:
         LocalFault: it is no text file.
@@ -150,7 +150,7 @@ _TERMS = {
 
 
 def _remedy(message: str, text: str) -> str:
-    """The remedy for a line that is not TOML."""
+    """The remedy for a line that is not valid TOML."""
     number = message.rpartition("(at line ")[2].partition(",")[0]
     lines = text.split("\n")
     line = lines[int(number) - 1] if number.isdigit() and int(number) <= len(lines) else ""

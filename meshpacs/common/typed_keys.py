@@ -12,9 +12,9 @@ def visible(text: str) -> str:
 
 
 def plain_key(text: str) -> str:
-    """A key without blanks, invisible characters and quotes around it, and with plain hyphens.
+    """Remove spaces, invisible characters and surrounding quotes from a key; use plain hyphens.
 
-    Not for passwords, in which each character counts.
+    Do not use this for passwords, in which each character counts.
     """
     if re.fullmatch(r"[\w-]*", text, re.ASCII):  # as a program sends it with each request
         return text

@@ -28,16 +28,22 @@ UNTIL_WOKEN = inf
 """The pause of a worker that runs once, and then only when it is woken."""
 
 RETRY = object()
-"""The result of a step that has no fault, but must be repeated: a member has not answered, say."""
+"""A step returns this if it must be repeated without a fault, as when a member has not answered."""
 
 RETRY_S = 2.0, 60.0
-"""The first and the longest pause of the back-off. The first is never longer than the usual one."""
+"""The first and the longest pause of the back-off.
+
+The first is never longer than the worker's usual pause.
+"""
 
 LEAST_PAUSE_S = 0.5
-"""Seconds between two steps after a fault, even if the worker is woken: the fault may do that."""
+"""Minimum seconds between two steps after a fault, even if the worker is woken.
+
+The fault itself may wake it.
+"""
 
 FAILURES = 5
-"""Failures in a row from which `health` names a worker: with `RETRY_S`, after half a minute."""
+"""Consecutive failures after which `health` names a worker; with `RETRY_S`, half a minute."""
 
 RECOVERED_S = 120.0
 """Seconds after which a retry that is still running counts as a success. Some steps never end."""
@@ -87,12 +93,12 @@ def logged(event: str, **fields: object) -> Iterator[None]:
 
 
 class _Failing(Mutable):
-    """The failures in a row of one function."""
+    """The consecutive failures of one function."""
 
     fault: MeshError
     count: int
     retried_s: float = inf
-    """When the running retry has begun."""
+    """When the running retry began."""
 
 
 class Worker:
@@ -135,9 +141,9 @@ class Worker:
         self._nursery: trio.Nursery | None = None
         self._woken = trio.Event()
         self._stepped = trio.Event()
-        """Set at the end of the next step that begins."""
+        """An event that is set when the next step to begin has ended."""
         self._failing: dict[object, _Failing] = {}
-        """By function: a step that succeeds says nothing about a task that fails."""
+        """The failures of each function: a successful step says nothing about a failing task."""
 
     @property
     def is_running(self) -> bool:
@@ -263,7 +269,10 @@ class Workers:
                 self.running.remove(worker)
 
     def problems(self, *, only_bugs: bool = False) -> Iterator[Problem]:
-        """Name the workers that keep failing. `only_bugs`: a disk's problem explains the others."""
+        """Report the workers that keep failing.
+
+        With `only_bugs`, other faults are left out, because a disk problem already explains them.
+        """
         faults = {
             worker.name: fault
             for worker in self.running

@@ -4,11 +4,11 @@ import re
 from datetime import date
 
 UNKNOWN_DATE = date(1900, 1, 1)
-"""What many systems write for a date that they do not know. Others write an earlier one."""
+"""The placeholder that many systems write for an unknown date. Others write an earlier date."""
 
 
 def day_in(text: str) -> date | None:
-    """The day of a value with the VR DA, also with dots or hyphens; None if it is invalid."""
+    """Parse a DA value, which may contain dots or hyphens; None if it is invalid."""
     found = re.fullmatch(r"(\d{4})[.-]?(\d\d)[.-]?(\d\d)", text.strip(), re.ASCII)
     try:
         return date(*map(int, found.groups())) if found else None
@@ -17,9 +17,10 @@ def day_in(text: str) -> date | None:
 
 
 def age_at(birth_date: str, study_date: str) -> str:
-    """A value for Patient's Age: in years, below two years in months, in the first month in days.
+    """Compute Patient's Age from the birth date and the study date.
 
-    It is empty if a date is invalid or a placeholder.
+    The unit is years; below two years it is months, and in the first month days. The result is
+    empty if a date is invalid or a placeholder.
     """
     born, day = day_in(birth_date), day_in(study_date)
     if born is None or day is None or not UNKNOWN_DATE < born <= day or day.year - born.year > 130:

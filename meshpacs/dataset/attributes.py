@@ -17,7 +17,7 @@ Record = dict[int, "Value"]
 """Attributes of a patient, study, series or instance, by tag. Never changed after its creation."""
 
 Value = tuple[str | Record, ...]
-"""Values of one attribute as text, also numbers and dates; for SQ one record for each item.
+"""The values of one attribute as text, even numbers and dates; for SQ, a record per item.
 
 An attribute without a value has `()`.
 """
@@ -54,7 +54,10 @@ class Attribute(Frozen):
     vr: str
     level: Level
     counted: bool = False
-    """Computed from the stored instances, such as ModalitiesInStudy; no data set has it."""
+    """Whether it is computed from the stored instances, like ModalitiesInStudy.
+
+    No data set has such an attribute.
+    """
     many: bool = False
     """Whether PS3.6 allows several values."""
     items: tuple[int, ...] = ()
@@ -62,7 +65,7 @@ class Attribute(Frozen):
 
 
 class Element(Frozen):
-    """One element that only items of sequences have."""
+    """An element that occurs only in items of sequences."""
 
     keyword: str
     tag: int
@@ -289,7 +292,7 @@ def attribute_by_keyword(keyword: str) -> Attribute | None:
 
 
 def element(tag: int) -> Attribute | Element | None:
-    """The attribute or element with this tag, also of items of sequences."""
+    """The attribute or element with this tag, including those in items of sequences."""
     return _ELEMENTS.get(tag)
 
 

@@ -103,9 +103,9 @@ class FileWindow:
         self.at += count
 
     def find(self, pattern: re.Pattern[bytes]) -> bool:
-        """Move past the next match, of at most `OVERLAP_BYTES` with what the pattern looks ahead.
+        """Move past the next match of `pattern`; returns False at the end if there is none.
 
-        Returns False at the end, if there is none.
+        A match, including the pattern's lookahead, may be at most `OVERLAP_BYTES` long.
         """
         assert self.size is not None
         while not self.ended():

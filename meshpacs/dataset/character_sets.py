@@ -1,8 +1,8 @@
 """Decodes and encodes text by Specific Character Set (PS3.3 C.12.1.1.2, PS3.5 6.1.2).
 
 Invalid text is never refused, because a study with a damaged name must still be found. Bytes that
-the declared character sets do not have are decoded with the configured default, and what that does
-not have becomes replacement characters.
+the declared character sets do not have are decoded with the configured default, and bytes that the
+default lacks too become replacement characters.
 """
 
 import codecs
@@ -91,7 +91,10 @@ OTHER_NAMES: dict[str, str] = {
     "WINDOWS1251": "cp1251",
     "WINDOWS1252": "cp1252",
 }
-"""Names that are no defined terms but stand in real files, without signs and blanks."""
+"""Codecs for names that occur in real files but are not defined terms.
+
+The keys have no punctuation or spaces.
+"""
 
 
 @lru_cache(maxsize=128)
@@ -109,7 +112,7 @@ def codec_of(term: str) -> str | None:
 
 
 def is_defined_term(term: str) -> bool:
-    """Whether a term is one of PS3.3 C.12.1.1.2, rightly spelt."""
+    """Whether a term is a defined term of PS3.3 C.12.1.1.2, correctly spelt."""
     number = term.removeprefix("ISO 2022 IR ")
     return term in CODECS or (number != term and number in {*DESIGNATIONS, "6", "13"})
 

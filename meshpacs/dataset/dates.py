@@ -18,7 +18,7 @@ _DA = re.compile(r"(\d{4})(?:(\d\d)(\d\d)|\.(\d\d)\.(\d\d))")
 """YYYYMMDD, or YYYY.MM.DD of ACR-NEMA 2.0 (PS3.5 table 6.2-1, note to DA)."""
 
 _TM = re.compile(r"(\d\d)(?::?(\d\d)(?::?(\d\d)(?:\.(\d{1,6}))?)?)?")
-"""HH, HHMM, HHMMSS or HHMMSS.F to .FFFFFF, also with the colons of ACR-NEMA 2.0."""
+"""HH, HHMM, HHMMSS or HHMMSS.F to .FFFFFF, optionally with the colons of ACR-NEMA 2.0."""
 
 _DT = re.compile(
     r"(\d{4})(?:(\d\d)(?:(\d\d)(\d\d(?:\d\d(?:\d\d(?:\.\d{1,6})?)?)?)?)?)?([+-]\d{4})?"
@@ -146,9 +146,9 @@ def _difference(us: int, value: Period, end_us: int, end: Period) -> int:
 def parse_range(vr: str, text: str) -> Range | None:
     """Parse a key `A`, `A-B`, `A-` or `-B`, with or without spaces; None if it is invalid.
 
-    A DT may have a hyphen before its offset from UTC. So a key that is one valid value is no range
-    (`2023-0500` is the year 2023 in New York). Otherwise the first hyphen counts that has a valid
-    value, or nothing, on both sides.
+    A DT may have a hyphen before its offset from UTC. So a key that is one valid value is not a
+    range (`2023-0500` is the year 2023 in New York). Otherwise the key is split at the first hyphen
+    that has a valid value, or nothing, on both sides.
     """
     parse = PARSERS[vr]
     single = parse(text)

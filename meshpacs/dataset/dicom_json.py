@@ -13,7 +13,10 @@ LONGEST_NUMBER = 100
 """Maximum length of a number. Valid ones have up to 24; Python refuses 4,300 digits."""
 
 NOT_FINITE = {"nan": "NaN", "inf": "Infinity", "-inf": "-Infinity"}
-"""JSON has no such numbers. As these texts, JavaScript, Java, C# and Python read them."""
+"""The texts for infinity and NaN, which JSON lacks.
+
+JavaScript, Java, C# and Python can all parse these texts.
+"""
 
 
 def tag_text(tag: int) -> str:
@@ -67,7 +70,10 @@ def _described(tag: int) -> tuple[str, str, bool]:
 
 
 def json_value(vr: str, item: str | Record) -> JsonValue:
-    """One value of an attribute; None for an invalid number, at which clients fail (pydicom)."""
+    """Convert one value of an attribute for JSON.
+
+    An invalid number becomes None, because it makes clients such as pydicom fail.
+    """
     if not isinstance(item, str):
         return dicom_json(item)
     if vr == "PN":

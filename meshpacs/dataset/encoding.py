@@ -19,7 +19,7 @@ from meshpacs.dataset.character_sets import ESCAPE, Charset, charset, encode_tex
 
 
 class MalformedIdentifier(PeerFault):
-    """An identifier is no valid data set. The request is answered with a failure."""
+    """An identifier is not a valid data set. The request is answered with a failure."""
 
 
 class OversizedIdentifier(MalformedIdentifier):
@@ -77,7 +77,10 @@ def write_element(tag: int, vr: str, raw: bytes, *, explicit: bool) -> bytes:
 
 
 def element_header(tag: int, length: int, vr: bytes = b"") -> bytes:
-    """The little-endian header of an element; without a VR also of an item or a delimiter."""
+    """The little-endian header of an element.
+
+    Without a VR, it also serves for an item or a delimiter.
+    """
     if not vr:
         return struct.pack("<HHL", tag >> 16, tag & 0xFFFF, length)
     if vr in LONG_VRS:
@@ -148,7 +151,7 @@ class DataSetLimits(Frozen):
 
     size_bytes: int = limits.MAX_IDENTIFIER_BYTES
     elements: int = MAX_IDENTIFIER_ELEMENTS
-    """Including those in sequences."""
+    """The number of elements, including those in sequences."""
     items: int = limits.MAX_VALUES_PER_KEY
     """Items of one sequence."""
 
@@ -421,7 +424,7 @@ def _encode_value(vr: str, value: Value, terms: tuple[str, ...]) -> bytes:
 
 
 def _empty_if_too_long(vr: str, raw: bytes) -> bytes:
-    """Drop a value that is too long for its VR, as a part of it would be another value."""
+    """Drop a value that is too long for its VR, since truncating it would change its meaning."""
     return raw if len(raw) <= MAX_SHORT_VALUE_BYTES or vr.encode("ascii") in LONG_VRS else b""
 
 

@@ -7,8 +7,8 @@ skips the attributes of single frames at once, because an image may have 100,000
 
 Real files have errors, which are tolerated: implicit VR instead of explicit and vice versa, in the
 whole data set, in items of a sequence or in one element; unknown VRs (read with a 16-bit length),
-also blanks or signs; sequences with VR UN; delimiters after a known length; odd lengths; tags in
-wrong order; zeros after the last element; anything after the pixels, which is not read.
+even spaces or punctuation; sequences with VR UN; delimiters after a known length; odd lengths; tags
+in wrong order; zeros after the last element; anything after the pixels, which is not read.
 """
 
 import math
@@ -38,8 +38,11 @@ FRAMES = 0x5200_9230
 END_OF_FRAMES = re.compile(
     rb"\xfe\xff\xdd\xe0\0\0\0\0(?=\0\x54|[\0-\xfe]\x60|\xe0\x7f|\xfa\xff|\xfc\xff)"
 )
-"""A delimiter of a sequence before a group that follows the frames: waveforms, overlays, pixels,
-signatures or padding. Within the frames only lower groups follow one."""
+"""Matches the sequence delimiter that ends the per-frame attributes.
+
+It precedes a group that follows the frames: waveforms, overlays, pixels, signatures or padding.
+Within the frames, only lower groups follow a delimiter.
+"""
 
 FALSE_ENDS = 64
 ELEMENTS_AFTER_FRAMES = 1_024
@@ -53,7 +56,7 @@ ITEM_HEAD = b"\xfe\xff\x00\xe0"
 """The tag of an item, in little endian."""
 
 ITEM_BYTES = 64
-"""Size that an item counts as besides its values: that of an empty dictionary."""
+"""Bytes counted for an item in addition to its values: the size of an empty dictionary."""
 
 MAX_NESTING_CHECK_BYTES = 1024 * 1024
 """Largest value with an unknown VR that is checked for nested sequences."""
@@ -308,7 +311,7 @@ class Scanner(Mutable):
         self.window.skip(length)
 
     def _spend(self, size: int, elements: int = 0) -> None:
-        """Add to what was scanned, whose limits bound the time of a scan."""
+        """Add to the bytes and elements scanned, whose limits bound the time of a scan."""
         self.scanned += size
         self.elements += elements
         if self.elements > MAX_HEADER_ELEMENTS:
@@ -445,7 +448,7 @@ class Scanner(Mutable):
         self._spend(inner.scanned - self.scanned, inner.elements - self.elements)
 
     def check_items(self) -> None:
-        """Check the window as the value of a sequence in implicit VR. Returns nothing."""
+        """Check that the window's bytes are a valid sequence value in implicit VR."""
         nothing = charset((), self.default)
         outside = _Elements(self.window.size, False, "<", nothing, {}, {})
         first = _Items(self.window.size, False, "<", nothing, {}, None)
@@ -478,15 +481,15 @@ def is_explicit(head: bytes, transfer_syntax: str) -> bool:
 
 
 def has_explicit_items(head: bytes) -> bool:
-    """Whether an item in a data set with explicit VR has it, too; `head` is its first six bytes.
+    """Whether an item in an explicit VR data set uses explicit VR too.
 
-    Some writers switch to implicit VR inside sequences.
+    `head` is the item's first six bytes. Some writers switch to implicit VR inside sequences.
     """
     return has_letters(head[4:6]) or head[:2] in _DELIMITERS
 
 
 def has_letters(vr: bytes) -> bool:
-    """Whether these two bytes can be a VR, also an unknown one."""
+    """Whether these two bytes can be a VR, even an unknown one."""
     return vr.isalpha() and vr.isupper()
 
 

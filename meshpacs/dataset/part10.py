@@ -79,7 +79,7 @@ def check_syntax(uid: str) -> str:
 
 
 def file_meta_of(head: Head, *, directory: bool = False) -> FileMeta:
-    """`read_file_meta` if no more bytes will come, so that it decides or refuses."""
+    """Like `read_file_meta`, for when no more bytes will come: it returns a result or refuses."""
     meta = read_file_meta(head, whole=True, directory=directory)
     assert meta is not None
     return meta
@@ -167,7 +167,7 @@ def _apparent_syntax(first: Head) -> str:
 
 
 def _syntax_of_first_elements(head: Head) -> str | None:
-    """The transfer syntax in which a file begins with elements; None if it does in none."""
+    """The transfer syntax in which a file's first bytes parse as elements, or None."""
     for syntax in (uids.EXPLICIT_LITTLE, uids.EXPLICIT_BIG, uids.IMPLICIT_LITTLE):
         if _begins_with_elements(head, syntax):
             return syntax
@@ -219,7 +219,10 @@ def make_file_meta(
 
 @lru_cache(maxsize=64)
 def _around_sop_uid(sop_class: str, transfer_syntax: str) -> tuple[bytes, bytes]:
-    """The elements of file meta information that the instances of a series share."""
+    """The file meta elements before and after the SOP Instance UID.
+
+    The instances of a series share them.
+    """
     return (
         _element(0x0002_0001, "OB", b"\0\1")
         + _element(0x0002_0002, "UI", sop_class.encode("ascii")),

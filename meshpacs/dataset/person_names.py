@@ -84,7 +84,7 @@ def _fold_component(text: str) -> str:
 
 
 def spellings(text: str) -> frozenset[str]:
-    """A folded text, also as it is written without umlauts: `muller` and `mueller` for Müller."""
+    """The folded text, and its transliteration of umlauts: `muller` and `mueller` for Müller."""
     return frozenset((fold_text(text), fold_text(_transliterated(text))))
 
 
@@ -113,7 +113,10 @@ def are_similar_names(one: str, other: str) -> bool:
 
 
 def _words(name: str) -> list[set[str]]:
-    """Of each group, the words of family, given and middle name, with `ue` as `u`."""
+    """For each group of a name, the words of its family, given and middle name.
+
+    Transliterated umlauts are reduced, so `ue` becomes `u`.
+    """
     groups = (" ".join(group.split("^")[:3]).replace("'", "") for group in fold_groups(name))
     return [set(re.findall(r"\w+", TRANSLITERATED.sub("", group))) for group in groups]
 

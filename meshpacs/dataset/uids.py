@@ -63,7 +63,7 @@ _NAMES = {uid: keyword for keyword, uid in SYNTAX_KEYWORDS.items()}
 KEY_OBJECT_SELECTION = "1.2.840.10008.5.1.4.1.1.88.59"
 
 DEFLATED_SYNTAXES = frozenset({DEFLATED, "1.2.840.10008.1.2.4.95", "1.2.840.10008.1.2.4.205"})
-"""Transfer syntaxes whose data set is deflated (PS3.5 annex A): also JPIP Referenced ones."""
+"""Transfer syntaxes whose data set is deflated, including JPIP Referenced ones (PS3.5 annex A)."""
 
 LITTLE_ENDIAN_SYNTAXES = (EXPLICIT_LITTLE, IMPLICIT_LITTLE)
 """Transfer syntaxes that practically all DICOM software supports, best first."""
@@ -110,7 +110,7 @@ def new_uid() -> str:
 
 
 def uid_from(name: str) -> str:
-    """The UID that a name always gives (PS3.5 B.2)."""
+    """Derive a UID from a name; the same name always gives the same UID (PS3.5 B.2)."""
     return f"2.25.{uuid.uuid5(uuid.NAMESPACE_OID, name).int}"
 
 

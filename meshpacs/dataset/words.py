@@ -25,7 +25,11 @@ _WORD_OF_KINDS = re.compile("sm*|l[lm]*")
 
 @lru_cache(maxsize=8192)
 def _kind(character: str) -> str:
-    """`m`: a mark, `s`: a word by itself, `l`: another letter or a digit, space: anything else."""
+    """Classify a character for `_WORD_OF_KINDS`.
+
+    `m` is a combining mark, `s` a character that is a word by itself, `l` any other letter or
+    digit, and a space anything else.
+    """
     category = unicodedata.category(character)[0]
     if category == "M" or character in "\uff9e\uff9f":  # the voicing marks of half-width kana
         return "m"
