@@ -1,4 +1,4 @@
-"""The codecs that every node has: zstd, alone or with the bytes of 16-bit pixels apart.
+"""The codecs that every node has: zstd, alone or after splitting 16-bit pixels into byte planes.
 
 Nothing here reads a header, so any bytes come back as they were. The functions take a few
 milliseconds for a chunk: call them in a thread.
@@ -41,18 +41,21 @@ class Codec(IntEnum):
     JPEG_LS = 3
     """See `jpeg_ls.py`."""
     DICTIONARY = 4
-    """`BYTE_PLANES`, with those of another chunk as zstd's dictionary; see `dictionaries.py`."""
+    """Like `BYTE_PLANES`, with the byte planes of another chunk as zstd's dictionary.
+
+    See `dictionaries.py`.
+    """
 
 
 class Undecodable(PeerFault):
-    """A compressed chunk is invalid, or has another size than its manifest says."""
+    """A compressed chunk is invalid, or its size differs from the one in its manifest."""
 
     def __init__(self) -> None:
         super().__init__("A compressed chunk is invalid.")
 
 
 def compress(chunk: Buffer) -> tuple[Codec, Buffer]:
-    """Compress a chunk with the codec that is best for a sample; with `NONE` if none gains."""
+    """Compress a chunk with the codec that works best on a sample; `NONE` if no codec helps."""
     step = max(SAMPLE_BYTES, len(chunk) // SAMPLES & ~1)
     sample = b"".join(chunk[at : at + SAMPLE_BYTES] for at in range(0, len(chunk), step))
     size, codec = min((len(_encode(c, sample)), c) for c in (Codec.ZSTD, Codec.BYTE_PLANES))
@@ -82,7 +85,7 @@ def _prefix(dictionary: bytes) -> tuple[zstd.ZstdDict, int]:
 
 
 def decompress(codec: int, data: Buffer, size_bytes: int, dictionary: bytes = b"") -> Buffer:
-    """Decode a chunk that must have this size. Whatever `data` says, no more is produced.
+    """Decode a chunk that must have this size. No more bytes are produced, whatever `data` says.
 
     Raises:
         Undecodable: it is not exactly one zstd frame of this size, has another codec, or lacks its

@@ -34,7 +34,7 @@ ZSTD_LEAD = 3
 a transfer, too."""
 
 FAST_LINK_BYTES_S = 80_000_000
-"""From this speed on nothing is compressed: a node stores hardly faster."""
+"""The link speed from which nothing is compressed: a node can hardly store data faster."""
 
 JPEG_LS_SAVING = 0.3
 """The share of zstd's result that JPEG-LS is expected to save (measured: 0.15 to 0.5)."""
@@ -56,7 +56,7 @@ class Codecs:
         self._threads = trio.CapacityLimiter(CHUNK_CODEC_THREADS)
         self._pool = DecoderPool(COMMAND, CHUNK_CODEC_TIMEOUT_S)
         self._turn = trio.Lock()
-        """One job at a time, so that none waits for a second process to start."""
+        """Allows one job at a time, so that none waits for a second process to start."""
         self._answered_s = self._failed_s = self._started_s = -math.inf
 
     @property
@@ -145,7 +145,7 @@ class Codecs:
 
 
 class Compressor:
-    """Compresses the chunks of one link as far as that does not leave it idle."""
+    """Compresses the chunks of one link, as long as that does not leave the link idle."""
 
     def __init__(self, codecs: Codecs) -> None:
         self._codecs = codecs
@@ -159,14 +159,20 @@ class Compressor:
         self._dictionaries = DictionaryTable()
 
     def gains(self, offered: Collection[int], link_bytes_s: int) -> bool:
-        """Whether to compress for a receiver with these codecs. An unknown speed, 0, is low."""
+        """Whether compression pays off for a receiver with these codecs and this link speed.
+
+        An unknown speed, 0, counts as slow.
+        """
         fast_bytes_s = min(self._codecs.zstd_speed.bytes_s / ZSTD_LEAD, FAST_LINK_BYTES_S)
         return link_bytes_s < fast_bytes_s and all(codec in offered for codec in ZSTD_CODECS)
 
     async def compress(
         self, chunk: Buffer, offered: Collection[int], link_bytes_s: int, series: int = 0
     ) -> tuple[Codec, Buffer]:
-        """Compress the next chunk, if `gains`. With a `series` it has or becomes a dictionary."""
+        """Compress the next chunk. Call this only if `gains` says so.
+
+        With a `series`, the chunk uses the dictionary of that series, or becomes it.
+        """
         dictionary = self._dictionaries.get(series) if Codec.DICTIONARY in offered else None
         codec, data = await self._codecs.zstd(chunk, dictionary)
         if codec is not Codec.NONE and self._dictionaries.takes(series, len(chunk)):

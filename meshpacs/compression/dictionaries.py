@@ -15,7 +15,7 @@ from meshpacs.compression.codecs import LARGEST_SHARE, Buffer, Codec, compress, 
 T = TypeVar("T")
 
 TRIAL_EVERY = 16
-"""Of so many chunks of a series, one is compressed both with and without the dictionary."""
+"""One in this many chunks of a series is compressed both with and without the dictionary."""
 
 USEFUL_SHARE = 0.98
 """A dictionary is used if it shrinks the result to this share. For CT it only costs time."""
@@ -32,7 +32,10 @@ class DictionaryTable(Generic[T]):
         return self._kept[series][1] if series in self._kept else None
 
     def takes(self, series: int, size_bytes: int) -> bool:
-        """Whether a compressed chunk of this size becomes a dictionary. Series 0 has none."""
+        """Whether a compressed chunk of this size becomes the dictionary of its series.
+
+        Series 0 never has a dictionary.
+        """
         return bool(series) and series not in self._kept and size_bytes >= MIN_DICTIONARY_BYTES
 
     def add(self, series: int, size_bytes: int, dictionary: T) -> None:
@@ -76,6 +79,6 @@ class ReceivedDictionary:
         self._checked.set()
 
     async def wait(self) -> bytes:
-        """Wait for what `set` provides."""
+        """Wait for the chunk that `set` provides."""
         await self._checked.wait()
         return self._chunk

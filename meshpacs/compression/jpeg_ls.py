@@ -24,7 +24,10 @@ HEAD = struct.Struct(">IHHBBIB")
 PIXEL_DATA, PIXEL_HEADER_BYTES = b"\xe0\x7f\x10\x00", 12
 
 SAMPLE_VALUES = 32 * 1024
-"""Values from the middle by which the layout is estimated: rows can have half as many."""
+"""The number of values, from the chunk's middle, by which the layout is estimated.
+
+A row can have up to half as many.
+"""
 
 LEAST_COLUMNS = 16
 CANDIDATES = 8
@@ -98,7 +101,7 @@ def _is_valid(layout: Layout) -> bool:
 
 
 def _estimate(chunk: bytes) -> Layout | None:
-    """The layout in which neighbours differ least."""
+    """Estimate the layout: the one in which neighbouring pixels differ least."""
     tag = chunk.rfind(PIXEL_DATA, 0, len(chunk) // 2)  # the last one: an icon has pixels, too
     start = 0 if tag < 0 else tag + PIXEL_HEADER_BYTES
     if len(chunk) - start < 16 * LEAST_COLUMNS:
@@ -168,5 +171,5 @@ def _describe(image: Any, layout: Layout, syntax: int) -> None:
 
 
 def _as_bytes(text: str) -> bytes:
-    """GDCM's Python binding returns bytes as text."""
+    """Convert a result of GDCM's Python binding, which returns bytes as text."""
     return text.encode("utf-8", "surrogateescape")

@@ -1,7 +1,7 @@
 """The process that runs JPEG-LS for chunks: `python -m meshpacs.compression.worker`.
 
-It has the limits of `transcoding/worker.py`. It is not one of those processes, because there a
-chunk would wait for a long video, and they take several times as long to start.
+It has the limits of `transcoding/worker.py`. It is separate from the decoder processes, because
+there a chunk could wait for a long video, and because they take several times as long to start.
 """
 
 from meshpacs.common.structs import Frozen

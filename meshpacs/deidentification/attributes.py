@@ -1,7 +1,7 @@
 """Builds a new data set of the attributes that a rule allows, at every depth.
 
-Nothing is copied because it is unknown. A value is treated by the VR that the dictionary has for
-its tag, whatever the file claims, and passes only if it has the form of that VR.
+An unknown attribute is never copied. A value is treated by the VR that the dictionary has for its
+tag, whatever the file claims, and passes only if it has the form of that VR.
 """
 
 import re
@@ -41,7 +41,10 @@ FORMS = {
     "TM": re.compile(r"([01]\d|2[0-3])(:?[0-5]\d(:?[0-6]\d(\.\d{0,6})?)?)?", re.ASCII),
     "AS": AGE,
 }
-"""Values that stay if they have this form, and are emptied otherwise."""
+"""The valid form of each of these VRs.
+
+A value stays if it has this form, and is emptied otherwise.
+"""
 
 _MAY_HAVE_WORDS = (TEXTS | {"SQ"}) - {*FORMS, "DA", "DT", "UI"}
 
@@ -120,7 +123,10 @@ class Cleaner:
         return new
 
     def _hide_birth_and_great_age(self, item: Attributes, new: dict[int, bytes]) -> None:
-        """Replace those `new` values of a content item that its concept name or unit rules out."""
+        """Replace the `new` values of a content item that would reveal a birth date or a great age.
+
+        They are recognized by the item's concept name or unit.
+        """
         value, meaning = _code_in(item, "ConceptNameCodeSequence")
         is_birth = value in rules.BIRTH_CODES or bool(_BIRTH.search(meaning))
         is_age = value in rules.AGE_CODES or bool(_AGE.search(meaning))
@@ -214,7 +220,10 @@ class Cleaner:
         )
 
     def _code_meaning(self, item: Attributes, text: str) -> str:
-        """The standard's meaning stays whole: `X matter` would name the patient White."""
+        """Clean a Code Meaning, but keep it whole if it is the standard's meaning of the code.
+
+        Otherwise `X matter` would reveal that the patient is called White.
+        """
         cleaned = self.words.clean(text, "", None)
         is_whole = cleaned == text or vocabulary.is_code_meaning(
             item.text("CodingSchemeDesignator"), item.text("CodeValue"), text
@@ -231,7 +240,7 @@ def _code_in(item: Attributes, keyword: str) -> tuple[str, str]:
 
 
 def _exceeded_age(measured: Attributes, *, is_age: bool) -> str:
-    """`OLDEST` in the unit of a measurement, if that is a longer time; else empty."""
+    """If a measurement exceeds `OLDEST` years, return that limit in its unit; else empty."""
     unit, _ = _code_in(measured, "MeasurementUnitsCodeSequence")
     in_a_year = rules.UNITS_IN_A_YEAR.get(unit, int(is_age and unit not in {"h", "min", "%"}))
     limit, numbers = int(OLDEST * in_a_year), measured.text("NumericValue").split("\\")
@@ -249,7 +258,10 @@ def _action(tag: int) -> Action:
 
 @lru_cache(maxsize=1024)
 def _is_registered(uid: str) -> bool:
-    """Whether a UID is the standard's. Some devices put dates or serials below its root."""
+    """Whether the standard defines a UID.
+
+    Some devices put dates or serial numbers below the standard's root.
+    """
     return bool(re.fullmatch(r"(\.[0-9]{1,4}){1,10}", uid[len(STANDARD_ROOT) - 1 :])) and (
         len(uid) <= 34 or bool(UID(uid).keyword)
     )

@@ -1,4 +1,4 @@
-"""`PatientDates`: shifts dates, and hides those that tell the shift, the birth or a great age."""
+"""`PatientDates`: shifts dates, and hides those that reveal the shift, the birth or a great age."""
 
 import re
 from datetime import date, timedelta
@@ -6,24 +6,27 @@ from datetime import date, timedelta
 from meshpacs.dataset.ages import age_at, day_in
 
 OLDEST = 90
-"""Maximum age in years; greater ones are given as this (45 CFR 164.514(b)(2))."""
+"""Maximum age in years; greater ages are reported as this one (45 CFR 164.514(b)(2))."""
 
 DUMMY_DATE = "19000101"
-"""Replaces a date that must not be shifted. Many attributes may not be empty."""
+"""Replaces a date that must not be shifted, since many attributes must not be empty."""
 
 AGE = re.compile(r"\d{1,3}[DWMY]", re.ASCII)
 
 _DATE = re.compile(r"(\d{4})(\d\d)?(\d\d)?((?:\d\d){0,3}(?:\.\d{1,6})?(?:[+-]\d{4})?)", re.ASCII)
 
 _REAL_YEARS = range(1905, 2099)
-"""Dates outside are placeholders, such as 1899-12-30, 1904-01-01 and 9999-12-31."""
+"""The plausible years.
+
+Dates outside them are placeholders, such as 1899-12-30, 1904-01-01 and 9999-12-31.
+"""
 
 _EPOCHS = {date(1969, 12, 31), date(1970, 1, 1), date(1980, 1, 1)}
-"""What clocks say that were never set. Others begin on 1 January of any year."""
+"""Dates shown by clocks that were never set. Other such clocks start on 1 January of any year."""
 
 
 def capped(age: str) -> str:
-    """A valid value with the VR AS, at most `OLDEST` years."""
+    """Limit an age to `OLDEST` years, and return it as a valid value with the VR AS."""
     return f"{OLDEST:03}Y" if age[-1] == "Y" and int(age[:-1]) > OLDEST else age
 
 
@@ -39,14 +42,17 @@ class PatientDates:
         """The stated age, or else the one that follows from the birth date; not capped."""
 
     def telling_numbers(self) -> set[str]:
-        """The year of birth and an age above `OLDEST`, as words that no prose may keep."""
+        """The numbers that free text must not keep.
+
+        They are the year of birth, and an age above `OLDEST`.
+        """
         numbers = {str(self._born.year)} if self._born else set()
         if self.age and capped(self.age) != self.age:
             numbers |= {self.age[:-1], self.age[:-1].lstrip("0")}
         return numbers
 
     def birth_digits(self) -> set[str]:
-        """The birth date as a number or code would have it, in the usual orders."""
+        """The birth date's digits in the usual orders, as a number or code may contain them."""
         if self._born is None:
             return set()
         year, month, day = self._born.isoformat().split("-")
@@ -69,7 +75,10 @@ class PatientDates:
         return (real - self._shift).isoformat().replace("-", "")[:digits] + rest
 
     def _tells_birth(self, day: date) -> bool:
-        """A study on the day of birth keeps its dates: the age tells as much."""
+        """Whether a date would reveal the birth date, or an age above `OLDEST`.
+
+        A study on the day of birth keeps its dates, because the age reveals as much.
+        """
         if day == self._born:
             return day != self._study
         if self._study is None or day.year not in _REAL_YEARS:

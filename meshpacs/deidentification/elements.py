@@ -40,7 +40,7 @@ class Attributes(dict[int, Value]):
     def __init__(self, charset: Charset, blocks: dict[int, Block | None]) -> None:
         self.charset = charset
         self.blocks = blocks
-        """The private blocks by their creator's tag, also those of enclosing data sets."""
+        """The private blocks by their creator's tag, including those of enclosing data sets."""
         self.listed: dict[int, tuple[str, Rule]] = {}
         """Creator and rule of each private attribute. Those without a rule are not read."""
         self.has_private = False
@@ -73,7 +73,9 @@ class Attributes(dict[int, Value]):
 
 
 def read_attributes(data: bytes | bytearray, syntax: str, default_codec: str) -> Attributes:
-    """Read a data set that is not deflated, except unknown sequences and unlisted private values.
+    """Read a data set that is not deflated.
+
+    Unknown sequences and unlisted private values are skipped.
 
     Raises:
         Refused: it is malformed.

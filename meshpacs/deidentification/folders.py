@@ -1,4 +1,4 @@
-"""De-identifies the files of a folder, without a node. A later run does only what has changed."""
+"""De-identifies the files of a folder, without a node. A later run handles only the changes."""
 
 import hashlib
 import os
@@ -106,7 +106,10 @@ class Folders:
         await self.review.do(partial(store.set_settings, is_ready=True))
 
     async def pseudonyms(self) -> list[PseudonymRow]:
-        """The table of pseudonyms, also of originals that are gone: their copies may be in use."""
+        """The table of pseudonyms.
+
+        It includes originals that are gone, because their copies may still be in use.
+        """
 
         def sightings(con: Connection) -> Iterator[Sighting]:
             query = "SELECT study, patient, name, birth_date FROM people ORDER BY study, name"
@@ -150,7 +153,7 @@ class Folders:
         return await trio.to_thread.run_sync(read)
 
     async def write(self) -> Written:
-        """Write the copies as the review says, and remove those that it leaves out by now."""
+        """Write the copies as the review says, and remove those that it now leaves out."""
         result, plans = Written(), await self.review.plans(SCOPE)
         self.review.done = 0
         self.review.total = sum(len(plan.instances) for plan in plans if not plan.series.why)
@@ -172,7 +175,10 @@ class Folders:
     async def _write(
         self, result: Written, job: tuple[store.Plan, store.Instance]
     ) -> tuple[str, str, bytes]:
-        """Write a file unless it is there. Returns a note by which the next run knows that."""
+        """Write a de-identified file unless it is up to date.
+
+        Returns a note from which the next run can tell that it is.
+        """
         plan, instance = job
         path, series = self._path(plan, instance), plan.series
         words = sorted(plan.ticked), sorted(plan.unticked or ())
@@ -218,7 +224,10 @@ def _identity(patient: PatientId, study_uid: str) -> PatientId:
 
 
 def _forget_series_without_people(con: Connection) -> None:
-    """Have the series of release 0.3.0 inspected again. The decisions about them stay."""
+    """Forget the series that release 0.3.0 inspected, so that they are inspected again.
+
+    The decisions about them are kept.
+    """
     con.execute("DELETE FROM series WHERE why IS NULL AND id NOT IN (SELECT series FROM people)")
 
 

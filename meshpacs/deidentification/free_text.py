@@ -16,7 +16,10 @@ _MONTH = r"""(?: jan(?:uary?|uari|vier)? | j(?:ä|ae)n(?:ner)?
     ) (?![^\W\d_]) \.?"""
 
 _DAY = r"(?:(?<![^\W_])\d\d? | (?<!\d)\d\d)"
-"""One digit after a letter is a weighting or a vertebra, as in `T1 MARS`."""
+"""The day in a date.
+
+One digit after a letter is not a day but a weighting or a vertebra, as in `T1 MARS`.
+"""
 
 _GREAT = r"(?<!\d)(?<!\d[.,]) (?:0?9[1-9]|1[01]\d) (?:[.,]\d)? (?!\d)"
 
@@ -35,7 +38,10 @@ _NEVER = re.compile(
     """,
     re.VERBOSE | re.IGNORECASE,
 )
-"""Runs of five digits, dates and telephone numbers. Their short parts would pass as words."""
+"""Text that never passes: runs of five digits, dates and telephone numbers.
+
+Their short parts would otherwise pass as words.
+"""
 
 _BIRTH_OR_GREAT_AGE = re.compile(
     rf"""({_GREAT}) (?= [ _-]{{0,3}} (?: years? | yrs? | y/?o[mf]? | [yj] | j(?:a|ä|ae)hr\w* | ans
@@ -48,7 +54,10 @@ _BIRTH_OR_GREAT_AGE = re.compile(
     """,
     re.VERBOSE | re.IGNORECASE,
 )
-"""Ages above 90 and birth dates, of anybody. The one group that matches never passes."""
+"""Matches ages above 90 and birth dates, of any person.
+
+The text of the one regex group that matches never passes.
+"""
 
 _RUNS = re.compile(r"\d+|\D+")
 _CONTROLS = re.compile("[\0-\x08\x0b\x0e-\x1f\x7f-\x9f]")
@@ -69,10 +78,10 @@ class WordFilter:
         unticked: Collection[str] | None = (),
         numbers: Collection[str] = (),
     ) -> None:
-        """`own` are the patient's names and IDs, and `numbers` tell the patient's age.
+        """`own` are the patient's names and IDs, and `numbers` would reveal the patient's age.
 
-        `ticked` words pass. So do those of the vocabulary unless they are `unticked`, where None
-        stands for all. All words are folded.
+        `ticked` words pass. So do the words of the vocabulary, unless they are `unticked`; None
+        unticks all of them. All words are folded.
         """
         forms = (form for value in own for form in spellings(value))
         self._own = {word for form in forms for word in split_words(form)}
@@ -82,7 +91,10 @@ class WordFilter:
         """For each word that needs a tick: an attribute's keyword, and the text around it."""
 
     def clean(self, text: str, keyword: str, known: Collection[str] | None = ()) -> str:
-        """The text as it may leave. `known` words need no tick; None stands for all words."""
+        """Return the text with every word that may not leave replaced by `X`.
+
+        `known` words need no tick; None means that no word needs one.
+        """
         text = _CONTROLS.sub(" ", text)
         # An X in a value that other patients have whole would tell this one's name or age.
         if not vocabulary.is_device(keyword, text):
@@ -111,7 +123,10 @@ class WordFilter:
         return _replaced(text, unticked)
 
     def is_own(self, word: str) -> bool:
-        """Whether a word is the patient's, also with digits or inflected: `meier2`, `annas`."""
+        """Whether a word is one of the patient's names or IDs.
+
+        Forms with digits or endings count too: `meier2`, `annas`.
+        """
         return word in self._own or any(
             (len(run) > 2 and run in self._own)
             or (len(run) > 3 and run[-1] == "s" and run[:-1] in self._own)

@@ -27,7 +27,7 @@ SLICES = frozenset({"2", "2.1", "2.2", "4", "4.1", "4.4", "20", "128", "128.1", 
 """CT, MR, NM and PET, by the end of their SOP Class UIDs."""
 
 GRIDS = frozenset({"30", "66.4", "66.7", "481.2"})
-"""Parametric maps, segmentations and RT Dose: computed values, which are no pictures."""
+"""Parametric maps, segmentations and RT Dose: computed values, not pictures."""
 
 HEAD_WORDS = frozenset(
     """head brain skull face neck headneck orbit sinus jaw wholebody kopf schadel schaedel hirn
@@ -51,7 +51,7 @@ CAN_DECODE, CAN_RENDER = installed(), can_render()
 
 
 def inspect(data: bytes, job: Inspection, check: CheckSize) -> Findings:
-    """Find the words and the picture of an instance, or why it must be left out.
+    """Find the words and the picture of an instance, or the reason to leave it out.
 
     Raises:
         Refused: it cannot be read.
@@ -184,7 +184,7 @@ def _refusal(source: Attributes, syntax: str) -> Why | None:
 
 
 def _may_have_text(source: Attributes, pixels: Pixels) -> bool:
-    """Whether an image may have burned-in text: all but a scanner's reconstructions may.
+    """Whether an image may have burned-in text. Any image but a scanner's reconstruction may.
 
     Burned In Annotation counts only if it says YES: most images with text lack it.
     """

@@ -29,12 +29,15 @@ class Why(StrEnum):
 
 
 class Inspection(Frozen, tag=True):
-    """Find what a person must review in a data set. The answer is `Findings`, as MessagePack."""
+    """Find the parts of a data set that a person must review.
+
+    The answer is `Findings`, as MessagePack.
+    """
 
     source: str
     """Transfer syntax of the data set."""
     codec: str
-    """The codec for text that its declared character set does not have."""
+    """The codec for bytes that the declared character set does not have."""
     has_vocabulary: bool = True
 
 
@@ -50,7 +53,7 @@ class Cleaning(Frozen, tag=True):
     is_checked: bool = False
     """Whether OCR or a person has looked for text in the pixels."""
     unticked: frozenset[str] | None = frozenset()
-    """Words that the vocabulary may not pass; None for all."""
+    """Words of the vocabulary that must not pass; None stands for all of them."""
 
 
 class TextSearch(Frozen, tag=True):
@@ -64,17 +67,17 @@ Job = Inspection | Cleaning | TextSearch
 
 
 class FoundText(Frozen):
-    """What OCR has found in one picture. It is sent and stored as JSON."""
+    """The text that OCR has found in one picture. It is sent and stored as JSON."""
 
     read: tuple[Box, ...] = ()
     doubtful: tuple[Box, ...] = ()
-    """Lines that it cannot read, as in other scripts, or that are large enough to be anatomy."""
+    """Lines that OCR cannot read, as in other scripts, or that are large enough to be anatomy."""
     is_reduced: bool = False
     """Whether the picture is smaller than the image, so that small text may have been missed."""
 
 
 class Series(Frozen):
-    """What the instances of one series and image size have in common."""
+    """The properties shared by the instances of one series and image size."""
 
     study_uid: str = ""
     series_uid: str = ""
@@ -101,7 +104,7 @@ class Picture(Frozen):
 
 
 class Findings(Frozen):
-    """What an inspection has found in one instance."""
+    """The result of inspecting one instance."""
 
     why: Why | None = None
     """The reason, if the instance cannot be de-identified."""

@@ -1,8 +1,9 @@
 """The key of `meshpacs deidentify` in a file, as 64 hexadecimal digits.
 
 Any 32 bytes are a key, so a mistyped one would give other pseudonyms without an error. A new key
-therefore begins with a mark and ends with a checksum: if only one of both is right, it is mistyped.
-Keys with neither come from release 0.3.0 or from other programs, and are used as they are.
+therefore begins with a mark and ends with a checksum: if only one of the two is right, the key is
+mistyped. Keys with neither come from release 0.3.0 or from other programs, and are used as they
+are.
 """
 
 import hashlib

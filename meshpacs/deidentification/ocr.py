@@ -13,13 +13,19 @@ if TYPE_CHECKING:
 
 MIN_SCORE = 0.5
 MIN_CHARACTERS = 2
-"""Minimum text length: the detector takes anatomy for letters, and one is mostly a side marker."""
+"""Minimum characters of a line that counts as text.
+
+The detector mistakes anatomy for letters, and a single letter is usually a side marker.
+"""
 
 MAX_HEIGHT = 1 / 6
-"""Maximum height of a line that is masked unseen, as a fraction of the image."""
+"""Maximum height of a line that is masked without review, as a fraction of the image."""
 
 MIN_ASPECT = 1.7
-"""Minimum length of an unreadable line, in its heights. Shorter shapes are mostly anatomy."""
+"""Minimum length of an unreadable line, in multiples of its height.
+
+Shorter shapes are usually anatomy.
+"""
 
 WHOLE = 1024
 """The longest side of a picture that is read in one piece."""
@@ -35,10 +41,10 @@ Span = tuple[int, int]
 """The start and end of a tile, along one side."""
 
 Line = tuple[Sequence[Sequence[float]], str, float]
-"""The corners of a line of text in a picture, what was read, and its score."""
+"""A line of text in a picture: its corners, the text that was read, and its score."""
 
 Reader = Callable[["Image"], Iterable[Line]]
-"""Returns all lines that are detected in a picture, also those that cannot be read."""
+"""Returns all lines that are detected in a picture, even those that cannot be read."""
 
 
 def load_reader() -> Reader:
@@ -78,7 +84,10 @@ def search(read: Reader, file: bytes, columns: int, rows: int) -> FoundText:
 
 
 def _lines(read: Reader, picture: "Image") -> Iterator[Line]:
-    """A large picture is read twice: reduced for large text, and in tiles for small text."""
+    """Yield the lines of text in a picture.
+
+    A large picture is read twice: scaled down for large text, and in tiles for small text.
+    """
     whole = picture.copy()
     whole.thumbnail((WHOLE, WHOLE))
     scale = max(picture.size) / max(whole.size)
@@ -89,7 +98,11 @@ def _lines(read: Reader, picture: "Image") -> Iterator[Line]:
 
 
 def _lines_in_tiles(read: Reader, picture: "Image") -> Iterator[Line]:
-    """Where an edge cuts a line, a further tile lies over it: a short rest is easily overlooked."""
+    """Yield the lines of text in the tiles of a picture.
+
+    Where a tile's edge cuts a line, a further tile is read across that edge, because a short
+    remainder is easily overlooked.
+    """
 
     def lines_in(across: Span, down: Span) -> Iterator[Line]:
         for corners, text, score in read(picture.crop((across[0], down[0], across[1], down[1]))):
@@ -107,7 +120,7 @@ def _lines_in_tiles(read: Reader, picture: "Image") -> Iterator[Line]:
 
 
 def _over_cuts(span: Span, places: Sequence[float], side: int) -> Iterator[Span]:
-    """A span around each inner edge of `span` that one of these places is close to."""
+    """Yield a span around each inner edge of `span` that is close to one of these places."""
     half = (span[1] - span[0]) // 2
     for edge in span:
         if 0 < edge < side and any(abs(each - edge) < OVERLAP / 2 for each in places):
@@ -149,7 +162,10 @@ def _box(xs: list[float], ys: list[float], margin: float, columns: int, rows: in
 
 
 def _distinct(lines: list[tuple[Box, Box]], known: Sequence[Box]) -> tuple[Box, ...]:
-    """The outer box of each line whose inner box is in no other: tiles find a line repeatedly."""
+    """Remove duplicate lines, which overlapping tiles produce.
+
+    Returns the outer box of each line whose inner box does not lie within another box.
+    """
     boxes: list[Box] = []
     for outer, (x, y, width, height) in sorted(lines, key=lambda e: -e[0][2] * e[0][3]):
         if not any(

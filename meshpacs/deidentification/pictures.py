@@ -26,7 +26,10 @@ PAGE = 0.7
 
 
 def picture_of(source: Attributes, pixels: Pixels) -> Picture:
-    """All frames in one picture. It ignores the image's window, which could hide text."""
+    """Combine all frames into one picture.
+
+    The image's window is ignored, because it could hide text.
+    """
     kind = "f" if pixels.tag != TAG["PixelData"] else "i" if pixels.is_signed else "u"
     frames = np.frombuffer(pixels.data, f"<{kind}{pixels.bits // 8}").reshape(pixels.frames, -1)
     brightest = _greys(source, pixels, frames[0])
@@ -71,7 +74,7 @@ def _greys(source: Attributes, pixels: Pixels, frame: Any) -> Any:
 
 
 def merged(earlier: bytes | None, pictures: Sequence[Picture]) -> bytes:
-    """A JPEG file with the brightest pixels of an earlier one and of these pictures."""
+    """Merge pictures, and an `earlier` JPEG file, into a JPEG file of their brightest pixels."""
     if not earlier and len(pictures) == 1 and pictures[0].file:
         return pictures[0].file
     layers = (

@@ -1,4 +1,7 @@
-"""Clears unused bits and masks in native pixels. It needs no numpy, which only the extras bring."""
+"""Clears unused bits and masked areas in native pixels.
+
+It does not use numpy, which only the extras install.
+"""
 
 from collections.abc import Iterable
 

@@ -1,4 +1,4 @@
-"""`VendorValues`: decides what stays of an instance's private values, and notes what is lost."""
+"""`VendorValues`: decides which private values of an instance stay, and notes the losses."""
 
 import re
 import struct
@@ -27,7 +27,10 @@ PURPOSES = {
     "MR": ("geometry", "scale", "diffusion", "slice_timing", "phase_encoding", "readout"),
     "PT": ("suv",),
 }
-"""What converters take from private values. Other modalities use the same tags for other things."""
+"""The purposes for which converters read private values, by modality.
+
+Other modalities use the same tags for other things.
+"""
 
 UNKNOWN = "unknown"
 """Reported instead of a purpose if an instance has private values, but no listed creator."""
@@ -35,7 +38,7 @@ UNKNOWN = "unknown"
 PARSED_TEXTS = rules.tags(
     "ImageComments DimensionIndexPrivateCreator FunctionalGroupPrivateCreator"
 )
-"""Standard attributes in which vendors write for converters. See `parsed_start`."""
+"""Standard attributes in which vendors write data for converters. See `parsed_start`."""
 
 _COMPONENT = r" ?[+-]?[01](\.\d{1,6})?"
 _COMMENT = re.compile(
@@ -90,7 +93,7 @@ class VendorValues:
         return new | {tag: element(tag, "LO", name.encode()) for tag, name in creators.items()}
 
     def missing(self) -> tuple[str, ...]:
-        """What converters will lack, once the instance is cleaned."""
+        """The purposes for which converters will lack values, once the instance is cleaned."""
         purposes = PURPOSES.get(self._instance.text("Modality"), ())
         if purposes and self._instance.has_private and not self._has_listed:
             return () if any(self._instance.blocks.values()) else (UNKNOWN,)
@@ -98,14 +101,17 @@ class VendorValues:
 
 
 def parsed_start(tag: int, text: str) -> str:
-    """The beginning of a value of `PARSED_TEXTS` that stays as it is; it may be empty."""
+    """The leading part of a `PARSED_TEXTS` value that is kept unchanged; it may be empty."""
     if tag == TAG["ImageComments"]:
         return found[0] if (found := _COMMENT.match(text)) else ""
     return text if any(text.upper() == creator for _, creator in lists().private) else ""
 
 
 def _new_element(tag: int, rule: Rule, vr: str, raw: bytes, own: Identifiers) -> Kept:
-    """The encoded element. The file's VR counts if it is one of numbers or terms."""
+    """Check a private value against its rule, and encode the part that may stay.
+
+    The file's VR is used if it is a VR of numbers or terms; otherwise the rule's.
+    """
     try:
         if rule.form in FORMATS:
             new, missing = FORMATS[rule.form](raw, own)

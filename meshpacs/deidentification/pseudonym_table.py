@@ -24,7 +24,10 @@ class Sighting(Frozen):
     name: str
     birth_date: str
     identity: PatientId | str
-    """What pseudonym and shift derive from; or else only the pseudonym, which may be empty."""
+    """The Patient ID from which pseudonym and date shift are derived.
+
+    If it is a string, it is only the pseudonym, which may be empty.
+    """
 
 
 class PseudonymRow(Frozen):
@@ -43,7 +46,10 @@ class PseudonymRow(Frozen):
 
 
 def table_rows(key: bytes, sightings: Iterable[Sighting]) -> list[PseudonymRow]:
-    """The rows by Patient ID. People who may differ never share one; spellings of a name do."""
+    """Build the rows of the table, sorted by Patient ID.
+
+    Patients who may be different people never share a row; different spellings of one name do.
+    """
     of_patient: dict[PatientId, list[Sighting]] = defaultdict(list)
     of_study: dict[str, set[PatientId]] = defaultdict(set)
     for each in sightings:

@@ -1,7 +1,7 @@
 """`Pseudonyms`: new Patient IDs, UIDs and dates, derived from a secret key.
 
-The same key gives the same values on every host. Whoever has the key can try all Patient IDs,
-so it stays with those who know the patients anyway.
+The same key gives the same values on every host. Anyone who has the key can try all Patient IDs, so
+it stays with those who know the patients anyway.
 """
 
 import base64

@@ -45,13 +45,16 @@ class Workers:
     """The processes of all reviews. None runs before it has work."""
 
     def __init__(self, codec: str = "latin_1") -> None:
-        """`codec` is for text that its declared character set does not have."""
+        """`codec` decodes bytes that the declared character set does not have."""
         self.codec = codec
         self.pool = DecoderPool(COMMAND)
         has_ocr = all(map(importlib.util.find_spec, ("rapidocr", "onnxruntime")))
         self.ocr = DecoderPool((*COMMAND, "ocr")) if has_ocr else None
         self.busy = trio.CapacityLimiter(MAX_DECODERS + 1)
-        """Bounds the instances in memory. One is read while the processes work."""
+        """Limits the instances in memory.
+
+        One instance is read while the processes work on others.
+        """
 
     async def close(self) -> None:
         """End the processes. Call it in a shielded scope."""
@@ -89,7 +92,10 @@ class Review:
         self._workers = workers
         self._one_thread = trio.CapacityLimiter(1)
         self.done = self.total = 0
-        """Progress. Whoever prepares the review sets `total` to the number of instances."""
+        """The progress of the review.
+
+        The caller that prepares it sets `total` to the number of instances.
+        """
 
     async def create(self) -> None:
         """Create the review's folder and database, unless they exist."""
@@ -101,7 +107,7 @@ class Review:
         await self.do(store.create)
 
     async def do(self, work: Callable[[sqlite3.Connection], T]) -> T:
-        """Run work in a thread, in one transaction. What it deletes is overwritten."""
+        """Run work in a thread, in one transaction. Data that it deletes is overwritten."""
 
         def transaction() -> T:
             try:
@@ -116,7 +122,10 @@ class Review:
         return await trio.to_thread.run_sync(transaction, limiter=self._one_thread)
 
     async def inspect(self, scope: str, stamps: Mapping[bytes, str], read: Read) -> None:
-        """Set and inspect the instances of a scope. The stamp of each changes with its content."""
+        """Set the instances of a scope, and inspect those that are new or changed.
+
+        `stamps` has a stamp for each instance, which changes with its content.
+        """
         extras = "+" if self._workers.pool.renderable else ""  # installing them changes findings
         stamps = {name: stamp + extras for name, stamp in stamps.items()}
         unseen = await self.do(lambda con: store.unseen(con, scope, stamps))
@@ -141,7 +150,10 @@ class Review:
             await self.do(lambda con, found=found: store.add(con, scope, found))  # type: ignore[misc]
 
     async def find_text(self) -> None:
-        """Let OCR read the new pictures. One that it fails on remains for a person to look at."""
+        """Run OCR on the new pictures.
+
+        A picture on which it fails is left for a person to check.
+        """
         if (ocr := self._workers.ocr) is None:
             return
         query = """SELECT id, number, facts FROM pictures JOIN series ON series = id
@@ -163,7 +175,7 @@ class Review:
     async def tick_in_advance(
         self, frequent: Callable[[list[str]], Awaitable[Iterable[str]]]
     ) -> None:
-        """`frequent` chooses words, which count as ticked unless a person has decided on them."""
+        """Tick the words that `frequent` selects, unless a person has already decided on them."""
         rows = await self.do(lambda con: con.execute("SELECT DISTINCT word FROM words").fetchall())
         chosen = [(word,) for word in await frequent([word for (word,) in rows])]
 
@@ -174,7 +186,7 @@ class Review:
         await self.do(replace)
 
     async def view(self) -> ReviewView:
-        """The review. Until it is ready it has only its progress."""
+        """The state of the review for display. Until it is ready, only its progress is shown."""
 
         def read(con: sqlite3.Connection) -> ReviewView:
             if not store.setting(con, "is_ready"):
@@ -202,7 +214,7 @@ class Review:
         return await self.do(read)
 
     async def plans(self, scope: str) -> list[store.Plan]:
-        """All series of a scope, also those that are left out."""
+        """All series of a scope, including those that are left out."""
 
         def read(con: sqlite3.Connection) -> list[store.Plan]:
             check_ready(con)

@@ -1,4 +1,4 @@
-"""Which attributes may leave, and how: PS3.15 Table E.1-1, and lists for what it does not say."""
+"""Which attributes may leave, and how: PS3.15 Table E.1-1, and lists for cases that it omits."""
 
 from enum import Enum, auto
 from functools import cache
@@ -8,7 +8,7 @@ from pydicom.datadict import keyword_dict
 
 
 class Action(Enum):
-    """What becomes of an attribute."""
+    """The action that de-identification takes on an attribute."""
 
     REMOVE = auto()
     EMPTY = auto()
@@ -34,7 +34,10 @@ ALSO_REMOVED = tags("""
 """Attributes removed whatever the table says. The instance's own pixels are added afterwards."""
 
 EMPTY_IN_REQUEST = tags("ReferencedStudySequence RequestedProcedureID")
-"""Removed elsewhere, but of type 2 in Referenced Request Sequence (PS3.3 C.17.2)."""
+"""Attributes that are removed elsewhere, but only emptied in Referenced Request Sequence.
+
+They are of type 2 there (PS3.3 C.17.2).
+"""
 
 IDENTIFYING_CODES = tags("PersonIdentificationCodeSequence InstitutionCodeSequence")
 """Sequences whose dummy is a code. The dummy of other sequences is their cleaned items."""
@@ -53,7 +56,7 @@ CONSTANT_DATES = tags("""
     ProcedureExpirationDate ProcedureLastModifiedDate HangingProtocolCreationDateTime
     EthicsCommitteeApprovalEffectivenessStartDate EthicsCommitteeApprovalEffectivenessEndDate
 """)
-"""Dates that are public, or the same for many patients. Shifted, they would tell the shift."""
+"""Dates that are public, or the same for many patients. Shifting them would reveal the shift."""
 
 BIRTH_CODES = frozenset({"121031", "21112-8", "184099003"})
 """Concept names of a report's item with a birth date, in DCM, LN and SCT."""
@@ -62,7 +65,10 @@ AGE_CODES = frozenset({"121033", "30525-0", "21612-7", "397669002", "424144002"}
 """Concept names of a report's item with an age, in DCM, LN and SCT."""
 
 UNITS_IN_A_YEAR = {"a": 1, "yr": 1, "y": 1, "mo": 12, "wk": 365.25 / 7, "d": 365.25}
-"""The units of an age: those of UCUM, and what devices write for years."""
+"""The units of an age, each with how many make a year.
+
+They are those of UCUM, and the spellings that devices use for years.
+"""
 
 BINARY = tags("""
     RedPaletteColorLookupTableData GreenPaletteColorLookupTableData BluePaletteColorLookupTableData

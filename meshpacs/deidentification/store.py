@@ -1,7 +1,8 @@
 """The findings and decisions of one review, in an SQLite file. Functions for worker threads.
 
-Findings belong to a *scope*, and go with it: a study at a node, or all files of a folder. Decisions
-outlast the findings, so that a later review of the same series or words begins with them.
+Findings belong to a *scope*, and are removed with it. A scope is a study at a node, or all files of
+a folder. Decisions outlast the findings, so that a later review of the same series or words begins
+with them.
 """
 
 import hashlib
@@ -77,14 +78,14 @@ class Instance(NamedTuple):
 
 
 class Plan(NamedTuple):
-    """What is needed to write the instances of a series."""
+    """The data needed to write the instances of a series."""
 
     series: SeriesView
     patient: PatientId
     ticked: frozenset[str]
     instances: list[Instance]
     unticked: frozenset[str] | None
-    """Words that the vocabulary may not pass; None for all."""
+    """Words of the vocabulary that must not pass; None stands for all of them."""
 
 
 def create(con: Connection) -> None:
@@ -95,7 +96,10 @@ def create(con: Connection) -> None:
 
 
 def has_vocabulary(con: Connection) -> bool:
-    """Whether known words need no tick. In a review of 0.3.0, a missing tick was a decision."""
+    """Whether words of the vocabulary pass without a tick.
+
+    They do not in a review begun by release 0.3.0, where a missing tick was a decision.
+    """
     return bool(con.execute("PRAGMA user_version").fetchone()[0])
 
 
@@ -111,10 +115,10 @@ def set_settings(con: Connection, **values: object) -> None:
 
 
 def unseen(con: Connection, scope: str, stamps: Mapping[bytes, str]) -> set[bytes]:
-    """Which of these instances are to be inspected.
+    """Return those of these instances that must be inspected.
 
-    Words and pictures cannot be taken apart, so a study begins anew if an instance of it has
-    changed or is gone. What could not be read is tried again.
+    Words and pictures cannot be traced back to single instances, so a whole study is inspected
+    again if one of its instances has changed or is gone. Unreadable instances are tried again.
     """
     query = "FROM instances JOIN series ON series = id WHERE scope = ?"
     rows = con.execute(f"SELECT study, name, stamp {query}", (scope,))
@@ -126,7 +130,7 @@ def unseen(con: Connection, scope: str, stamps: Mapping[bytes, str]) -> set[byte
 
 
 def add(con: Connection, scope: str, found: Iterable[tuple[bytes, str, Findings]]) -> None:
-    """Store the findings in instances, each with its name and stamp."""
+    """Store the findings of instances, each with the instance's name and stamp."""
     if not con.execute("SELECT 1 FROM scopes WHERE scope = ?", (scope,)).fetchone():
         return  # erased meanwhile
     layers: dict[tuple[str, int], list[Picture]] = defaultdict(list)
@@ -175,7 +179,7 @@ def add(con: Connection, scope: str, found: Iterable[tuple[bytes, str, Findings]
 
 
 def _add_missing(con: Connection, series: str, missing: Iterable[str]) -> None:
-    """A series lacks what any of its instances lacks."""
+    """Add an instance's `missing` purposes to those of its series."""
     (packed,) = con.execute("SELECT facts FROM series WHERE id = ?", (series,)).fetchone()
     facts = msgspec.json.decode(packed, type=Series)
     facts = msgspec.structs.replace(facts, missing=tuple(dict.fromkeys((*facts.missing, *missing))))
@@ -197,7 +201,8 @@ def _choice(con: Connection, series: str) -> _Choice:
 def _found_text(answers: Sequence[bytes | None], facts: Series) -> tuple[set[Box], set[Box], bool]:
     """OCR's masks and suspects in a series, and whether it has searched each picture in full.
 
-    OCR takes anatomy for text at times, so in a scanner's slices it only has suspects.
+    OCR sometimes mistakes anatomy for text, so in a scanner's slices its findings are only
+    suspects.
     """
     masks, suspects, is_searched = set[Box](), set[Box](), bool(answers) and all(answers)
     for answer in filter(None, answers):
@@ -250,7 +255,7 @@ def all_series(con: Connection, scope: str | None = None) -> list[SeriesView]:
 
 
 def can_be_taken(series: SeriesView) -> bool:
-    """Whether a series is included, or would be after a decision."""
+    """Whether a series is included, or could be included by a decision."""
     return series.why in {None, Why.CHOSEN, Why.MAY_HAVE_TEXT}
 
 

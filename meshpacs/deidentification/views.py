@@ -1,4 +1,4 @@
-"""What a review shows, and what a person can decide. Field names are JSON keys."""
+"""The contents of a review, and the decisions that a person can make. Field names are JSON keys."""
 
 from meshpacs.common.structs import Frozen
 from meshpacs.deidentification.jobs import Box, Why
@@ -36,7 +36,7 @@ class SeriesView(Frozen):
     why: Why | None
     """The reason, if the series is left out."""
     missing: tuple[str, ...] = ()
-    """What converters will lack, as private values are dropped: see `private.py`."""
+    """The purposes for which converters will lack dropped private values; see `private.py`."""
     suspects: tuple[Box, ...] = ()
     """Places where OCR suspects text. They are not masked, and the series waits for a person."""
 
@@ -53,7 +53,7 @@ class LeftOutView(Frozen):
     modality: str = ""
     description: str = ""
     series: str = ""
-    """The id of a `SeriesView`, if a decision can take it back."""
+    """The id of a `SeriesView`, if a decision can include the series again."""
 
 
 class ReviewView(Frozen):
@@ -93,4 +93,7 @@ class Decisions(Frozen, forbid_unknown_fields=True):
     looked_at: tuple[str, ...] = ()
     not_looked_at: tuple[str, ...] = ()
     not_ticked: tuple[str, ...] = ()
-    """Words whose box is empty. Unlike with `untick`, they stay where they need no tick."""
+    """Words whose checkbox is empty.
+
+    Unlike words in `untick`, they still pass where they need no tick.
+    """

@@ -28,7 +28,10 @@ ALSO_NAMES = frozenset(
     doppler sharp
     """.split()  # noqa: SIM905
 )
-"""Terms that some people have as a name. They pass only in a label of known words."""
+"""Terms that are also names of people.
+
+They pass only in a label whose other words are all known.
+"""
 
 _BEFORE_NAMES = frozenset({"dr", "md", "fr", "by", "for", "from", "fur", "bei"})
 
@@ -86,7 +89,10 @@ def is_code_meaning(scheme: str, value: str, meaning: str) -> bool:
 
 
 def code_digest(scheme: str, value: str, meaning: str) -> str:
-    """What stands for a code in `codes.txt`. Importing pydicom's codes would slow each start."""
+    """The digest that stands for a code in `codes.txt`.
+
+    Importing pydicom's codes instead would slow each start.
+    """
     code = f"{scheme} {value} {meaning.lower()}".encode(errors="replace")
     return hashlib.sha256(code).hexdigest()[:10]
 

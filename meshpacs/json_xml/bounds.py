@@ -1,4 +1,4 @@
-"""Refuses JSON and XML from outside before they are parsed, which takes many times their size."""
+"""Refuses oversized JSON and XML before parsing, which takes many times their size in memory."""
 
 import re
 from itertools import accumulate

@@ -1,7 +1,7 @@
 """Reads data sets in the DICOM JSON model (PS3.18 annex F), the reverse of `json_writer.py`.
 
-They become explicit VR little endian. Sequences have undefined lengths, so that what is in front of
-a large value can be written without it.
+They become explicit VR little endian. Sequences have undefined lengths, so that the data before a
+large value can be written without it.
 """
 
 import base64
@@ -18,7 +18,7 @@ from meshpacs.dataset.attributes import CHARACTER_SET
 from meshpacs.json_xml.bounds import too_deep
 
 OF_ANSWERS = frozenset({0x0008_0054, 0x0008_0056, 0x0008_1190, 0x0008_3002})
-"""Elements that only answers to requests have: where and how an instance can be retrieved."""
+"""Elements that occur only in responses: where and how an instance can be retrieved."""
 
 DS_CHARACTERS = 16
 """Longest decimal string (PS3.5 6.2)."""
@@ -139,7 +139,7 @@ def _text(vr: str, value: object) -> str:
 
 
 def _head(tag: int, vr: str = "", length: int = encoding.UNDEFINED) -> bytes:
-    """The beginning of a sequence or item, or what ends it."""
+    """The header of a sequence or item, or the delimiter that ends one."""
     return encoding.element_header(tag, length, vr.encode())
 
 

@@ -50,13 +50,16 @@ SHORT_BYTES = 256
 """Size above which any value gets an address, if the metadata is too large otherwise."""
 
 BULK_TEXT_VRS = frozenset({*encoding.NUMBERS, "DS", "IS", "LT", "ST", "UC", "UT"})
-"""VRs of text and numbers that can have an address (PS3.18 F.2.2). Others become UN for it."""
+"""VRs of text and numbers that can have an address (PS3.18 F.2.2).
+
+A value of any other text VR becomes UN when it gets one.
+"""
 
 ELEMENT_VALUES, TOP_VALUES = 6, 50
 """Memory of an element or item, counted in values: in a sequence, and at the top level."""
 
 ADDRESS_BYTES = 300
-"""What an address counts as, so that its beginning does not change which values get one."""
+"""The size counted for any address, so that its prefix does not change which values get one."""
 
 TRAILING_PADDING = 0xFFFC_FFFC
 
@@ -82,7 +85,7 @@ class BulkValue(Frozen):
 
 
 class _Written(NamedTuple):
-    """An element, and what was written for it."""
+    """An element, and the JSON that was written for it."""
 
     tag: int
     raw: bytes
@@ -94,7 +97,7 @@ class _Written(NamedTuple):
 
 
 class RepeatedElements:
-    """The elements of one data set, for the next one with the same transfer syntax."""
+    """The elements of one data set, kept for reuse by the next with the same transfer syntax."""
 
     def __init__(self) -> None:
         self.elements: Sequence[_Written] = ()
@@ -149,7 +152,7 @@ class _Found(Exception):
 
 
 class _State:
-    """How the elements of a data set or item are read, also by what earlier ones have said."""
+    """The state for reading the elements of a data set or item, as set by earlier elements."""
 
     def __init__(self, decoder: Charset, order: str, *, explicit: bool, signed: bool) -> None:
         self.charset = decoder
@@ -159,14 +162,14 @@ class _State:
         self._creators: dict[int, str] = {}
 
     def vr(self, tag: int, stated: bytes) -> str:
-        """The VR of an element; from the dictionary if the data set does not say it, or UN."""
+        """The VR of an element. If the data set states none, or UN, the dictionary's is used."""
         if stated not in (b"", b"UN"):
             return stated.decode("ascii")
         found = vr_of(tag, self._creators.get((tag & 0xFFFF_0000) | (tag >> 8 & 0xFF), ""))
         return ("SS" if self.signed else "US") if found in OPEN_VRS else found
 
     def note(self, tag: int, value: bytes, default: str) -> bool:
-        """Remember what an element says about later ones. Returns whether it says anything."""
+        """Remember how an element affects the reading of later ones. Returns whether it does."""
         if tag == CHARACTER_SET:
             self.charset = charset(encoding.character_set_terms(value), default)
         elif tag == PIXEL_REPRESENTATION:
@@ -192,7 +195,10 @@ class _Writer:
         short: bool = False,
         wanted: str = "",
     ) -> None:
-        """`short`: only short values are written. The value named `wanted` raises `_Found`."""
+        """With `short`, only short values are written.
+
+        Reaching the value named `wanted` raises `_Found`.
+        """
         self._read, self._size = read, size
         self._window = (InflatedWindow if syntax in DEFLATED_SYNTAXES else FileWindow)(read, size)
         self._default, self._address, self._short, self._wanted = default, address, short, wanted
@@ -204,7 +210,7 @@ class _Writer:
         """The JSON of the current element of the data set itself."""
         self._bytes = self._values = self._addresses = self._depth = 0
         self._left_out = 0
-        """Elements of the current sequence since it has become too large."""
+        """The number of elements left out of the current sequence since it became too large."""
         self._last_tag = 0
         """The tag of the last element from the pixels on; 0 before them."""
         self._previous: Sequence[_Written] = ()
@@ -263,7 +269,10 @@ class _Writer:
         return True
 
     def _repeat(self) -> tuple[bytes, int]:
-        """Take over what was written for equal elements. Returns `FileWindow.held` after them."""
+        """Reuse the JSON of elements that equal those of the previous data set.
+
+        Returns `FileWindow.held` for the position after them.
+        """
         chunk, start = self._window.held()
         previous, at, number = self._previous, start, self._next
         while number < len(previous):
@@ -282,7 +291,7 @@ class _Writer:
         return chunk, at
 
     def _pass_previous(self, tag: int, *, differs: bool) -> None:
-        """Move past a tag in the data set before."""
+        """Move past a tag in the elements of the previous data set."""
         previous = self._previous
         while self._next < len(previous) and previous[self._next].tag <= tag:
             differs |= previous[self._next].noted is not None
@@ -312,7 +321,10 @@ class _Writer:
     def _element(
         self, tag: int, stated: bytes, length: int, state: _State, name: str, limit: int | None
     ) -> bytes | None:
-        """Write the value after a header. Returns it if it says how later elements are read."""
+        """Write the value after a header.
+
+        Returns the value if it affects how later elements are read.
+        """
         window, vr = self._window, state.vr(tag, stated)
         start = window.at
         order = "<" if stated == b"UN" else state.order  # PS3.5 6.2.2

@@ -81,5 +81,5 @@ def _joined(group: Iterable[ET.Element]) -> str:
 
 
 def _name(element: ET.Element) -> str:
-    """The name without its namespace, which some programs leave out."""
+    """An XML name without its namespace, which some programs leave out."""
     return element.tag.rpartition("}")[2]

@@ -1,4 +1,4 @@
-"""Deliveries: one member sends instances to an AE for another (PROTOCOL 12)."""
+"""Deliveries: one member sends instances to an AE on behalf of another (docs/protocol.md 12)."""
 
 from collections import Counter
 from typing import Self
@@ -26,7 +26,7 @@ class DeliveryOrder(Frozen):
     destination: str
     """AE title in the registry of the member that sends."""
     studies: tuple[str, ...] = ()
-    """If empty, the destination is only tested with C-ECHO."""
+    """The studies to send. If there are none, the destination is only tested with C-ECHO."""
     series: tuple[str, ...] = ()
     """Only these series of the studies; empty for all."""
     instances: tuple[str, ...] = ()

@@ -1,7 +1,7 @@
 """Fuzzy matching of person names (PS3.4 C.2.2.2.1, PS3.18 8.3.4.2), as in the page's search field.
 
 Each word of a key must begin a part of the name, in any order, and Mueller finds Müller. Members
-get wild cards, which all releases understand, and the node that has asked selects the matches.
+get wild cards, which all releases understand, and the querying node selects the matches.
 """
 
 from collections.abc import Sequence
@@ -16,7 +16,10 @@ from meshpacs.query.typed_search import is_in_name, name_key, typed_words
 
 
 def fuzzy_query(query: Query) -> tuple[Query, Predicate]:
-    """A query for the candidates, and which of them match. All literal matches are among them."""
+    """Return a wider query for the candidates, and a test that selects the fuzzy matches.
+
+    All literal matches are among them.
+    """
     keys, predicates = dict(query.keys), []
     for tag, value in query.keys:
         known = attribute_by_tag(tag)

@@ -86,13 +86,19 @@ class Matcher:
 
 
 def recent_keys_matcher(query: Query) -> Predicate | None:
-    """Match only the keys that releases before 0.3.0 ignore; None if the query has none."""
+    """Build a matcher for just the keys that releases before 0.3.0 ignore.
+
+    Returns None if the query has no such keys.
+    """
     keys = tuple(key for key in query.keys if key[0] in SINCE_0_3 and not universal(key[1]))
     return Matcher(replace(query, keys=keys), query.rules).matches if keys else None
 
 
 def may_be_unindexed(query: Query) -> bool:
-    """Whether a query needs what nodes index in the background: a text, or a key new in 0.3.0."""
+    """Whether a query needs data that nodes index in the background.
+
+    That is so if it has a text, or a key that was new in 0.3.0.
+    """
     return query.text is not None or recent_keys_matcher(query) is not None
 
 
@@ -107,10 +113,11 @@ def flat_matcher(record: Record, rules: Rules, lexicon: AttributeLookup) -> Pred
 
 
 def search_level(query: Query, rules: Rules) -> Level:
-    """The level whose records must be matched: below the query's level if a relational key is.
+    """The level whose records must be matched.
 
-    A relational query for studies by SeriesDescription returns the studies that have such a series
-    (PS3.4 C.4.1.2.2.2), so series must be matched.
+    It is below the query's level if a relational key is. A relational query for studies by
+    SeriesDescription returns the studies that have such a series (PS3.4 C.4.1.2.2.2), so series
+    must be matched.
     """
     lowest = query.level
     for tag, value in query.keys:
@@ -287,7 +294,7 @@ def _date_or_time(vr: str, key: str, zone: int | None) -> Comparison:
 
 
 def _in_zone(moment: Period | None, zone: int | None) -> Period | None:
-    """The moment in this time zone, unless it has its own."""
+    """Put a moment into this time zone, unless it has a zone of its own."""
     if moment is None or moment.offset_us is not None or zone is None:
         return moment
     return replace(moment, offset_us=zone)

@@ -52,7 +52,10 @@ class QueryResult(Frozen):
     names: Mapping[NodeId, str] = field(default_factory=dict)
     """Names of all members in the report and the matches."""
     unindexed: int = 0
-    """Without a report: the studies that this node has not yet indexed for the query."""
+    """The number of studies that this node has not yet indexed for the query.
+
+    It is used if there is no report.
+    """
 
     @property
     def is_indexing(self) -> bool:
@@ -62,7 +65,7 @@ class QueryResult(Frozen):
 
     @property
     def withholding(self) -> tuple[NodeId, ...]:
-        """The owners whose lists may have kept matches from this clinic."""
+        """The owners whose reader lists may have kept matches from this clinic."""
         return () if self.report is None else self.report.withholding
 
     @property
@@ -85,8 +88,10 @@ class Match(Frozen):
     differing: bool = False
     """Whether holders have different values or, for one SOP Instance UID, different contents."""
     unresolved: bool = False
-    """Whether holders have different parts and not all lists are known. Counts are then
-    minimums."""
+    """Whether holders have different parts and not all their lists of instances are known.
+
+    The counts are then lower bounds.
+    """
     partial: tuple[NodeId, ...] = ()
     """Holders that have, or may have, only a part of the match."""
     origin: NodeId | None = None
@@ -98,13 +103,16 @@ class Match(Frozen):
 
 
 Found = Sequence[tuple[NodeId, Row]]
-"""The rows of one match, one for each holder. Values of the first ones are preferred."""
+"""The rows of one match, one for each holder. Values of earlier rows are preferred."""
 
 
 def needs_holdings(
     level: Level, rows: Mapping[NodeId, tuple[Row, ...]]
 ) -> list[tuple[str, list[NodeId]]]:
-    """Studies whose lists to fetch before merging, each with one holder for each root."""
+    """The studies whose lists of instances must be fetched before merging.
+
+    Each comes with the holders to ask: one for each distinct root.
+    """
     wanted: dict[str, list[NodeId]] = {}
     for found in _grouped(level, rows):
         if len(found) == 1:
@@ -164,7 +172,7 @@ def _preference(item: tuple[NodeId, Row]) -> tuple[int, NodeId]:
 
 
 def reading_order(match: Match) -> tuple[object, ...]:
-    """Sorts by name, date and number. No two matches have the same value."""
+    """The sort key of a match: name, date and number. No two matches have the same key."""
     record = match.record
 
     def number(keyword: str) -> tuple[int, str]:
@@ -329,7 +337,11 @@ def _patient_counts(found: Found, unions: Mapping[str, _Union]) -> dict[int, Val
 
 
 def _minimum(level: Level, tag: int, records: Sequence[Record]) -> Value | None:
-    """The minimum of a count without the lists: the largest of any holder, or all its values."""
+    """A lower bound for a count when the lists of instances are unknown.
+
+    It is the largest count of any holder. For an attribute with several values, it is the values of
+    all holders.
+    """
     attribute = attribute_by_tag(tag)
     values = [record[tag] for record in records if record.get(tag)]
     if attribute is not None and attribute.many:

@@ -18,9 +18,9 @@ class PagedRows:
         self._tag = UNIQUE_KEYS[level]
         self._rows: dict[NodeId, list[Row]] = {}
         self._reached: dict[NodeId, str] = {}
-        """The largest key that each holder has sent, if more may follow."""
+        """The largest key that each holder has sent, for the holders that may send more."""
         self._taken = ""
-        """All rows with a smaller key were returned by `take`."""
+        """The key below which `take` has returned all rows."""
 
     def _key(self, row: Row) -> str:
         return first_text(row.record, self._tag).strip(" \0")
@@ -30,7 +30,7 @@ class PagedRows:
         self._reached[holder] = ""
 
     def add(self, holder: NodeId, rows: Iterable[Row], *, last: bool) -> None:
-        """Add rows of a holder. `last`: no more will follow."""
+        """Add rows of a holder. `last` means that no more will follow."""
         new = [row for row in rows if self._key(row) >= self._taken]
         self._rows.setdefault(holder, []).extend(new)
         if last:

@@ -1,7 +1,8 @@
 """Decides whether a query names a patient, and whose names it covers (PROTOCOL 5.12).
 
 A patient is named by an exact birth date, a family name and a given name, as in the demographic
-query of IHE XCPD. Patient IDs, accession numbers and UIDs name nobody: they can be counted through.
+query of IHE XCPD. Patient IDs, accession numbers and UIDs name nobody, because they can be
+enumerated.
 """
 
 import re
@@ -17,7 +18,7 @@ from meshpacs.query.query import NamedPatient, Query, QueryPurpose
 BIRTH_DATE = tag_of("PatientBirthDate")
 
 MOST_WORDS = 10
-"""Maximum words of a name, so that one name is no list of guesses."""
+"""Maximum words of a name, so that one name cannot be a list of guesses."""
 
 _UNSPACED = "\u1100-\u11ff\u3040-\u30ff\u3400-\u9fff\uac00-\ud7af"
 _WORD = re.compile(rf"[{_UNSPACED}]|[^\W{_UNSPACED}]+")
@@ -25,14 +26,20 @@ _WORD = re.compile(rf"[{_UNSPACED}]|[^\W{_UNSPACED}]+")
 
 
 def _components(name: str) -> list[list[list[str]]]:
-    """Of each group of a PN value, the words of family, given and middle name, `ue` as `u`."""
+    """For each group of a PN value, the words of its family, given and middle name.
+
+    Transliterated umlauts are reduced, so `ue` becomes `u`.
+    """
     groups = (TRANSLITERATED.sub("", re.sub("['’]", "", group)) for group in fold_groups(name))
     composed = (unicodedata.normalize("NFC", group) for group in groups)
     return [[_WORD.findall(part) for part in group.split("^")[:3]] for group in composed]
 
 
 def whole_names(name: str) -> list[frozenset[str]]:
-    """The words of each group that has at least two of them; none if there is a wildcard."""
+    """The words of each group of a name that has at least two words.
+
+    A name with a wildcard gives no groups.
+    """
     if "*" in name or "?" in name:
         return []
     groups = ([word for part in group for word in part] for group in _components(name))
@@ -42,10 +49,11 @@ def whole_names(name: str) -> list[frozenset[str]]:
 def is_covered(
     name: str, named: Collection[frozenset[str]], key: Callable[[str], str] = str
 ) -> bool:
-    """Whether a stored name is similar to one of the `whole_names`, whose words have passed `key`.
+    """Whether a stored name is similar to one of the names in `named`.
 
-    Order and punctuation do not count, and one of the two may lack a further name. But they must
-    share a family name and a given name.
+    `named` has results of `whole_names`, with `key` applied to each word. Order and punctuation do
+    not count, and one of the two names may lack a further name. But they must share a family name
+    and a given name.
     """
     for group in _components(name):
         parts = [{*map(key, part)} for part in group if part]
@@ -58,7 +66,7 @@ def is_covered(
 
 
 def birth_day(birth_date: str) -> int | None:
-    """The number of a day, as the index has it; None unless the text is one whole date."""
+    """The ordinal of a date, as the index stores it; None unless the text is one whole date."""
     day = parse_da(birth_date)
     return None if day is None else day.first_us // DAY_US
 
@@ -69,7 +77,10 @@ def is_whole(patient: NamedPatient) -> bool:
 
 
 def is_abbreviated(name: str) -> bool:
-    """Whether a name is whole only by an initial, which does not cover the name written out."""
+    """Whether a name counts as whole only because of an initial.
+
+    Such a name does not cover the name when it is written out.
+    """
     words = ([word for part in group for word in part] for group in _components(name))
     return all(sum(len(word) > 1 or not word.islower() for word in each) < 2 for each in words)
 
@@ -81,7 +92,10 @@ def exact_values(query: Query, tag: int) -> tuple[str, ...]:
 
 
 def named_by_keys(query: Query) -> tuple[NamedPatient, ...]:
-    """The patient whom the matching keys name, if any. Queries of all releases can do that."""
+    """The patient whom the matching keys name, if any.
+
+    Queries of all releases can name a patient this way.
+    """
     names, days = exact_values(query, PATIENT_NAME), exact_values(query, BIRTH_DATE)
     if len(names) != 1 or len(days) != 1:
         return ()
@@ -91,12 +105,12 @@ def named_by_keys(query: Query) -> tuple[NamedPatient, ...]:
 
 
 def named_in(query: Query) -> tuple[NamedPatient, ...]:
-    """All patients whom a query names, by its keys or beside them."""
+    """All patients whom a query names, by its matching keys or in `Query.named`."""
     return (*named_by_keys(query), *filter(is_whole, query.named or ()))
 
 
 def is_for_upkeep(query: Query) -> bool:
-    """Whether a query only asks who holds which study, as deletions and repairs must know."""
+    """Whether a query only asks who holds which study, as deletions and repairs need to."""
     keys = {tag for tag, _ in query.keys}
     return (
         (query.purpose, query.level) == (QueryPurpose.ADMIN, Level.STUDY)

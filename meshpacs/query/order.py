@@ -37,10 +37,10 @@ def moment_of(record: Record) -> str:
 
 
 def sort_key(record: Record, column: str) -> str:
-    """A text by whose code points studies are sorted.
+    """The sort key of a study: a text that is compared by its code points.
 
-    Case and accents do not count, A9 comes before A10, and empty values come last. Of studies with
-    equal values the newest is the first.
+    Case and accents do not count, A9 comes before A10, and empty values come last. Among studies
+    with equal values, the newest comes first.
     """
     moment = moment_of(record)
     if column == "date":
@@ -70,7 +70,7 @@ def comes_after(position: Position, other: Position | None, order: Order) -> boo
 
 
 def folding_matcher(query: Query) -> Predicate:
-    """Match a query with an order, in which case and accents of descriptions do not count."""
+    """Build the matcher of a sorted query; it ignores case and accents of descriptions."""
 
     def folded(value: Value) -> Value:
         return tuple(fold_text(text) for text in value if isinstance(text, str))

@@ -84,10 +84,10 @@ def parse_keys(
 
 
 def clean_key(word: str, today: date, *, for_ae: bool = False) -> str:
-    """An argument with typed dates, times and modalities as DICOM has them; any other stays.
+    """Rewrite typed dates, times and modalities of a `KEY=VALUE` argument in DICOM's form.
 
-    Another AE may match only single values. So `for_ae` asks for `MR` and not for `MRI`, too,
-    and a modality in quotes is sent as it is.
+    Any other argument is returned unchanged. Another AE may match only single values. So `for_ae`
+    asks only for `MR` and not also for `MRI`, and a modality in quotes is sent as it is.
 
     Raises:
         LocalFault: a date or time is none, or is ambiguous.

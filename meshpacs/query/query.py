@@ -15,7 +15,7 @@ from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, Record, Value
 
 
 class QueryPurpose(StrEnum):
-    """The purpose of a query. Holders decide with it whether they answer (5.5)."""
+    """The purpose of a query. Holders use it to decide whether they answer (5.5)."""
 
     TREATMENT = "treatment"
     RESEARCH = "research"
@@ -32,7 +32,7 @@ class Rules(Frozen):
 
 
 Position = tuple[str, str]
-"""A place in a sorted list: the sort key of a study, and its Study Instance UID."""
+"""A position in a sorted list: the sort key of a study, and its Study Instance UID."""
 
 
 class Order(Frozen):
@@ -67,9 +67,12 @@ class Query(Frozen):
     order: OmittedIfNone[Order] = None
     """The sort order. Releases before 0.3.0 ignore it, and return any `limit` rows."""
     text: OmittedIfNone[str] = None
-    """What a study must contain besides the keys, in the syntax of `text.py` (5.11)."""
+    """A text query that a study must match besides the keys, in the syntax of `text.py` (5.11)."""
     named: OmittedIfNone[tuple[NamedPatient, ...]] = None
-    """The patients whom the query is about, if its keys do not say it. They match nothing."""
+    """The patients whom the query is about, if its keys do not name them.
+
+    They are not used for matching.
+    """
     reported: OmittedIfNone[bool] = None
     """With `order`: only the studies with, or only those without, a final report (5.10)."""
 
@@ -81,7 +84,8 @@ NO_STUDY = STUDY_INSTANCE_UID, ("2.25.0.0",)
 def guarded(query: Query) -> Query:
     """Add a key to a text query so that releases before 0.3.0, which ignore text, find nothing.
 
-    A key that names studies stays; the origin drops what such releases return for it.
+    A query whose keys already name studies is left unchanged; the origin drops the rows that such
+    releases return for it.
     """
     keys = dict(query.keys)
     if query.text is None or any(str(uid).strip("* ") for uid in keys.get(STUDY_INSTANCE_UID, ())):
@@ -90,7 +94,7 @@ def guarded(query: Query) -> Query:
 
 
 def unguarded(query: Query) -> Query:
-    """A received query without the key that `guarded` has added."""
+    """Remove the key that `guarded` has added from a received query."""
     if query.text is None:
         return query
     return replace(query, keys=tuple(key for key in query.keys if key != NO_STUDY))
@@ -142,7 +146,7 @@ def beyond_limits(query: Query) -> str:
 
 
 class Snippet(Frozen):
-    """A part of the value because of which a study matches a text."""
+    """The part of an attribute's value that makes a study match a text query."""
 
     attribute: str
     """The attribute's keyword, or else its tag."""
@@ -163,7 +167,7 @@ class Row(Frozen):
     """The study's owner, if the Patient ID has no issuer (5.6)."""
     snippet: OmittedIfNone[Snippet] = None
     reported: OmittedIfNone[bool] = None
-    """True in a sorted list, if the holder has a final report of the study."""
+    """Whether the holder has a final report of the study. It is set only in a sorted list."""
 
 
 class Status(StrEnum):
@@ -178,7 +182,7 @@ class Status(StrEnum):
     BUSY = "busy"
     """The member is overloaded, or this node queried too often."""
     UNSUPPORTED = "unsupported"
-    """The member's software version does not know this kind of query."""
+    """The member's release does not know this kind of query."""
     SKEWED = "skewed"
     """The clocks of the member and this node differ by more than five minutes."""
     FAILED = "failed"
@@ -186,7 +190,7 @@ class Status(StrEnum):
     TEXT_OFF = "text-off"
     """The query has a text, and the member has switched its text index off."""
     DUPLICATED = "duplicated"
-    """The member's home runs twice, and only one of the two has answered."""
+    """Two nodes run with the member's home, and only one of them has answered."""
     HUNG = "hung"
     """The member's node runs, but does not finish its searches; `since_us` says since when."""
     UNREACHABLE = "unreachable"
@@ -207,9 +211,12 @@ class MemberAnswer(Frozen):
     as_of_us: Micros = 0
     """Time of the search, by the member's clock, in Unix microseconds."""
     since_us: Micros = 0
-    """UNREACHABLE: when it last sent anything, in Unix microseconds; 0 for never. See also HUNG."""
+    """For UNREACHABLE, when the member last sent anything; for HUNG, since when it hangs.
+
+    The unit is Unix microseconds, and 0 means never.
+    """
     skew_us: Micros = 0
-    """SKEWED: the member's clock minus that of this node."""
+    """For SKEWED, the member's clock minus that of this node."""
     lost: int = 0
     """Studies that may match, and of which the member has lost instances."""
     unindexed: int = 0
@@ -236,14 +243,20 @@ class CompletenessReport(Frozen):
 
     query_id: QueryId
     members: tuple[MemberAnswer, ...]
-    """Sorted by node id, including this node."""
+    """The result of each member, including this node, sorted by node id."""
     took_us: Micros
     cancelled: bool = False
     doubtful: bool = False
-    """Whether members reported as OUTSIDE may have been within the hops, beyond one that failed."""
+    """Whether members reported as OUTSIDE may in fact have been within the TTL.
+
+    They may lie beyond a member that failed.
+    """
     limits: ReaderLimits | None = None
     no_path: bool = False
-    """Whether the flood has ended before its TTL, so that no TTL reaches the members OUTSIDE."""
+    """Whether the flood ended before its TTL ran out.
+
+    In that case no TTL reaches the members that are OUTSIDE.
+    """
 
     @property
     def asked(self) -> tuple[MemberAnswer, ...]:
@@ -252,7 +265,7 @@ class CompletenessReport(Frozen):
 
     @property
     def withholding(self) -> tuple[NodeId, ...]:
-        """The owners whose lists may have kept matches from this clinic."""
+        """The owners whose reader lists may have kept matches from this clinic."""
         return () if self.limits is None else self.limits.missing
 
     @property

@@ -55,9 +55,12 @@ class Term(Frozen):
     words: tuple[str, ...] = ()
     """The folded words; empty for a range."""
     is_prefix: bool = False
-    """Whether the last word may go on."""
+    """Whether the last word is a prefix, which also matches longer words."""
     low: str = ""
-    """The lower bound as typed; empty if it is open, or the term is no range. Likewise `high`."""
+    """The lower bound as typed; empty if it is open, or the term is not a range.
+
+    Likewise `high`.
+    """
     high: str = ""
     typed: str = ""
     """The words as typed, which may also mean a number, a date or a time."""
@@ -104,7 +107,7 @@ def error_at(place: int, remedy: str) -> LocalFault:
 
 
 def terms_of(query: TextQuery, *, negated: bool = True) -> Iterator[Term]:
-    """All terms in their order; those after a minus only if `negated`."""
+    """Yield the terms of a query in their order. Negated terms are included only with `negated`."""
     if isinstance(query, Term):
         yield query
     elif not isinstance(query, Not):
@@ -115,7 +118,7 @@ def terms_of(query: TextQuery, *, negated: bool = True) -> Iterator[Term]:
 
 
 def number_in(text: str) -> float | None:
-    """The number that a text is, also with a decimal comma; an age such as `018M` in years."""
+    """Parse a number, which may have a decimal comma. An age such as `018M` gives years."""
     if age := _AGE.fullmatch(text):
         return int(age[1]) * _YEARS[age[2].upper()]
     text = text.replace(",", ".")
@@ -123,7 +126,7 @@ def number_in(text: str) -> float | None:
 
 
 def moment_in(text: str) -> str | None:
-    """The digits of a date, a time, or the beginning of one."""
+    """The digits of a date or time, which may be incomplete."""
     is_moment = any(re.fullmatch(each, text) for each in MOMENTS.values())
     return re.sub(r"\D", "", text) if is_moment else None
 
@@ -158,7 +161,10 @@ def vr_of(tag: int) -> str:
 
 
 class _Parser:
-    """Has a method for each rule of the grammar. `tag` is the attribute that was named before."""
+    """The parser, with a method for each rule of the grammar.
+
+    Their `tag` is the attribute that was named before.
+    """
 
     def __init__(self, text: str, places: Sequence[int]) -> None:
         self._text, self._places = text, places

@@ -33,7 +33,7 @@ ACCESSION = tag_of("AccessionNumber")
 
 _NO_NAME = re.compile(r"[\d*?./-]*")
 _MARKED_DATE = re.compile(r"(?<!\S)(?:\(|\*|geb\.)+\s*(\d\d?\.\d\d?\.\d{4})\b\)?")
-"""A birth date as letters have it: `(*14.2.1970)`, `geb. 14.2.1970`."""
+"""A birth date as it is written in letters: `(*14.2.1970)`, `geb. 14.2.1970`."""
 
 MOST_UMLAUTS = 3
 """Maximum places in a name at which both spellings are searched. Each doubles the key's values."""
@@ -133,7 +133,10 @@ def read_search(
 
 
 def _named_patients(words: Sequence[str], days: Iterable[str]) -> tuple[NamedPatient, ...]:
-    """The patient for each possible birth date, if possible without titles such as `Dr.`."""
+    """One `NamedPatient` for each possible birth date.
+
+    Titles such as `Dr.` are left out if the name is whole without them.
+    """
     names = " ".join(word for word in words if not word.endswith(".")), " ".join(words)
     name = next(filter(whole_names, names), "")
     return tuple(NamedPatient(name, day) for day in days if name)
@@ -147,7 +150,10 @@ def typed_words(text: str) -> tuple[str, ...]:
 
 
 def name_key(words: Sequence[str]) -> Value:
-    """A key for names with the longest part of these words, in each spelling of its umlauts."""
+    """A key that finds names containing the longest part of these words.
+
+    It has a value for each spelling of that part's umlauts.
+    """
     parts = [part for word in words if not _has_digit(word) for part in re.split("-+", word)]
     longest = max(parts or words, key=len)
     # The shorter spellings match the umlauts, from which members remove the dots.

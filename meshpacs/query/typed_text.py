@@ -49,7 +49,7 @@ _OPERATORS = {
 }  # fmt: skip
 _WHOLE_VRS = {"IS", "SL", "SS", "SV", "UL", "US", "UV"}
 _STEP = Decimal("0.000001")
-"""Ranges include their ends, so `<2` ends this much before 2."""
+"""The step for excluding a bound. Ranges include their ends, so `<2` ends this much before 2."""
 
 _NOT = phrase("Write NOT to exclude a word, or put the text in quotes.")
 _NUMBER = phrase("Write a number without a unit, or a range as 1..5.")
@@ -68,7 +68,7 @@ def with_text(query: Query, text: str) -> Query:
 
 
 def clean_text(typed: str) -> str:
-    """The query in the syntax that all members read alike.
+    """Rewrite a typed query in the syntax that all members read alike.
 
     Raises:
         LocalFault: it has an error, can mean different things, or is beyond the limits.
@@ -84,7 +84,7 @@ def clean_text(typed: str) -> str:
 
 
 def _changes(text: str) -> Iterator[tuple[int, int, str]]:
-    """Start, end and new text of tokens."""
+    """Yield the start, end and new text of each token that must be rewritten."""
     groups: list[int | None] = [None]  # the attribute of each open parenthesis
     tag, at, is_value, after_term = None, 0, False, False
     while token := (is_value and _VALUE.match(text, at)) or _TOKEN.search(text, at):
@@ -126,7 +126,7 @@ def _changes(text: str) -> Iterator[tuple[int, int, str]]:
 
 
 def _value(tag: int, text: str, place: int) -> str:
-    """A value of an attribute, with lists, ranges, dates and modalities as members read them."""
+    """Rewrite an attribute's value: lists, ranges, dates and modalities as members read them."""
     vr = syntax.vr_of(tag)
     if vr == "CS":
         values = re.findall(r"[^\s,;\\]+" if tag in ATTRIBUTES else "[^,;]+", text) or [text]
@@ -155,13 +155,16 @@ def _value(tag: int, text: str, place: int) -> str:
 
 
 def _modality(name: str) -> list[str]:
-    """The codes of a name, and the name, which quotes keep from being rewritten again."""
+    """The codes that a modality's name stands for, and the name itself.
+
+    Quotes keep the name from being rewritten again.
+    """
     *codes, _ = searched_codes(name) or (name,)
     return [*codes, f'"{name}"' if codes else name]
 
 
 def _single(vr: str, text: str) -> str:
-    """One date, time or number; empty if the text is none, or can mean several."""
+    """Read one date, time or number; empty if the text is none of these, or is ambiguous."""
     if vr not in syntax.MOMENTS:
         return text if syntax.number_in(text) is not None else ""
     if re.fullmatch(syntax.MOMENTS[vr], text):
@@ -183,7 +186,10 @@ def _range(tag: int | None, comparison: str, typed: str, place: int) -> str:
 
 
 def _next(vr: str, bound: str, step: int) -> str:
-    """The next number. Who is 60 years and some months old is not older than 60."""
+    """The number next to `bound` in the direction of `step`, for an exclusive bound.
+
+    Ages go up by a whole year, because a patient of 60 years and some months is not older than 60.
+    """
     number = Decimal(repr(syntax.number_in(bound)))
     if not abs(number) < 10**15:
         return ""

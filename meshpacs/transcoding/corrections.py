@@ -1,10 +1,11 @@
 """Corrections: new values for a study's metadata, and their application to data sets.
 
 A correction is a small data set with the new values, in explicit little endian and UTF-8. Images
-are stored as they were received; whoever receives one gets its data set with the new values.
+are stored as they were received; a receiver gets the data set with the new values.
 
-`new_values` takes a correction from an image that was sent again. Only what describes patient,
-study and series can be corrected. Two images that differ in anything else are two images.
+`new_values` takes a correction from an image that was sent again. Only attributes that describe the
+patient, study or series can be corrected. Two images that differ in anything else are different
+images.
 
 Receivers find the replaced values in the Original Attributes Sequence (PS3.3 C.12.1).
 """
@@ -23,7 +24,7 @@ from meshpacs.transcoding.transfer_syntax import deflate, inflate
 from meshpacs.transcoding.value_digest import TRAILING_PADDING
 
 DESCRIPTIVE_GROUPS = frozenset({0x0010, 0x0012, 0x0032, 0x0038})
-"""Patient, clinical trial, requested procedure and visit."""
+"""The tag groups of patient, clinical trial, requested procedure and visit."""
 
 FIXED = frozenset(
     {
@@ -46,17 +47,19 @@ STUDY_TAGS = frozenset(
 ORIGINAL_ATTRIBUTES = 0x0400_0561
 
 RECORDS_OF_CREATION = frozenset({0x0008_0012, 0x0008_0013, 0x0008_0014, ORIGINAL_ATTRIBUTES})
-"""Date, time and creator of an instance, and Original Attributes Sequence: a device may write them
-anew when it sends an image again."""
+"""Attributes that a device may write anew when it sends an image again.
+
+They are the date, time and creator of an instance, and the Original Attributes Sequence.
+"""
 
 
 def is_correctable(tag: int) -> bool:
-    """Whether a correction can have this element."""
+    """Whether a correction may contain the element with this tag."""
     return tag >> 16 in DESCRIPTIVE_GROUPS or tag in STUDY_TAGS or tag in SERIES_TAGS
 
 
 def is_same_image(differing: Collection[int]) -> bool:
-    """Whether two data sets that differ in these elements are one image, described in two ways."""
+    """Whether data sets that differ only in these elements are one image with other metadata."""
     return all(
         is_correctable(tag) or tag == CHARACTER_SET or tag in RECORDS_OF_CREATION
         for tag in differing
@@ -66,9 +69,10 @@ def is_same_image(differing: Collection[int]) -> bool:
 def new_values(
     data: bytes | memoryview, transfer_syntax: str, tags: Collection[int], default: str
 ) -> bytes:
-    """A correction with these elements of a data set; those that it lacks become empty.
+    """Build a correction from the elements of a data set that have these tags.
 
-    `default` is the codec for bytes beyond ASCII whose character set is not declared.
+    Elements that the data set lacks become empty. `default` is the codec for bytes beyond ASCII
+    whose character set is not declared.
 
     Raises:
         Refused: the data set is malformed.
@@ -90,9 +94,10 @@ def new_values(
 def texts_beyond_ascii(
     data: bytes | memoryview, transfer_syntax: str, default: str
 ) -> dict[int, str]:
-    """The decoded text of each element that has more than ASCII; of sequences that of their items.
+    """The decoded text of each element that contains characters beyond ASCII, by tag.
 
-    What it says depends on the Specific Character Set.
+    For a sequence, this is the text of its items. The meaning of such text depends on the Specific
+    Character Set.
 
     Raises:
         Refused: the data set is malformed.
@@ -118,12 +123,12 @@ def texts_beyond_ascii(
 
 
 def merged(correction: bytes, newer: bytes | bytearray) -> bytes:
-    """A correction with the values of both, where they differ those of the newer one."""
+    """Merge two corrections. Where their values differ, the newer one wins."""
     return bytes(rewrite(correction, EXPLICIT_LITTLE, EXPLICIT_LITTLE, {0: _elements(newer)}))
 
 
 def text_values(values: Mapping[int, str]) -> bytes:
-    """A correction with these values of text elements."""
+    """Build a correction that sets text elements to these values."""
     elements = {tag: (vr_of(tag).encode("ascii"), text.encode()) for tag, text in values.items()}
     return _data_set({CHARACTER_SET: (b"CS", encoding.UTF_8[0].encode("ascii")), **elements})
 
@@ -131,9 +136,10 @@ def text_values(values: Mapping[int, str]) -> bytes:
 def with_original_attributes(
     correction: bytes, data: bytes, transfer_syntax: str, default: str, at_s: int, source: str
 ) -> bytes:
-    """A correction that also records which values of a data set it replaces.
+    """Extend a correction so that it records which values of a data set it replaces.
 
-    `at_s` is when it was made, and `source` the AE title that has sent the data set, if known.
+    `at_s` is when the correction was made, and `source` the AE title that sent the data set, if
+    known.
 
     Raises:
         Refused: the data set is malformed.
@@ -177,9 +183,9 @@ def _item(elements: Mapping[int, NewElement]) -> bytes:
 def corrected(
     data: bytes | bytearray, transfer_syntax: str, correction: bytes, default: str
 ) -> bytes | bytearray:
-    """A data set with the values of a correction, in the same transfer syntax.
+    """Apply a correction to a data set, keeping its transfer syntax.
 
-    If its character sets lack a character of the correction, all its text becomes UTF-8.
+    If the data set's character sets lack a character of the correction, all its text becomes UTF-8.
 
     Raises:
         Refused: the data set is malformed or too large.
@@ -206,7 +212,7 @@ def corrected(
 def _elements(
     data: bytes | bytearray, tags: Collection[int] | None = None
 ) -> dict[int, NewElement]:
-    """The elements of a correction, by tag; or those of a data set that have one of these tags."""
+    """Read the elements of a correction or data set, by tag; only those in `tags` if given."""
     reader = ElementReader(data, EXPLICIT_LITTLE)
     found: dict[int, NewElement] = {}
     for element in reader.elements():
@@ -245,7 +251,7 @@ def _in_utf_8(data: bytes | bytearray, transfer_syntax: str, default: str) -> by
 def _encoded(
     data: bytes | bytearray, transfer_syntax: str, terms: tuple[str, ...], default: str
 ) -> bytearray | None:
-    """A data set with all text in these character sets; None if they lack a character."""
+    """Re-encode all text of a data set in these character sets; None if they lack a character."""
     reader = ElementReader(data, transfer_syntax)
     declared = b"CS", "\\".join(terms).encode("ascii", "replace")
     changes: dict[int, dict[int, NewElement | None]] = {0: {CHARACTER_SET: declared}}
@@ -271,9 +277,9 @@ def _encoded(
 def _texts(
     reader: ElementReader, elements: Iterator[Element], start: int, decoder: Charset, default: str
 ) -> Iterator[tuple[int, Element, Charset]]:
-    """All text that depends on the character set, with the position of its data set or item.
+    """Yield each element whose text depends on the character set, or that declares one.
 
-    Also the elements that declare character sets.
+    Each comes with the position of its data set or item.
     """
     for element in elements:
         if element.tag == CHARACTER_SET:

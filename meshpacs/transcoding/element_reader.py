@@ -1,7 +1,7 @@
 """Reads all elements of a data set in memory, with the bytes of their values (PS3.5 chapter 7).
 
-`dataset/header_scanner.py` reads only what the index needs, and only up to the pixels. Both
-tolerate the same errors of real files.
+`dataset/header_scanner.py` reads only the attributes that the index needs, and only up to the
+pixels. Both tolerate the same errors of real files.
 """
 
 import struct
@@ -28,7 +28,10 @@ class Kind(Enum):
     FRAGMENTS = "fragments"
     """Encapsulated pixels (PS3.5 A.4)."""
     CUT = "cut"
-    """A value or items that end after the data; only if that is the beginning of a data set."""
+    """A value or sequence that is cut off by the end of the data.
+
+    This occurs only when just the beginning of a data set is read.
+    """
 
 
 class Element(Frozen):
@@ -60,14 +63,17 @@ class Item(Frozen):
 class ElementReader:
     """Reads a data set from front to back.
 
-    Whoever gets an element with items or fragments must iterate `items` or `fragments` to the end
-    before the next element, and likewise each item's elements.
+    A caller that gets an element with items or fragments must iterate `items` or `fragments` to the
+    end before the next element, and likewise each item's elements.
     """
 
     def __init__(
         self, data: bytes | bytearray | memoryview, transfer_syntax: str, *, beginning: bool = False
     ) -> None:
-        """`data` is not deflated. With `beginning` it may end within an element, which is `CUT`."""
+        """`data` must not be deflated.
+
+        With `beginning`, the data may end within an element, whose kind is then `CUT`.
+        """
         self._data = memoryview(data)
         self._beginning = beginning
         self._depth = 0
@@ -156,7 +162,9 @@ class ElementReader:
         return bytes(self._data[self.at : self.at + count])
 
     def items(self, sequence: Element) -> Iterator[Item]:
-        """The items of the element that was read last. It may also have a value that is a sequence.
+        """Yield the items of the element that was read last.
+
+        That element may also be a plain value whose bytes are a sequence.
 
         Raises:
             Refused: see `elements`.
@@ -217,7 +225,7 @@ class ElementReader:
         return self._data[start : self.at]
 
     def skip(self, element: Element) -> None:
-        """Read the items or fragments of an element, if it has any, without any use for them."""
+        """Move past the items or fragments of an element, if it has any."""
         if element.kind is Kind.FRAGMENTS:
             for _ in self.fragments(element):
                 pass

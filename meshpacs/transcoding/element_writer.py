@@ -4,8 +4,8 @@ Only the following changes: VRs, the byte order of binary values, and padding to
 lengths (gggg,0000) are left out, as they would be wrong; they are retired (PS3.5 7.2). Text is
 never decoded, because real files have text that their declared character set does not have.
 
-Implicit VR does not say VRs. They are those of pydicom's dictionaries, also for private elements,
-else UN.
+Implicit VR does not state VRs. They are then taken from pydicom's dictionaries, even for private
+elements; an element that is not listed there gets UN.
 """
 
 import struct
@@ -27,14 +27,19 @@ WORDS = {
 PADDED_WITH_NULL = frozenset({b"OB", b"OW", b"UI", b"UN"})
 
 PIXEL_REPRESENTATION = 0x0028_0103
-"""Whether pixels are signed. In the same data set, or one around it, it decides on `US or SS`."""
+"""The tag that says whether pixels are signed.
+
+Its value in the same data set, or an enclosing one, decides between `US` and `SS`.
+"""
 
 OPEN_VRS = {"US or SS": b"US"}
-"""VRs that the dictionary leaves open; `US` may become `SS`. All others may be OW, and are with
-implicit VR (PS3.5 A.1)."""
+"""The VR chosen where the dictionary allows several; `US` may later become `SS`.
+
+All other ambiguous VRs allow OW, and are OW in implicit VR (PS3.5 A.1).
+"""
 
 NewElement = tuple[bytes, bytes | bytearray]
-"""VR, and value in little endian."""
+"""A new element: its VR, and its value in little endian."""
 
 Changes = Mapping[int, Mapping[int, NewElement | None]]
 """New elements by the position of their data set or item, then by tag. None removes an
@@ -46,7 +51,7 @@ NO_CHANGES: Mapping[int, NewElement | None] = {}
 def rewrite(
     data: bytes | bytearray | memoryview, source: str, target: str, changes: Changes | None = None
 ) -> bytearray:
-    """Write a data set, which is not deflated, as the transfer syntax `target` demands.
+    """Rewrite a data set, which must not be deflated, in the transfer syntax `target`.
 
     Raises:
         Refused: the data set is malformed, ends too early, or is nested too deeply.
@@ -157,7 +162,7 @@ class _Writer:
         return open_vrs
 
     def _set_length(self, start: int) -> None:
-        """Set the length before `start` to that of what was written after it."""
+        """Set the length field before `start` to the number of bytes written since."""
         struct.pack_into(f"{self._order}L", self.out, start - 4, len(self.out) - start)
 
     def _write_fragments(self, pixels: Element) -> None:

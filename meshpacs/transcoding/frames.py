@@ -1,9 +1,9 @@
 """Finds single frames in the pixels of a data set, without reading the others.
 
 Native frames follow each other without a gap (PS3.5 8.1.1), so those with one bit for each sample
-need not begin at a byte. Compressed frames have one or more fragments each (PS3.5 A.4). Where they
-begin is said by the Basic or the Extended Offset Table; without a usable table, by the number of
-fragments or the first bytes of each. A video is one stream for all frames.
+need not begin at a byte. Compressed frames have one or more fragments each (PS3.5 A.4). The Basic
+or the Extended Offset Table says where they begin. Without a usable table, that follows from the
+number of fragments or the first bytes of each. A video is one stream for all frames.
 """
 
 import struct
@@ -30,7 +30,10 @@ MAX_FRAMES = 10_000_000
 MAX_TABLE_BYTES = 8 * MAX_FRAMES
 
 KEPT_HEADER_BYTES = 2048
-"""An index keeps its `DISPLAY_TAGS` up to this size: not with overlays or functional groups."""
+"""An index keeps the elements of `DISPLAY_TAGS` in memory up to this size.
+
+Headers with overlays or functional groups are larger.
+"""
 
 DISPLAY_TAGS = (
     *(0x0008_2144, 0x0018_0040, 0x0018_1063),  # frame rates
@@ -49,7 +52,7 @@ DISPLAY_TAGS = (
 """The attributes that say how pixels are shown. `rendering/` gets no others."""
 
 _DISPLAY: Wanted = {tag: {} for tag in DISPLAY_TAGS}
-"""The scanner's fast path stops at what is wanted as a sequence."""
+"""`DISPLAY_TAGS` requested as sequences, which makes the scanner's fast path stop at them."""
 
 DESCRIPTION: Wanted = {
     0x00280002: "US",  # Samples per Pixel
@@ -72,7 +75,7 @@ FIRST_BYTES = {
 """How a compressed frame begins: with SOI of JPEG, with SOC of JPEG 2000 or its file format."""
 
 Piece = tuple[int, int]
-"""Position in the data set, and length."""
+"""A range of bytes: its position in the data set, and its length."""
 
 
 class Frame(Frozen):
@@ -83,7 +86,7 @@ class Frame(Frozen):
     skipped_bits: int = 0
     """Bits of the first byte, or big-endian word, that belong to the frame before."""
     bits: int = 0
-    """Size of a frame that does not begin or end at a byte or word; 0 for any other."""
+    """The size in bits of a frame that is not aligned to bytes or words; otherwise 0."""
     big_endian: bytes = b""
     """VR of a value whose words have to be swapped; empty if they are little endian."""
 
@@ -98,7 +101,7 @@ class Frame(Frozen):
         return not self.bits and not self.big_endian
 
     def convert(self, stored: bytes) -> bytes:
-        """The frame alone and in little endian, given its stored bytes."""
+        """Convert the frame's stored bytes into the frame alone, in little endian."""
         if self.big_endian:
             stored = bytes(in_byte_order(self.big_endian, memoryview(stored), ">", "<"))
         if not self.bits:
@@ -109,7 +112,7 @@ class Frame(Frozen):
 
 
 class FrameIndex:
-    """Where the frames of one data set are. It keeps no pixels, and threads may share it."""
+    """The locations of the frames of one data set. It keeps no pixels, and threads may share it."""
 
     def __init__(self, read: Read, size: int, transfer_syntax: str) -> None:
         """Read the header of a data set that is not deflated and has `size` bytes.
@@ -159,7 +162,7 @@ class FrameIndex:
             raise Refused(Reason.MALFORMED, what) from error
 
     def frame(self, read: Read, number: int) -> Frame:
-        """Find a frame; the first is 1. Of a video it is the whole stream.
+        """Find a frame by its number, from 1. For a video, the frame is the whole stream.
 
         Raises:
             Refused: the pixels are malformed.
@@ -268,7 +271,10 @@ class FrameIndex:
         return group << 16 | element, length
 
     def single(self, frame: bytes) -> bytes:
-        """A data set in explicit little endian with one compressed frame and what describes it."""
+        """Build a data set with one compressed frame and the attributes that describe it.
+
+        It is in explicit little endian.
+        """
         described = {**self._record, 0x00280008: ("1",)}
         elements = [
             write_element(tag, vr, _raw(vr, described[tag]), explicit=True)
@@ -293,7 +299,7 @@ class FrameIndex:
         return header
 
     def excerpt(self, read: Read, numbers: Sequence[int]) -> list[bytes]:
-        """A data set with only these frames and what says how to show them, in pieces.
+        """Build a data set, in pieces, with only these frames and their display attributes.
 
         It is in explicit little endian, unless the frames are compressed.
 
@@ -337,7 +343,7 @@ def _encapsulated(frames: Sequence[bytes]) -> Iterator[bytes]:
 
 
 def end_of_header(read: Read, size: int, transfer_syntax: str) -> int | None:
-    """Where the pixels' element begins, if it is the last one; None if there is none or more.
+    """The position of the pixels' element; None if there is none, or it is not the last one.
 
     Raises:
         Refused: the data set is malformed.
@@ -408,7 +414,7 @@ class _DisplayScanner(_PixelScanner):
 
     pieces: list[Piece] = field(default_factory=list)
     _start: int | None = None
-    """Position of the last element, if it is one of them and has no known length."""
+    """The position of the last element read, if it is in `DISPLAY_TAGS` and has no known length."""
 
     def _read_ordinary_elements(self, position) -> None:  # type: ignore[no-untyped-def]
         if position is not self.stack[0] or self._start is None:  # else `_element` notes its end

@@ -1,4 +1,4 @@
-"""Jobs that a decoder process does with a data set (see `worker.py`)."""
+"""Jobs that a decoder process performs on a data set (see `worker.py`)."""
 
 import struct
 from typing import Literal
@@ -43,7 +43,7 @@ class Region(Frozen):
     height: int | None = None
     """The height; None: down to the bottom."""
     mirrored: bool = False
-    """Whether left and right change places."""
+    """Whether the region is flipped horizontally."""
     upside_down: bool = False
 
 
@@ -59,11 +59,14 @@ class Rendering(Frozen, tag=True):
     """Transfer syntax of the data set: explicit little endian or a compressed one."""
     media_type: str = "image/jpeg"
     frames: tuple[int, ...] = (1,)
-    """Numbers, from 1, of the frames that the data set has. It can lack the others."""
+    """The numbers, from 1, of the frames in the data set.
+
+    The image's other frames may be missing from it.
+    """
     window: Window | None = None
     """A window that replaces the image's own."""
     viewport: tuple[int, int] | None = None
-    """Width and height that the picture must fit into. None: a pixel for each pixel."""
+    """Width and height that the picture must fit into. None keeps the image's size."""
     region: Region | None = None
     quality: int = DEFAULT_QUALITY
     """Quality of JPEG, from 1 to 100."""
@@ -74,7 +77,7 @@ class Photo(Frozen, tag=True):
     """Read a JPEG or PNG file instead of a data set. The answer is `PHOTO_SIZE` and its pixels."""
 
     compressed: bool
-    """Whether the pixels shall be a baseline JPEG file, or else plain RGB."""
+    """Whether the pixels are returned as a baseline JPEG file; otherwise they are plain RGB."""
     keep_grey: bool = False
     """Whether plain pixels of a grey picture have one sample, of 8 or 16 bits as in the file."""
 
@@ -87,10 +90,10 @@ PHOTO_SIZE = struct.Struct("<HH")
 """The header of the answer to `Photo`: rows and columns."""
 
 LENGTH = struct.Struct("<Q")
-"""Length of a picture, before it in the answer to `Rendering`."""
+"""The length field that precedes each picture in the answer to `Rendering`."""
 
 DESCRIPTOR_TYPE = "descriptor"
-"""As the media type of a `Rendering`: the answer describes the picture (`descriptor.py`)."""
+"""A media type for `Rendering` that requests a descriptor of the picture (`descriptor.py`)."""
 
 DESCRIPTOR_KIND, DESCRIPTOR_BYTES = b"\x01", 250
 

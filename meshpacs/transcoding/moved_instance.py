@@ -20,7 +20,7 @@ REQUEST_ATTRIBUTES = 0x0040_0275
 
 
 def study_values(data: bytes, transfer_syntax: str, codec: str) -> bytes:
-    """All that a data set says of its patient and study, with the Study Instance UID.
+    """A correction with a data set's patient and study attributes, and its Study Instance UID.
 
     Raises:
         Refused: the data set is malformed.
@@ -32,10 +32,11 @@ def study_values(data: bytes, transfer_syntax: str, codec: str) -> bytes:
 def moved(
     data: bytes, transfer_syntax: str, study: bytes, uids: tuple[str, str], at_s: int, codec: str
 ) -> bytes:
-    """A data set with the `study_values` of another, and new UIDs of series and instance.
+    """Move a data set into another study, and give it new Series and SOP Instance UIDs.
 
-    Attributes that the other study lacks become empty. The former values are not recorded in it,
-    as they are another patient's; only the former UIDs are.
+    `study` is the `study_values` of that study. Attributes that it lacks become empty. The former
+    values are not recorded in the data set, as they are another patient's; only the former UIDs
+    are.
 
     Raises:
         Refused: the data set is malformed or too large.

@@ -1,7 +1,7 @@
 """Reads the patient of a file from another clinic, and adds the Issuer of Patient ID.
 
-Files on a CD mostly have a Patient ID without its issuer. Taken as one of this clinic, it
-could be that of another person.
+Files on a CD mostly have a Patient ID without its issuer. If such an ID were taken as this
+clinic's, it could belong to another person.
 """
 
 import unicodedata
@@ -54,7 +54,7 @@ class PatientHead(Frozen):
     institution: str
     """The clinic that made the images."""
     _start: int
-    """Where the issuer is, or belongs."""
+    """The position of the Issuer of Patient ID, or where it must be inserted."""
     _end: int
     _syntax: str
 
@@ -165,7 +165,7 @@ class PatientReader:
 
 
 def with_issuer(pieces: Iterator[bytes], issuer: str, default: str) -> Iterator[bytes]:
-    """A file in pieces, in which a Patient ID without issuer has got this one.
+    """Pass on the pieces of a file, adding this issuer to a Patient ID that has none.
 
     Raises:
         Refused: see `read_patient` and `PatientHead.with_issuer`.
@@ -179,7 +179,7 @@ def with_issuer(pieces: Iterator[bytes], issuer: str, default: str) -> Iterator[
 
 
 def checked_issuer(name: str, own: str) -> str:
-    """The name of another clinic as images can have it.
+    """Turn another clinic's name into an Issuer of Patient ID that images can carry.
 
     Raises:
         LocalFault: it has no letters that all character sets have, or it is this clinic.

@@ -4,9 +4,10 @@
 keeps its bytes (`element_writer.py`).
 
 `decode` also replaces compressed pixels by decoded ones (PS3.5 8.2 and A.4, PS3.3 C.7.6.3.1). It
-changes only the pixels and what describes their encoding: Photometric Interpretation, Planar
-Configuration and the offset tables. UIDs stay. Lossy Image Compression (0028,2110) stays too, and
-is set if it is missing although the codec was lossy, as nothing else would show that afterwards.
+changes only the pixels and the attributes that describe their encoding: Photometric Interpretation,
+Planar Configuration and the offset tables. UIDs stay. Lossy Image Compression (0028,2110) stays
+too, and is set if it is missing although the codec was lossy, as nothing else would show that
+afterwards.
 
 Colours: samples of reversible codecs keep their values, so YBR_FULL stays YBR_FULL. The transforms
 of JPEG 2000 (YBR_RCT, YBR_ICT) are part of the codec and are undone. YCbCr of lossy JPEG becomes
@@ -44,8 +45,8 @@ Data = TypeVar("Data", bound=bytes | memoryview)
 def convert(data: bytes, source: str, target: str) -> bytes | bytearray:
     """Convert a data set from one transfer syntax to another without compressed pixels.
 
-    If both are the same, whatever they are, the data set gets values of even length (PS3.5 7.1.1),
-    which some receivers insist on.
+    If both are the same, which is allowed for any transfer syntax, the values are padded to even
+    length (PS3.5 7.1.1), which some receivers insist on.
 
     Raises:
         Refused: the data set is damaged or too large, or a transfer syntax is not supported.
@@ -90,7 +91,7 @@ MODULES = ("numpy", "gdcm", "pylibjpeg", "openjpeg", "rle")
 """The modules that the extra `meshpacs[pixel]` installs."""
 
 GDCM = "meshpacs"
-"""Name under which pydicom gets the plugin in `gdcm_plugin.py`."""
+"""The name under which pydicom knows the plugin in `gdcm_plugin.py`."""
 
 PLUGINS = {
     syntax: GDCM if syntax in uids.JPEGS else "pylibjpeg"
@@ -118,7 +119,7 @@ def installed() -> bool:
 
 
 def can_render() -> bool:
-    """Whether the software for rendering is installed, too. Imports none of it."""
+    """Whether the libraries for rendering are installed too. Imports none of them."""
     return installed() and importlib.util.find_spec("PIL") is not None
 
 
@@ -199,7 +200,7 @@ def _decoder_errors(source: str) -> Iterator[None]:
 
 
 def complete_description(item: "Dataset") -> None:
-    """Add the attributes of pixels that devices leave out, as far as the others imply them.
+    """Add the pixel attributes that devices omit, as far as the other attributes imply them.
 
     Raises:
         Refused: one is missing that nothing implies.

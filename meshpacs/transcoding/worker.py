@@ -2,10 +2,10 @@
 
 Decoders are large C and C++ libraries that parse files of unknown origin. They run here and not in
 the node, so that a harmful file can at worst end this process. The process also limits itself,
-because the node may have been killed: an alarm limits the time of each job, its size the memory,
-and the system ends this process first when memory runs out. After all imports it can open no file
-and no connection. Where a system lacks one of these limits (Windows lacks all), the node's timeout
-remains.
+because the node may have been killed: an alarm limits the time of each job, the job's size limits
+the memory, and the system ends this process first when memory runs out. After all imports it can
+open no file and no connection. Where a system lacks one of these limits (Windows lacks all), the
+node's timeout remains.
 
 Each job on standard input is a `HEAD`, a `Job` as JSON and a data set; each answer on standard
 output is an `ANSWER` header and the result or an error message. Output that libraries print is
@@ -37,7 +37,11 @@ ANSWER = struct.Struct("<?Q")
 """Whether the job succeeded, and the length of the result or error message that follows."""
 
 ANSWER_BUFFER_BYTES = 256 * 1024
-"""A picture of a slice is written together with its `ANSWER`, and wakes the node once."""
+"""The size of the output buffer.
+
+The picture of a slice is written together with its `ANSWER` header, so that it wakes the node only
+once.
+"""
 
 ALARM_DELAY_S = 10
 """Time between the node's timeout and the alarm, so that normally the node ends the process."""
@@ -99,7 +103,7 @@ def serve(decode: Decode = decode) -> None:
 def serve_jobs(
     job_type: Any, run: Run, imports: Sequence[str], *, for_chunks: bool = False
 ) -> None:
-    """Do jobs until standard input ends, or none came for `DECODER_IDLE_S`.
+    """Do jobs until standard input ends, or no job has come for `DECODER_IDLE_S`.
 
     `imports` are the modules that `run` would import late. A process `for_chunks` reads no data
     sets, and keeps the node's priority, because a link waits for it.

@@ -1,9 +1,9 @@
 """Converts instances to the transfer syntax that a receiver needs, or renders them as pictures.
 
-`Transcoder` converts uncompressed instances in threads. It passes compressed ones, and all that are
-rendered, to `DecoderPool`, a pool of separate processes (see `worker.py`). A process starts when
-there is work, stays for more, and is killed when it takes too long, uses too much memory, or nobody
-waits for its result.
+`Transcoder` converts uncompressed instances in threads. It passes compressed ones, and all
+instances that are rendered, to `DecoderPool`, a pool of separate processes (see `worker.py`). A
+process starts when there is work, stays for more, and is killed when it takes too long, uses too
+much memory, or nobody waits for its result.
 """
 
 import contextlib
@@ -38,8 +38,11 @@ from meshpacs.transcoding.transfer_syntax import can_render, convert, installed
 from meshpacs.transcoding.worker import ANSWER, job_header
 
 COMMAND = (sys.executable, "-P", "-m", "meshpacs.transcoding.worker")
-"""`-P` keeps Python from importing modules of the current folder, which may be on a medium of
-unknown origin."""
+"""The command that starts a decoder process.
+
+`-P` keeps Python from importing modules of the current folder, which may be on a medium of unknown
+origin.
+"""
 
 SMALL_ANSWER_BYTES = 64 * 1024
 """Bytes that are read before the size of an answer is known."""
@@ -58,10 +61,16 @@ REUSE_S = DECODER_IDLE_S - 15
 """Idle time after which a process gets no job, because it might end by itself at that moment."""
 
 ONE_THREAD = {"OPENBLAS_NUM_THREADS": "1", "OMP_NUM_THREADS": "1", "MKL_NUM_THREADS": "1"}
-"""Each decoder uses one processor, and no memory for further threads."""
+"""Environment variables that keep each decoder to one processor.
+
+No memory is then spent on further threads.
+"""
 
 KEEP_MEMORY = {"MALLOC_MMAP_THRESHOLD_": str(4 << 20), "MALLOC_TRIM_THRESHOLD_": str(32 << 20)}
-"""glibc reuses the memory of one slice for the next, instead of getting new pages each time."""
+"""Environment variables that make glibc reuse the memory of one slice for the next.
+
+Otherwise it would get new pages each time.
+"""
 
 
 class Transcoder:
@@ -113,7 +122,8 @@ class Transcoder:
     ) -> list[memoryview]:
         """Render frames. Returns a picture for each, or one GIF.
 
-        `data` is a data set with only these frames, in pieces, or returns one in a thread.
+        `data` is a data set with only these frames, in pieces, or a function that returns one and
+        is called in a thread.
 
         Raises:
             MeshError: they cannot be read or rendered.
@@ -197,7 +207,7 @@ class Transcoder:
 
 
 class DecoderPool:
-    """A pool of processes that decode and render images. Each has one instance at a time."""
+    """A pool of processes that decode and render images, each one instance at a time."""
 
     def __init__(
         self, command: Sequence[str] | None = None, timeout_s: float | None = None
@@ -206,7 +216,7 @@ class DecoderPool:
         self._command, self._timeout_s = command or COMMAND, timeout_s or limits.DECODE_TIMEOUT_S
         self._processes = trio.CapacityLimiter(limits.MAX_DECODERS)
         self._idle: dict[trio.Process, float] = {}
-        """Processes without a job, and since when, in trio's clock."""
+        """The processes without a job, each with the time since when, by trio's clock."""
         self._closed = False
         self.decodable = uids.DECODABLE_SYNTAXES if installed() else frozenset[str]()
         """Compressed transfer syntaxes that can be decoded on this host."""
@@ -311,7 +321,7 @@ class DecoderPool:
 
 
 def _widen_pipes(process: trio.Process) -> None:
-    """Let a CT slice pass in one piece instead of eight, where the system allows it."""
+    """Enlarge the pipes, where allowed, so that a CT slice passes in one piece instead of eight."""
     with suppress(ImportError, AttributeError, OSError):
         import fcntl
 
@@ -323,7 +333,7 @@ def _widen_pipes(process: trio.Process) -> None:
 async def _request(
     process: trio.Process, job: msgspec.Struct, data: Sequence[bytes]
 ) -> tuple[bool, bytearray]:
-    """Send a job to a process and receive its answer, which may be anything."""
+    """Send a job to a process and receive its answer, which is not trusted."""
     assert process.stdin is not None
     assert process.stdout is not None
     size = sum(map(len, data))
@@ -344,7 +354,10 @@ async def _request(
 
 
 async def _receive(stream: trio.abc.ReceiveStream, data: bytearray, size: int) -> None:
-    """Receive until `data` has at least `size` bytes. A small picture comes with its header."""
+    """Receive until `data` has at least `size` bytes.
+
+    A small picture arrives together with its header.
+    """
     while len(data) < size:
         wanted = max(size - len(data), SMALL_ANSWER_BYTES)
         if not (piece := await stream.receive_some(min(wanted, RECEIVE_BYTES))):

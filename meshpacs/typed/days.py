@@ -9,10 +9,10 @@ from datetime import date, timedelta
 from meshpacs.common.errors import LocalFault
 
 FIRST_YEAR = 1850
-"""Digits that mean a year before this one are no date."""
+"""Digits that would mean a year before this one are not read as a date."""
 
 YEARS_AHEAD = 20
-"""A year of two digits that would be further ahead is one of the last century."""
+"""A two-digit year that would be more than this many years ahead belongs to the last century."""
 
 MONTHS = (
     "january januar", "february februar", "march märz maerz mrz", "april", "may mai", "june juni",
@@ -47,7 +47,7 @@ def plain(text: str) -> str:
 
 
 def possible_days(text: str, years: range = range(FIRST_YEAR, 10_000)) -> tuple[date, ...]:
-    """The days within these years that a text can mean. `14.2.70` is in 2070 and in 1970."""
+    """The days within these years that a text can mean. `14.2.70` can be in 2070 or in 1970."""
     text = re.sub(_MIDNIGHT, "", plain(text.replace(",", " ")).lower())
     text = re.sub(r"(?<=\d\.) (?=\d)", "", text)
     found = (day for form in _FORMS for day in _days(re.fullmatch(form, text)))

@@ -1,4 +1,4 @@
-"""Reads modalities. People say MRI and PET, but devices and images have the codes MR and PT."""
+"""Reads modalities. Users say MRI and PET, but devices and images have the codes MR and PT."""
 
 import re
 
@@ -44,7 +44,10 @@ def codes_of(text: str) -> tuple[str, ...]:
 
 
 def searched_codes(text: str) -> tuple[str, ...]:
-    """The codes that a search for a list asks for, and its names: some devices write `XR`."""
+    """The codes to search for, given a typed list of modalities.
+
+    The typed names are included too, because some devices write codes such as `XR`.
+    """
     names = read_list(text, r",;\\")
     return tuple(dict.fromkeys(code for name in names for code in (*codes_of(name), name.upper())))
 
@@ -67,7 +70,7 @@ def read_modality(text: str) -> str:
 
 
 def unusual_modality(code: str) -> LocalFault | None:
-    """The warning for a code that is no defined term."""
+    """The warning for a code that is not a defined term."""
     if code in MODALITIES:
         return None
     return LocalFault(

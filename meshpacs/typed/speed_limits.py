@@ -14,8 +14,10 @@ from meshpacs.typed.times import DAY_MINUTES
 from meshpacs.typed.weekly_hours import EVERY_DAY, Hours, read_hours
 
 LEAST_BIT_S = 100_000
-"""The lowest limit. Below it peers would take the links for lost (`COPY_STALL_S` in
-`bulk_server.py`)."""
+"""The lowest limit.
+
+Below it, peers would consider the links lost (`COPY_STALL_S` in `bulk_server.py`).
+"""
 
 EXAMPLES = (
     'Write it like "mon-fri 08:00-18:00 2 Mbit/s", "sat,sun unlimited" or "20 Mbit/s" (at all '
@@ -46,7 +48,7 @@ def speed_at(limits: Iterable[SpeedLimit], weekday: int, minute: int) -> float:
 
 
 def clean_limits(text: str) -> tuple[str, ...]:
-    """Read limits that a user has typed, and write each as an entry of its own.
+    """Read limits that a user has typed, and write each as a separate entry.
 
     Raises:
         LocalFault: as for `read_limits`, or one can mean different things.
@@ -76,7 +78,10 @@ def read_limits(texts: tuple[str, ...], *, strict: bool = False) -> tuple[SpeedL
 
 
 def _read(text: str, *, strict: bool = False) -> Iterator[SpeedLimit]:
-    """One speed may stand anywhere. Of several, each follows its days and hours."""
+    """Read the limits in one text.
+
+    A single speed may stand anywhere. If there are several, each must follow its days and hours.
+    """
     rest = plain(text)
     speeds = [*_SPEED.finditer(rest)]
     if not speeds:

@@ -24,7 +24,7 @@ UNIT_SECONDS = {"m": 60, "h": 3600, "d": 86_400}
 
 
 def clock_time(text: str) -> str:
-    """A time as HH:MM or HH:MM:SS, up to 24:00; empty if the text is none."""
+    """Read a time as HH:MM or HH:MM:SS, up to 24:00; empty if the text is not a time."""
     text = plain(text).lower()
     found = _TIME.fullmatch(_NAMED.get(text, text))
     if found is None:

@@ -28,12 +28,15 @@ _FILLERS = {"", "and", "und", "from", "von"}
 
 
 class Hours(Frozen):
-    """Some hours of some days. Hours over midnight belong to the day they begin on."""
+    """A span of hours on certain weekdays.
+
+    A span past midnight belongs to the day on which it begins.
+    """
 
     days: frozenset[int] = EVERY_DAY
     """The weekdays; 0 is Monday."""
     span: tuple[int, int] | None = None
-    """Begin and end in minutes after midnight, at most a day apart; None for the whole day."""
+    """Start and end in minutes after midnight, at most a day apart; None for the whole day."""
 
     def applies(self, weekday: int, minute: int) -> bool:
         """Whether this minute of this day is within the hours."""
@@ -65,7 +68,7 @@ def _with_half(minutes: int) -> str:
 
 
 def clean_hours(text: str) -> tuple[str, ...]:
-    """Read hours that a user has typed, and write each part as an entry of its own.
+    """Read hours that a user has typed, and write each part as a separate entry.
 
     Raises:
         LocalFault: they cannot be read, or can mean different things.
@@ -75,9 +78,10 @@ def clean_hours(text: str) -> tuple[str, ...]:
 
 
 def read_hours(text: str, *, strict: bool = False) -> tuple[Hours, ...]:
-    """Read days with their hours, one or several times. Hours without days have those before them.
+    """Read one or more groups of days with their hours.
 
-    Only `strict` refuses all that is ambiguous: what releases have stored must stay readable.
+    Hours without days apply to the days before them. Without `strict`, some ambiguous text is
+    accepted, because values that earlier releases have stored must stay readable.
 
     Raises:
         LocalFault: a word is no day or time, or it is unclear which hours belong to which days.
@@ -100,7 +104,7 @@ def read_hours(text: str, *, strict: bool = False) -> tuple[Hours, ...]:
 
 
 def _may_be_afternoon(span: str, earlier: Hours) -> bool:
-    """Whether hours are such as the second ones of `8-12, 1-5`."""
+    """Whether a span may mean the afternoon, like the second one in `8-12, 1-5`."""
     is_open = re.fullmatch(r"[1-9](?:[:.]\d\d)? ?-[1-9](?:[:.]\d\d)? ?", span)
     return bool(is_open and earlier.span and span_of(span)[0] < earlier.span[0])
 
@@ -112,7 +116,10 @@ def _before_noon(span: str) -> LocalFault:
 
 
 def _is_two_groups(text: str) -> bool:
-    """Whether days are such as `sat,sun, mon-fri`, of which only the last may have the hours."""
+    """Whether the days may be two groups, as in `sat,sun, mon-fri`.
+
+    The hours might then be meant only for the last group.
+    """
     return 1 < len(_words(text)) < 7 and days_of(text) == EVERY_DAY
 
 
@@ -128,7 +135,9 @@ def _with_hyphens(text: str) -> str:
 
 
 def span_of(text: str) -> tuple[int, int]:
-    """Begin and end of `8-18`. `am` or `pm` at one end gives the shorter of the possible hours.
+    """Start and end of a span such as `8-18`.
+
+    With `am` or `pm` at only one end, the shorter of the possible spans is chosen.
 
     Raises:
         LocalFault: one is no time of day, or the hours are ambiguous.
@@ -156,7 +165,7 @@ def _minutes(text: str) -> int:
 
 
 def read_weekdays(text: str) -> tuple[str, ...]:
-    """The days of `days_of` as `mon` to `sun`. Raises as that does."""
+    """The days of `days_of` as `mon` to `sun`. Raises the same errors as `days_of`."""
     return tuple(WEEKDAYS[day] for day in sorted(days_of(text)))
 
 

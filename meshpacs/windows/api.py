@@ -13,7 +13,10 @@ _library = cache(lambda name: ctypes.WinDLL(name, use_last_error=True))
 
 
 def function(name: str, *arguments: Any, returns: Any = BOOL) -> Callable[..., Any]:
-    """The function `library.Name`. It raises OSError if it returns nothing or 0."""
+    """Bind the Windows function `library.Name`.
+
+    Calling it raises OSError if it returns nothing or 0.
+    """
 
     def check(result: Any, *_: object) -> Any:
         if not result:
@@ -26,7 +29,7 @@ def function(name: str, *arguments: Any, returns: Any = BOOL) -> Callable[..., A
 
 
 def unchecked(name: str, *arguments: Any, returns: Any) -> Any:
-    """Like `function`, for one that reports errors in another way."""
+    """Like `function`, for a Windows function that reports errors in another way."""
     library, _, symbol = name.partition(".")
     found = _library(library)[symbol]
     found.argtypes, found.restype = arguments, returns

@@ -80,7 +80,7 @@ def read_security(path: Path) -> str:
 
 
 def set_acl(path: Path, text: str) -> None:
-    """Replace an ACL. Windows passes that of a folder on to all that is in it."""
+    """Replace an ACL. Windows passes a folder's ACL on to everything inside it."""
     with _freed(LPVOID()) as descriptor:
         acl = LPVOID()
         _from_text(text, SDDL_REVISION, byref(descriptor), None)

@@ -30,7 +30,10 @@ def private_acl(*users: str, folder: bool) -> str:
 
 
 def is_private(descriptor: str) -> bool:
-    """Whether an ACL allows nothing to all users. Single users and other groups may have access."""
+    """Whether an ACL grants nothing to the groups in `ALL_USERS`.
+
+    Single users and other groups may have access.
+    """
     if "D:" not in descriptor or "NO_ACCESS_CONTROL" in descriptor:
         return False
     allowed = re.findall(r"\(A;(?:[^;]*;){4}([^)]*)\)", descriptor)

@@ -5,7 +5,10 @@ from contextlib import suppress
 from pathlib import Path
 
 KEY = r"SYSTEM\CurrentControlSet\Services\meshpacs\Parameters"
-"""The service's registry key. Only administrators can change it; it goes with the service."""
+"""The service's registry key.
+
+Only administrators can change it, and it is removed together with the service.
+"""
 
 
 def installed_home() -> Path | None:

@@ -1,4 +1,4 @@
-"""What Windows knows of the service: its state and its account."""
+"""The state and the account of the service, as Windows reports them."""
 
 from dataclasses import dataclass
 from enum import Enum

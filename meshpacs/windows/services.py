@@ -1,6 +1,6 @@
 """Talks to the service control manager of Windows: for commands, and as the service itself.
 
-Functions raise OSError with the code of Windows.
+Functions raise OSError with the Windows error code.
 """
 
 import ctypes
@@ -132,7 +132,7 @@ def query() -> ServiceState | None:
 
 
 def install(line: str) -> None:
-    """Create the service, or update it. One that exists keeps its account."""
+    """Create the service, or update it. An existing service keeps its account."""
     settings = OWN_PROCESS, AUTO_START, ERROR_NORMAL, line, None, None, None
     with ExitStack() as stack:
         if query() is None:
@@ -180,11 +180,11 @@ def delete() -> None:
 
 
 def serve(load: Callable[[], Callable[[Event], None]]) -> None:
-    """Be the service until its work returns, which it is to do when its event is set.
+    """Run as the Windows service until the work returns.
 
-    Windows ends a service that has not reported within 30 s. So `load`, which imports and returns
-    the work, runs after the first report. All processes that it starts end with this one, also
-    if this one is killed.
+    The work must return when its event is set. Windows ends a service that has not reported within
+    30 s. So `load`, which imports and returns the work, runs after the first report. All processes
+    that the work starts end with this one, even if this one is killed.
     """
     stopping, handles = Event(), []
 

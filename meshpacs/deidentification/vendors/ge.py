@@ -1,4 +1,7 @@
-"""Builds GE's compound values anew. What cannot be read raises an error (see `../private.py`)."""
+"""Rebuilds GE's compound values.
+
+A value that cannot be read raises an error (see `../private.py`).
+"""
 
 import gzip
 import re
@@ -12,7 +15,7 @@ from meshpacs.deidentification.vendors.values import Identifiers, Kept, checked_
 _LINE = re.compile(r'^(\w+) +"(.*)"', re.MULTILINE)
 
 _POINTER, _NEW_START, _HEADER_BYTES = 24, 32, 1024
-"""Where user data give the start of their raw header, and start and size of the new header."""
+"""The offset of the pointer to the raw header in user data; start and size of the new header."""
 
 
 def protocol(raw: bytes, own: Identifiers) -> Kept:
@@ -33,7 +36,7 @@ def protocol(raw: bytes, own: Identifiers) -> Kept:
 
 
 def user_data(raw: bytes, _: Identifiers) -> Kept:
-    """User data (0043,xx2A): zeros, but for the raw header's version and its flags for EPI."""
+    """Rebuild user data (0043,xx2A) as zeros, except for the raw header's version and EPI flags."""
     (start,) = struct.unpack_from("<H", raw, _POINTER)
     (version,) = struct.unpack_from("<f", raw, start)
     if not 5 <= version <= 40:
@@ -66,6 +69,6 @@ def factors(raw: bytes, own: Identifiers) -> Kept:
 
 
 def _small(number: bytes) -> bytes:
-    """A number of one or two digits, or else zero."""
+    """Keep a number of one or two digits; anything else becomes zero."""
     number = number.strip()
     return number if number.isdigit() and len(number) <= 2 else b"0"

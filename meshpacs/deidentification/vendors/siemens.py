@@ -78,7 +78,10 @@ def _checked_entry(name: str, rule: Rule, items: tuple[bytes, ...], own: Identif
 
 
 def _entry(name: str, rule: Rule, items: list[bytes]) -> bytes:
-    """An encoded entry. Like a scanner's it has items in sixes, which readers rely on."""
+    """Encode a CSA entry.
+
+    Its items are padded to a multiple of six, as a scanner does, because readers rely on that.
+    """
     padded = items + [b""] * (-len(items) % 6)
     kind, mark = (rule.vr.encode(), _SYNGO_TYPES[rule.vr]), _FILLED if items else _EMPTY
     parts = [_ENTRY.pack(name.encode(), len(items), *kind, len(padded), mark)]

@@ -1,4 +1,4 @@
-"""Checks single numbers and terms against their rule. What does not fit raises `ValueError`.
+"""Checks single numbers and terms against their rule; a violation raises `ValueError`.
 
 Bounds on count and magnitude keep most text, dates and IDs from passing as numbers. Where a bound
 is wide, a number must also not be one of the patient's, nor look like a date or an ID.
@@ -16,10 +16,13 @@ BINARY = {"US": "<H", "SS": "<h", "UL": "<L", "SL": "<l", "FL": "<f", "FD": "<d"
 LONGEST_TEXT = 256
 
 SMALLEST = 1e-30
-"""Smallest magnitude but zero. Text that is read as FD is smaller, or is beyond every bound."""
+"""The smallest allowed magnitude other than zero.
+
+Text that is read as FD is smaller, or is beyond every bound.
+"""
 
 _NOT_SET = struct.pack("<f", 1.7e38)
-"""What Philips writes for a number that does not apply."""
+"""The value that Philips writes for a number that does not apply."""
 
 _NUMBER = re.compile(r"[+-]?(\d{1,12}(\.\d{0,24})?|\.\d{1,24})([eE][+-]?\d{1,3})?", re.ASCII)
 _WORD = re.compile(r"[^\\%_, ]+")
@@ -30,7 +33,7 @@ Identifiers = frozenset[str]
 
 
 class Kept(NamedTuple):
-    """What stays of a value."""
+    """The part of a value that is kept."""
 
     raw: bytes | None
     missing: frozenset[str] = frozenset()
@@ -48,14 +51,14 @@ def identifiers(texts: Iterable[str], dates: Iterable[str]) -> Identifiers:
 
 
 def checked_texts(rule: Rule, texts: Sequence[str], own: Identifiers) -> list[str]:
-    """The values of an attribute or entry, as they may stay."""
+    """Check the values of an attribute or entry, and return them in the form that may stay."""
     if len(texts) > rule.most_values:
         raise ValueError("too many values")
     return [checked_text(rule.form, text, own) for text in texts]
 
 
 def checked_text(form: str, text: str, own: Identifiers) -> str:
-    """A number or a term, as it may stay."""
+    """Check a number or a term, and return it in the form that may stay."""
     if not (text := text.strip(" \0\t\r\n")):
         return ""
     if len(text) > LONGEST_TEXT:

@@ -1,7 +1,7 @@
 """Describes a picture in 250 bytes, so that similar ones can be found. Runs in a decoder process.
 
 The picture is cropped to the body. An 11 by 11 thumbnail says where it is bright, and 4 by 4
-histograms of 8 directions say how its edges run. That tells body regions and views apart, and no
+histograms of 8 directions say how its edges run. That tells body regions and views apart, but not
 diseases.
 """
 
@@ -22,14 +22,14 @@ BODY = 0.05
 """The body differs from the background by this part of the picture's range."""
 
 OUTLIERS = 0.03
-"""The part of the body's pixels that is cut off at each side: labels, cables, the table."""
+"""The fraction of the body's pixels that is cut off at each side: labels, cables, the table."""
 
 SCALE = 300
-"""Values of a vector of length 1 are about 0.1. Times this, they use the range of a byte."""
+"""The factor that spreads the values of a unit vector, about 0.1 each, over a byte's range."""
 
 
 def describe(picture: Image.Image) -> bytes:
-    """`DESCRIPTOR_KIND`, and 249 signed bytes. They are zero for a blank picture."""
+    """Return `DESCRIPTOR_KIND` and 249 signed bytes, which are zero for a blank picture."""
     grey = picture.convert("L").filter(ImageFilter.GaussianBlur(max(picture.size) / 128))
     body = grey.convert("F").resize((SIDE, SIDE), Image.Resampling.BILINEAR, _body(grey))
     thumbnail = body.resize((THUMBNAIL, THUMBNAIL), Image.Resampling.BILINEAR)
@@ -39,7 +39,10 @@ def describe(picture: Image.Image) -> bytes:
 
 
 def _body(grey: Image.Image) -> tuple[int, int, int, int]:
-    """The body's box: left, top, right, bottom. The background is what the border mostly has."""
+    """Find the body's bounding box: left, top, right, bottom.
+
+    The value that dominates the border counts as the background.
+    """
     values = np.asarray(grey, float)
     border = np.concatenate([values[[0, -1]].ravel(), values[:, [0, -1]].ravel()])
     background = np.median(border)

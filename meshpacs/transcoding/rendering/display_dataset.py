@@ -16,13 +16,16 @@ from pydicom.filereader import data_element_generator
 from pydicom.tag import Tag
 
 SHORT_VRS = frozenset({"CS", "DS", "IS", "SS", "US"})
-"""Their values depend on no other attribute, such as the character set."""
+"""VRs whose values depend on no other attribute, such as the character set."""
 
 SHORT_BYTES = 64
 
 
 class DisplayDataset(Dataset):
-    """Values may be replaced, but not changed in place: other data sets share them."""
+    """A pydicom data set that is quick to read.
+
+    Its values may be replaced, but not changed in place, because other data sets share them.
+    """
 
     def __init__(self, data: bytes) -> None:
         """`data` is in explicit little endian."""

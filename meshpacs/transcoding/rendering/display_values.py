@@ -103,7 +103,7 @@ def _first_bit(image: Dataset) -> int:
 
 
 def _stored_values(frame: NDArray[Any], first_bit: int, bits: int) -> NDArray[Any]:
-    """The values without the bits around them, which may have anything, with their sign."""
+    """Extract the stored values, with their sign; the bits around them may contain anything."""
     allocated = frame.dtype.itemsize * 8
     above = allocated - first_bit - bits
     if above <= 0 and not first_bit:
@@ -113,7 +113,7 @@ def _stored_values(frame: NDArray[Any], first_bit: int, bits: int) -> NDArray[An
 
 
 def _eight_bits(samples: NDArray[Any], bits: int) -> Pixels:
-    """Reduce samples to 8 bits. Some have no more, whatever is announced."""
+    """Reduce samples to 8 bits. Some images use no more than 8 bits, whatever they declare."""
     if samples.dtype.itemsize > 1 and bits > 8 and samples.max(initial=0) > 255:
         samples = samples >> (bits - 8)
     return samples.astype(np.uint8)
@@ -122,7 +122,7 @@ def _eight_bits(samples: NDArray[Any], bits: int) -> Pixels:
 def _overlays(image: Dataset, number: int, frame: NDArray[Any]) -> Iterator[NDArray[np.bool_]]:
     """The overlays of a frame, each in the size of the frame (PS3.3 C.9.2).
 
-    Regions of interest are left out: they would hide what they mark.
+    Regions of interest are left out: they would hide the area that they mark.
     """
     for group in {tag >> 16 for tag in image.keys()}.intersection(OVERLAY_GROUPS):  # noqa: SIM118
         if (group, 0x0040) in image and image[group, 0x0040].value == "R":

@@ -15,13 +15,16 @@ from meshpacs.transcoding.jobs import Window, WindowFunction
 Values = NDArray[Any]
 
 ROWS_TOGETHER = 64
-"""numpy widens indexes to 8 bytes. Those of so many rows still fit into the processor's cache."""
+"""The number of rows that are looked up at once.
+
+numpy widens indexes to 8 bytes, and those of this many rows still fit into the processor's cache.
+"""
 
 
 def frame_macro(image: Dataset, number: int, macro: str) -> Dataset:
-    """The attributes of one frame that a functional group macro has (PS3.3 C.7.6.16).
+    """The attributes that a functional group macro gives for one frame (PS3.3 C.7.6.16).
 
-    An image without functional groups has them itself.
+    For an image without functional groups, the image's own data set is returned.
     """
     for groups in _functional_groups(image, number):
         if items := groups.get(macro):
@@ -105,8 +108,8 @@ class _Mapping:
     def _limits(self) -> tuple[float, float]:
         """The values of black and white for an image without a window.
 
-        Values of 8 bits are usually meant as greys. Of others, the lowest and the highest of the
-        frame are chosen.
+        Values of 8 bits are usually meant as greys. For other images, the lowest and the highest
+        value of the frame are chosen.
         """
         stored = self._stored
         bits = int(self._image.get("BitsStored") or 32)
@@ -126,7 +129,10 @@ class _Mapping:
 
 
 def _look_up(item: Dataset, values: Values) -> tuple[Values, int]:
-    """Look values up in a table (PS3.3 C.11.1.1, C.11.2.1.1). Returns also its highest value."""
+    """Look values up in a table (PS3.3 C.11.1.1, C.11.2.1.1).
+
+    Also returns the table's highest value.
+    """
     count, first, bits = map(int, item.LUTDescriptor)
     data = item.LUTData
     if isinstance(data, bytes):

@@ -29,7 +29,7 @@ FRAME_MS = 100
 
 
 def render(data: bytes, rendering: Rendering, check: CheckSize) -> bytes:
-    """Render frames of a data set. Returns each picture after its `LENGTH`.
+    """Render frames of a data set. Returns the pictures, each preceded by its `LENGTH`.
 
     Raises:
         Refused: the image cannot be shown. The message names no patient.
@@ -98,7 +98,7 @@ def _aspect(image: Dataset, number: int) -> float:
 
 
 def _size(picture: Image.Image, aspect: float, viewport: tuple[int, int] | None) -> tuple[int, int]:
-    """Width and height of a picture with square pixels, as large as it fits into the viewport."""
+    """Width and height of the largest picture with square pixels that fits into the viewport."""
     width, height = float(picture.width), float(picture.height)
     if abs(aspect - 1) > 0.01:
         width, height = (width, height * aspect) if aspect > 1 else (width / aspect, height)

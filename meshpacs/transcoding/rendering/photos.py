@@ -1,7 +1,7 @@
 """Turns a JPEG or PNG file into upright sRGB pixels without metadata. Runs in a decoder process.
 
-The photo is encoded anew: DICOM viewers know no EXIF orientation, colour profile or progressive
-JPEG, and EXIF and XMP can say where the patient lives.
+The photo is encoded anew: DICOM viewers do not support EXIF orientation, colour profiles or
+progressive JPEG, and EXIF and XMP can say where the patient lives.
 """
 
 import io
