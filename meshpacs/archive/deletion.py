@@ -149,7 +149,7 @@ def remove_lost_content(tx: IndexTransaction, content: int, why: str) -> int:
         " JOIN series USING (series) JOIN studies USING (study) WHERE c.content = ? AND c.own",
         (content,),
     ).fetchall():
-        # A device has reused the UID: this was no other version of an image that is still here.
+        # A device has reused the UID: this was not a version of an image that is still here.
         if (study_uid := header_of(unpack(record)).study_uid) != visible_in:
             con.execute(ADD_LOSS, (sop_uid, study_uid, True, wall_us(), why, content))
     con.execute("DELETE FROM conflicts WHERE content = ?", (content,))

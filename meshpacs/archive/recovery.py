@@ -166,8 +166,8 @@ def settle_transfers(storage: Storage, report: RepairReport) -> None:
             if folder.name not in known:
                 remove_folder(folder)
                 report.stages_removed += 1
-        # A power cut may have taken their files. What a fetch finds in the index it does not get
-        # again, so this cannot wait for `compare_files`.
+        # A power cut may have taken their files. A fetch skips instances that the index lists
+        # already, so this cannot wait for `compare_files`.
         names = [BlobName(root, syntax, fetched=bool(fetched)) for root, syntax, fetched in staged]
         for _ in _remove_differing(storage, report, names):
             pass

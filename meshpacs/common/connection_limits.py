@@ -122,7 +122,7 @@ class ConnectionLimiter:
                 except OSError as error:
                     if error.errno not in OVERLOADED:
                         raise
-                    # Linux reports this also if nobody waits. Nothing need be closed then.
+                    # Linux reports this even if nobody waits. Nothing need be closed then.
                     if (
                         isinstance(listener, trio.SocketListener)
                         and not listener.socket.is_readable()

@@ -147,7 +147,7 @@ def check_patients(file: Path, rows: Mapping[int, Decision]) -> None:
         LocalFault: a row names a study, and another Patient ID than the study has.
     """
     exported: dict[str, set[str]] = {}
-    with suppress(LocalFault):  # a table of one's own has no such list beside it
+    with suppress(LocalFault):  # a user's own table has no such list beside it
         contents = read_table(file.with_name("contents.csv"), ["study_uid"], errors="replace")
         study, patient = contents.column("study_uid"), contents.column("patient_id")
         for each in contents.rows:

@@ -22,7 +22,7 @@ class InBackup(Enum):
     So a missing or damaged file never replaces the backup's copy.
     """
     KEPT_OFFLINE = "protected, may be offline"
-    """As `KEPT`, but users may take it out of the home, so its absence is no problem."""
+    """As `KEPT`, but users may take it out of the home, so its absence is not a problem."""
 
 
 class IfDamaged(Enum):
@@ -38,7 +38,7 @@ NO, YES, KEPT, KEPT_OFFLINE = InBackup
 STOPS, FAILS, ANEW, UNREAD = IfDamaged
 
 
-@dataclass(frozen=True, slots=True)  # no `Struct`: commands start without msgspec
+@dataclass(frozen=True, slots=True)  # not a `Struct`: commands start without msgspec
 class HomeFile:
     """One row of the table of files.
 

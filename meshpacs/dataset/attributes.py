@@ -1,9 +1,9 @@
 """The attributes that the index has: keyword, tag, VR and level (PS3.6, PS3.4 C.6).
 
-They are what DCMTK, OHIF, Weasis, Horos and Orthanc request with C-FIND or QIDO: the keys of PS3.4
-C.6.1.1 and C.6.2.1, those of PS3.18 tables 10.6.1-5 and 10.6.3-3 to -5, and what radiologists'
-lists of studies show besides. The level of an attribute is the one within which it is constant by
-PS3.3.
+They are the attributes that DCMTK, OHIF, Weasis, Horos and Orthanc request with C-FIND or QIDO: the
+keys of PS3.4 C.6.1.1 and C.6.2.1, those of PS3.18 tables 10.6.1-5 and 10.6.3-3 to -5, and the
+others that radiologists' study lists show. The level of an attribute is the one within which it is
+constant by PS3.3.
 """
 
 import re
@@ -182,7 +182,7 @@ ATTRIBUTES: tuple[Attribute, ...] = (
         ),
     ),
     Attribute("NumberOfSeriesRelatedInstances", 0x0020_1209, "IS", _SE, counted=True),
-    # Image: any instance, also without pixels
+    # Image: any instance, even without pixels
     Attribute("SOPInstanceUID", 0x0008_0018, "UI", _I),
     Attribute("SOPClassUID", 0x0008_0016, "UI", _I),
     Attribute("InstanceNumber", 0x0020_0013, "IS", _I),

@@ -172,7 +172,7 @@ class Charset(Frozen):
                 at += 1 + len(escape)
                 start = at
             elif lead and byte >= 0x21:
-                # Characters have two bytes here. The second one may equal a delimiter but is none.
+                # Characters have two bytes here. The second may only look like a delimiter.
                 at += 2
             elif byte >= 0x81 and codec in ASCII_SECOND_BYTES and raw[at + 1 : at + 2] != b"\x1b":
                 at += 2

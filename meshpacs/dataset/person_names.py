@@ -78,7 +78,7 @@ def fold_groups(text: str) -> tuple[str, ...]:
 def _fold_component(text: str) -> str:
     folded = fold_text(text.replace("\0", " "))
     if not text.isascii():
-        # Full-width signs, as in ジャン＝ポール, become delimiters when folded, but are none.
+        # Full-width signs, as in ジャン＝ポール, fold to delimiters, but are not delimiters.
         folded = folded.replace("=", " ").replace("^", " ")
     return " ".join(folded.split())
 

@@ -20,7 +20,10 @@ MAX_REMEMBERED = 1024
 
 
 class RepeatFilter(Mutable):
-    """Recognises repeated log entries: an AE that tries again every minute fills no log."""
+    """Recognises repeated log entries.
+
+    An AE that retries every minute would otherwise fill the log.
+    """
 
     _seen: dict[tuple[str, ...], None] = field(default_factory=dict)
 
@@ -58,7 +61,7 @@ class AccessControl(Mutable):
         return frozenset(service for service in Service if service.value in allowed)
 
     def problems(self) -> tuple[Problem, ...]:
-        """The note for `meshpacs health`."""
+        """A note for `meshpacs health` if every account of this host may retrieve images."""
         note = Problem(
             Health.FINE,
             "Every account of this host can retrieve all images by DICOM.",

@@ -1,9 +1,9 @@
 """The AE registry: the modalities, workstations and archives that this node knows.
 
 The registry is a TOML file that administrators may edit and that `meshpacs dicom ae` writes. A
-running node checks it every `POLL_S` and applies a change whole. A file with an error changes
-nothing and is reported; a copy of the last valid file lies beside it, so that this is true after a
-restart, too.
+running node checks it every `POLL_S` and applies each change as a whole. A file with an error
+changes nothing and is reported; a copy of the last valid file is kept beside it, so that this is
+true after a restart, too.
 """
 
 import contextlib
@@ -72,8 +72,11 @@ class RemoteAe(Frozen, forbid_unknown_fields=True):
     tls: bool = False
     """Whether this node connects to the AE over TLS."""
     prefer: str = ""
-    """Transfer syntax, by keyword or UID, in which instances are sent to it if it accepts that and
-    they can be converted; empty: as they are stored, if it accepts that."""
+    """The preferred transfer syntax for instances sent to this AE, by keyword or UID.
+
+    It is used if the AE accepts it and the instances can be converted. If it is empty, instances
+    are sent as they are stored, if the AE accepts that.
+    """
     shared: bool = False
     """Whether other members may have this node send to the AE (PROTOCOL 12)."""
     online: bool = False
@@ -165,7 +168,7 @@ def add_ae(
     """List an AE at `HOST` or `HOST:PORT`, and return its entry.
 
     An AE that is listed already keeps its services, its port and its options, and gets the new ones
-    in addition. A new one may use all services if none is given.
+    in addition. A new AE may use all services if none is given.
 
     Raises:
         LocalFault: a value is wrong, or the file cannot be read.
@@ -196,7 +199,7 @@ def add_ae(
 
 
 def remove_ae(file: Path, title: str, host: str | None = None) -> tuple[RemoteAe, ...]:
-    """Remove an AE from the list, or only its entry with this host. Return what was removed.
+    """Remove an AE from the list, or only its entry with this host. Return the removed entries.
 
     Raises:
         LocalFault: it is not listed, or the file cannot be read.
@@ -223,7 +226,7 @@ def _split_port(host: str) -> tuple[str, int]:
 
 
 def check_entry(entry: RemoteAe, where: str) -> None:
-    """Check the values of an entry, whose types are right.
+    """Check the values of an entry whose types are already known to be right.
 
     Raises:
         LocalFault: a value is invalid; the error names `where`, the entry and the value.
@@ -297,7 +300,7 @@ class AeRegistry:
         self._watch = FileWatch(lambda: [file])
         self._reading = trio.Lock()
         self.fault: LocalFault | None = None
-        """The error because of which the file is not in effect."""
+        """The error that keeps the file from taking effect."""
         self._all_s = 0.0
         """When all host names are looked up next, in trio's clock."""
         self.workers = (
@@ -308,7 +311,7 @@ class AeRegistry:
         )
 
     async def load(self) -> None:
-        """Read the file; if it has an error, the last valid one."""
+        """Read the file; if it has an error, read the copy of the last valid file instead."""
         await self._reload()
         if self.fault is not None:
             with contextlib.suppress(LocalFault):
@@ -379,7 +382,10 @@ class AeRegistry:
         await self._look_up(names)
 
     async def _look_up(self, names: Iterable[str]) -> None:
-        """Resolve host names. One that has no address at the moment keeps its last ones."""
+        """Resolve host names.
+
+        A name that does not resolve at the moment keeps its last addresses.
+        """
         for name in names:
             found = await trio.to_thread.run_sync(_addresses_of, name, abandon_on_cancel=True)
             if found:

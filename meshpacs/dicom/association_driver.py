@@ -1,8 +1,8 @@
-"""One association over one connection: carries out what the state machine decides (PS3.8 9.2).
+"""One association over one connection: carries out the state machine's effects (PS3.8 9.2).
 
 One task receives. Several tasks may send, one message at a time. A peer that breaks the protocol
-gets an A-ABORT, and one that is silent for too long is disconnected, in whatever state. While
-many instances come or go, a worker thread can take the association over (`ThreadConnection`).
+gets an A-ABORT, and one that is silent for too long is disconnected, in whatever state. While many
+instances come or go, a worker thread can take the association over (`ThreadConnection`).
 """
 
 import contextlib
@@ -76,7 +76,10 @@ class DicomConnection:
         """Whether the connection is closed, or is to be closed."""
         self._send_lock = trio.Lock()
         self._incomplete = False
-        """Whether only a part of a PDU was sent: the peer would take anything else for its rest."""
+        """Whether only a part of a PDU was sent.
+
+        The peer would mistake any other data for the rest of that PDU.
+        """
         with contextlib.suppress(OSError):  # the peer has hung up already
             transport.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
@@ -162,7 +165,7 @@ class DicomConnection:
                 await self.answer_release()
 
     async def _receive_next(self) -> None:
-        """Process the next PDU or fragment that was read, or else read."""
+        """Process the next PDU or fragment that was read; if there is none, read more data."""
         if self._reading.should_yield():
             await trio.lowlevel.checkpoint()
         try:
@@ -323,7 +326,7 @@ class ThreadConnection(Mutable):
     def receive(self, wait_s: float) -> PdvFragment | None:
         """Return the next fragment; None if the thread must end.
 
-        It must end if nothing came in `wait_s`, if something else than data came, if `unsent` is
+        It must end if nothing came in `wait_s`, if anything other than data came, if `unsent` is
         not empty or its time is over. The data of a fragment is valid until the next call.
 
         Raises:
@@ -370,7 +373,7 @@ class ThreadConnection(Mutable):
         self._reading.put_back(fragment)
 
     def send(self, context: int, command: Command, data: bytes | memoryview = b"") -> None:
-        """Send a message without waiting; `unsent` is what could not be sent.
+        """Send a message without waiting. Any bytes that could not be sent are left in `unsent`.
 
         Raises:
             Unavailable: the association has ended.

@@ -1,7 +1,7 @@
 """Finds out which account of this host has opened a connection over loopback.
 
-Only Linux tells that to a process without privileges, by sock_diag(7). `/proc/net/tcp` has the
-same, but takes milliseconds to read, and can skip a line while other connections end.
+Only Linux reveals that to a process without privileges, by sock_diag(7). `/proc/net/tcp` has the
+same information, but takes milliseconds to read, and can skip a line while other connections end.
 """
 
 import os
@@ -25,7 +25,7 @@ class Account(Enum):
     """The account that a caller runs as."""
 
     OWN = auto()
-    """The node's own, or root. Both can read the archive's files anyway."""
+    """The node's own account, or root. Both can read the archive's files anyway."""
     OTHER = auto()
     UNKNOWN = auto()
     """The operating system does not tell."""

@@ -1,4 +1,4 @@
-"""The DICOM server: accepts TCP and TLS connections, and limits what each caller can take up.
+"""The DICOM server: accepts TCP and TLS connections, and limits each caller's resources.
 
 Each connection has a task of its own. Its errors, silence or slowness end that connection alone.
 """
@@ -167,7 +167,7 @@ class DicomServer:
                 await connection.abort()
 
     def _admit(self, caller: connection_limits.LimitedConnection, host: str) -> bool:
-        """Count an association, or return False if there are too many in all or of this caller."""
+        """Count an association; False if there are too many in total or from this caller."""
         source = subscriber_network(host)
         of_source = sum(other == source for other in self._admitted.values())
         if len(self._admitted) >= MAX_ASSOCIATIONS or (

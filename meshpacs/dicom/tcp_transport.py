@@ -1,9 +1,9 @@
 """The TCP connection under an association, and the buffer that it is read into.
 
 Each read and write is tried at once, and waited for only if necessary. trio runs other tasks after
-every read and write, also after one that did not need to wait; for an instance that arrives in four
-reads this was a third of the event loop's work (measured). So whoever reads by this module must let
-other tasks run from time to time: `ReceiveBuffer.should_yield` says when.
+every read and write, even one that did not need to wait; for an instance that arrives in four reads
+this was a third of the event loop's work (measured). So code that reads through this module must
+let other tasks run from time to time: `ReceiveBuffer.should_yield` says when.
 """
 
 import contextlib
@@ -55,7 +55,7 @@ class TcpTransport:
 
     def recv_nowait(self, buffer: memoryview, /) -> int | None:
         """Read without waiting; 0 at the end, None if there is nothing to read yet."""
-        if sys.platform == "win32":  # pragma: no cover  # a socket is no file there
+        if sys.platform == "win32":  # pragma: no cover  # a socket is not a file there
             return None
         try:
             return os.readv(self._sock.fileno(), [buffer])
@@ -64,7 +64,7 @@ class TcpTransport:
 
     def send_nowait(self, *parts: bytes | memoryview) -> int:
         """Write as much as is possible without waiting; return its size, which may be 0."""
-        if sys.platform == "win32":  # pragma: no cover  # a socket is no file there
+        if sys.platform == "win32":  # pragma: no cover  # a socket is not a file there
             return 0
         try:
             return os.writev(self._sock.fileno(), parts[:PARTS_PER_WRITE])
@@ -119,7 +119,10 @@ class ReceiveBuffer:
     def __init__(self) -> None:
         self.buffer = memoryview(bytearray(RECEIVE_BYTES))
         self.pending: Iterator[Pdu | PdvFragment] = iter(())
-        """Bytes read and not used yet; raises PeerFault where the peer breaks PS3.8."""
+        """The PDUs and fragments that were read and not used yet.
+
+        Iterating raises PeerFault where the peer breaks PS3.8.
+        """
         self._reader = PduReader()
         self._steps = 0
 

@@ -112,10 +112,10 @@ def create_credentials(
     also: Sequence[str] = (),
     renew: bool = False,
 ) -> None:
-    """Make this node's key and certificate, and unless it is renewed, its authority.
+    """Make this node's key and certificate and, unless `renew` is set, its authority.
 
-    The certificate is valid for `also`, and for `hosts`: by default those of the old one, or all of
-    this host. The page's authority stays, unless there is a new host.
+    The certificate is valid for `also`, and for `hosts`: by default those of the old certificate,
+    or all names and addresses of this host. The page's authority stays, unless there is a new host.
 
     Raises:
         LocalFault: there is one and it is not renewed, or it cannot be renewed here.
@@ -225,8 +225,10 @@ class TlsCredentials(Frozen):
     authority: x509_certificates.Certificate | None
     """The node's own authority; certificates that it has signed are trusted too."""
     trusted: Mapping[str, tuple[x509_certificates.Certificate, ...]]
-    """Trusted certificates by name. If that is an AE title, only these are accepted for that
-    title."""
+    """Trusted certificates by name.
+
+    If a name is an AE title, only its certificates are accepted for that title.
+    """
     server_context: ssl.SSLContext
     """TLS context for connections from others."""
     web_context: ssl.SSLContext
@@ -445,7 +447,10 @@ def credential_problems(
 
 
 def unconstrained_authority(credentials: TlsCredentials) -> Iterator[Problem]:
-    """Say how a home of an older release gets an authority for its page."""
+    """Report a page authority that is not limited to this node, and say how to replace it.
+
+    Homes of older releases have such an authority.
+    """
     if credentials.for_browsers is not None and credentials.page_authority is None:
         yield Problem(
             Health.FINE,

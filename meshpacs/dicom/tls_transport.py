@@ -24,7 +24,10 @@ them; the rest are answers to a peer that requests new keys again and again (RFC
 
 DRAIN_BYTES = 1024 * 1024
 DRAIN_S = 1.0
-"""Bytes and seconds for which a refused peer is still read, so that it receives the alert."""
+"""Seconds for which a refused peer is still read, so that it receives the alert.
+
+At most `DRAIN_BYTES` are read.
+"""
 
 _handshakes = trio.CapacityLimiter(MAX_TLS_HANDSHAKES)
 
@@ -76,7 +79,7 @@ class TlsTransport(TcpTransport):
             raise fault from failure
 
     async def _handshake_step(self) -> bool:
-        """Continue the handshake with what was received; True at its end. Raises SSLError."""
+        """Continue the handshake with the received bytes; True at its end. Raises SSLError."""
         try:
             # In a thread, so that many clients that only begin a handshake do not block the loop.
             await trio.to_thread.run_sync(self._tls.do_handshake, limiter=_handshakes)
@@ -144,7 +147,7 @@ class TlsTransport(TcpTransport):
             except ssl.SSLWantReadError:
                 pass
             except (ssl.SSLZeroReturnError, ssl.SSLEOFError):
-                # A connection that ends without close_notify is no danger here: DICOM marks the
+                # A connection that ends without close_notify is harmless here: DICOM marks the
                 # end of each message and of the association itself.
                 return 0
             except ssl.SSLError as error:
@@ -186,7 +189,7 @@ class TlsTransport(TcpTransport):
     # ------------------------------------------------------------ encrypted bytes
 
     async def _flush(self) -> None:
-        """Send all encrypted bytes, also those of an earlier call that was cancelled."""
+        """Send all encrypted bytes, including those of an earlier call that was cancelled."""
         async with self._sending:
             while True:
                 if not self._unsent:
@@ -316,7 +319,7 @@ _VERIFY_CODES = {
 
 
 def _explanation(error: ssl.SSLError, first: int | None, *, is_client: bool) -> tuple[str, str]:
-    """Return what has failed, and what to do about it; `first`: the first byte received."""
+    """Return the cause of a TLS failure and its remedy. `first` is the first byte received."""
     if isinstance(error, ssl.SSLCertVerificationError):
         untrusted = (f"Its certificate is not trusted: {error.verify_message}.", _TRUST_IT)
         return _VERIFY_CODES.get(error.verify_code, untrusted)

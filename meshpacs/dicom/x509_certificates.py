@@ -3,8 +3,8 @@
 A node has a certificate authority of its own, which signs its certificate. Other AEs trust the
 authority. So they need no change when the node's certificate is renewed, which is due much earlier.
 
-That authority also signs for AEs of any name, so whoever has its key could pose as any web site to
-a browser that trusts it. Browsers get a second one, which is constrained to the node's names.
+That authority also signs for AEs of any name, so anyone with its key could pose as any web site to
+a browser that trusts it. Browsers get a second authority, which is constrained to the node's names.
 """
 
 import datetime as dt
@@ -148,8 +148,9 @@ def make_page_chain(
 ) -> bytes:
     """The node's certificate, signed by the page's authority.
 
-    The `dicom` authority signs that one in turn, so DICOMweb clients may trust either. Those of
-    releases up to 0.3.0 must not sign authorities.
+    The `dicom` authority signs the page's authority in turn, so DICOMweb clients may trust either.
+    That step is left out for an authority made by a release up to 0.3.0, which must not sign
+    authorities.
     """
     # With a space: OpenSSL applies the constraints to a common name that looks like a host.
     chain = [_signed_again(own, _subject("meshpacs page"), authority)]
@@ -192,7 +193,10 @@ def _key_pem(key: _Key) -> bytes:
 
 
 def _subject(name: str, suffix: str = "") -> x509.Name:
-    """A common name has at most 64 bytes. The suffix stays, as it tells two names apart."""
+    """Build a subject whose common name is cut to the limit of 64 bytes.
+
+    The suffix is kept, as it tells two names apart.
+    """
     name = name.encode()[: 64 - len(suffix)].decode(errors="ignore") + suffix
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
 
@@ -271,7 +275,8 @@ def as_pem(certificates: Iterable[Certificate]) -> bytes:
 def select_trusted(certificates: Sequence[Certificate]) -> tuple[Certificate, ...]:
     """Select which certificates of a file to trust: all if the first one is an authority's.
 
-    Otherwise the first alone, an AE's own: the authorities that follow it also sign for others.
+    Otherwise only the first is trusted, which is an AE's own certificate: the authorities that
+    follow it also sign for others.
     """
     return tuple(certificates) if _is_authority(certificates[0]) else (certificates[0],)
 

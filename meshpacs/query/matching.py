@@ -105,7 +105,7 @@ def may_be_unindexed(query: Query) -> bool:
 def flat_matcher(record: Record, rules: Rules, lexicon: AttributeLookup) -> Predicate:
     """Prepare the keys of an information model with one level, such as a worklist (PS3.4 K.6).
 
-    Every key that `lexicon` knows is matched, also inside sequences.
+    Every key that `lexicon` knows is matched, even inside sequences.
     """
     keys = [(known, value) for tag, value in sorted(record.items()) if (known := lexicon(tag))]
     predicates = _predicates(keys, rules, _offset(record.get(TIMEZONE_OFFSET, ())), lexicon)

@@ -28,7 +28,7 @@ _BACKWARDS = str.maketrans("0123456789", "9876543210")
 
 
 def moment_of(record: Record) -> str:
-    """Date and time of a study as 14 digits, with zeros for what is missing or invalid."""
+    """Date and time of a study as 14 digits, with zeros for missing or invalid parts."""
     date, time = stripped_text(record, STUDY_DATE), stripped_text(record, STUDY_TIME)
     day = date.replace(".", "") if parse_da(date) else "0" * 8
     return (

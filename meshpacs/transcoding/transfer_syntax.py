@@ -326,7 +326,7 @@ def _frames(item: "Dataset", source: str) -> Iterator[Any]:
             raise Refused(Reason.MALFORMED, "Its frames are of different kinds of colour.")
         interpretation = str(properties["photometric_interpretation"])
         yield frame
-    # Decoders give chroma in full resolution, also where the codec has halved it.
+    # Decoders give chroma in full resolution, even where the codec has halved it.
     item.PhotometricInterpretation = (
         "YBR_FULL" if interpretation == "YBR_FULL_422" else interpretation
     )

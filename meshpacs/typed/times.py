@@ -8,7 +8,7 @@ from meshpacs.typed.days import plain
 DAY_MINUTES = 24 * 60
 
 SUFFIX = r"[ap]\.? ?m\b\.?|uhr|h"
-"""What may follow a time."""
+"""The suffixes that may follow a time."""
 
 _TIME = re.compile(
     r"(?P<hour>\d\d?)(?:(?P<sign>[:.h]?)(?P<minute>\d\d)(?:(?P=sign)(?P<second>[0-5]\d)"

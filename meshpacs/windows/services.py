@@ -149,7 +149,7 @@ def install(line: str) -> None:
         for option, value in (
             (DESCRIPTION, LPCWSTR("Stores this clinic's DICOM studies, and serves them.")),
             (FAILURE_ACTIONS, _FailureActions(86_400, None, None, 1, addressof(restart))),
-            (FAILURE_ACTIONS_FLAG, BOOL(1)),  # also after an error that the service reports
+            (FAILURE_ACTIONS_FLAG, BOOL(1)),  # even after an error that the service reports
             (SID_TYPE, DWORD(UNRESTRICTED)),  # ACLs then name the service, whatever its account
             (PRIVILEGES, LPVOID(addressof(privileges))),  # only the one that every user has
         ):

@@ -8,8 +8,8 @@ A content is a data set's bytes in one transfer syntax; its file, a blob, is nam
 | `fetched/` | contents fetched from other members |
 | `arriving/` | files that are being written |
 | `received/` | [prepared files](prepared_files.py), into which C-STORE instances are written |
-| `staging/` | large instances of which a fetch has only some leaves |
-| `damaged/` | files that are not what their name says |
+| `staging/` | large instances of which a fetch has only some chunks |
+| `damaged/` | files whose bytes do not match the digest in their name |
 
 All are on one volume (image_folders.py), so that a rename is atomic. `blobs/` and `fetched/` are
 separate because a crash can leave a file without a row in the index. In `blobs/` such a file may
@@ -187,7 +187,7 @@ class BlobStore:
                 os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
     def make_durable(self, file: BinaryIO) -> None:
-        """Wait until the disk has what was written, and close the file.
+        """Wait until the written data is on the disk, and close the file.
 
         It is closed because Windows renames closed files only.
         """

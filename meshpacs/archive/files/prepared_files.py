@@ -7,7 +7,7 @@ for the bytes only:
 - The instance is written into an empty file of `received/`, whose name is durable already. At last
   its file meta information gets the content's digest, by which a start knows that it is complete.
 - The file gets a second name in `blobs/` (a hard link), and its row. Neither is flushed yet.
-- A start looks into `received/` for what a power cut has taken from the index and from `blobs/`.
+- A start looks into `received/` for instances that a power cut took from the index or `blobs/`.
 
 The index flushes all of these names and rows together, before it writes anything else. Then their
 names in `received/` are removed, and new files are prepared (`Index.write`, `repeatable`).
@@ -72,7 +72,7 @@ class PreparedFiles:
         """Remove the name of a file that was taken. If that fails, `refill` repeats it."""
         try:
             remove_file(path)
-        except OSError:  # also if the archive's disk is unmounted, and comes back later
+        except OSError:  # even if the archive's disk is unmounted, and comes back later
             self._not_removed.append(path)
         self._needs_refill = True
 

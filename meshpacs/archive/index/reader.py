@@ -1,4 +1,4 @@
-"""Reads from the index what the archive has: instances, contents, conflicts, losses and counts.
+"""Reads the archive's state from the index: instances, contents, conflicts, losses and counts.
 
 The functions take a connection, so that several reads can see the same state of the index.
 """
@@ -62,7 +62,7 @@ class StoredConflict(Frozen):
     """The calling AE title, or the member it was fetched from; may be empty."""
     arrived_us: Micros
     equal: bool
-    """Whether both versions have the same values, so that this is no real conflict."""
+    """Whether both versions have the same values, so that this is not a real conflict."""
     settled: bool
     """Whether it was decided which version is active."""
 

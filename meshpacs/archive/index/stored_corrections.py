@@ -154,7 +154,7 @@ def _fields(rule: Rule) -> tuple[bytes, bytes, int, str]:
 def read_rule(packed: bytes) -> Rule | None:
     """A rule that another member has written; None if it is invalid.
 
-    It must name the patient, and may only replace what can be corrected.
+    It must name the patient, and may only replace attributes that can be corrected.
     """
     try:
         old, new, at_s, source = msgpack.unpackb(packed)

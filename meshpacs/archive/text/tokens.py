@@ -7,7 +7,7 @@ a token by itself, and once more after its attribute's tag. A sign tells the oth
     ^meier           a word of a person's name  _            the end of a value
 
 Numbers, dates and times are in a table of their own. As tokens, a range would read all its series,
-also if a word has left few of them: 278 ms for a combined query in 200,000 series (measured).
+even if a word has left few of them: 278 ms for a combined query in 200,000 series (measured).
 """
 
 import re

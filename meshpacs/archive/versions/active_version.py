@@ -1,8 +1,8 @@
-"""Versions of a study's images: lists them side by side, and uses those that somebody has chosen.
+"""Versions of a study's images: lists them side by side, and uses those that a user has chosen.
 
 An image has several versions after a duplicate instance with other content. Which one is newer
-follows from the order in which they were received. Versions that are not used are kept until
-somebody removes them.
+follows from the order in which they were received. Versions that are not used are kept until a user
+removes them.
 """
 
 import os

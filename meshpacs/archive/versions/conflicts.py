@@ -3,13 +3,13 @@
 The two are compared when the second arrives:
 
 - Only the encoding differs, as archives send images on in another transfer syntax, or with other
-  sequence lengths. This is no conflict. If a node runs and has decoders, this includes lossless
-  compression.
+  sequence lengths. This is not a conflict. If a node runs and has decoders, this includes
+  lossless compression.
 - Only the metadata differs: the name, Patient ID or study description was corrected, and the image
   sent again. `CorrectionPolicy` says what happens. If the newer description is used, it becomes a
   correction of the study (stored_corrections.py) once its modality has sent all of it again, and
   the images themselves stay.
-- Anything else differs. Somebody has to decide.
+- Anything else differs. A user has to decide.
 
 A second content that was received directly is removed if nothing of it would be lost. Contents that
 were fetched stay, because other members' manifests list them.
@@ -61,10 +61,10 @@ OLD_CONFLICTS = 16
 def settle(
     storage: Storage, arrived: Iterable[tuple[str, Content]]
 ) -> frozenset[tuple[str, Content]]:
-    """Settle the conflicts of new instances; returns those that are no real conflicts.
+    """Settle the conflicts of new instances; returns those that are not real conflicts.
 
-    `arrived` are SOP Instance UIDs with the inactive versions. A fault of the disk
-    leaves conflicts for `settle_old`, because the instances are stored.
+    `arrived` are SOP Instance UIDs with the inactive versions. A fault of the disk leaves conflicts
+    for `settle_old`, because the instances are stored.
     """
     settled = set()
     for sop_uid, content in dict.fromkeys(arrived):

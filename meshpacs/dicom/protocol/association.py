@@ -317,7 +317,7 @@ class Association:
         return self._handle(Event.INVALID_PDU, answer, now)
 
     def check_artim(self, now: Micros) -> list[Effect]:
-        """The ARTIM timer has expired, if its deadline has passed."""
+        """Handle the expiry of the ARTIM timer, if its deadline has passed."""
         if self.deadline is None or now < self.deadline:
             return []
         return self._handle(Event.ARTIM, None, now)
@@ -380,5 +380,5 @@ class Association:
 
 
 def _provider_abort(what: Pdu | PdvFragment | None) -> Abort:
-    """Return the A-ABORT of `receive_invalid`, or that for a PDU which is unexpected."""
+    """Return the A-ABORT given to `receive_invalid`, or else the one for an unexpected PDU."""
     return what if isinstance(what, Abort) else UNEXPECTED_PDU

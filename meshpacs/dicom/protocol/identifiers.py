@@ -6,7 +6,7 @@ workstations leave them out and other archives answer them. Wildcards are allowe
 C.2.2.2.4 has them.
 
 A modality worklist (PS3.4 annex K) has a single level, and any attribute of the standard can be a
-key. `dataset.attributes` does not have all of them, so the caller passes a `AttributeLookup`.
+key. `dataset.attributes` does not have all of them, so the caller passes an `AttributeLookup`.
 """
 
 from collections.abc import Iterable
@@ -38,7 +38,7 @@ FAILED_UIDS = 0x0008_0058
 NON_KEY_TAGS = frozenset(
     {QUERY_LEVEL, 0x0008_0053, RETRIEVE_AE_TITLE, AVAILABILITY, attributes.CHARACTER_SET}
 )
-"""Attributes of an identifier that are no keys (PS3.4 C.4.1.1.3)."""
+"""Attributes of an identifier that are not keys (PS3.4 C.4.1.1.3)."""
 
 
 # ---------------------------------------------------------------- requests
@@ -155,7 +155,7 @@ def _not_single(tag: int) -> IdentifierMismatch:
 
 
 def _check_value(tag: int, value: Value, lexicon: AttributeLookup) -> None:
-    """Check that every value, also within items, has a form that its VR allows in a key."""
+    """Check that every value, even within items, has a form that its VR allows in a key."""
     known = lexicon(tag)
     for item in value:
         if not isinstance(item, str):
@@ -303,7 +303,7 @@ def write_worklist_match(
 
 
 def _select(keys: Record, record: Record) -> Record:
-    """Return the requested attributes of a record, also within the items of sequences."""
+    """Return the requested attributes of a record, including those in items of sequences."""
     selected: Record = {}
     for tag, value in keys.items():
         found = record.get(tag, ())

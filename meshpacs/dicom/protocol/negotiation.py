@@ -3,10 +3,10 @@
 `negotiate` is the acceptor's side. `propose` and `read_acceptance` are the requestor's.
 
 For storage, the acceptor takes the first standard transfer syntax that the requestor proposes, so
-that instances arrive as the sender has them. For queries it takes the first of its own that is
-proposed, which saves a conversion. If the requestor has the SCP role, as for C-GET, the acceptor
-sends, and does not know yet which instances. So it takes a transfer syntax that it can convert
-everything to.
+that instances arrive as the sender has them. For queries it takes the first of its own transfer
+syntaxes that is proposed, which saves a conversion. If the requestor has the SCP role, as for
+C-GET, the acceptor sends, and does not know yet which instances it will send. So it takes a
+transfer syntax that it can convert everything to.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -24,7 +24,10 @@ class Capability(Frozen):
     """The capabilities of an acceptor for one abstract syntax."""
 
     transfer_syntaxes: tuple[str, ...] | None
-    """In order of preference; None: all standard ones, in the requestor's order."""
+    """The transfer syntaxes in order of preference.
+
+    None means all standard ones, in the requestor's order.
+    """
     scu: bool = False
     """Whether the acceptor can be the SCU, if the requestor proposes to be the SCP."""
     scp: bool = True
@@ -36,7 +39,7 @@ class Capability(Frozen):
 
 
 def preferred_for_sending(decodable: frozenset[str], prefer: str | None) -> tuple[str, ...]:
-    """Return `Capability.sends` for storage: what the receiver prefers, then uncompressed syntaxes.
+    """Return `Capability.sends` for storage: the receiver's preference, then uncompressed syntaxes.
 
     Uncompressed ones are preferred only if this node can decompress instances: `decodable` are the
     syntaxes for which it has a decoder.
@@ -67,11 +70,14 @@ class Agreement(Frozen):
     contexts: Mapping[int, Context]
     """The accepted presentation contexts, by ID."""
     max_length: int
-    """Maximum length of a P-DATA-TF that the peer accepts; 0 is no limit."""
+    """Maximum length of a P-DATA-TF that the peer accepts; 0 means no limit."""
     rules: Mapping[str, Rules]
     """Results of the extended negotiation for queries, by SOP class."""
     fuzzy: frozenset[str] = frozenset()
-    """SOP classes with fuzzy matching of names. It is not among the rules, which members get."""
+    """The SOP classes for which fuzzy matching of names was negotiated.
+
+    It is kept apart from `rules`, because those are sent to other members.
+    """
 
     def of(self, abstract_syntax: str) -> tuple[Context, ...]:
         """Return the accepted presentation contexts with this abstract syntax."""
@@ -88,8 +94,8 @@ def negotiate(
 ) -> tuple[pdu.AssociateAccept, Agreement]:
     """Answer a request for an association.
 
-    `offer` returns what is supported for an abstract syntax, or None. `extends` tells whether a SOP
-    class has the extended negotiation of PS3.4 C.5.
+    `offer` returns the capability for an abstract syntax, or None if that is not supported.
+    `extends` tells whether a SOP class has the extended negotiation of PS3.4 C.5.
     """
     proposed_roles = {role.sop_class: role for role in request.user.roles}
     results: list[pdu.ContextResult] = []
@@ -218,7 +224,7 @@ def read_rules(information: bytes) -> Rules:
 
 
 def write_rules(rules: Rules, size: int, *, fuzzy: bool = False) -> bytes:
-    """Write the answer, with as many bytes as the request; what is not supported is 0."""
+    """Write the answer, with as many bytes as the request; unsupported options are 0."""
     answer = bytes(
         (
             rules.relational,

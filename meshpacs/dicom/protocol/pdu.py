@@ -1,7 +1,7 @@
 """The PDUs of the DICOM upper layer, and their encoding (PS3.8 9.3, PS3.7 annex D).
 
-There are seven. Six are classes here, which `encode` writes and `pdu_reader` reads. P-DATA-TF is
-none, because a data set is never held in memory as a whole: its parts are received as
+There are seven. Six are classes here, which `encode` writes and `pdu_reader` reads. P-DATA-TF has
+no class, because a data set is never held in memory as a whole: its parts are received as
 `PdvFragment`s, and sent after a header from `data_pdu_header`.
 """
 
@@ -79,7 +79,7 @@ class ContextResult(Frozen):
     result: int
     """A `Result`, or another number that a peer has sent."""
     transfer_syntax: str
-    """Only significant if the context is accepted."""
+    """The accepted transfer syntax; only significant if the context is accepted."""
 
 
 class RoleSelection(Frozen):
@@ -105,12 +105,17 @@ class UserInformation(Frozen):
     """
 
     max_length: int
-    """Maximum length of a P-DATA-TF that the sender of this item accepts (PS3.8 D.1), without the
-    first 6 bytes of the PDU; 0 is no limit."""
+    """Maximum length of a P-DATA-TF that the sender of this item accepts (PS3.8 D.1).
+
+    It excludes the first 6 bytes of the PDU; 0 means no limit.
+    """
     implementation_class: str
     implementation_version: str = ""
     async_operations: tuple[int, int] | None = None
-    """Asynchronous operations window: invoked, performed. None is one each, without an answer."""
+    """The asynchronous operations window: invoked, performed.
+
+    None means one operation each, and gets no answer.
+    """
     roles: tuple[RoleSelection, ...] = ()
     extended: tuple[ExtendedNegotiation, ...] = ()
 
@@ -243,7 +248,7 @@ def encode(pdu: Pdu) -> bytes:
 
 
 def data_pdu_header(context: int, *, command: bool, last: bool, size: int) -> bytes:
-    """Encode the header of a P-DATA-TF with one PDV, which `size` bytes of a message follow."""
+    """Encode the header of a P-DATA-TF with one PDV, for `size` bytes of a message."""
     control = command | last << 1
     return struct.pack(
         ">BBLLBB", PduType.DATA, 0, size + PDV_HEADER_BYTES, size + 2, context, control

@@ -129,7 +129,7 @@ class PduReader:
                 self._type = None
 
     def _take(self, data: memoryview, size: int) -> tuple[memoryview | None, memoryview]:
-        """Return `size` bytes, or None until all have come; and the data after them."""
+        """Return `size` bytes, or None until all have arrived, and the data after them."""
         if not self._held and len(data) >= size:
             return data[:size], data[size:]
         missing = size - len(self._held)
@@ -231,8 +231,8 @@ def _associate(
 def _title(raw: bytes) -> str:
     """Decode an AE title without its padding, which should be spaces (PS3.8 9.3.2).
 
-    Some programs end it with a null, after which any bytes may follow. An invalid title is no
-    malformed PDU: no AE has it, so the acceptor rejects it.
+    Some programs end it with a null, after which any bytes may follow. An invalid title does not
+    make the PDU malformed: no AE has that title, so the acceptor rejects it.
     """
     text = raw.partition(b"\0")[0].decode("latin_1")
     return "".join(c if c.isascii() and c.isprintable() else "\ufffd" for c in text).strip(" ")

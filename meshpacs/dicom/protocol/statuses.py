@@ -26,14 +26,17 @@ UNRECOGNIZED_OPERATION = 0x0211
 RESOURCE_LIMITATION = 0x0213
 
 DUPLICATE_TRANSACTION = 0x0131
-"""The Transaction UID is in use: a Failure Reason of storage commitment alone (PS3.3 C.14.1.1).
-The other Failure Reasons have the numbers of the statuses above."""
+"""The Transaction UID is in use (PS3.3 C.14.1.1).
+
+This Failure Reason exists only in storage commitment. The other Failure Reasons have the numbers of
+the statuses above.
+"""
 
 # ---------------------------------------------------------------- C-STORE (PS3.4 table B.2-1)
 
 STORE_OUT_OF_RESOURCES = 0xA700
 STORE_DATA_SET_MISMATCH = 0xA900
-"""The data set is of another SOP class or instance than the request."""
+"""The data set's SOP class or instance differs from that of the request."""
 STORE_CANNOT_UNDERSTAND = 0xC000
 
 STORE_STATUSES = {
@@ -63,7 +66,10 @@ IDENTIFIER_MISMATCH = 0xA900
 UNABLE_TO_PROCESS = 0xC001
 """PS3.4 has Cxxx, without a meaning for the last three digits."""
 INCOMPLETE = UNABLE_TO_PROCESS
-"""Members have not answered, and the caller wants a failure then; the Error Comment says so."""
+"""Some members have not answered, and the caller wants a failure in that case.
+
+The Error Comment says so.
+"""
 
 
 def is_pending(status: int) -> bool:

@@ -1,6 +1,7 @@
 """An association that another AE has opened with this node.
 
-`AcceptedAssociation` reads the peer's messages and holds what the services of `scp/` share.
+`AcceptedAssociation` reads the peer's messages and holds the state that the services of `scp/`
+share.
 
 The functions at the end choose Error Comments (0000,0902). A comment lands in the log of another
 clinic or manufacturer, so it never names files, addresses or data of this node; the node's own log
@@ -42,7 +43,7 @@ class Operation(Mutable):
     finishing: bool = False
     """Whether the final response is being sent: from then on the peer may send a new request."""
     begun: trio.Event = field(default_factory=trio.Event)
-    """Set once the previous operation, which was cancelled, has ended."""
+    """Set when this operation begins, once the previous one, if cancelled, has ended."""
     ended: trio.Event = field(default_factory=trio.Event)
     _scope: trio.CancelScope | None = None
 
@@ -118,7 +119,10 @@ class AcceptedAssociation(Mutable):
     sub_operations: SentRequests = field(default_factory=SentRequests)
     """C-STORE requests for a C-GET."""
     reading_pause: trio.Event | None = None
-    """After the next C-STORE response no task reads until this is set, so that a thread can."""
+    """An event that pauses reading, so that a thread can read instead.
+
+    After the next C-STORE response, no task reads until it is set.
+    """
     event_reports: SentRequests = field(default_factory=SentRequests)
     """N-EVENT-REPORT requests."""
     serving: bool = False
@@ -223,7 +227,7 @@ class ReceivedQuery(Frozen):
     context: Context
     operation: Operation
     _identifier: bytes | None
-    """None if it was too large."""
+    """The encoded identifier; None if it was too large."""
 
     def identifier(self, known: Callable[[int], str] = encoding.vr_of) -> encoding.DataSet:
         """Decode the identifier; `known` gives the VRs. Raises `MalformedIdentifier`."""
@@ -273,7 +277,10 @@ def destination_comment(fault: MeshError, title: str, host: str) -> str:
 
 
 def refusal_comment(fault: InstanceNotStored) -> str:
-    """The comment on a refused instance: its own defects in detail, this node's not."""
+    """The Error Comment for a refused instance.
+
+    A defect of the instance is described in detail; a fault of this node is not.
+    """
     match fault.why:
         case NotStoredReason.NO_ROOM:
             return NO_ROOM

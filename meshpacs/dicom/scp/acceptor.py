@@ -336,7 +336,7 @@ class _Dispatcher:
         self._nursery.start_soon(run)
 
     async def _refuse(self, context: Context, request: messages.Request) -> None:
-        """Answer a request for something that is not offered on this context (PS3.7 C.5.22)."""
+        """Answer a request for a service that is not offered on this context (PS3.7 C.5.22)."""
         field = request.field if isinstance(request, messages.UnknownRequest) else request.FIELD
         response = messages.UnknownResponse(
             field=field | 0x8000, responded_id=request.message_id, status=UNRECOGNIZED_OPERATION

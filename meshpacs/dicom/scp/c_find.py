@@ -34,8 +34,10 @@ WRITE_BYTES = 64 * 1024
 itself."""
 
 ONLINE, NEARLINE = "ONLINE", "NEARLINE"
-"""Instance Availability (PS3.3 C.4.23.1.1): in this archive, and at least partly only at another
-member."""
+"""Values of Instance Availability (PS3.3 C.4.23.1.1).
+
+ONLINE means in this archive; NEARLINE means that at least a part is only at another member.
+"""
 
 
 async def serve_find(received: accepted_association.ReceivedQuery, request: FindRequest) -> None:
@@ -79,7 +81,10 @@ async def _search(
     operation: accepted_association.Operation,
     send: Callable[[QueryResult], Awaitable[None]],
 ) -> None:
-    """Send the matches, until it is cancelled. The last page says how complete they are."""
+    """Search and send the matches, unless the operation is cancelled.
+
+    The last page says how complete they are.
+    """
     node = association.node_service
     query, local_only = _with_default_issuer(asked, association.issuer)
     if query is not asked and has_default_issuer(association):
@@ -102,17 +107,20 @@ async def _search(
 
 
 def has_default_issuer(association: accepted_association.AcceptedAssociation) -> bool:
-    """Whether a request without an issuer also finds local patients with an outside one."""
+    """Whether this clinic still uses its default Issuer of Patient ID.
+
+    A request without an issuer then also finds local patients that have an outside issuer.
+    """
     return is_default_issuer(association.issuer, association.node_service.node)
 
 
 def has_outside_issuer(
     association: accepted_association.AcceptedAssociation, record: Record
 ) -> bool:
-    """Whether a patient has no Patient ID, or one with an issuer that is no member's.
+    """Whether a patient has no Patient ID, or one whose issuer belongs to no member.
 
-    A RIS may write its own issuer into the images. Until an administrator has set that one instead
-    of the default, these patients must not vanish from queries that name no issuer.
+    A RIS may write its own issuer into the images. Until an administrator has configured that
+    issuer instead of the default, these patients must not vanish from queries that name no issuer.
     """
     issuer = stripped_text(record, ISSUER_OF_PATIENT_ID)
     if universal(record.get(PATIENT_ID, ())):
@@ -138,11 +146,11 @@ def find_failure(response: FindResponse, fault: MeshError, calling_title: str) -
 
 
 def _with_default_issuer(query: Query, issuer: str) -> tuple[Query, bool]:
-    """The query for the mesh, and whether it is for this archive alone.
+    """Add the default issuer to a query; also return whether it is for this archive alone.
 
     Two clinics may give one PatientID to two patients, whom a viewer could not distinguish. So a
-    query for patients without an issuer is for those of the configured issuer, at any member; or
-    for this archive alone if none is configured.
+    query for patients without an issuer finds those of the configured issuer, at any member. If no
+    issuer is configured, it searches this archive alone.
     """
     keys = dict(query.keys)
     if query.level is not Level.PATIENT or not universal(keys.get(ISSUER_OF_PATIENT_ID, ())):
@@ -170,7 +178,10 @@ async def _send_matches(
     response: FindResponse,
     before: bytes,
 ) -> bytes:
-    """Send `before` and the matches, except for the last ones: these are returned."""
+    """Send `before` and the responses for the matches.
+
+    The last responses are not sent but returned, for the caller to send.
+    """
     association, context = received.association, received.context
     connection = association.connection
     status = statuses.PENDING_IGNORED_KEYS if asked.unsupported else statuses.PENDING
@@ -202,9 +213,10 @@ async def _send_matches(
 
 
 def with_issuer(match: Match, result: QueryResult, own: NodeId) -> Record:
-    """The match's record. Another clinic's Patient ID without an issuer gets that clinic's name.
+    """The match's record, with an issuer for another clinic's Patient ID that has none.
 
-    Releases before 0.3.0 do not name a study's owner. Then a holder's name is used.
+    The issuer is that clinic's name. Releases before 0.3.0 do not name a study's owner; then a
+    holder's name is used.
     """
     record = match.record
     if universal(record.get(PATIENT_ID, ())) or not universal(record.get(ISSUER_OF_PATIENT_ID, ())):

@@ -1,12 +1,12 @@
 """C-GET and C-MOVE as SCP: sends instances of the whole mesh (PS3.4 C.4.2, C.4.3).
 
-First the studies are found. Those of another patient than the identifier names are left out: the
-unique keys of the levels above must match, too (PS3.4 C.4.2.2.1, C.4.3.2.1). Then `sub_operations`
-sends the instances: for a C-GET on the same association, for a C-MOVE on new ones, opened by this
-node or by the only other member that can reach the destination.
+First the studies are found. Studies of a patient other than the one in the identifier are left out:
+the unique keys of the levels above must match, too (PS3.4 C.4.2.2.1, C.4.3.2.1). Then
+`sub_operations` sends the instances: for a C-GET on the same association, for a C-MOVE on new ones,
+opened by this node or by the only other member that can reach the destination.
 
-Responses have the Number of Remaining Sub-operations only while pending and after a C-CANCEL
-(PS3.7 9.1.3, 9.1.4).
+Responses have the Number of Remaining Sub-operations only while pending and after a C-CANCEL (PS3.7
+9.1.3, 9.1.4).
 """
 
 import unicodedata
@@ -101,7 +101,7 @@ class _Retrieval(Generic[R]):
         """Whether a lost study may belong to the selected patient."""
 
     async def _perform(self, selected: RetrieveIdentifier) -> None:
-        """Send what is selected.
+        """Send the selected instances.
 
         Raises:
             RetrievalFailed: the final response has its status.
@@ -209,7 +209,7 @@ class _Retrieval(Generic[R]):
 
 
 def _series_and_instances(selected: RetrieveIdentifier) -> tuple[tuple[str, ...], tuple[str, ...]]:
-    """The selected series and instances. Empty: all."""
+    """The UIDs of the selected series and instances; empty means all."""
     return tuple(selected.keys.get(Level.SERIES, ())), tuple(selected.keys.get(Level.IMAGE, ()))
 
 
@@ -232,7 +232,7 @@ class _Caller(Mutable):
     _last: SentInstance | None = None
     """The last instance that was answered."""
     _unanswered: SentInstance | None = None
-    """The instance that a thread has sent last, until `store` is called for it."""
+    """The last instance that a thread has sent, kept until `store` is called for it."""
 
     async def continue_in(self, thread: SeriesThread) -> None:
         association = self._association
@@ -377,6 +377,9 @@ class _Move(_Retrieval[messages.MoveRequest]):
 
 
 def _ascii(name: str) -> str:
-    """A name for an Error Comment, which has no character set: without accents, or empty."""
+    """A name in ASCII, for an Error Comment, which has no character set.
+
+    Accents are removed; if that is not enough, the result is empty.
+    """
     plain = "".join(c for c in unicodedata.normalize("NFKD", name) if not unicodedata.combining(c))
     return plain if plain.isascii() else ""

@@ -36,11 +36,13 @@ POLL_S = 5.0
 """Seconds between two checks whether the AE registry has changed for a waiting transaction."""
 
 DATABASE_RETRY_S = 60.0
-"""Seconds until a transaction continues whose row could not be read or written."""
+"""Seconds until a transaction is retried after its row could not be read or written."""
 
 COPIES_S = 12 * 3600.0
-"""Seconds from the request in which other clinics must have copies, if these are required. Then the
-instances fail, so that the requestor keeps them."""
+"""Seconds after the request within which other clinics must have copies, if these are required.
+
+After that the instances fail, so that the requestor keeps them.
+"""
 
 CHECKED_AT_ONCE = 4
 """Maximum transactions whose instances are checked at the same time."""
@@ -55,7 +57,7 @@ FAILURE_REASONS: Mapping[CommitmentResult, int] = {
     CommitmentResult.NO_ROOM: statuses.RESOURCE_LIMITATION,
     CommitmentResult.FAILED: statuses.PROCESSING_FAILURE,
 }
-"""PS3.4 J.3.3.1.1, PS3.3 C.14.1.1."""
+"""The Failure Reasons of a report (PS3.4 J.3.3.1.1, PS3.3 C.14.1.1)."""
 
 SCP_ROLE = RoleSelection(STORAGE_COMMITMENT, scu=False, scp=True)
 """The AE that opens an association to report is the SCP on it (PS3.4 J.3.3, PS3.7 D.3.3.4)."""
@@ -71,7 +73,7 @@ class _OpenTransaction(Mutable):
 
     transaction: CommitmentTransaction
     send_report: SendReport | None
-    """Reports on the request's association; None if that has ended or was tried."""
+    """Sends the report on the request's association; None if that has ended or was tried."""
     began_s: float
     hashed: bool = False
     """Whether the bytes of its instances were read since this start of the node."""
@@ -249,7 +251,7 @@ class CommitmentReporter(Component):
     async def _check(self, current: _OpenTransaction) -> storage_commitment.CommitmentReport | None:
         """Check every instance: its bytes once, the index each time.
 
-        None if the transaction has ended.
+        Returns None if the transaction has ended.
         """
         transaction = current.transaction
         committed: list[InstanceReference] = []
@@ -291,7 +293,10 @@ class CommitmentReporter(Component):
         return FAILURE_REASONS[commitment_result]
 
     def _entry(self, transaction: CommitmentTransaction) -> RemoteAe | None:
-        """The requestor's registry entry. Of several with its title, the one with its address."""
+        """The requestor's entry in the AE registry.
+
+        If several entries have its title, the one with its address is used.
+        """
         found = self._ae_registry.destination(transaction.title)
         if len(found) > 1:
             found = tuple(entry for entry in found if entry.host == transaction.host)
@@ -317,8 +322,8 @@ async def deliver_report(
 ) -> None:
     """Send a report on a new association.
 
-    The role of the SCP is proposed first. Requestors that know no role negotiation accept the
-    second association, without it.
+    The role of the SCP is proposed first. Requestors that do not support role negotiation accept
+    the second association, without it.
 
     Raises:
         Unavailable: the AE cannot be reached, or does not acknowledge the report.
@@ -352,7 +357,7 @@ async def _send_report(requestor: Requestor, report: storage_commitment.Commitme
 
 
 def check_response(response: Response | None) -> None:
-    """Check that a report was acknowledged. None: there was no response in time.
+    """Check that a report was acknowledged. A response of None means that none came in time.
 
     Raises:
         Unavailable: the report was not acknowledged.

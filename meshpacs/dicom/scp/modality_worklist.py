@@ -1,8 +1,8 @@
 """C-FIND of the modality worklist as SCP: scheduled procedure steps from a folder (PS3.4 annex K).
 
-Files directly in the folder are for every modality. Files in a subfolder are for those that call
-this node by the AE title that is the subfolder's name, as with DCMTK's wlmscpfs. Each C-FIND lists
-the folder, but reads a file only if it has changed (`worklist_files.py`). An unusable file is
+Files directly in the folder are for every modality. Files in a subfolder are for modalities that
+call this node by the AE title that is the subfolder's name, as with DCMTK's wlmscpfs. Each C-FIND
+lists the folder, but reads a file only if it has changed (`worklist_files.py`). An unusable file is
 logged and left out. The entries that staff make are in a second folder (`worklist_entries.py`).
 Steps that a modality has reported as ended are left out (`node/worklist/mpps_status.py`).
 """
@@ -61,7 +61,10 @@ LOCK_POLL_S = 0.02
 """Seconds between two attempts to lock."""
 
 FAULTS_PER_FILE = 20
-"""Maximum invalid entries of one file that are listed. A program makes the same mistake in all."""
+"""Maximum invalid entries of one file that are listed.
+
+A program tends to make the same mistake in all its entries.
+"""
 
 RULES = Rules(combined_datetime=True)
 """The ranges of start date and start time are one range (PS3.4 table K.6-1)."""
@@ -190,7 +193,7 @@ class Worklist(Mutable):
         return self._read((self.folder, self.folder / title))
 
     def everything(self) -> Listing:
-        """The steps scheduled for any title. Raises as `listing` does."""
+        """The steps scheduled for any title. Raises the same errors as `listing`."""
         folders = [entry for entry in _entries(self.folder) if _is_folder(entry)]
         return self._read((self.folder, *folders))
 

@@ -1,7 +1,7 @@
 """Modality Performed Procedure Step as SCP: N-CREATE and N-SET (PS3.4 F.7).
 
-A request is durable before it is answered. Of the attributes of type 1, only those are required
-without which a step means nothing: many modalities leave others out, and cannot be changed.
+A request is durable before it is answered. Of the attributes of type 1, only those without which a
+step means nothing are required: many modalities leave others out, and cannot be changed.
 """
 
 from collections.abc import Iterator
@@ -113,7 +113,10 @@ def _failure(
 
 
 def _read(data: bytes, context: Context, codec: str) -> tuple[Record, list[str] | None]:
-    """The attributes, and the instances that they list; None without Performed Series Sequence."""
+    """Decode the attributes, and the UIDs of the instances that they list.
+
+    The list is None if there is no Performed Series Sequence.
+    """
     record = read_data_set(
         data,
         explicit=context.explicit,

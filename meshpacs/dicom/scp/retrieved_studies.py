@@ -31,11 +31,11 @@ MAY_BE_LOST = "NOT FOUND: IT MAY BE A LOST STUDY"
 async def find_studies(
     association: AcceptedAssociation, selected: RetrieveIdentifier
 ) -> tuple[tuple[str, ...], bool]:
-    """The Study Instance UIDs of a retrieval, each once, and whether lost ones may belong to it.
+    """The distinct Study Instance UIDs of a retrieval, and whether lost studies may belong to it.
 
-    A PatientID without issuer is one of the configured issuer, or of this archive if none is
-    configured: another clinic may have given it to another person. With Study Instance UIDs its
-    issuer may be any, as C-FIND returns it.
+    A Patient ID without issuer is taken to be from the configured issuer, or from this archive if
+    none is configured, because another clinic may have given it to another person. If the request
+    has Study Instance UIDs, any issuer is accepted, as C-FIND returns it.
 
     Raises:
         RetrievalFailed: they cannot be determined.
@@ -98,7 +98,10 @@ async def _studies_with_patient(
 async def _find_matches(
     association: AcceptedAssociation, key: tuple[int, Value], *, local_only: bool
 ) -> tuple[list[Match], RetrievalFailed | None]:
-    """Patient and UID of each matching study, and why there may be more."""
+    """Find the matching studies, each with its patient and UID.
+
+    Also returns the reason why there may be more, or None.
+    """
     returns = tuple(sorted({*PERSON_TAGS, STUDY_INSTANCE_UID}))
     query = Query(Level.STUDY, (key,), returns=returns)
     try:

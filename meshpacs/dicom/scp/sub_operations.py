@@ -71,13 +71,13 @@ class RetrievalFailed(Exception):
 
 
 def not_found_yet(silent: int) -> RetrievalFailed:
-    """Nothing was found, but not all members have answered."""
+    """The failure for a retrieval that found nothing while some members have not answered."""
     comment = f"NOT FOUND, AND {silent} MEMBERS ARE SILENT"
     return RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, comment)
 
 
 def not_named() -> RetrievalFailed:
-    """Nothing was found, but some owners answer only for a named patient."""
+    """The failure for a retrieval that found nothing, if some owners need a named patient."""
     comment = "NOT FOUND: QUERY BY FULL NAME AND BIRTH DATE FIRST"
     return RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, comment)
 
@@ -294,7 +294,7 @@ async def deliver_to_ae(
     calling_title: str,
     credentials: TlsCredentials | None,
 ) -> DeliveryResult:
-    """Send what is ordered to one of this node's own AEs. Raises no `MeshError`."""
+    """Send the ordered instances to one of this node's own AEs. Raises no `MeshError`."""
     try:
         endpoint = endpoint_of(known, calling_title, credentials)
         if order.studies:

@@ -1,8 +1,8 @@
 """The entries of the modality worklist that staff and practice software add, change and cancel.
 
 Each is a JSON file, as in the worklist's folder. They have a folder of their own in the home,
-because the other one may be a share that belongs to a RIS. The functions block, and also work while
-the node is off.
+because the worklist's folder may be a share that belongs to a RIS. The functions block, and work
+even while the node is off.
 """
 
 import json
@@ -40,7 +40,10 @@ from meshpacs.typed.modalities import read_modality
 from meshpacs.typed.times import read_time
 
 KEPT_DAYS = 30
-"""Days after an entry's date after which it is removed, when another entry is added."""
+"""Days after its date for which an entry is kept.
+
+It is then removed when another entry is added.
+"""
 
 OF_ENTRY = {
     "patient_name": "PatientName", "patient_id": "PatientID", "birth_date": "PatientBirthDate",
@@ -124,14 +127,17 @@ def _identifiers_of(step: Step) -> Identifiers:
 
 
 def read_entry(file: Path) -> Step | None:
-    """The entry in a file, if there is one. `Worklist` reports files that cannot be used."""
+    """Read the entry in a file; None if there is none.
+
+    `Worklist` reports files that cannot be used.
+    """
     with suppress(OSError, LocalFault, IndexError):
         return read_steps(file, "ISO_IR 192")[0][0]
     return None
 
 
 def read_entries(home: Home) -> list[Step]:
-    """The entries of staff and of orders."""
+    """Read the entries made by staff and from orders."""
     return [*filter(None, map(read_entry, sorted(home.scheduled.glob("*.json"))))]
 
 
@@ -189,7 +195,10 @@ def save_ordered(home: Home, name: str, sent: Entry, order: Identifiers) -> tupl
 
 
 def update_entry(home: Home, file: Path, change: Callable[[Entry], Entry]) -> None:
-    """Give an entry the checked, new data of the same person. Its study stays the same."""
+    """Update an entry with new, already checked data of the same person.
+
+    Its study stays the same.
+    """
     with changing(home):
         if (old := read_entry(file)) and (entry := change(entry_of(old))) != entry_of(old):
             _write(file, entry, _identifiers_of(old))
@@ -223,7 +232,10 @@ def _save(home: Home, name: str, entry: Entry, order: Identifiers | None) -> tup
 
 
 def _check_unique(entry: Entry, identifiers: Identifiers, others: list[EntryFile]) -> None:
-    """Only the ordered examinations of one patient may share a study or an accession number."""
+    """Refuse an entry whose accession number or Study Instance UID another entry has.
+
+    Only the ordered examinations of one patient may share them.
+    """
     is_ordered, accession = identifiers.placer or identifiers.filler, entry.accession.casefold()
     for other in others:
         if accession and other.accession.casefold() == accession:
@@ -252,7 +264,10 @@ def cancel_entry(home: Home, name: str) -> Entry:
 
 
 def _without_old(entries: list[EntryFile], today: date) -> list[EntryFile]:
-    """Remove entries older than `KEPT_DAYS`; return the others if one more can be added."""
+    """Remove entries older than `KEPT_DAYS`, and return the others.
+
+    Raises `LocalFault` if the worklist has no room for one more.
+    """
     oldest, kept = f"{today - timedelta(days=KEPT_DAYS):%Y%m%d}", []
     for each in entries:
         if each.date < oldest:
@@ -291,7 +306,7 @@ def json_entry(entry: Entry, identifiers: Identifiers) -> dict[str, object]:
 
 
 def checked_entry(typed: Entry, now: datetime) -> Entry:
-    """Convert a typed entry to DICOM values, with what PS3.4 table K.6-1 requires.
+    """Convert a typed entry to DICOM values, including those that PS3.4 table K.6-1 requires.
 
     Raises:
         InvalidValue: a value is missing or invalid.
@@ -300,7 +315,7 @@ def checked_entry(typed: Entry, now: datetime) -> Entry:
 
 
 def checked_value(field: str, typed: str, now: datetime) -> str:
-    """`checked_entry` for one field."""
+    """Convert one typed field of an entry to its DICOM value, as `checked_entry` does."""
     text = typed.strip()
     readers: dict[str, Callable[[], str]] = {
         "patient_name": lambda: read_name(text),

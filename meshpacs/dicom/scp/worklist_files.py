@@ -51,7 +51,10 @@ MADE_UP = uuid.UUID("6c1f1d2e-3c1b-4c56-9d5f-6f1b0a3c7e42")
 """Namespace of the identifiers that are made up (RFC 9562, 5.5)."""
 
 _COMPOSABLE = re.compile("[^\uf900-\ufaff\U0002f800-\U0002fa1f]+")
-"""All but the variants of ideographs in names, which Unicode's normalization would replace."""
+"""Matches text that may be normalized: everything except variant ideographs.
+
+Unicode's normalization would replace those in names.
+"""
 
 _NULLS, _CONTROLS = re.compile("\0+"), re.compile(r"[\0-\x1f\x7f]+")
 
@@ -88,9 +91,9 @@ class Step(Frozen):
 
 
 def read_steps(file: Path, charset: str) -> tuple[tuple[Step, ...], tuple[str, ...]]:
-    """The scheduled steps of a file, and what is wrong with its entries, naming the attributes.
+    """Read the scheduled steps of a file, and the faults of its entries.
 
-    `charset` is used if the file declares none.
+    Each fault names its attribute. `charset` is used if the file declares none.
 
     Raises:
         OSError: it cannot be read.
@@ -141,10 +144,10 @@ def _split(record: Record, file: Path, number: int) -> Iterator[Record]:
 
 
 def _identifiers(record: Record, place: str) -> dict[int, str]:
-    """Identifiers of an entry that lacks them (PS3.4 table K.6-1 has them as type 1).
+    """Make up identifiers for an entry that lacks them (PS3.4 table K.6-1 has them as type 1).
 
-    They must not change while the entry exists. So they follow from the accession number and the
-    patient, or from the entry's place.
+    They must not change while the entry exists. So they are derived from the accession number and
+    the patient, or from the entry's place.
     """
     accession = first_text(record, ACCESSION_NUMBER)
     source = f"{accession or place} {first_text(record, PATIENT_ID)}"
@@ -202,7 +205,7 @@ def _json_value(value: Any, vr: str, path: str, depth: int) -> Value:
 
 
 def _cleaned(vr: str, text: str) -> str:
-    """The text without what databases and Macs add and devices cannot read.
+    """Remove the artefacts of databases and Macs that devices cannot read from a text.
 
     Control characters become spaces. Accents are joined to their letters, because only Unicode has
     separate ones.

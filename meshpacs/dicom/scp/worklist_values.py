@@ -1,7 +1,7 @@
 """Makes the values of a worklist entry fit their VRs (PS3.5 6.2), which modalities rely on.
 
-What can only mean one thing is rewritten, such as the weight 71,5. Another invalid value is left
-out and reported, but the patient stays scheduled. Names and identifiers are never changed.
+A value that can mean only one thing is rewritten, such as the weight 71,5. Any other invalid value
+is left out and reported, but the patient stays scheduled. Names and identifiers are never changed.
 """
 
 import re
@@ -83,7 +83,10 @@ def _code(keyword: str, text: str, faults: list[str]) -> str:
 
 
 def with_modality_codes(keys: Record) -> Record:
-    """The keys of a query, so that a device that asks for `MRI` still gets the entries with it."""
+    """Replace modality names in a query's keys by their codes.
+
+    A device that asks for `MRI` then still gets the entries that were written with it.
+    """
 
     def changed(tag: int, item: str | Record) -> str | Record:
         if not isinstance(item, str):
@@ -94,7 +97,7 @@ def with_modality_codes(keys: Record) -> Record:
 
 
 def formed(vr: str, text: str) -> str:
-    """A date, time, age, code or number as DICOM writes it; empty if it is none."""
+    """Write a date, time, age, code or number in DICOM's form; empty if the text is invalid."""
     if vr in PARSERS:
         text = _moment(vr, text)
         return text if text.isascii() and PARSERS[vr](text) else ""

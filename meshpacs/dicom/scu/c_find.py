@@ -17,7 +17,7 @@ from meshpacs.dicom.protocol.statuses import PENDING, MalformedMessage, is_pendi
 from meshpacs.dicom.scu.requestor import AeEndpoint, Requestor, open_association
 
 RESPONSE_S = 60.0
-"""Maximum seconds between two responses. Some archives search for long."""
+"""Maximum seconds between two responses. Some archives search for a long time."""
 
 CANCEL_S = 10.0
 """Seconds for the SCP to end after a C-CANCEL. Some archives continue to the last match."""
@@ -99,8 +99,8 @@ async def sop_classes_of(
 ) -> tuple[str, ...]:
     """The SOP classes of the studies with these keys, as far as the archive knows them.
 
-    `other_class` is proposed, too: an archive without C-FIND would reject the association, and this
-    shall not be taken for an error.
+    `other_class` is proposed, too: an archive without C-FIND would reject the association, and that
+    must not be mistaken for an error.
 
     Raises:
         Unavailable: it cannot be reached. The error says what is wrong.

@@ -6,8 +6,8 @@ the studies. These are proposed uncompressed, and each compressed transfer synta
 its own: then instances come as they are stored. With uncompressed contexts alone they would be
 decoded, and the mesh would have two versions of one instance.
 
-Not all archives know the SOP classes. So for what is still missing, more associations propose every
-storage class of the standard, first uncompressed and then compressed.
+Not all archives know the SOP classes. So for instances that are still missing, further associations
+propose every storage class of the standard, first uncompressed and then compressed.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -45,8 +45,10 @@ if TYPE_CHECKING:
 
 
 RESPONSE_S = 300.0
-"""Maximum seconds between two messages. An archive may send nothing for long while it fetches from
-tapes or other clinics."""
+"""Maximum seconds between two messages.
+
+An archive may send nothing for a long time while it fetches from tapes or other clinics.
+"""
 
 CANCEL_S = 10.0
 """Seconds for the SCP to end after a C-CANCEL."""
@@ -147,7 +149,9 @@ async def get(
     cancel: trio.Event,
     private_classes: Sequence[str] = (),
 ) -> RetrieveResult:
-    """Have an archive send here, on as many associations as `proposals` yields and it needs.
+    """Have an archive send instances here by C-GET.
+
+    As many associations are opened as it needs, up to the number that `proposals` yields.
 
     Raises:
         Unavailable: it cannot be reached, does not support C-GET, or does not answer.
@@ -197,7 +201,7 @@ class _Retrieval(Frozen):
     _requestor: Requestor
     _delivered: RetrieveResult
     _open_receiver: OpenReceiver | None
-    """None for a C-MOVE."""
+    """Opens a receiver for each instance of a C-GET; None for a C-MOVE."""
     _called_title: str
     _report: ReportProgress
 
@@ -343,7 +347,7 @@ COMPRESSED = tuple(
     for syntax in dict.fromkeys((*_FREQUENT, *SYNTAX_KEYWORDS.values()))
     if syntax not in LITTLE_ENDIAN_SYNTAXES
 )
-"""All other transfer syntaxes than the two that everybody has, the most frequent first."""
+"""All transfer syntaxes other than the two that every AE supports, the most frequent first."""
 
 SEGMENTATIONS = (_BASE + "66.4", _BASE + "66.7")
 """Segmentation and Label Map Segmentation, which may be compressed, too."""
@@ -352,9 +356,10 @@ SEGMENTATIONS = (_BASE + "66.4", _BASE + "66.7")
 def proposals(
     sop_classes: Sequence[str] = (), private: Sequence[str] = ()
 ) -> Iterator[tuple[Pair, ...]]:
-    """The storage contexts that one association after the other proposes.
+    """Yield the storage contexts to propose, for one association after another.
 
-    `sop_classes`: those of the studies, if they are known. `private` ones are proposed, too.
+    `sop_classes` are those of the studies, if they are known. The `private` SOP classes are
+    proposed too.
     """
     size = MAX_PRESENTATION_CONTEXTS - 1  # one is for the C-GET itself
     known = [uid for uid in dict.fromkeys(sop_classes) if is_storage(uid) or uid in private]

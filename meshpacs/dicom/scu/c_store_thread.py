@@ -1,7 +1,7 @@
 """Sends a series by C-STORE from one worker thread, which reads, sends and takes the responses.
 
-The thread does only what is usual: instances of one chunk that are here and need no conversion,
-answered quickly. Timeouts, errors and all other messages are left to the event loop.
+The thread handles only the usual case: instances of one chunk that are here, need no conversion,
+and are answered quickly. Timeouts, errors and all other messages are left to the event loop.
 """
 
 from collections.abc import Callable, Sequence
@@ -47,9 +47,9 @@ class SeriesThread(Mutable):
     async def run(
         self, connection: DicomConnection, last: SentInstance, next_id: Callable[[], int]
     ) -> None:
-        """Send the source's next instances that are like `last`, which was answered.
+        """Send the source's next instances that are like `last`, the last one answered.
 
-        It sends none if no thread is free. No task may receive meanwhile.
+        Nothing is sent if no thread is free. No task may receive meanwhile.
         """
         if (
             last.context.transfer_syntax != last.entry.transfer_syntax
@@ -88,7 +88,10 @@ class SeriesThread(Mutable):
 
 
 def _status(thread: ThreadConnection, sent: SentInstance) -> int | None:
-    """Receive the response, if it is the next fragment and comes soon. Else take nothing."""
+    """Return the response's status, if the response is the next fragment and comes soon.
+
+    Otherwise nothing is consumed, and the result is None.
+    """
     if (fragment := thread.receive(RESPONSE_S)) is None:
         return None
     if fragment.command and fragment.last and fragment.context == sent.context.id:

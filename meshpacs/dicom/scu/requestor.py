@@ -276,7 +276,7 @@ def _request(
 
 
 async def _associate(connection: DicomConnection, request: pdu.AssociateRequest) -> None:
-    """Send the A-ASSOCIATE-RQ and set what was negotiated."""
+    """Send the A-ASSOCIATE-RQ, and store the result of the negotiation."""
     await connection.request(request)
     with trio.move_on_after(ANSWER_S):
         answer = await connection.receive()
@@ -357,7 +357,7 @@ async def verify(requestor: Requestor) -> None:
 
 
 async def explain_missing_answer(fault: NotAnswered, endpoint: AeEndpoint) -> Unavailable:
-    """A better explanation of `fault`, if the AE expects TLS or does not know it."""
+    """A better explanation of `fault`, if the AE expects TLS or does not support it."""
     if endpoint.tls is not None:
         request = pdu.encode(_request(endpoint, VERIFICATION))
         if await _first_byte(endpoint, request) in ASSOCIATION_PDU_TYPES:

@@ -95,7 +95,7 @@ async def request_commitment(
 ) -> tuple[str, storage_commitment.CommitmentReport | None]:
     """Send a request and wait for the report, on any association.
 
-    Returns the Transaction UID, and None if no report came in time.
+    Returns the Transaction UID and the report, which is None if it did not come in time.
 
     Raises:
         Unavailable: the archive cannot be reached, or refuses the request.
@@ -139,7 +139,7 @@ async def _send_request(
 async def _receive_reports(
     requests: CommitmentRequests, requestor: Requestor, context: Context
 ) -> None:
-    """Answer reports on the association of the request until it ends, which is no error."""
+    """Answer reports on the request's association until it ends, which is not an error."""
     try:
         while True:
             _, request, data = await requestor.receive(MAX_COMMITMENT_BYTES)
@@ -160,7 +160,7 @@ async def take_report(
     data: bytes,
     calling_title: str,
 ) -> EventReportResponse:
-    """Pass on what an N-EVENT-REPORT reports, and return the response (PS3.7 10.1.1.1.8)."""
+    """Pass on the report in an N-EVENT-REPORT, and return the response (PS3.7 10.1.1.1.8)."""
     refused = storage_commitment.check_event_report(request, context.abstract_syntax)
     if refused is not None:
         return event_report_response(request, refused, "")
