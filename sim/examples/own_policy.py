@@ -1,4 +1,4 @@
-"""A replication policy of one's own: `copies.strategy = "own_policy:Generous"` in a scenario."""
+"""A user-defined replication policy: `copies.strategy = "own_policy:Generous"` in a scenario."""
 
 from dataclasses import dataclass
 

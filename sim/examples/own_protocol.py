@@ -1,4 +1,4 @@
-"""A search protocol of one's own: `strategy = "own_protocol:Gossip"` in a scenario."""
+"""A user-defined search protocol: `strategy = "own_protocol:Gossip"` in a scenario."""
 
 from dataclasses import dataclass
 

@@ -148,7 +148,7 @@ def _summarize_faults(table: Path | None, runs: list[FaultRun]) -> str:
 
 
 def _rows(runs: Sequence[FaultRun]) -> Iterator[str]:
-    """Lines of tab-separated values: how often each seed had each fault."""
+    """Lines of tab-separated values that count how often each fault occurred with each seed."""
     columns = ("seed", "mesh", "queries", "events", "lying", *FAULTS, "trace")
     yield "\t".join(columns) + "\n"
     for run in runs:

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 SCRIPT = ("__main__", "__mp_main__")
-"""Module names of the running script; processes of a sweep import it under the second."""
+"""The module names of the running script. A sweep's workers import it under the second."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -18,15 +18,21 @@ class OneOf:
     classes: Mapping[str, type]
     """The classes by the value of that key."""
     depends_on: str = ""
-    """The key at the top of the file that decides which classes there are."""
+    """The top-level key of the file whose value decides which classes can be selected."""
     other_classes: Mapping[str, Mapping[str, type]] = field(default_factory=dict)
-    """The classes by other values of `depends_on`; `classes` belongs to its default."""
+    """The classes for each other value of `depends_on`; `classes` is for its default value."""
     default: str = ""
-    """The value of the key where a table lacks it; empty: the key is required."""
+    """The value that applies if a table omits the key; empty if the key is required."""
     members: tuple[str, ...] = ()
-    """Members that a class needs to be selected as `package.module:Class`; empty: none can be."""
+    """The attributes that a class must have to be selected as `package.module:Class`.
+
+    If this is empty, user-defined classes cannot be selected.
+    """
     words: tuple[str, ...] = ()
-    """Texts that the field takes in place of a table. If there are any, so it does class names."""
+    """Strings that the field accepts in place of a table.
+
+    A field that has such strings also accepts the name of a class in place of a table.
+    """
 
     def name_of(self, value: object) -> str:
         """The value of the key that selects the class of `value`.
@@ -54,5 +60,8 @@ def script_module() -> str:
 
 
 def wrong_result(method: Callable[..., object], result: object, expected: str) -> ValueError:
-    """The error for an impossible result of an own class. `lab.own_code` adds the method's line."""
+    """The error for an invalid return value of a method of a user-defined class.
+
+    `lab.own_code` adds the file and line of the method.
+    """
     return ValueError(f"{method.__qualname__}() must return {expected}, not {result!r:.80}")

@@ -26,7 +26,7 @@ Row = tuple[int, list[str]]
 """Number of the line, and cells without surrounding spaces."""
 
 _COMMENT = re.compile(r"^%|(?:^|(?<=[\s,;\"]))#(?!N/[ADV]\b|NV\b|[¡¿]?[A-ZÀ-ÞА-Я]+(?:/0)?[!?])")
-"""The beginning of a comment; no error value of a spreadsheet, such as `#N/A` or `#REF!`."""
+"""Matches the start of a comment, but not a spreadsheet's error value such as `#N/A` or `#REF!`."""
 
 _SEPARATORS = ";\t,"
 
@@ -36,7 +36,7 @@ _SPACE_BETWEEN_NUMBERS = re.compile(r"[0-9]\s+[-0-9]")
 def number_rows(
     file: Path, longest: int, on_comment: Callable[[str], None] = lambda _: None
 ) -> Iterator[Row]:
-    """The rows of a table without names of columns; `longest` is the most characters of a line.
+    """The rows of a table that has no header row. `longest` is the maximum length of a line.
 
     Raises:
         LocalFault: the file cannot be read, is no text, or has a longer line.
@@ -176,7 +176,7 @@ def _split(text: str, separator: str | None) -> list[str]:
 
 
 def _name(cell: str) -> str:
-    """The name of a column as the program has it, from one in other words."""
+    """Normalise the name of a column: lower case, with underscores between its words."""
     return "_".join(cell.lower().replace("_", " ").split())
 
 

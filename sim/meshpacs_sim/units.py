@@ -17,7 +17,7 @@ NonNegative = Annotated[int, Meta(ge=0)]
 Positive = Annotated[int, Meta(ge=1)]
 
 Progress = Callable[[int, int], None]
-"""Is called with the number of finished steps and of all steps."""
+"""A progress callback, which receives the numbers of finished steps and of all steps."""
 
 _BOUNDS = {"ge": "at least", "gt": "more than", "le": "at most", "lt": "less than"}
 

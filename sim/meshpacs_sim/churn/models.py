@@ -53,7 +53,7 @@ class OnOff:
         )
 
     def spans(self, seed: int, node: int) -> Iterator[Span]:
-        """The node's online times, without end; see `Churn`."""
+        """The node's online times, as an endless sequence; see `Churn`."""
         up_us, down_us = self.means_us(seed, node)
         is_up = draw(seed, node, _STATE, 0) * (up_us + down_us) >> 64 < up_us
         current, mean_us = (self.up, up_us) if is_up else (self.down, down_us)
@@ -79,8 +79,10 @@ WEEKDAYS: tuple[OpeningHours, ...] = (*[(8 * HOUR, 18 * HOUR)] * 5, None, None)
 """Monday to Friday from 8 to 18."""
 
 EARLIER_DAYS = 400
-"""Days before the simulation in which a host may have been left on. Even if that happens on 95 %
-of evenings, only one host in a million stays on longer."""
+"""How many days before the start of the simulation a host may have been left on.
+
+Even if hosts are left on for 95 % of the nights, only one in a million stays on longer.
+"""
 
 THURSDAY = 3
 """Weekday of 1 January 1970, counted from Monday."""
@@ -124,7 +126,7 @@ class OfficeHours:
             raise ValueError("zones_us: needs at least one zone, at most 14 hours from UTC")
 
     def spans(self, seed: int, node: int) -> Iterator[Span]:
-        """The node's online times, without end; see `Churn`."""
+        """The node's online times, as an endless sequence; see `Churn`."""
         stays_on = draw(seed, node, _STAYS, 0) * 100 >> 64 < self.stay_on_percent
         # A clinic that is always open has no pause, and the loop below would look for one forever.
         if stays_on or all(hours == (0, DAY) for hours in self.week):

@@ -102,17 +102,17 @@ def schedule(churn: Churn, seed: int, node: int, horizon_us: Micros) -> Schedule
 
 
 class Presence:
-    """Tells which nodes are online at rising times. Needs about 500 bytes for each node."""
+    """Tracks which nodes are online as time advances. Needs about 500 bytes for each node."""
 
     def __init__(self, churn: Churn, seed: int, size: int) -> None:
         self._spans = [churn.spans(seed, node) for node in range(size)]
         self._current = [next(spans, NEVER) for spans in self._spans]
         self._time_us: Micros = 0
         self.came = self.went = 0
-        """How often nodes came online and went offline after time 0 and up to the last time."""
+        """How often nodes came online and went offline, from time 0 to the latest `at()`."""
 
     def at(self, moment_us: Micros) -> list[bool]:
-        """For each node whether it is online.
+        """Whether each node is online at this time.
 
         Raises:
             ValueError: the time is before that of the last call.
@@ -135,11 +135,11 @@ _SILENT = word(b"churn silent")
 
 
 def follow(world: World, churn: Churn, *, silent_percent: int = 0) -> None:
-    """Switch hosts on and off from now on, as a churn model has it with the simulation's seed.
+    """Switch hosts on and off from now on, following a churn model with the simulation's seed.
 
-    A host that is switched off closes its links; in `silent_percent` of cases it does not, as
-    after a power cut. Hosts that something else has stopped or started stay as they are until their
-    next change. A frozen overlay needs `relink_us` of `World` to open its links again.
+    A host that is switched off closes its links; in `silent_percent` of cases it does not, as after
+    a power cut. Hosts that other code has stopped or started stay as they are until their next
+    change. A frozen overlay needs `relink_us` of `World` to open its links again.
 
     Raises:
         ValueError: `silent_percent` is not a percentage.

@@ -18,7 +18,7 @@ from meshpacs import __version__
 from meshpacs.common.errors import MeshError
 
 BROKEN = 2
-"""Exit code for wrong input and failures. 1 is for results that break their rule."""
+"""Exit code for invalid input and failures. Code 1 is for results that fail their check."""
 
 INTERRUPTED = 130
 """Exit code after Ctrl-C: 128 + SIGINT, as in shells."""
@@ -104,6 +104,6 @@ def main() -> NoReturn:
     try:
         sys.stdout.flush()
     except BrokenPipeError:
-        # `meshpacs-sim keys | head` is no error. Python would report the closed pipe at exit.
+        # `meshpacs-sim keys | head` is not an error. Python would report the closed pipe at exit.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
     sys.exit(code)

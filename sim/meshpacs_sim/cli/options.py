@@ -63,14 +63,17 @@ class ProgressDisplay:
     """Prints progress and the remaining time: a bar on a terminal, else a line now and then."""
 
     def __init__(self, noun: str) -> None:
-        """`noun` is what is counted, in the plural."""
+        """`noun` names the counted items, in the plural."""
         self._noun = noun
         self._started = self._printed = time.monotonic()
         self._before: int | None = None
         self._has_terminal = sys.stderr.isatty()
 
     def __call__(self, done: int, total: int, before: int = 0) -> None:
-        """Update the display; `before` of the `done` were finished before this command started."""
+        """Update the display.
+
+        `before` is how many of the `done` items were already finished when this command started.
+        """
         now = time.monotonic()
         if self._before is None:
             self._before = before

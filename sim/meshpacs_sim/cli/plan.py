@@ -110,9 +110,10 @@ def _print_table(console: "Console", table: Table) -> None:
 
 
 def _column_widths(rows: Sequence[Sequence[str]], available: int) -> list[int]:
-    """Columns as wide as their longest word, then wider where a line is broken most.
+    """The width of each column of a table.
 
-    rich alone narrows the widest columns until words break.
+    Each column starts as wide as its longest word, and the columns that lack the most width are
+    then widened. Left to itself, rich narrows the widest columns until words break.
     """
     columns = list(zip(*rows, strict=True))
     widths = [max(len(word) for cell in cells for word in [*cell.split(), ""]) for cells in columns]

@@ -148,9 +148,9 @@ class PrecisionResult:
     seeds: int
     """Number of seeds that every point was run with."""
     verdict: Verdict
-    """`PRECISE`: all intervals are narrow enough. `LIMIT`: the seeds ended first."""
+    """`PRECISE`: all intervals are narrow enough. `LIMIT`: the seed limit was reached first."""
     estimates: Mapping[str, Estimate | None]
-    """The measure by point; None if no run has a value."""
+    """The estimate of the measure at each point; None where no run has a value."""
 
 
 def sweep_until(

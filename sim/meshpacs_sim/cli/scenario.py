@@ -24,7 +24,7 @@ _PACKAGE = Path(__file__).parents[1]
 def shipped_files(folder: str) -> dict[str, Path]:
     """The files in `scenarios` or `plans` that come with meshpacs-sim, by name.
 
-    An installed package has these folders inside, a clone has them beside the package.
+    These folders are inside an installed package, and beside the package in a clone.
     """
     places = (_PACKAGE / folder, _PACKAGE.parent / folder)
     files = {file.stem: file for place in reversed(places) for file in place.glob("*.toml")}

@@ -1,1 +1,1 @@
-"""Figures and HTML pages from given numbers."""
+"""Draws figures and builds HTML pages from numbers that the caller has computed."""

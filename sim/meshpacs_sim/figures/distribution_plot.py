@@ -20,7 +20,7 @@ from meshpacs_sim.figures.figure import (
 from meshpacs_sim.statistics.intervals import Floats, Numbers, floats, gini_of, lorenz_of
 
 STEPS = 400
-"""Maximum number of points of one curve. More are not visible, and make a page large."""
+"""Maximum number of points of one curve. More would not be visible, and would bloat the page."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,19 +29,21 @@ class Observed:
 
     name: str
     values: Numbers
-    """Values of the trials that gave one."""
+    """The observed values. A trial without a result has no entry."""
     tries: int
-    """All trials. The curve ends at the share of those that gave a value."""
+    """The number of all trials. The curve ends at the share of trials that gave a value."""
 
 
 Panels = Sequence[tuple[str, Sequence[Observed]]]
-"""Titles and series. Series with the same name look the same in all panels."""
+"""The title and the series of each panel. Series of the same name look alike in all panels."""
 
 
 def cumulative_plot(
     name: str, title: str, panels: Panels, label: str, *, logarithmic: bool = False
 ) -> Plot:
-    """Draw the share of all trials that had given a value by x, panels below each other.
+    """Draw cumulative distributions: the share of all trials whose value is at most x.
+
+    The panels are stacked vertically.
 
     Raises:
         ValueError: there is nothing to draw, or too much.
@@ -91,10 +93,9 @@ def lorenz_plot(
     panels: Sequence[tuple[str, Sequence[tuple[str, Numbers]]]],
     label: str,
 ) -> Plot:
-    """Draw Lorenz curves: which share of the whole the least loaded nodes have. Two panels in a
-    row.
+    """Draw Lorenz curves: the share of the total load that the least loaded nodes carry.
 
-    Each series is a name and the load of each node.
+    Each row has two panels. Each series is a name and the load of each node.
 
     Raises:
         ValueError: there is nothing to draw, or too much.
@@ -136,7 +137,7 @@ def _lorenz_words(name: str, shares: Numbers) -> str:
 
 
 def _busiest_tenth(shares: Numbers) -> float:
-    """Share of the whole that the busiest tenth of nodes has; at least one node."""
+    """The share of the total load that the busiest tenth of the nodes (at least one) carries."""
     rising = np.sort(np.asarray(shares, np.float64))
     total = float(rising.sum())
     return float(rising[-max(1, len(rising) // 10) :].sum()) / total if total else 0.0
@@ -157,7 +158,7 @@ def _steps(observed: Observed, end: float) -> tuple[Floats, Floats]:
 
 
 def _drawn_indexes(count: int) -> "np.typing.NDArray[np.int64]":
-    """Indexes of the points to draw, with the first and the last."""
+    """Indexes of the points to draw, always including the first and the last."""
     return np.unique(np.arange(STEPS, dtype=np.int64) * (count - 1) // (STEPS - 1))
 
 

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 UNKNOWN = "unknown"
 
 NOTHING = "–"
-"""Written where there was nothing to observe."""
+"""The placeholder for a value for which there were no observations."""
 
 THIN = "\N{NARROW NO-BREAK SPACE}"
 """Separates thousands, because commas and points mean different things in different countries."""
@@ -57,7 +57,7 @@ def _apart(text: str) -> str:
 
 
 def percent(share: float) -> str:
-    """A share of 1 in per cent. Only exact values are written as 0 % or 100 %."""
+    """A fraction of 1 as a percentage. Only exact values are written as 0 % or 100 %."""
     if share in {0.0, 1.0}:
         return f"{share * 100:.0f} %"
     hundred = share * 100
@@ -69,7 +69,7 @@ def percent(share: float) -> str:
 
 
 def ends(estimate: Estimate, *, share: bool = False) -> str:
-    """Both ends of an interval; empty if they are written alike."""
+    """Both ends of a confidence interval as text; empty if they round to the same number."""
     say = percent if share else plain
     low = UNKNOWN if estimate.low == -inf else say(estimate.low)
     high = UNKNOWN if estimate.high == inf else say(estimate.high)
@@ -87,11 +87,14 @@ def with_interval(estimate: Estimate | None, *, share: bool = False) -> str:
 
 
 COLOURS = ("#0072B2", "#D55E00", "#009E73", "#CC79A7", "#56B4E9", "#E69F00", "#000000")
-"""Distinguishable with colour blindness (Okabe & Ito 2008, jfly.uni-koeln.de/color). Their yellow
-is left out, because it is hard to see on white."""
+"""Colours that colour-blind readers can tell apart.
+
+The source is Okabe & Ito 2008, jfly.uni-koeln.de/color. Their yellow is left out, because it is
+hard to see on white.
+"""
 
 MARKERS = ("o", "s", "^", "D", "v", "P", "X", "<", ">", "p", "h")
-"""With seven colours, 77 series look different; in black and white, 11."""
+"""Marker shapes. With seven colours they distinguish 77 series; in black and white, 11."""
 
 DASHES: tuple[Any, ...] = ("-", "--", "-.", ":", (0, (5, 1, 1, 1, 1, 1)))
 
@@ -111,7 +114,7 @@ SERIES = 40
 """Maximum number of series in one plot; more cannot be distinguished."""
 
 SHORT_RANGE = 100
-"""A logarithmic axis whose ends differ by a smaller factor also has labels at twos and fives."""
+"""A logarithmic axis that spans less than this factor also has labels at twos and fives."""
 
 STYLE: Any = {
     # Text becomes outlines of matplotlib's own font, which are the same on every host.
@@ -154,7 +157,7 @@ class Plot:
     """Name of the file without suffix: letters, digits and dashes."""
     title: str
     description: str
-    """The content in words with its numbers, for readers who do not see the plot."""
+    """A text alternative with the plot's numbers, for readers who cannot see the plot."""
     figure: "Figure"
 
     def svg(self) -> bytes:
@@ -219,7 +222,8 @@ def titled_panels(
 ) -> Iterator[tuple["Figure", list["Axes"]]]:
     """A figure with a panel for each title, and below them a legend with these labels.
 
-    `row_in` is the height of a row in inches. Raises `ValueError` for nothing, or too much.
+    `row_in` is the height of a row in inches. Raises `ValueError` if there are no titles, or too
+    many.
     """
     refuse_too_many(titles)
     rows = -(-len(titles) // columns)
@@ -235,7 +239,10 @@ def titled_panels(
 
 
 def bar_of(estimate: Estimate, least: float = -inf, most: float = inf) -> tuple[float, ...]:
-    """Low end, value and high end of an error bar, within limits. An unknown end is the value."""
+    """Low end, value and high end of an error bar, clamped to `least` and `most`.
+
+    An end that is unknown is replaced by the value.
+    """
     ends = min(estimate.low, estimate.value), estimate.value, max(estimate.high, estimate.value)
     return tuple(min(most, max(least, end if isfinite(end) else estimate.value)) for end in ends)
 
@@ -283,7 +290,7 @@ def logarithmic_axis(axis: "Axis") -> None:
 
 
 def percent_axis(axis: "Axis") -> None:
-    """Label an axis of shares times 100."""
+    """Label an axis whose values are percentages from 0 to 100."""
     axis.set_ticks([0, 25, 50, 75, 100], ["0 %", "25 %", "50 %", "75 %", "100 %"])
 
 

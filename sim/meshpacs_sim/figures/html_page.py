@@ -128,5 +128,5 @@ def verbatim(text: str) -> str:
 
 
 def link(address: str, text: str) -> str:
-    """A link; nothing is loaded from its address."""
+    """An HTML link. The page loads nothing from its address."""
     return f'<a href="{escape(address)}" rel="noreferrer">{escape(text)}</a>'

@@ -42,8 +42,10 @@ class Curve:
     x: Sequence[float]
     y: Sequence[Estimate]
     hollow: bool = False
-    """Thin, dotted, with hollow markers, in the colour of the curve before it: a weaker form of the
-    same measure."""
+    """Whether the curve shows a weaker form of the measure of the curve before it.
+
+    It then has that curve's colour, and is drawn thin and dotted, with hollow markers.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,14 +56,14 @@ class Axis:
     """The axis label, with the unit."""
     logarithmic: bool = False
     share: bool = False
-    """Whether the values are shares of 1, written in per cent."""
+    """Whether the values are fractions of 1, which are written as percentages."""
     zoomed: bool = False
-    """Whether an axis of shares has only the range of the values."""
+    """Whether a percentage axis covers only the range of the values."""
 
 
 @dataclass(frozen=True, slots=True)
 class Shade:
-    """A range of x with another meaning, such as a warm-up."""
+    """A shaded range of x that has a special meaning, such as the warm-up."""
 
     low: float
     high: float
@@ -70,7 +72,7 @@ class Shade:
 
 @dataclass(frozen=True, slots=True)
 class Panel:
-    """Series in one panel. Those with the same name look the same in all panels."""
+    """The series of one panel. Series of the same name look alike in all panels."""
 
     title: str
     series: Sequence[Curve]
@@ -79,7 +81,7 @@ class Panel:
 def curves(
     name: str, title: str, panels: Sequence[Panel], x: Axis, y: Axis, shade: Shade | None = None
 ) -> Plot:
-    """Draw panels below each other, all with the same axes.
+    """Draw panels stacked vertically, all with the same axes.
 
     Raises:
         ValueError: there is nothing to draw, or too much.
@@ -113,7 +115,7 @@ def curve_grid(
 
 
 def _panel(axes: "Axes", panel: Panel, numbers: dict[str, int], x: Axis, y: Axis) -> str:
-    """Draw the series of a panel; returns them in words."""
+    """Draw the series of a panel, and return a text description of them."""
     words = [f"{panel.title}."] if panel.title else []
     for curve in panel.series:
         if len(curve.x):
@@ -124,8 +126,9 @@ def _panel(axes: "Axes", panel: Panel, numbers: dict[str, int], x: Axis, y: Axis
 
 
 def _numbers(series: Sequence[Curve]) -> dict[str, int]:
-    """The number of each series for its colour and marker; a hollow one has that of the series
-    before.
+    """The number that selects each series' colour and marker, by the name of the series.
+
+    A hollow series gets the same number as the series before it.
     """
     numbers: dict[str, int] = {}
     last = -1
@@ -186,7 +189,10 @@ def _scales(axes: "Axes", series: Sequence[Curve], x: Axis, y: Axis) -> None:
 
 
 def _words(curve: Curve, x: Axis, y: Axis) -> str:
-    """All points of a short series; of a long one the first, lowest, highest and last."""
+    """Describe a series in words by listing its points.
+
+    Of a long series, only the first, lowest, highest and last points are listed.
+    """
     points = list(zip(curve.x, curve.y, strict=True))
     if len(points) > FEW:
         values = [each.value for each in curve.y]

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 
 ROW_HEIGHT, OTHER_HEIGHT = 0.42, 1.2
-"""Inches of one row of a dot plot, and of its titles, axis and legend together."""
+"""Heights in inches: of one row of a dot plot, and of its titles, axis and legend together."""
 
 DIGITS = 2
 """Significant digits of the number beside a dot."""
@@ -32,26 +32,30 @@ DIGITS = 2
 
 @dataclass(frozen=True, slots=True)
 class Marks:
-    """One mark in each row."""
+    """A series of a dot plot, which has one mark in each row."""
 
     kind: str
-    """Marks of one kind look the same in every column. Empty if the column has only one."""
+    """Marks of one kind look alike in every column. Empty if the column has only one kind."""
     values: Sequence[Estimate]
     hollow: bool = False
-    """Hollow and without error bar, in the colour of its kind: a weaker form of the same measure.
+    """Whether the marks show a weaker form of the measure.
+
+    They are then drawn hollow and without error bars, in the colour of their kind.
     """
 
 
 @dataclass(frozen=True, slots=True)
 class Column:
-    """One measure."""
+    """A column of a dot plot, which shows one measure."""
 
     title: str
     """The column's title: short, but it may have several lines."""
     marks: Sequence[Marks]
     share: bool = False
-    """Shares of 1, written in per cent. Other values are on a logarithmic scale with their numbers
-    beside them."""
+    """Whether the values are fractions of 1, which are written as percentages.
+
+    Other values are on a logarithmic scale with their numbers beside them.
+    """
 
 
 def dot_plot(name: str, title: str, rows: Sequence[str], columns: Sequence[Column]) -> Plot:
@@ -150,18 +154,18 @@ def _words(columns: Sequence[Column], row: int) -> Iterator[str]:
 
 
 HEAT_ROW_HEIGHT, HEAT_OTHER_HEIGHT = 0.26, 1.35
-"""Inches of one row of a heat map, and of everything else."""
+"""Heights in inches: of one row of a heat map, and of the rest of the figure."""
 
 DAYS = ("Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun")
 
 HOURS = 168
 
 Row = tuple[str, Sequence[float | None]]
-"""A name, and a share for each hour of the week; None without a value."""
+"""A row of a heat map: a name, and a share for each hour of the week (None without a value)."""
 
 
 def week(name: str, title: str, rows: Sequence[Row], label: str, *, bad_is_low: bool) -> Plot:
-    """Draw shares by hour of the week; bad values are dark, whether they are low or high.
+    """Draw a heat map of shares by hour of the week. Bad values are dark, whether low or high.
 
     Raises:
         ValueError: there is nothing to draw, or too much, or a row has not 168 hours.

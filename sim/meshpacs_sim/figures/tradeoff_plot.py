@@ -144,18 +144,21 @@ def _words(panel: TradeoffPanel, titled: bool) -> str:
 # Labels beside points, where they cover neither a point nor another label.
 
 DIRECTIONS = ((1, 0), (-1, 0), (0, 1), (0, -1), (1, 1), (1, -1), (-1, 1), (-1, -1))
-"""From a point to its label, the best first."""
+"""The directions in which a label may lie from its point, the best first."""
 
 DISTANCES_PT = (8.0, 14.0, 22.0, 34.0, 48.0)
-"""From the middle of a point to its label, in typographic points."""
+"""The distances to try from the centre of a point to its label, in typographic points."""
 
 MARKER_RADIUS_PT = 4.5
 
 FONT_PT = 8.5
 
 CROSSING_COST = 20.0
-"""Cost of a line that crosses something, at each of its `STEPS` places, in square points covered.
-Nobody has measured better values."""
+"""The penalty if the line from a point to its label crosses something, in square points.
+
+It is added for each of the line's `STEPS` sample positions that is covered. Nobody has measured
+better values.
+"""
 
 STEPS = 12
 
@@ -260,7 +263,7 @@ def _best_place(
     frame: Box,
     pixels_per_point: float,
 ) -> tuple[int, int, float, Box]:
-    """Direction, distance and box of the place with the lowest cost; the first of equal ones."""
+    """Direction, distance and box of the cheapest place for a label; the first one wins a tie."""
     places = []
     for distance in DISTANCES_PT:
         for right, up in DIRECTIONS:
@@ -279,7 +282,7 @@ def _best_place(
 
 
 def _crossing_cost(middle: tuple[float, float], box: Box, occupied: Sequence[Box]) -> float:
-    """The cost of a line from a point to its label for everything that it crosses."""
+    """The penalty for everything that the line from a point to its label crosses."""
     end = ((box.left + box.right) / 2, (box.low + box.high) / 2)
     cost = 0.0
     for step in range(1, STEPS):

@@ -83,7 +83,8 @@ def from_graph(graph: Graph) -> Csr:
 def largest(csr: Csr) -> Csr:
     """The largest connected component, with its nodes renumbered in the same order.
 
-    Of equal ones it is that with the smallest node. A connected graph is returned unchanged.
+    Among components of equal size, the one with the smallest node wins. A connected graph is
+    returned unchanged.
     """
     component = components(csr)
     if not component.any():
@@ -122,12 +123,12 @@ def components(csr: Csr) -> Int64s:
 
 
 def edge_keys(size: int, one: Int64s, other: Int64s) -> Int64s:
-    """One number for each undirected edge among `size` nodes."""
+    """Encode each undirected edge among `size` nodes as a single integer."""
     return np.minimum(one, other) * size + np.maximum(one, other)
 
 
 def first_occurrences(numbers: Int64s) -> Bools:
-    """Which numbers are the first of their value; fast if few values occur twice."""
+    """A mask that marks the first occurrence of each value. Fast if few values are repeated."""
     first = np.ones(len(numbers), np.bool_)
     order = np.sort(numbers)
     # np.unique takes ten times as long for millions of numbers.
@@ -139,7 +140,7 @@ def first_occurrences(numbers: Int64s) -> Bools:
 
 
 def is_among(numbers: Int64s, known: Int64s) -> Bools:
-    """Which numbers are in `known`, which is sorted."""
+    """A mask that marks the numbers that occur in `known`, which must be sorted."""
     if not len(known):
         return np.zeros(len(numbers), np.bool_)
     at = np.minimum(np.searchsorted(known, numbers), len(known) - 1)

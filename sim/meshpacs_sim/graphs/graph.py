@@ -70,7 +70,7 @@ def graph(name: str, size: int, edges: Iterable[Edge]) -> Graph:
 
 @dataclass(frozen=True, slots=True)
 class Cost:
-    """Messages of one query to everyone."""
+    """The message counts of one query to all nodes."""
 
     asks: int
     repeats: int
@@ -79,10 +79,11 @@ class Cost:
 
 
 def everyone(graph: Graph) -> Cost:
-    """The cost of asking everyone on a connected graph; the origin does not matter.
+    """The cost of querying all nodes of a connected graph; the origin does not matter.
 
-    The origin asks all its neighbours, and every other node all but the first sender: deg(s) + sum
-    over v != s of (deg v - 1) = 2E - (n - 1). All but n - 1 of them are repeats.
+    The origin asks all its neighbours, and every other node asks all neighbours but the first
+    sender: deg(s) + sum over v != s of (deg v - 1) = 2E - (n - 1). All but n - 1 of these Asks are
+    duplicates.
     """
     edges, others = len(graph.edges), graph.size - 1
     asks = 2 * edges - others
@@ -90,7 +91,7 @@ def everyone(graph: Graph) -> Cost:
 
 
 def within_ttl(graph: Graph, origin: int, ttl: int) -> tuple[int, ...]:
-    """All nodes within `ttl` hops in rising order, with the origin."""
+    """All nodes within `ttl` hops in ascending order, including the origin."""
     hops = graph.distances(origin)
     return tuple(
         node for node, distance in enumerate(hops) if distance is not None and distance <= ttl
@@ -98,8 +99,9 @@ def within_ttl(graph: Graph, origin: int, ttl: int) -> tuple[int, ...]:
 
 
 def flood_asks_at_least(graph: Graph, origin: int, ttl: int) -> int:
-    """M(t): the minimum number of Asks to reach all nodes within the TTL; with equal latencies
-    exactly this number.
+    """M(t): the minimum number of Asks that reach all nodes within the TTL.
+
+    With equal latencies, a flood sends exactly this number.
     """
     hops = graph.distances(origin)
     return graph.degree(origin) + sum(

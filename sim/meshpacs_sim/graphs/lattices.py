@@ -15,8 +15,10 @@ from meshpacs_sim.graphs.csr import (
 from meshpacs_sim.graphs.prng import Prng
 
 ROUNDS = 1_000
-"""Maximum number of rounds to draw new ends for edges. A few are enough unless nearly all nodes are
-linked."""
+"""Maximum number of rounds in which new ends are drawn for rewired edges.
+
+A few are enough unless nearly all nodes are linked.
+"""
 
 
 def ring(size: int) -> Csr:
@@ -32,14 +34,14 @@ def ring(size: int) -> Csr:
 
 
 def complete(size: int) -> Csr:
-    """All possible edges, size * (size - 1) / 2; for thousands of nodes."""
+    """The complete graph, with size * (size - 1) / 2 edges; for up to thousands of nodes."""
     return from_edges(f"complete({size})", size, *all_pairs(size))
 
 
 def grid(width: int, height: int, *, wrap: bool = False) -> Csr:
-    """A grid with four neighbours for each inner node, x + width * y; `wrap` makes it a torus.
+    """A grid in which each inner node has four neighbours; `wrap` makes it a torus.
 
-    Sides of one or two nodes are not wrapped.
+    The node at (x, y) has the number x + width * y. Sides of one or two nodes are not wrapped.
 
     Raises:
         ValueError: it has no nodes.

@@ -16,8 +16,10 @@ from meshpacs_sim.graphs.prng import Prng
 from meshpacs_sim.statistics.intervals import gini_of
 
 VISITS = 4_000_000
-"""Nodes visited on shortest paths: from all of 2,000 nodes, or from 400 of 10,000. Takes about a
-second."""
+"""How many node visits the measurement of shortest paths may take: about a second.
+
+That allows paths from all of 2,000 nodes, or from 400 of 10,000.
+"""
 
 ORIGINS = 16
 """Minimum number of origins of paths; each takes some tenths of a second with a million nodes."""
@@ -42,9 +44,9 @@ class GraphMetrics:
     """The median degree; the lower one for an even number of nodes."""
     degree_max: int
     degree_gini: float
-    """0 if all degrees are equal, near 1 if a few nodes have all edges."""
+    """Gini coefficient of the degrees: 0 if all are equal, near 1 if a few nodes have all edges."""
     degree_counts: tuple[tuple[int, int], ...]
-    """Each degree that occurs, rising, and its number of nodes."""
+    """Each degree that occurs, in ascending order, with its number of nodes."""
     assortativity: float | None
     """Correlation of the degrees at both ends of an edge (Newman, Phys. Rev. Lett. 89, 2002); None
     if all degrees are equal."""
@@ -165,7 +167,10 @@ class Paths:
         self._place = np.zeros(csr.size, np.int64)
 
     def levels(self, origin: int) -> tuple[Int64s, int]:
-        """Number of nodes at 0, 1, 2, … hops from `origin`, and the first of the farthest."""
+        """The number of nodes at 0, 1, 2, … hops from `origin`, and one of the farthest nodes.
+
+        That node is the one with the smallest number.
+        """
         order, before = breadth_first_order(self._matrix, origin, directed=True)
         self._place[order] = np.arange(len(order))
         # Nodes are ordered by hops, and so are their predecessors.
@@ -209,7 +214,7 @@ def _sampled_clustering(csr: Csr, random: Prng, wedges: int) -> tuple[float, flo
 
 
 def _are_linked(csr: Csr, middles: Int64s, keys: Int64s, random: Prng) -> Bools:
-    """For each node whether two random neighbours are linked."""
+    """For each node in `middles`, whether two of its neighbours, drawn at random, are linked."""
     degrees = csr.degrees[middles]
     one = random.below_each("one", degrees)
     other = random.below_each("other", degrees - 1)

@@ -10,8 +10,11 @@ from meshpacs_sim.graphs.prng import Int64s, Prng
 from meshpacs_sim.graphs.topologies import preferential_attachment
 
 RANK_EXPONENT = Fraction(4, 5)
-"""Exponent of the degrees by rank. The exponent of the degree distribution is 1 + 1/this, 2.25.
-From memory the value of Lv et al. (ICS 2002) for their PLRG; the text was not read again."""
+"""Exponent of the degrees by rank.
+
+The exponent of the degree distribution is 1 + 1/this, or 2.25. This is the value of Lv et al. (ICS
+2002) for their PLRG, quoted from memory and not checked against the paper.
+"""
 
 DENOMINATOR_MOST = 100
 """Largest denominator of the exponent, so that powers are computed quickly."""

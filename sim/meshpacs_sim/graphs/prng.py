@@ -36,7 +36,7 @@ class Prng:
         return scaled(self.bits(purpose, count), bound)
 
     def below_each(self, purpose: str, bounds: Int64s) -> Int64s:
-        """For each bound a number from 0 to bound - 1."""
+        """For each bound, a random number from 0 to bound - 1."""
         return scaled(self.bits(purpose, len(bounds)), bounds)
 
     def order(self, purpose: str, count: int) -> Int64s:
@@ -45,7 +45,7 @@ class Prng:
 
 
 def scaled(bits: Words, bound: int | Int64s) -> Int64s:
-    """Numbers from 0 to bound - 1 from 64 bits each: Python's `(bits * bound) >> 64`."""
+    """Scale 64-bit words to the range 0 to bound - 1, like Python's `(bits * bound) >> 64`."""
     width = np.asarray(bound, np.uint64)
     high, low = bits >> _32, bits & _LOW
     upper, lower = width >> _32, width & _LOW

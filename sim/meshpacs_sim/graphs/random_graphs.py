@@ -18,7 +18,7 @@ from meshpacs_sim.graphs.csr import (
 from meshpacs_sim.graphs.prng import Prng
 
 TRIES = 100
-"""Maximum number of graphs drawn until one is connected. From degree 3 on nearly all are."""
+"""Maximum number of graphs drawn until one is connected. With degree 3 or more, nearly all are."""
 
 SWITCHES = 100
 """Maximum number of switchings for each edge; about two are needed."""
@@ -131,7 +131,7 @@ def _switches(edges: int, chance: Prng) -> Iterator[int]:
 
 
 def _rest(size: int, ends: Ends) -> Ends:
-    """Both ends of each edge that is not in `ends`."""
+    """Both ends of each edge of the complement graph: the edges that are not in `ends`."""
     low, high = all_pairs(size)
     absent = ~is_among(edge_keys(size, low, high), np.sort(edge_keys(size, *ends)))
     return low[absent], high[absent]

@@ -23,7 +23,10 @@ LINE_MOST = 4_096
 """Maximum length of a line; lines of SNAP are below 200."""
 
 NO_DATA = frozenset({"", "{}"})
-"""Further cells that say nothing: after a separator at the end, and as networkx writes them."""
+"""Trailing cells that carry no data and are ignored.
+
+A separator at the end of a line leaves an empty cell, and networkx writes `{}`.
+"""
 
 DIGITS_MOST = 18
 """Maximum digits of a node's number, so that it fits into 63 bits."""
@@ -31,7 +34,7 @@ DIGITS_MOST = 18
 
 @dataclass(frozen=True, eq=False)
 class Imported:
-    """A graph from a file, and what was left out."""
+    """A graph read from a file, with counts of the edges that were left out."""
 
     csr: Csr
     numbers: Int64s
@@ -45,8 +48,8 @@ class Imported:
 def read_snap(path: Path, edges_most: int = EDGES_MOST) -> Imported:
     """Read an edge list; takes about three seconds for a million edges.
 
-    Rows without any number before the first edge are titles. A first row with the numbers of nodes
-    and edges, as some collections write it, is no edge.
+    Rows without any number before the first edge are titles. Some collections write the numbers of
+    nodes and edges in the first row; such a row is not read as an edge.
 
     Raises:
         LocalFault: the file cannot be read, a line is no edge, or there are too many edges.

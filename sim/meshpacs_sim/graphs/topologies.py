@@ -10,11 +10,11 @@ from meshpacs.mesh.protocol.prng import Draws
 from meshpacs_sim.graphs.graph import Edge, Graph, graph
 
 TRIES = 1_000
-"""Maximum number of graphs drawn until one is connected. From degree 3 on nearly all are."""
+"""Maximum number of graphs drawn until one is connected. With degree 3 or more, nearly all are."""
 
 
 def complete(size: int) -> Graph:
-    """All possible edges."""
+    """The complete graph, which has all possible edges."""
     return graph(f"complete({size})", size, [(a, b) for a in range(size) for b in range(a)])
 
 
@@ -24,7 +24,7 @@ def ring(size: int) -> Graph:
 
 
 def grid(width: int, height: int) -> Graph:
-    """A grid without wrapped edges; node x + width * y."""
+    """A grid without wrapped edges. The node at (x, y) has the number x + width * y."""
     across = [(x + width * y, x + 1 + width * y) for y in range(height) for x in range(width - 1)]
     down = [(x + width * y, x + width * (y + 1)) for y in range(height - 1) for x in range(width)]
     return graph(f"grid({width},{height})", width * height, across + down)
@@ -82,7 +82,7 @@ def random(size: int, mean_degree: float, seed: int) -> Graph:
 
 
 def power_law(size: int, links: int, seed: int) -> Graph:
-    """A graph by `preferential_attachment`, which raises ValueError for too many links."""
+    """A graph built by `preferential_attachment`, which raises ValueError for too many links."""
     draws = Draws(seed, b"power_law")
     ends = preferential_attachment(size, links, lambda: draws.bits("end"))
     edges = zip(ends[::2], ends[1::2], strict=True)

@@ -1,4 +1,4 @@
-"""Compiles functions with numba, and has the protocol's random numbers and latencies for them.
+"""Compiles functions with numba, and provides the protocol's random numbers and latencies.
 
 numba caches machine code until the function's own file changes. But a function that it calls, or a
 constant, may come from another file. So the code is cached in a folder named by the digest of the
@@ -35,7 +35,7 @@ CACHE_LIFETIME_S = 30 * 24 * 3600
 """Machine code that has not been used for this long is removed."""
 
 _IMPORTS = re.compile(r"^\s*from (meshpacs[\w.]*) import(?=[\s(]+([\w\s,]+))", re.MULTILINE)
-"""Matches our imports of our packages; our code has no other form of them."""
+"""Matches `from meshpacs… import …`, the only form in which our code imports its own packages."""
 
 
 def compiled(function: Callable[P, R]) -> Callable[P, R]:
@@ -132,7 +132,7 @@ def below(bits: np.uint64, bound: int) -> np.int64:
 # Latencies, equal to those of `meshpacs_sim.simulation.network.Latency`.
 
 TABLE = 8
-"""Latencies of one direction, which its messages use in turn; as in `simulation.network`."""
+"""Number of latencies of one direction, which messages use in turn; as in `simulation.network`."""
 
 _BASE = np.uint64(word(b"latency base"))
 _JITTER = np.uint64(word(b"latency jitter"))

@@ -23,13 +23,13 @@ from meshpacs_sim.kernel.compiler import Word, compiled, latency_us
 Uint8s = npt.NDArray[np.uint8]
 
 LatencyParameters = tuple[Word, int, int, int]
-"""Seed, lowest and highest base latency, jitter."""
+"""The seed, the lowest and the highest base latency, and the jitter."""
 
 NOBODY = -1
 """Sender of the origin's own copy; also hops and arrival of nodes that were not reached."""
 
 _UNASKED, _DOWN, _ASKED, _DUE = np.uint8(0), np.uint8(1), np.uint8(2), np.uint8(3)
-"""State of a node; a copy is under way to one that is due."""
+"""The states of a node. `_DUE` means that a copy of the query is on its way to the node."""
 
 SORT_BELOW = 64
 """If less than 1 of 64 nodes is new, the new nodes are sorted; otherwise all nodes are scanned."""
@@ -39,7 +39,7 @@ _MASK = (1 << 64) - 1
 
 @dataclass(frozen=True, eq=False)
 class Flood:
-    """The result of one flood: who was reached, from whom, and when."""
+    """The result of one flood: which nodes were reached, from which sender, and when."""
 
     order: Int32s
     """All nodes reached, each after the sender of its first copy; with equal latencies by hops and
@@ -55,7 +55,7 @@ class Flood:
 
     @property
     def duplicates(self) -> int:
-        """Copies to nodes that had been reached before, the origin among them."""
+        """Copies sent to nodes that already had the query, including the origin."""
         return self.messages - (len(self.order) - 1)
 
     def hops(self) -> Int32s:
@@ -84,7 +84,7 @@ def timed_flood(
     jitter_us: int = 5_000,
     up: Bools | None = None,
 ) -> Flood:
-    """Flood everyone with latencies drawn from seed, sender and receiver.
+    """Flood all nodes, with latencies drawn from seed, sender and receiver.
 
     Each direction of a link has a latency from `low_us` to `high_us`, and each message up to
     `jitter_us` more. Without `up` all nodes are online.
@@ -131,9 +131,10 @@ def _flood(
     senders: Int32s,
     arrived: Int64s,
 ) -> tuple[int, int]:
-    """Fill the last three arrays; returns the number of nodes reached and of copies sent.
+    """Run a flood into the last three arrays, and return the numbers of nodes and copies.
 
-    Without `latencies` numba compiles a version that does not have the parts for them.
+    These are the nodes reached and the copies sent. Without `latencies`, numba compiles a version
+    that omits the code for them.
     """
     states[origin] = _ASKED
     order[0] = origin
@@ -200,7 +201,7 @@ def _begin_round(
 ) -> int:
     """Move the nodes whose copies arrive before `until_us` to the front, and mark them as asked.
 
-    Returns where the others begin.
+    Returns the index in `order` at which the remaining nodes begin.
     """
     last = first
     for at in range(first, free):

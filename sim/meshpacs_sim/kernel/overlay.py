@@ -99,7 +99,7 @@ def _repair(
 
 @compiled
 def _close_links(dialled: Int32s, counts: Int32s, online: Bools) -> Int32s:
-    """Remove the links that have an end offline; returns the number of neighbours of each node."""
+    """Remove the links of offline nodes, and return the number of neighbours of each node."""
     degrees = np.zeros(len(online), np.int32)
     for node in range(len(online)):
         kept = 0

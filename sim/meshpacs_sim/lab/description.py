@@ -34,7 +34,7 @@ WIDTH = 100
 """Columns of the text for terminals."""
 
 MAX_LISTED = 7
-"""Values that a sentence lists; of longer lists it gives the length. A week has seven."""
+"""Maximum values that a sentence lists: enough for a week. Longer lists are given by length."""
 
 
 # ---- a scenario in words
@@ -197,7 +197,7 @@ class TableReference:
 
 
 EACH = ", each"
-"""End of the name of a table that can occur several times, as `[[links.lines]]`."""
+"""Suffix of the name of a table that can occur several times, such as `[[links.lines]]`."""
 
 
 def tables(kind: type = Scenario, path: str = "") -> Iterator[TableReference]:
@@ -229,7 +229,7 @@ def _table(name: str, kind: type) -> TableReference:
 
 
 def _lists(path: str, kind: type) -> Iterator[TableReference]:
-    """The tables of which a dataclass has lists, as `[[links.lines]]`."""
+    """The references of a dataclass's arrays of tables, such as `[[links.lines]]`."""
     hints = get_type_hints(kind, include_extras=True)
     for each in fields(kind):
         inner = get_args(hints[each.name])[:1] if get_origin(hints[each.name]) is tuple else ()
@@ -327,7 +327,7 @@ This page is generated: `python -m meshpacs_sim.lab.description docs/simulator-k
 """
 
 MAX_DEFAULT = 100
-"""Characters of a default in a list of the page; longer ones follow the list."""
+"""Maximum length of a default within a list of the page; longer defaults follow the list."""
 
 
 def page() -> str:
@@ -368,7 +368,8 @@ def _label(table: TableReference) -> str:
 def _block(alike: list[TableReference], listed: dict[str, Key]) -> str:
     """Descriptions of tables that have the same keys, then these keys and their long defaults.
 
-    `listed` has the latest entry of each key below this heading. An equal one is only named.
+    `listed` has the latest entry of each key below this heading. A key whose entry would repeat
+    that one is only named, with "as above".
     """
     lines = [line for each in alike for line in (_label(each), "")]
     table = alike[0]

@@ -45,14 +45,14 @@ Token = tuple[int, int, int]
 """Sender, receiver and number of an Ask or Recall; answers to it carry the number."""
 
 QUERY_MESSAGES = (Ask, Recall, Got, Part, Receipts, Closed, Cancel)
-"""Messages that only a query causes; they are never upkeep."""
+"""Message types that only a query causes; they never count as upkeep."""
 
 
 @dataclass(slots=True)
 class QueryMetrics:
     """The disclosure and cost of one query.
 
-    Nodes are in the order in which they learnt it, without the origin.
+    Nodes are listed in the order in which they learnt of the query, without the origin.
     """
 
     origin: int
@@ -63,20 +63,22 @@ class QueryMetrics:
     suspect: dict[int, None] = field(default_factory=dict)
     """Nodes that relayed a part so large that it must contain rows."""
     holders: dict[int, Micros] = field(default_factory=dict)
-    """Nodes that answered with rows, and when the first of them reached the origin. Only the origin
-    knows these."""
+    """Nodes that answered with rows, and when the first row of each reached the origin.
+
+    Only the origin knows these nodes.
+    """
     duplicates: int = 0
-    """How often the query reached a node again."""
+    """How often the query reached a node that already had it."""
     messages: int = 0
     """Messages of the query. Only `EngineMetrics` counts messages and bytes."""
     bytes: int = 0
     tokens: list[Token] = field(default_factory=list)
     first_kind: str = ""
-    """The kind of message by which an own protocol spreads the query."""
+    """The kind of message by which a user-defined protocol spreads the query."""
 
 
 class Disclosure(Observer):
-    """Records who can learn what from each query."""
+    """Records which nodes can learn something from each query, and what they can learn."""
 
     def __init__(self) -> None:
         self.queries: dict[QueryKey, QueryMetrics] = {}
@@ -84,11 +86,11 @@ class Disclosure(Observer):
         self._tokens: dict[Token, QueryMetrics] = {}
 
     def begin(self, world: "World") -> None:
-        """Keep the tables that translate ids to nodes, and message bodies to queries."""
+        """Keep the world's table that translates node ids to host numbers."""
         self._index = world.index
 
     def settle(self, query_id: QueryKey) -> QueryMetrics:
-        """Remove a query; later messages of it are not counted as its own."""
+        """Remove a query and return its metrics. Later messages no longer count towards it."""
         query = self.queries.pop(query_id)
         for token in query.tokens:
             self._tokens.pop(token, None)
@@ -112,7 +114,7 @@ class Disclosure(Observer):
         return query
 
     def arrived(self, now: Micros, src: int, dst: int, message: Message, serial: int) -> None:
-        """Record what the receiver learns."""
+        """Record what the receiver of a message learns from it."""
         self._record_arrived(src, dst, message)
 
     def _record_arrived(self, src: int, dst: int, message: Message) -> QueryMetrics | None:
@@ -137,7 +139,7 @@ class Disclosure(Observer):
     def delivered(
         self, now: Micros, host: int, query_id: QueryId, holder: NodeId, rows: tuple[Row, ...]
     ) -> None:
-        """Record a holder."""
+        """Record that a holder's rows have reached the origin."""
         query, node = self.queries.get(query_id), self._index[holder]
         if query is not None and rows and node != host:
             query.holders.setdefault(node, now)
@@ -158,7 +160,7 @@ class Disclosure(Observer):
 
 
 class EngineMetrics(Disclosure):
-    """A `Disclosure` that also counts messages by query and by node, and who is online."""
+    """A `Disclosure` that also counts messages by query and by node, and tracks online nodes."""
 
     def __init__(self, size: int) -> None:
         """Start with `size` nodes that are offline."""
@@ -176,7 +178,7 @@ class EngineMetrics(Disclosure):
         self._attacked = False
 
     def begin(self, world: "World") -> None:
-        """Also keep the hosts."""
+        """Keep the world's hosts as well as its table of node ids."""
         super().begin(world)
         self._hosts = world.hosts
 

@@ -41,7 +41,10 @@ SETTLE_US: Micros = 2 * SECOND
 
 
 MAX_OWN_MESSAGES = 1_000
-"""Messages for each node in one query of an own protocol. An endless flood fills the memory."""
+"""Maximum messages per node in one query of a user-defined protocol.
+
+Without a limit, an endless flood would fill the memory.
+"""
 
 
 @dataclass(slots=True)
@@ -50,13 +53,13 @@ class RunningQuery:
 
     row: QueryRow
     key: int
-    """The study or patient that it asks for."""
+    """The study or patient that the query asks for."""
     ring: int = 0
     """Index of the current TTL in the strategy's `ttls`."""
     hops: int = -1
     """Distance of the first holder found."""
     node: Node | None = None
-    """With an own protocol, the origin. After a restart it is another object."""
+    """With a user-defined protocol, the origin's `Node`. A restart creates a new object."""
 
 
 class EngineRun(Observer):
@@ -74,7 +77,7 @@ class EngineRun(Observer):
         self._unanswered: dict[QueryKey, RunningQuery] = {}
         """Queries without a final report."""
         self._unsettled: dict[QueryKey, RunningQuery] = {}
-        """Queries whose messages are not in their rows yet."""
+        """Queries whose message counts have not been added to their rows yet."""
         clinics = inputs.copy_simulation
         self._clinics = clinics if isinstance(clinics, ClinicMesh) else None
         self._holders_of: Callable[[int], Container[int]] = (
@@ -244,7 +247,7 @@ class EngineRun(Observer):
             row.ended = "answered" if row.discovered else "lost"
 
     def _settled(self) -> list[QueryRow]:
-        """Rows whose messages are counted."""
+        """The rows of the queries whose messages have been counted."""
         before = self._world.now - self._budget_us - SETTLE_US
         return [row for row in self._recording.rows if row.asked_us < before]
 
@@ -256,7 +259,7 @@ class EngineRun(Observer):
 
 
 class ProtocolRun(EngineRun):
-    """Simulates a scenario in which an own protocol searches; the `Experiment` of its nodes."""
+    """Simulates a scenario with a user-defined search protocol; the `Experiment` of its nodes."""
 
     def begin(self, world: World) -> None:
         self._world = world

@@ -130,7 +130,10 @@ def in_short(values: Values) -> str:
 
 
 def brief(value: Any) -> str:
-    """A value in short. A table that selects a class is that class's name and the other keys."""
+    """A short text for a value.
+
+    A table that selects a class is written as the name of that class, followed by its other keys.
+    """
     if isinstance(value, dict):
         if not value:
             return "nothing"

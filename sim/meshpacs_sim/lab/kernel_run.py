@@ -33,7 +33,10 @@ REPAIR_US: Micros = 600 * SECOND
 """Time between two repairs of the nodes' own overlay. It is also repaired before each batch."""
 
 MAX_REPAIRS = 100
-"""Maximum repairs between two batches; if these are far apart, so are the repairs."""
+"""Maximum overlay repairs between two batches.
+
+If the batches are far apart, the repairs are spaced more widely than `REPAIR_US`.
+"""
 
 
 class KernelRun:
@@ -103,7 +106,7 @@ class KernelRun:
         self._now = when
 
     def _update(self, when: Micros) -> None:
-        """Learn who is online, and who holds what."""
+        """Update which nodes are online, and which copies they hold, to this time."""
         if self._inputs.copy_simulation is not None:
             self._inputs.copy_simulation.advance(when)
         if self._presence is not None:

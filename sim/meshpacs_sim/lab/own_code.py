@@ -32,11 +32,11 @@ OUR_PACKAGES = ("meshpacs", "meshpacs_sim")
 _STARTED = time.time()
 
 _imported: dict[str, dict[str, str]] = {}
-"""For each own module the digests that its files had when it was imported."""
+"""For each user-defined module, the digests that its files had when it was imported."""
 
 
 def import_current(name: str) -> ModuleType:
-    """Import a module as its files are now."""
+    """Import a module, and import it again if its files have changed since the last import."""
     files = _files_of(name)
     digests = _digests(files)
     loaded = [each for each, file in files.items() if _loaded_file(each) == file]
@@ -60,7 +60,10 @@ def import_current(name: str) -> ModuleType:
 
 
 def code_digests(table: Any) -> dict[str, str]:
-    """SHA-256 digests of the own classes in a dataclass and its fields, by file or class name."""
+    """SHA-256 digests of the user's classes in a dataclass and its fields.
+
+    They are keyed by file or class name.
+    """
     digests = {}
     for kind in _own_classes(table):
         if kind.__module__ in SCRIPT:
@@ -80,7 +83,11 @@ def _own_classes(table: Any) -> Iterator[type]:
 
 
 def with_own_line(error: Exception, *classes: type) -> str:
-    """An error with the user's line that ran last, or that defines a method which it names."""
+    """The text of an error, with the file and line of the user's code that caused it.
+
+    That is the last line of the user's code in the traceback, or else the definition of a method
+    that the error names.
+    """
     places = [
         (method.__code__, method.__code__.co_firstlineno)
         for kind in classes
@@ -97,7 +104,7 @@ def with_own_line(error: Exception, *classes: type) -> str:
 
 @contextmanager
 def naming_own_lines(table: Any) -> Iterator[None]:
-    """Report an error in the own classes of a dataclass as a `LocalFault` with its line."""
+    """Report an error in the user's classes in a dataclass as a `LocalFault` with its line."""
     try:
         yield
     except Exception as error:
@@ -110,7 +117,10 @@ def naming_own_lines(table: Any) -> Iterator[None]:
 
 
 def misspelt_methods(table: Any) -> Iterator[str]:
-    """A warning for each own method that its class never uses, and that resembles one of ours."""
+    """Warnings about methods of the user's classes whose names seem to be misspelt.
+
+    Such a method is never used by its class, and its name resembles that of an inherited method.
+    """
     for kind in _own_classes(table):
         ours = {name for base in kind.__mro__ if not _is_own(base.__module__) for name in dir(base)}
         code = list(_definition(kind, set()))
@@ -163,7 +173,10 @@ def _files_of(name: str) -> dict[str, Path]:
 
 @lru_cache(maxsize=256)
 def _imports(source: bytes, package: str) -> tuple[str, ...]:
-    """All names in a module's imports that may be modules, with their packages and its own."""
+    """All imported names in a module's source that may be modules.
+
+    The result includes their parent packages, and the module's own package.
+    """
     names = [package]
     with suppress(SyntaxError, ImportError):  # the import reports these
         for node in ast.walk(ast.parse(source)):

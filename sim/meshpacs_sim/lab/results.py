@@ -95,7 +95,7 @@ AVAILABILITY = pa.schema(
         ("copies_up", pa.int64()),
     ]
 )
-"""One row for each count of the copies that are online."""
+"""One row for each sample of the copies that are online."""
 
 TRAFFIC = pa.schema(
     [
@@ -106,7 +106,7 @@ TRAFFIC = pa.schema(
         ("bytes", pa.int64()),
     ]
 )
-"""One row for each sampling interval and purpose: what all nodes sent."""
+"""One row for each sampling interval and purpose, with the traffic that all nodes sent."""
 
 TOTALS = pa.schema([("what", pa.string()), ("value", pa.float64())])
 """Numbers about the whole run."""
@@ -141,7 +141,7 @@ class Results:
 
 
 def table(name: str, columns: Mapping[str, Any]) -> Any:
-    """A table with the schema of this name; missing columns are null."""
+    """A table with the schema that `SCHEMAS` has for `name`; missing columns are null."""
     schema, length = SCHEMAS[name], len(next(iter(columns.values())))
     arrays = [
         pa.array(columns[each.name], each.type)
@@ -153,7 +153,7 @@ def table(name: str, columns: Mapping[str, Any]) -> Any:
 
 
 def read(folder: Path, files: Collection[str]) -> Results:
-    """Read the tables that are among these files of a folder, in either format.
+    """Read a run's tables from a folder, as Parquet or CSV, whichever `files` lists.
 
     Raises:
         Damaged: a table is missing or cannot be read.
@@ -275,7 +275,10 @@ def _by_purpose(counts: ByType) -> Counter[str]:
 
 
 MIN_OBSERVATIONS = 30
-"""Queries before the first check: with fewer, runs stop when a few values are equal by chance."""
+"""Minimum queries before the first check of precision.
+
+With fewer, a run could stop because a few values are equal by chance.
+"""
 
 BOOLEAN_COLUMNS = frozenset({"discovered", "retrievable"})
 

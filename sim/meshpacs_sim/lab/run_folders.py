@@ -38,7 +38,7 @@ def is_half_written(folder: Path) -> bool:
 
 
 def files_of_run(folder: Path) -> set[str]:
-    """The names of the files in a folder that the run there has written."""
+    """The names of the files in a folder that belong to the run stored there."""
     manifest = read_manifest(folder)
     if manifest is None:
         return set()
@@ -48,10 +48,10 @@ def files_of_run(folder: Path) -> set[str]:
 
 
 def write_files(files: dict[str, bytes], folder: Path) -> list[str]:
-    """Replace the run in a folder. Returns the names of the folder's other files, which stay.
+    """Replace the run in a folder. Returns the names of the folder's other files, which are kept.
 
-    Such a file gets a numbered suffix if the run needs its name. The manifest is removed first and
-    added last, so that it never describes tables of another run.
+    If the run needs the name of such a file, the file is renamed with a numbered suffix. The
+    manifest is removed first and added last, so that it never describes tables of another run.
 
     Raises:
         LocalFault: the files cannot be written.

@@ -44,7 +44,7 @@ _ASKER = word(b"lab/asker")
 
 
 def to_micros(seconds: float) -> Micros:
-    """Seconds, as scenarios have them, in whole microseconds."""
+    """Convert seconds, the unit of scenarios, to whole microseconds."""
     return round(seconds * SECOND)
 
 
@@ -56,14 +56,14 @@ class PlannedQuery:
     when: Micros
     content: int
     origin: int = -1
-    """The node that sends it; -1: `RunInputs.origin_of` chooses one."""
+    """The node that sends the query; -1 if `RunInputs.origin_of` is to choose one."""
 
 
 class RunInputs:
-    """Draws what a scenario describes; each part when it is first used."""
+    """Draws the random inputs that a scenario describes, each when it is first used."""
 
     def __init__(self, scenario: Scenario, progress: Progress = lambda *_: None) -> None:
-        """Keep the scenario. `progress` is called with queries, or with `[copies]` with days."""
+        """Keep the scenario. `progress` counts queries, or days if the scenario has `[copies]`."""
         self.scenario = scenario
         self._progress = progress
         self._origin_seed = self.seed("askers")
@@ -114,7 +114,7 @@ class RunInputs:
 
     @cached_property
     def faults(self) -> list[PlannedFault]:
-        """The timed faults with their nodes."""
+        """The timed faults, each with the nodes that it affects."""
         return plan_faults(self.scenario.faults, self.seed("faults"), self.size)
 
     @cached_property
@@ -131,7 +131,10 @@ class RunInputs:
 
     @cached_property
     def copy_simulation(self) -> CopySimulation | ClinicMesh | None:
-        """The clinics of `[copies]`, after its days; None without any."""
+        """The replication simulation of `[copies]`, after its days have been simulated.
+
+        None if `copies.days` is 0.
+        """
         scenario, table, seed = self.scenario, self.scenario.copies, self.seed("world")
         if not table.days:
             return None
@@ -160,7 +163,7 @@ class RunInputs:
         return max(self._query_times, default=0) // HOUR + 2
 
     def note_queries(self, sent: int, queries: int) -> None:
-        """Report the progress of the searches; with `[copies]` in days."""
+        """Report the progress of the searches; with `[copies]`, it is counted in days."""
         if days := self.scenario.copies.days:
             more = self._search_hours // 24
             self._progress(days + more * sent // len(self._query_times), days + more)
@@ -205,7 +208,7 @@ class RunInputs:
         workload = self.scenario.workload
         if isinstance(workload, Workload):
             return None
-        # Only `arrivals` is used, which own classes have, too.
+        # Only `arrivals` is used, which user-defined classes also have.
         work, seed, measure = (
             cast("Clinics", workload),
             self.seed("workload"),
@@ -229,7 +232,7 @@ class RunInputs:
         return tuple(accumulate(weights(content.contents, content.zipf)))
 
     def queries(self) -> Iterator[PlannedQuery]:
-        """All queries of the run in the order of time; without `[copies]` only once."""
+        """All queries of the run in time order. Without `[copies]`, they can be read only once."""
         measure, workload = self.scenario.measure, self.scenario.workload
         start, duration = to_micros(measure.warm_up_s), to_micros(measure.duration_s)
         queries = (
@@ -302,7 +305,11 @@ class RunInputs:
         )
 
     def origin_of(self, query: PlannedQuery, online: Bools) -> int:
-        """The node that sends a query: online, and without a copy if possible; -1 if none is."""
+        """The node that sends a query; -1 if no suitable node is online.
+
+        Unless the query names its origin, this is a random online node, if possible one without a
+        copy.
+        """
         if query.origin >= 0:
             return query.origin if online[query.origin] else -1
         holders = set(self.copies.of(query.content).tolist())
@@ -346,7 +353,7 @@ def _random_holders(content: Content, seed: int, size: int) -> Iterator[tuple[in
 
 
 def _sample(draws: Draws, size: int, wanted: int) -> list[int]:
-    """`wanted` of `size` nodes, by the first steps of a Fisher-Yates shuffle."""
+    """Choose `wanted` of `size` nodes at random, by the first steps of a Fisher-Yates shuffle."""
     nodes = list(range(size))
     for at in range(wanted):
         other = at + draws.below("holder", size - at)

@@ -132,7 +132,10 @@ def _source_digest() -> str:
 
 
 _SOURCE = _source_digest()
-"""The digest at import time, because a process keeps running the old code after an update."""
+"""The digest of the source code, computed at import time.
+
+A process keeps running the old code after an update.
+"""
 
 
 def program_version() -> dict[str, str]:
@@ -142,7 +145,10 @@ def program_version() -> dict[str, str]:
 
 
 def is_by(manifest: Mapping[str, Any], program: Mapping[str, str]) -> bool:
-    """Whether a run was made by the code of a `program_version`, from whichever clone."""
+    """Whether a run was made by the given `program_version`: the same version and source digest.
+
+    The commit is not compared, so the run may come from any clone.
+    """
     return all(manifest["code"].get(key) == program[key] for key in ("version", "source"))
 
 
@@ -238,7 +244,7 @@ fullest clinic holds {fullest:.2f} times the mean"""
 def has_results(scenario: Scenario, folder: Path, *, anew: bool = False) -> bool:
     """Whether a folder has the complete results of this scenario by this version of the program.
 
-    With `anew` the answer is no, and results of another scenario may be replaced.
+    With `anew` it returns False, and results of another scenario may be replaced.
 
     Raises:
         LocalFault: the folder has other files, or results of another scenario.
@@ -258,7 +264,7 @@ def has_results(scenario: Scenario, folder: Path, *, anew: bool = False) -> bool
     if manifest.get("digest") != scenario.digest:
         changes = differences(str(manifest.get("scenario")), scenario)
         if not (changes or is_current or manifest.get("inputs") != scenario.inputs):
-            return False  # the program has got more keys since
+            return False  # the program has gained keys since
         raise LocalFault(
             f"{folder} has the results of another scenario, {manifest.get('name')!r}: "
             f"{changes or 'a file or an own class that it names has changed'}.",

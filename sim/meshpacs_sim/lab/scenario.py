@@ -52,13 +52,13 @@ ENGINE_NODES = 5_000
 KERNEL_NODES = 1_000_000
 
 MAX_LISTED_DIFFERENCES = 3
-"""Keys that an error message lists when two scenarios differ."""
+"""Maximum keys that an error message lists when two scenarios differ."""
 
 FILE_KEY = "file"
 """The key that names a file, in any table."""
 
 Seconds = Annotated[float, Meta(ge=0, le=31_536_000)]
-"""At most a year."""
+"""A duration in seconds, of at most a year."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -334,7 +334,7 @@ class Scenario:
 
     @property
     def inputs(self) -> dict[str, str]:
-        """The SHA-256 digest of each file that the scenario names, and of its own classes.
+        """The SHA-256 digests of the files and user-defined classes that the scenario names.
 
         Raises:
             LocalFault: one cannot be read.
@@ -348,9 +348,10 @@ class Scenario:
         return hashlib.sha256("".join(parts).encode()).hexdigest()
 
     def vary(self, values: Mapping[str, Any], file: str = "scenario") -> Self:
-        """A copy with other values, by dotted keys: `{"mesh.size": 200, "seed": 7}`.
+        """A copy of the scenario with other values: `{"mesh.size": 200, "seed": 7}`.
 
-        A table that selects a class by one of its keys is replaced as a whole.
+        Values are given by dotted keys. A table that selects a class by one of its keys is replaced
+        as a whole.
 
         Raises:
             LocalFault: a key is unknown, or a value impossible.
@@ -385,7 +386,7 @@ def differences(old: str, new: Scenario) -> str:
             tree["mesh"] |= {"topology": topology, "overlay": new.mesh.overlay}
     if was_default and not new.mesh.repaired:
         tree["mesh"]["overlay"] = new.mesh.overlay
-    with suppress(LocalFault):  # a key or a value exists no more
+    with suppress(LocalFault):  # a key or a value no longer exists
         tree = Scenario.of(tree).tree
     before, after = flat_values(tree), flat_values(new.tree)
     keys = [key for key in {**before, **after} if before.get(key) != after.get(key)]
@@ -450,7 +451,10 @@ def read_toml(file: Path) -> tuple[dict[str, Any], str]:
 
 
 def _make_paths_absolute(tree: Any, folder: Path) -> None:
-    """Complete the values of `file`, also in lists of a sweep by its dotted key."""
+    """Make the value of every key `file` absolute, relative to `folder`.
+
+    This includes the lists of values that a sweep has under a dotted key ending in `file`.
+    """
     for value in tree.values() if isinstance(tree, dict) else tree:
         if isinstance(value, dict | list):
             _make_paths_absolute(value, folder)

@@ -40,15 +40,17 @@ from meshpacs_sim.lab.unused_keys import unused_keys
 from meshpacs_sim.table_files import writing
 
 FILE = "sweep.json"
-"""Lists the runs of the folder."""
+"""The index file, which lists the runs in a sweep's folder."""
 
 RUNS = "runs"
-"""The folder of the runs' folders."""
+"""The subfolder that contains a folder for each run."""
 
 DASK_TIMEOUT_S = 20
 
 Progress = Callable[[int, int, int], None]
-"""Is called with the number of finished runs, of all runs, and of runs that the folder had before.
+"""A callback for progress.
+
+It receives the numbers of finished runs, of all runs, and of runs that were already in the folder.
 """
 
 Outcome = dict[str, bytes] | str
@@ -64,7 +66,7 @@ class FinishedRun:
     folder: Path
 
     def load(self) -> Run:
-        """Its scenario, results and manifest.
+        """Load the run's scenario, results and manifest.
 
         Raises:
             LocalFault: it has not been run yet.
@@ -82,7 +84,7 @@ class Sweep:
     runs: tuple[FinishedRun, ...]
     """All runs of the sweep; those that are not finished have no folder yet."""
     code: Mapping[str, str] | None = None
-    """The program that was last started on the folder; None before 0.3.0."""
+    """The program version that last ran in this folder; None for folders from before 0.3.0."""
 
     @classmethod
     def load(cls, folder: Path | str) -> "Sweep":
@@ -102,7 +104,7 @@ class Sweep:
         return cls(folder, index["name"], runs, index.get("code"))
 
     def done(self) -> Iterator[FinishedRun]:
-        """The runs that are finished, without those of an earlier program."""
+        """The finished runs, except those made by an earlier version of the program."""
         for each in self.runs:
             manifest = read_manifest(each.folder)
             if manifest and (self.code is None or runner.is_by(manifest, self.code)):
@@ -251,8 +253,8 @@ def run_here(
             del missing[number]
             yield number, outcome
     except BrokenProcessPool:
-        # A process that is killed takes the others with it. One after another, only the run that
-        # was the cause fails, and each has all memory.
+        # A process that is killed takes the others with it. If the runs are repeated one at a time,
+        # only the one that was the cause fails, and each has all the memory.
         for number, scenario in missing.items():
             try:
                 yield from _run_in_processes({number: scenario}, form, 1)
@@ -359,7 +361,7 @@ def _write_index(runs: Grid, run_folders: Sequence[Path], folder: Path) -> None:
     index = _read_index(folder)
     if index is not None and index["base"] != base.digest:
         changes = differences(index["text"], base)
-        # Otherwise a file or an own class has changed, or the program has more keys since. The name
+        # Otherwise a file or a user's class has changed, or the program has gained keys. The name
         # of a run's folder depends on them, so these runs are repeated.
         if changes:
             raise LocalFault(
@@ -399,7 +401,10 @@ def _is_finished(scenario: Scenario, run_folder: Path) -> bool:
 
 
 def _other_code(files: dict[str, bytes], digest: str) -> str:
-    """Why a run does not belong to the scenario that had this digest; empty if it does."""
+    """The reason why a run was made with other code or inputs than expected; empty if it was not.
+
+    `digest` is the digest that the run's scenario should have.
+    """
     manifest = json.loads(files[MANIFEST_FILE])
     if not runner.is_by(manifest, runner.program_version()):
         return "its process has another version of meshpacs; update or restart the older one."

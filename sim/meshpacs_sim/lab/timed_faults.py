@@ -118,7 +118,7 @@ class _ChurnWithCrashes:
 
 
 def schedule_faults(world: World, planned: Sequence[PlannedFault]) -> None:
-    """Let the faults happen in a simulation, which must then follow the churn of `with_crashes`."""
+    """Schedule the faults in a simulation, which must follow the churn of `with_crashes`."""
     network = world.network
     queues = [*network.up, *network.down] if isinstance(network, LimitedNetwork) else []
     usual_bps = [queue.bps for queue in queues]

@@ -60,7 +60,7 @@ def parse(kind: type, table: object, path: str = "", top: Mapping[str, Any] | No
             raise InvalidValue(key_path, "is missing", "It has no default.")
     try:
         return kind(**values)
-    except (TypeError, ValueError) as error:  # TypeError: an own class lacks a method of its base
+    except (TypeError, ValueError) as error:  # TypeError: a user's class lacks a base's method
         # A dataclass can begin its message with the key that it refuses.
         key, colon, reason = str(error).partition(": ")
         if not colon or key not in known:
@@ -90,7 +90,7 @@ def one_of(hint: Any) -> OneOf | None:
 
 
 def required(hint: Any) -> Any:
-    """The dataclass of an optional table; any other type as it is."""
+    """The dataclass in the type hint of an optional table; any other hint is returned unchanged."""
     inner = get_args(hint)
     return inner[0] if inner[1:] == (type(None),) and is_dataclass(inner[0]) else hint
 
@@ -193,7 +193,7 @@ def _suggestion(word: object, known: Any) -> str:
 
 
 def dump(value: Any, hint: Any = None) -> dict[str, Any]:
-    """The table from which `parse` makes this dataclass again, with all defaults."""
+    """Convert a dataclass to a table, including all defaults. The inverse of `parse`."""
     table: dict[str, Any] = {}
     if hint is not None and (choice := one_of(hint)):
         table[choice.key] = choice.name_of(value)

@@ -27,7 +27,7 @@ QUIET_US: Micros = 130 * SECOND
 between two dials of the engine."""
 
 PATIENCE_US: Micros = 3_600 * SECOND
-"""Simulated time after which an overlay that does not settle is given up."""
+"""Simulated time after which to stop waiting for an overlay to settle."""
 
 Degree = Annotated[int, Meta(ge=1, le=256)]
 

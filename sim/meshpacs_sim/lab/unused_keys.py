@@ -1,4 +1,4 @@
-"""Finds the keys of scenarios that have no effect, because of their other values."""
+"""Finds the keys of a scenario that have no effect because of the values of other keys."""
 
 from collections.abc import Iterable, Iterator
 from dataclasses import MISSING, fields, is_dataclass
@@ -41,7 +41,10 @@ RULES: tuple[tuple[str, tuple[Any, ...], str], ...] = (
     ("adversaries.percent", (0,), "adversaries.from_us adversaries.queries adversaries.every_us"),
     ("measure.half_width", (0,), "measure.of"),
 )
-"""A key, some of its values, and patterns of the keys that have no effect then."""
+"""Rules as (key, values, patterns).
+
+If the key has one of the values, the keys that match the patterns have no effect.
+"""
 
 NEEDS = {
     "mesh.pruning": ("search.strategy", "everyone"),
@@ -49,11 +52,14 @@ NEEDS = {
     "copies.even_copies": ("copies.strategy", "even"),
     f"{_REQUESTS} copies.*_a_day copies.study_mb copies.popular_*": ("workload.kind", "steady"),
 }
-"""Patterns of keys that have an effect only if a key has this value."""
+"""Maps patterns of keys to the (key, value) without which those keys have no effect."""
 
 
 def _unused(scenario: Scenario) -> Iterator[tuple[str, str]]:
-    """Patterns of keys without effect, and the reasons. Keys of own classes are not judged."""
+    """Patterns of the keys that have no effect, each with the reason.
+
+    Keys of user-defined classes are not checked.
+    """
     values = flat_values(scenario.tree)
     for table, key in (("search", "strategy"), ("workload", "kind"), ("churn", "model")):
         if ":" in values[f"{table}.{key}"]:

@@ -64,7 +64,7 @@ class ViewersRun:
 
 
 def complete_us(totals: Mapping[str, float]) -> list[Micros]:
-    """When browsers had the whole study, the first one first."""
+    """The times at which browsers had loaded the whole study, earliest first."""
     times = (int(value) for what, value in totals.items() if what.startswith("complete_us_"))
     return sorted(when for when in times if when >= 0)
 
