@@ -10,23 +10,28 @@ from meshpacs_sim.planning.opening_hours import DAY, HOURS, WEEK, hour_name
 from meshpacs_sim.simulation.transfers import COPY, FETCH, Transfer, to_bps
 
 FULL = Fraction(4, 5)
-"""Share of the bandwidth above which an hour counts as full: queues grow from there."""
+"""Share of the bandwidth above which an hour counts as full, because queues start to grow."""
 
 FULL_HOURS = 1
-"""Full hours a week from which there is a warning."""
+"""Number of full hours a week that triggers a warning."""
 
 LATE_MINUTES = 240
-"""A copy is late if it takes more of the minutes in which both sites are open: then bandwidth is
-the reason, not closing times. Half of a working day."""
+"""A copy is late if it takes more than this many minutes in which both sites are open.
+
+Bandwidth is then the reason, not closing times. The value is half of a working day.
+"""
 
 MAX_EXCEPTIONS = Fraction(1, 100)
-"""Share of late copies, or of answers other than predicted, above which there is a warning."""
+"""Share of late copies, or of answers that differ from the prediction, that is tolerated.
+
+A larger share triggers a warning.
+"""
 
 RELAY_DAY_GIB = 50
 """The daily limit of a relay: the default of `relay.day_gib`."""
 
 FEW_LOOKUPS = 100
-"""Lookups of priors from elsewhere below which their shares are too uncertain."""
+"""With fewer lookups of priors from other sites than this, their shares are too uncertain."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +79,7 @@ class BandwidthUse:
             HourlyLoad(*(Fraction(size, count) for size in sizes)) if count else HourlyLoad()
             for sizes, count in zip(sums, counts, strict=True)
         )
-        """The load in each hour from Monday on; hours that were not simulated have none."""
+        """The load in each hour from Monday on; hours that were not simulated have no load."""
         week_days = min(plan.days, 7)
         self.open_hours = Fraction(variant.week.open_minutes(site, 0, week_days * DAY), 60)
         """Simulated hours of a week in which the site is open."""
@@ -123,7 +128,7 @@ def bandwidth_uses(evaluation: Evaluation, variant: Variant) -> list[BandwidthUs
 
 
 class TransferTimes:
-    """How long some transfers took in all repetitions."""
+    """The durations of selected transfers, over all repetitions."""
 
     def __init__(self, variant: Variant, selects: Callable[[Transfer], bool]) -> None:
         networks = [repetition.network for repetition in variant.repetitions]
@@ -137,18 +142,21 @@ class TransferTimes:
         """Transfers, finished or not, that took more than `LATE_MINUTES` with both sites open."""
 
     def within(self, share: Fraction) -> int | None:
-        """The minutes in which this share of all transfers finished; None if fewer did."""
+        """The minutes within which this share of all transfers finished.
+
+        None if a smaller share finished at all.
+        """
         rank = -(-self.count * share.numerator // share.denominator)
         return self.minutes[rank - 1] if 0 < rank <= len(self.minutes) else None
 
 
 def copies_from(variant: Variant, site: int) -> TransferTimes:
-    """Copies that a site sends, from the time when a study is made."""
+    """The durations of the copies that a site sends, counted from when the study is made."""
     return TransferTimes(variant, lambda each: each.src == site and each.rank >= COPY)
 
 
 def fetches_to(variant: Variant, site: int) -> TransferTimes:
-    """Images that a site fetches, from the time when a holder answers."""
+    """The durations of a site's fetches, counted from when a holder answers."""
     return TransferTimes(variant, lambda each: each.dst == site and each.rank == FETCH)
 
 

@@ -19,7 +19,10 @@ from meshpacs_sim.statistics.replications import Paired, difference_of, share_ov
 from meshpacs_sim.units import Progress
 
 SAMPLED_STUDIES = 256
-"""Old studies of each site whose holders are examined. With one copy, one is enough."""
+"""Number of old studies of each site whose holders are examined.
+
+If each study has only one copy, a single study is enough.
+"""
 
 
 class Reachability:
@@ -35,7 +38,7 @@ class Reachability:
             Counter(study_copies.holders(work.old_study(site, turn)) for turn in sample)
             for site in range(len(work.plan.site))
         ]
-        """For each site, the number of its studies by their holders."""
+        """For each site, how many of its sampled studies have each set of holders."""
         self._shares: dict[tuple[int, int], Fraction] = {}
 
     def kept_nowhere_else(self, maker: int) -> Fraction:
@@ -93,7 +96,7 @@ class Variant:
     repetitions: list[Repetition] = field(default_factory=list)
 
     def lookups(self, site: int | None = None) -> int:
-        """Number of lookups of priors from elsewhere in all repetitions, at one site or at all."""
+        """Number of lookups of other sites' priors in all repetitions, at one site or all sites."""
         return sum(len(each.availabilities(site)) for each in self.repetitions)
 
     def share(self, availability: PriorAvailability, site: int | None = None) -> Estimate | None:
@@ -108,7 +111,10 @@ class Variant:
         return None if shares is None else shares.estimate
 
     def gain_over(self, other: "Variant") -> Paired | None:
-        """By how much the share available at once is higher; None if nothing was looked up."""
+        """How much higher the share of priors available at once is than with `other`.
+
+        None if nothing was looked up.
+        """
         shares: tuple[list[float], list[float]] = ([], [])
         for pair in zip(self.repetitions, other.repetitions, strict=True):
             if lookups := len(pair[0].availabilities()):
@@ -125,9 +131,12 @@ class Evaluation:
     works: list[PlanWorkload]
     """The studies and lookups of each repetition."""
     engine: EngineAnswers
-    """The protocol's simulation of the first repetition, as planned."""
+    """The result of simulating the plan's first repetition with the real protocol."""
     same_answers: int
-    """Lookups of the first repetition that the same sites answered as opening hours predict."""
+    """Number of lookups in the first repetition that were answered as predicted.
+
+    That is, by the same sites as the opening hours suggest.
+    """
     thorough: bool
     """Whether the real protocol has simulated all repetitions and variants."""
     variants: list[Variant]
@@ -135,7 +144,7 @@ class Evaluation:
 
     @property
     def planned(self) -> Variant:
-        """The plan itself."""
+        """The variant that is the plan itself, unchanged."""
         return self.variants[0]
 
     @property
@@ -147,8 +156,8 @@ class Evaluation:
 def evaluate(plan: Plan, progress: Progress, *, thorough: bool = False) -> Evaluation:
     """Simulate a plan and its variants.
 
-    The real protocol simulates the first repetition of the plan. For the others it is assumed that
-    every open site answers; with `thorough` it simulates them, too.
+    The real protocol simulates the first repetition of the plan. The other repetitions and variants
+    assume that every open site answers; with `thorough`, the real protocol simulates them too.
     """
     works = [PlanWorkload(plan, repeat) for repeat in range(plan.repeats)]
     variants = _variants(plan, works)
@@ -181,7 +190,10 @@ def evaluate(plan: Plan, progress: Progress, *, thorough: bool = False) -> Evalu
 
 
 def _variants(plan: Plan, works: list[PlanWorkload]) -> list[Variant]:
-    """The plan, then one copy more, the best site always on, and both."""
+    """The plan and its variants: one more copy, the best site always on, and both together.
+
+    The best site is the one that makes the most lookups answerable by staying on.
+    """
     week = plan.week
     variants = [Variant("as planned", plan.holders, week)]
     more_copies = plan.holders + 1

@@ -36,9 +36,10 @@ _OFFSET = re.compile(r"([+-])(\d\d):(\d\d)")
 
 
 def parse_hours(text: str) -> Spans:
-    """Opening hours in the format of a plan file.
+    """Parse opening hours in the format of a plan file.
 
-    Hours without days belong to the days before them; hours over midnight to the day they begin on.
+    Hours without days belong to the days named before them. Hours that span midnight belong to the
+    day on which they begin.
 
     Raises:
         ValueError: the format is wrong; the message has the wrong part.
@@ -60,7 +61,7 @@ def parse_hours(text: str) -> Spans:
 
 
 def shifted(spans: Iterable[tuple[int, int]], minutes: int) -> Spans:
-    """The spans merged and shifted; those at the end of the week continue at its start."""
+    """Merge spans and shift them by `minutes`, wrapping around the end of the week."""
     is_open = {(each + minutes) % WEEK for start, end in spans for each in range(start, end)}
     edges = sorted(is_open ^ {each + 1 for each in is_open})
     return tuple(zip(edges[::2], edges[1::2], strict=True))
@@ -95,7 +96,7 @@ class SharedWeek:
     """The week of all sites, divided into stretches in which the same sites are open."""
 
     def __init__(self, sites: Sequence[Spans], reachable: int = -1) -> None:
-        """Combine the spans of all sites, which are by the same clock.
+        """Combine the spans of all sites, which must all refer to the same clock.
 
         `reachable` are the sites that others can dial, by default all.
         """
@@ -115,8 +116,11 @@ class SharedWeek:
         ]
         """The sites that are open in each stretch."""
         self.connected = [mask if mask & reachable else 0 for mask in self.masks]
-        """The sites that can connect to each other: all that are open if others can dial one of
-        them, which then relays for the rest; else none."""
+        """For each stretch, the sites that can connect to each other.
+
+        If one of the open sites can be dialled, it relays for the rest, so all open sites can
+        connect. Otherwise none can.
+        """
 
     def mask(self, minute: int) -> int:
         """The sites that can connect to each other in a minute of this week or of a later one."""
@@ -125,7 +129,11 @@ class SharedWeek:
     def stretches(
         self, start: int, end: int, *, connected: bool = False
     ) -> Iterator[tuple[int, int, int]]:
-        """The stretches between two minutes: start, end, open sites or those that can connect."""
+        """The stretches between two minutes, as (start, end, sites).
+
+        The sites are those that are open or, with `connected`, those that can connect to each
+        other.
+        """
         masks = self.connected if connected else self.masks
         while start < end:
             place = bisect_right(self.starts, start % WEEK)

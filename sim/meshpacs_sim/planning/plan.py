@@ -36,11 +36,11 @@ from meshpacs_sim.units import Percent
 from meshpacs_sim.workload.clinics import CODES
 
 MAX_SITES = 40
-"""Sites of one plan: the engine takes two minutes for a weekday of forty (measured)."""
+"""Maximum sites of one plan: the engine takes two minutes for a weekday of forty (measured)."""
 
 Count = Annotated[int, Meta(ge=0, le=100_000)]
 Mbit = Annotated[float, Meta(ge=0.064, le=100_000)]
-"""From 64 kbit/s, an ISDN channel."""
+"""A bandwidth in Mbit/s, of at least 64 kbit/s (an ISDN channel)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,8 +67,11 @@ class Site:
     """The site that keeps the second copy; empty: a random site for each study. Without effect if
     `least` is set."""
     reachable: bool = True
-    """Whether others can dial this node. `false`: its router lets nothing in, so that it can only
-    dial, and is connected to others of this kind through a site that can be reached."""
+    """Whether others can dial this node.
+
+    `false`: its router blocks incoming connections, so it only dials out, and reaches other such
+    sites through a reachable one.
+    """
     limits: tuple[str, ...] = ()
     """Speed limits of copies, as `copies.limits` in the node's `config.toml`:
     `["mon-fri 08:00-18:00 2 Mbit/s"]`."""
@@ -99,7 +102,7 @@ class Prefetch:
     opened_percent: Percent = 70
     """Share of the selected priors that a physician opens."""
     read_minutes: Annotated[int, Meta(ge=0, le=600)] = 15
-    """Time from the appointment until then."""
+    """Time from the appointment until priors are opened."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,8 +116,11 @@ class Plan:
     copies: Annotated[int, Meta(ge=1, le=10)] = 1
     """Number of sites that keep each study. 1: only the site where it was made."""
     least: Annotated[int, Meta(ge=0, le=10)] = 0
-    """The same, as `copies.least` in the nodes' `config.toml`. Copies then go where real nodes put
-    them: to sites that are open when the others are closed. 0: `copies` applies."""
+    """Like `copies`, but as `copies.least` in the nodes' `config.toml`.
+
+    Copies then go where real nodes put them: to sites that are open when the others are closed. 0:
+    `copies` applies.
+    """
     elsewhere_percent: Percent = 30
     """Share of the priors looked up that were made at another site."""
     recent_percent: Percent = 10

@@ -1,7 +1,7 @@
 """Appointments, and the prefetch of their priors by the rules of real nodes.
 
-Each new study of a plan is an examination. A node selects among the priors that it can find just
-then; the results are about those that it would select if it knew all.
+Each new study of a plan is an examination. A node selects among the priors that it can find at that
+moment. The results count the priors that it would select if it knew all of them.
 """
 
 from bisect import bisect_right, insort
@@ -35,7 +35,7 @@ class _Prior:
     is_opened: bool
     """Whether the prior is opened, provided that the patient comes and the rule selects it."""
     left: int
-    """Bytes that the site lacks, when no transfer runs."""
+    """Bytes that the site still lacks. Only valid while no transfer is running."""
     transfer: Transfer | None = None
 
     @property
@@ -44,7 +44,7 @@ class _Prior:
 
     @property
     def size_elsewhere(self) -> int:
-        """Bytes that the site has lacked at first."""
+        """Bytes that the site lacked at the start: 0 if it is a holder, else the study's size."""
         return 0 if self.holders >> self.site & 1 else self.study.size_bytes
 
 
@@ -53,7 +53,7 @@ class _Appointment:
     site: int
     minute: int
     known_minute: int
-    """When the node begins to prefetch for it."""
+    """The minute in which the node begins to prefetch for this appointment."""
     comes: bool
     regions: frozenset[str]
     priors: dict[Prior, _Prior]
@@ -63,7 +63,10 @@ class _Appointment:
 
 @dataclass(slots=True)
 class PrefetchResult:
-    """The counts of one site. Priors are selected and opened ones of which it had no copy."""
+    """The prefetch counts of one site.
+
+    A prior is counted only if it was selected and opened, and the site had no copy of it.
+    """
 
     opened: int = 0
     local: int = 0
@@ -101,7 +104,7 @@ class PrefetchModel:
         self._online = 0
 
     def _appointments(self) -> Iterator[_Appointment]:
-        """The examinations in the order of time, and beside them those that nobody comes to."""
+        """All appointments: the examinations in time order, interspersed with the no-shows."""
         for study in self._work.studies:
             yield self._appointment(study, comes=True)
             missed = self._settings.no_show_percent
@@ -140,7 +143,11 @@ class PrefetchModel:
         return _Appointment(site, minute, known, comes, region(), priors)
 
     def _selected(self, appointment: _Appointment, online: int = -1) -> list[_Prior]:
-        """The rule's choice among the priors of these sites, and of the appointment's own."""
+        """The priors that the prefetch rule selects for an appointment.
+
+        It chooses among the priors at the sites in the mask `online` and at the appointment's own
+        site.
+        """
         if online not in appointment.selections:
             priors, sites = appointment.priors, online | 1 << appointment.site
             found = (each for each, prior in priors.items() if prior.holders & sites)
@@ -149,7 +156,7 @@ class PrefetchModel:
         return appointment.selections[online]
 
     def step(self, minute: int) -> None:
-        """Do what happens at the beginning of a minute."""
+        """Handle the new bookings and the readings of this minute, and update the prefetches."""
         online = self._week.mask(minute)
         changed = [online != self._online or any(not p.lacking for p in r) for r in self._running]
         self._online = online

@@ -63,7 +63,7 @@ class EngineAnswers:
     events: int = 0
 
     def answered(self, lookup: Lookup) -> int:
-        """The sites that answered."""
+        """The sites that answered a lookup completely, as a bit mask."""
         return self.answered_by.get(lookup.number, 0)
 
     def message_bytes(self, site: int, hour: int) -> tuple[int, int]:
@@ -127,7 +127,10 @@ def _read_reports(answers: EngineAnswers, world: World, working: Working) -> Non
 
 
 def _arrivals(work: PlanWorkload, week: SharedWeek) -> Iterator[Arrival]:
-    """All studies at all their holders, as if copying took no time, and all lookups."""
+    """The plan's workload as arrivals: all lookups, and each study at each of its holders.
+
+    Copying is assumed to take no time.
+    """
     copies = StudyCopies(work.plan.holders, week, like_nodes=bool(work.plan.least))
     old = {each.study.number: each.study for each in work.lookups if each.study.when < 0}
     for study in old.values():

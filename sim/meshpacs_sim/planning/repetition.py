@@ -21,7 +21,7 @@ class PriorAvailability(IntEnum):
     """When a prior is available."""
 
     AT_ONCE = 0
-    """The site has it, or a holder answers."""
+    """The site has the prior itself, or a holder answers the lookup."""
     LATER = 1
     """The site and a holder are open together before midnight."""
     NOT_THAT_DAY = 2
@@ -51,7 +51,11 @@ class Repetition:
         answers: EngineAnswers | None,
         message_bytes: MessageLoad,
     ) -> None:
-        """Without `answers`, every open site answers. Images cannot use the `message_bytes`."""
+        """Simulate the repetition.
+
+        Without `answers`, every open site is assumed to answer. The bandwidth that `message_bytes`
+        takes is not available for images.
+        """
         self._work, self._week, self._answers = work, week, answers
         plan = work.plan
         self._copies = StudyCopies(copies, week, like_nodes=bool(plan.least))
@@ -65,7 +69,7 @@ class Repetition:
         )
         self.results: list[LookupResult] = []
         self.prefetched: list[PrefetchResult] = []
-        """By site, if the plan asks for prefetch."""
+        """The prefetch results of each site; empty unless the plan has `[prefetch]`."""
         self._prefetch: PrefetchModel | None = None
         if plan.prefetch is not None:
             holders_of = self._copies.holders
@@ -80,7 +84,7 @@ class Repetition:
         self._run()
 
     def availabilities(self, site: int | None = None) -> list[PriorAvailability]:
-        """The availability of all priors from elsewhere, of lookups at one site or at all."""
+        """The availability of each looked-up prior from another site, at one site or all sites."""
         return [
             each.availability
             for each in self.results
@@ -88,7 +92,7 @@ class Repetition:
         ]
 
     def count(self, availability: PriorAvailability, site: int | None = None) -> int:
-        """The number of priors from elsewhere with this availability, at one site or at all."""
+        """The number of other sites' priors with this availability, at one site or all sites."""
         return self.availabilities(site).count(availability)
 
     def _run(self) -> None:

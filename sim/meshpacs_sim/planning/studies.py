@@ -20,7 +20,7 @@ from meshpacs_sim.workload import clinics
 from meshpacs_sim.workload.clinics import CODES, MODALITIES, OFFICE
 
 _SITE_SHIFT = 40
-"""Studies and lookups have numbers of 40 bits, above which is the number of their site."""
+"""The number of a study or lookup has a counter in its low 40 bits, and the site above them."""
 
 _FIRST_NEW = 1 << 39
 """Number of a site's first study during the simulated days; older ones have lower numbers."""
@@ -35,7 +35,7 @@ class Study(NamedTuple):
 
     number: int
     when: Micros
-    """Negative for studies older than the simulated days."""
+    """When the study was made; negative for studies older than the simulated days."""
     site: int
     """The site at which the study was made."""
     modality: int
@@ -182,7 +182,7 @@ class StudyCopies:
     """Chooses the sites that keep copies of each study."""
 
     def __init__(self, copies: int, week: SharedWeek, *, like_nodes: bool = False) -> None:
-        """`copies` includes the one at the site that made the study.
+        """`copies` includes the original at the site that made the study.
 
         With `like_nodes`, sites are chosen by their opening hours, as real nodes choose them.
         """
@@ -194,8 +194,8 @@ class StudyCopies:
     def copied_to(self, study: Study) -> tuple[int, ...]:
         """The sites that receive a copy, in this order.
 
-        A chosen site that can never connect to the maker receives none, and no other site
-        replaces it. So with one copy more, all others stay where they are.
+        A chosen site that can never connect to the study's own site receives no copy, and no other
+        site replaces it. So adding one more copy leaves all the others where they are.
         """
         reachable = self._reachable[study.site]
         if self._hours:
@@ -203,8 +203,10 @@ class StudyCopies:
         return tuple(site for site in study.order[: self._others] if reachable >> site & 1)
 
     def _complementary(self, study: Study, reachable: int) -> tuple[int, ...]:
-        """The sites that real nodes choose. Of those with nearly equal hours, which one is the
-        emptiest is random.
+        """The sites that real nodes would choose for the copies of a study.
+
+        Among sites with nearly equal hours, real nodes prefer the emptiest; here, chance decides
+        which one that is.
         """
         able = [
             Candidate(NodeId(bytes([site])), self._hours[site], len(study.order), place)

@@ -24,7 +24,7 @@ from meshpacs_sim.statistics.intervals import Estimate
 NIGHT_HOURS = (*range(6), 22, 23)
 
 NOTABLE_MBIT = 0.05
-"""Additional share of a bandwidth below which the summary does not mention it."""
+"""The summary mentions a variant's additional bandwidth only above this many Mbit/s."""
 
 
 def summary(evaluation: Evaluation) -> list[str]:
@@ -45,7 +45,7 @@ def summary(evaluation: Evaluation) -> list[str]:
 
 
 def prefetched(variant: Variant, site: int | None = None) -> PrefetchResult:
-    """The sums over all repetitions, of one site or of all."""
+    """The prefetch counts summed over all repetitions, of one site or of all sites."""
     results = (
         astuple(result)
         for each in variant.repetitions
@@ -77,7 +77,7 @@ def _prefetch_summary(planned: Variant) -> list[str]:
 
 
 def prefetch_tables(evaluation: Evaluation) -> list[Table]:
-    """The priors that are there in time, by site and for each variant; none without prefetch."""
+    """The table of priors that arrived in time, by site and by variant; none without prefetch."""
     if evaluation.plan.prefetch is None:
         return []
     sites = enumerate(evaluation.plan.site)
@@ -109,7 +109,7 @@ def _variant_summary(evaluation: Evaluation, variant: Variant) -> str:
 
 
 def availability_table(evaluation: Evaluation) -> Table:
-    """When priors are available at each site."""
+    """The table of when priors are available at each site."""
     planned, reachability = evaluation.planned, evaluation.reachability
     rows = []
     for number, site in enumerate(evaluation.plan.site):
@@ -185,7 +185,7 @@ def _late_copies(evaluation: Evaluation, variant: Variant) -> str:
 
 
 def unavailable_table(evaluation: Evaluation) -> Table:
-    """Studies that no open site has."""
+    """The table of studies that no open site has."""
     plan, reachability, rows = evaluation.plan, evaluation.reachability, []
     for number, site in enumerate(plan.site):
         shares = reachability.unavailable_by_hour(number)
@@ -298,7 +298,7 @@ def _transfer_cells(times: TransferTimes, repetitions: int) -> list[str]:
 
 
 def method(evaluation: Evaluation) -> list[str]:
-    """The method: which parts ran the real protocol, and which were modelled."""
+    """A description of the method: which parts ran the real protocol, and which were modelled."""
     plan, engine = evaluation.plan, evaluation.engine
     took = sorted(engine.took_us)
     median = f"; median time {plain(took[len(took) // 2] / 1000)} ms" if took else ""

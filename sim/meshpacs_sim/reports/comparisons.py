@@ -29,7 +29,10 @@ class Comparison:
 
 
 def comparisons_of(groups: Sequence[Group]) -> list[Comparison]:
-    """Compare each group with the first one under the same conditions but another strategy."""
+    """Compare each group with the first group that has the same conditions.
+
+    The two groups then differ only in their strategy.
+    """
     firsts: dict[str, Group] = {}
     comparisons = []
     for group in groups:
@@ -41,7 +44,11 @@ def comparisons_of(groups: Sequence[Group]) -> list[Comparison]:
 
 
 def _difference(one: Group, other: Group, column: str) -> Estimate | None:
-    """By pairs of runs with the same seed if there are enough, otherwise by pairs of queries."""
+    """The difference of two groups in one column.
+
+    It is estimated from pairs of runs with the same seed if there are enough of them, and otherwise
+    from pairs of queries.
+    """
     confidence = one.scenario.measure.confidence
     by_seed = {run.scenario.seed: run for run in other.runs}
     pairs = [
@@ -60,7 +67,10 @@ def _difference(one: Group, other: Group, column: str) -> Estimate | None:
 
 
 def _paired(one: Observations, other: Observations, column: str) -> tuple[Floats, Floats]:
-    """One column of the queries that both runs have. Equal numbers are equal queries."""
+    """One column of each of two runs, restricted to the queries that both have.
+
+    Queries with the same number are the same query.
+    """
     first_numbers, second_numbers = (run.column("query")[run.counted] for run in (one, other))
     _, first, second = np.intersect1d(
         first_numbers, second_numbers, assume_unique=True, return_indices=True
@@ -79,7 +89,7 @@ WARM_UP_COLUMNS = {"messages": "the cost of queries", "retrievable": "their succ
 """Columns that are searched for a warm-up."""
 
 CHECKED = ("retrievable", "discovered", "messages", "bytes", "latency_ms", "reached")
-"""Measures whose intervals are checked: among all thirty some would fail by chance."""
+"""The measures whose intervals are checked. If all thirty were, some would fail by chance."""
 
 MIN_ERRORS = 3.0
 """Standard errors by which a beginning must differ from the rest. The rule has searched for the
@@ -87,7 +97,7 @@ largest difference, so 2 would often be exceeded by chance. Nobody has measured 
 
 
 def warnings_of(folder: ResultFolder, summaries: Sequence[Summary]) -> list[str]:
-    """The limits of the results, in sentences, the most serious first."""
+    """Warnings about the limits of the results, as sentences, the most serious first."""
     warnings = [*_of_all_runs(folder)]
     groups: dict[str, list[str]] = {}
     for summary in summaries:
@@ -173,7 +183,7 @@ def _of_group(summary: Summary) -> Iterator[str]:
 
 
 def _longer_warm_up(group: Group, column: str) -> int:
-    """The query up to which the runs differ from later ones, if `warm_up_queries` ends earlier.
+    """The number of warm-up queries that the runs need; 0 if `warm_up_queries` is enough.
 
     Uses the mean over the group's runs, query by query. The beginning that MSER-5 would cut must
     also differ from the rest, because the rule cuts random variation, too.
@@ -203,9 +213,10 @@ def _is_steady(group: Group) -> bool:
 
 
 def _differs(head: Floats, rest: Floats) -> bool:
-    """Whether the mean of a beginning differs from the rest's by more than chance.
+    """Whether the mean of a series' head differs from that of the rest by more than chance.
 
-    The variance is that of the rest, because a short beginning says little of its own.
+    The variance of the rest is used for both, because a short head says little about its own
+    variance.
     """
     if not len(head):
         return False

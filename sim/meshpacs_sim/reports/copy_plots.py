@@ -20,7 +20,7 @@ PANELS = (
 
 
 ROWS = 3
-"""Conditions in one plot of `served_by_bytes`."""
+"""Maximum rows of panels, one for each condition, in one plot of `served_by_bytes`."""
 
 
 def hit_rates(summaries: Sequence[Summary], key: str) -> Iterator[Plot]:
@@ -45,7 +45,10 @@ def hit_rates(summaries: Sequence[Summary], key: str) -> Iterator[Plot]:
 
 
 def lines_of(summaries: Sequence[Summary], line_of: Callable[[Group], str]) -> Policies:
-    """The points of each curve. It is named by its policy, if no other curve has that."""
+    """Group the summaries into curves.
+
+    A curve is named after its policy, unless another curve has the same policy.
+    """
     lines: Policies = {}
     for each in summaries:
         lines.setdefault(line_of(each.group), []).append(each)
@@ -106,7 +109,7 @@ def served_by_bytes(summaries: Sequence[Summary]) -> Iterator[Plot]:
 
 
 def copies_kept(summaries: Sequence[Summary]) -> Iterator[Plot]:
-    """The results of the simulated days of `[copies]`."""
+    """A dot plot of the results of the simulated days of `[copies]`."""
     kept = [each for each in summaries if each.group.scenario.copies.days]
     if not kept or len(kept) > SERIES:
         return
@@ -115,7 +118,7 @@ def copies_kept(summaries: Sequence[Summary]) -> Iterator[Plot]:
         return Marks(kind, [found for each in kept if (found := each.estimate(key))])
 
     def missed(key: str, kind: str) -> Marks:
-        """Of 10,000 requests, those for which no copy was online."""
+        """The number of requests in 10,000 for which no copy was online."""
         served = marks(key).values
         ends = [([10_000 * (1 - x) for x in (it.value, it.high, it.low)], it.n) for it in served]
         return Marks(kind, [Estimate(value, low, high, n) for (value, low, high), n in ends])

@@ -16,10 +16,10 @@ from meshpacs_sim.statistics.intervals import Estimate
 from meshpacs_sim.statistics.replications import mean_of_runs
 
 LIMIT_KEYS = ("copies.least", "copies.most", "copies.cache_gb")
-"""Keys of a policy that are conditions where a grid varies them for all strategies."""
+"""Keys of a policy that count as conditions if a grid varies them for all strategies."""
 
 POLICY_KEYS = ("copies.strategy", "copies.even_copies", *LIMIT_KEYS)
-"""The beginnings of the keys that make a policy. All other swept keys are conditions."""
+"""Prefixes of the keys that define a policy. All other swept keys are conditions."""
 
 HEADS = {
     "found_requested": "hit rate",
@@ -30,15 +30,15 @@ HEADS = {
 }
 
 Policies = dict[str, list[Summary]]
-"""By the name of a policy, its points: they differ in its parameters."""
+"""The points of each policy, by its name. The points of a policy differ in its parameters."""
 
 
 Pairs = list[tuple[list[Summary], Group]]
-"""For some conditions, the points of a policy and the base to compare them with."""
+"""For each of several conditions, the points of a policy and the baseline to compare them with."""
 
 
 def name_of(table: CopiesTable) -> str:
-    """How copies are kept, in a few words."""
+    """A short name for the replication policy of a table `[copies]`."""
     if (name := table.policy_name) != "meshpacs":
         return {"even": "spread evenly", "none": "no replication"}.get(name, name)
     leases = f"{table.least} copies" if table.least == table.most else "square-root leases"
@@ -46,7 +46,7 @@ def name_of(table: CopiesTable) -> str:
 
 
 def by_conditions(summaries: Sequence[Summary]) -> dict[str, tuple[Group, Policies]]:
-    """For each condition with several policies, the point to compare with, and all policies."""
+    """For each condition with several policies, the baseline point and all the policies."""
     found: dict[str, Policies] = {}
     keys = {key: key.startswith(POLICY_KEYS) for each in summaries for key in each.group.values}
     for key in keys.keys() & LIMIT_KEYS if "copies.strategy" in keys else ():
@@ -64,15 +64,17 @@ def by_conditions(summaries: Sequence[Summary]) -> dict[str, tuple[Group, Polici
 
 
 def _likeness(group: Group) -> tuple[bool, ...]:
-    """Is highest for the policy of real nodes."""
+    """A sort key that is highest for the policy closest to that of real nodes."""
     table = group.scenario.copies
     return table.strategy in ("meshpacs", Meshpacs()), table.least < table.most, table.cache_gb > 0
 
 
 def difference(pairs: Pairs, key: str) -> Estimate | None:
-    """A measure of a policy minus that of the base, paired by seed; the mean of all conditions.
+    """A measure of a policy minus that of the baseline, paired by seed.
 
-    Several points are interpolated at the bytes of the base, for the seeds where they enclose them.
+    The result is the mean over all conditions. If the policy has several points, the measure is
+    interpolated at the bytes that the baseline stores. Only the seeds whose points enclose that
+    value are used then.
     """
     found: dict[int, list[float]] = {}
     for points, base in pairs:

@@ -16,7 +16,7 @@ from meshpacs_sim.reports.summaries import Finding, Summary, summary_of
 from meshpacs_sim.statistics.intervals import Estimate
 
 SIDE_BY_SIDE = 6
-"""Groups that are columns of one table; further groups get tables of their own."""
+"""Maximum groups that are shown as columns of one table; further groups get more tables."""
 
 CHIEF = ("retrievable", "discovered", "messages", "bytes", "latency_p50_ms", "reached")
 """Measures in the first table."""
@@ -25,7 +25,7 @@ CHIEF_OF_VIEWERS = ("clinic_sent", "first_complete_s", "last_complete_s", "held"
 """Measures in the first table of a scenario with `[viewers]`."""
 
 OF_SEARCHES = ("measures", "copies", "messages")
-"""Sections that say nothing about viewers."""
+"""The sections about searches, which are left out for a scenario with `[viewers]`."""
 
 HEADS = {
     "retrievable": "found a copy online",
@@ -79,14 +79,14 @@ SOURCES = (
         "https://www.worldcat.org/isbn/9780073401324",
     ),
 )
-"""Each statistical method, its publication, and the address of that."""
+"""Each statistical method, its publication, and the publication's URL."""
 
 
 def report(results: Path, out: Path, *, manifest: bool = True) -> None:
     """Write the page for a folder of results from `run` or `sweep`.
 
-    The same results give the same bytes. Without the manifest, which has time and host, so does
-    the same scenario.
+    The same results give the same bytes. So does the same scenario, if the manifest with its time
+    and host is left out.
 
     Raises:
         LocalFault: there are no results, or the page cannot be written.

@@ -42,18 +42,18 @@ class Observations:
 
     @cached_property
     def counted(self) -> Bools:
-        """Rows after the warm-up."""
+        """A mask of the rows after the warm-up."""
         counted: Bools = ~self.results.queries["warm_up"].to_numpy().astype(np.bool_)
         return counted
 
     @cached_property
     def asked(self) -> Bools:
-        """Rows after the warm-up whose query was sent."""
+        """A mask of the rows after the warm-up whose query was sent."""
         return self.counted & self._sent
 
     @property
     def sent(self) -> int:
-        """Number of queries sent, with the warm-up. `load` and `kinds` belong to all of these."""
+        """Number of queries sent, including the warm-up. `load` and `kinds` cover all of them."""
         return int(self._sent.sum())
 
     @cached_property
@@ -61,7 +61,7 @@ class Observations:
         return np.array([each in SENT for each in self.results.queries["ended"].to_pylist()], bool)
 
     def column(self, name: str) -> Floats:
-        """One column of all rows, with the warm-up."""
+        """One column of all rows, including the warm-up."""
         values: Floats = self.results.queries[name].to_numpy().astype(np.float64)
         return values
 
@@ -101,7 +101,7 @@ class Observations:
 
     @cached_property
     def totals(self) -> dict[str, int]:
-        """Numbers of the whole run."""
+        """The totals of the whole run, by name."""
         table = self.results.totals
         return dict(zip(table["what"].to_pylist(), table["value"].to_pylist(), strict=True))
 
@@ -119,7 +119,7 @@ class Observations:
 
     @property
     def contents(self) -> int:
-        """Number of contents that somebody holds."""
+        """Number of contents that have at least one holder."""
         return int(self.totals.get("contents", self.scenario.content.contents))
 
     def relative(self, name: str) -> Floats:
@@ -143,7 +143,7 @@ class Group:
     search: str
     """Short name of the strategy."""
     conditions: str
-    """All other values that differ, in short; empty without any."""
+    """The values that differ apart from the strategy, as a short text; empty if there are none."""
     runs: tuple[Observations, ...]
     """The group's runs, in the order of their seeds."""
 
@@ -169,7 +169,7 @@ class ResultFolder:
     name: str
     about: str
     text: str
-    """The scenario as a file."""
+    """The scenario as the text of a TOML file."""
     words: str
     """The scenario in sentences."""
     groups: tuple[Group, ...]

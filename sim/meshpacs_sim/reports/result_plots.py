@@ -47,8 +47,10 @@ LOGARITHMIC_FROM = 50
 """Ratio of the largest to the smallest value from which an axis is logarithmic."""
 
 UNITS = (("days", 24.0, 72.0), ("hours", 1.0, 2.0), ("minutes", 1 / 60, 1 / 20))
-"""Units of simulated time: name, hours in one, and the least hours for which it is used. Shorter
-times are in seconds."""
+"""Units of simulated time: name, length in hours, and the shortest run (in hours) that uses it.
+
+Shorter times are in seconds.
+"""
 
 
 def plot(results: Path, out: Path, form: Form = "svg", only: Sequence[str] = ()) -> list[Path]:
@@ -77,7 +79,10 @@ def plot(results: Path, out: Path, form: Form = "svg", only: Sequence[str] = ())
 
 
 def compare_policies(results: Path, out: Path) -> Iterator[str]:
-    """Draw the main plots of a sweep with `[copies]`; yields its differences and files as lines."""
+    """Draw the main plots of a sweep with `[copies]`, and yield lines for the terminal.
+
+    The lines show the differences between the policies, and the files that were written.
+    """
     summaries = [summary_of(group) for group in ResultFolder.load(results).groups]
     if table := policy_differences(summaries):
         yield f"{table.caption}:"
@@ -200,8 +205,8 @@ def _panels(groups: Sequence[Group]) -> list[tuple[str, list[tuple[str, Group]]]
     """Panels of (title, series of (name, group)).
 
     There is a panel for the conditions of each group and a series for each strategy, or one panel
-    for all if there is only one strategy. Of too many panels, some between first and last are left
-    out.
+    for all if there is only one strategy. If there are too many panels, an evenly spaced selection
+    is kept, including the first and the last.
     """
     by_conditions: dict[str, list[tuple[str, Group]]] = {}
     for group in groups:
@@ -240,7 +245,10 @@ def _sweeps(summaries: Sequence[Summary]) -> Iterator[Plot]:
 
 
 def _swept_key(summaries: Sequence[Summary]) -> tuple[str, list[float]]:
-    """The swept key with the most different values, all numbers, and these; empty without one."""
+    """The numeric swept key with the most distinct values, and these values in ascending order.
+
+    Both are empty if there is no such key.
+    """
     best: tuple[str, list[float]] = ("", [])
     for key in summaries[0].group.values:
         values = [summary.group.values.get(key) for summary in summaries]
@@ -288,7 +296,11 @@ def _loads(groups: Sequence[Group]) -> Iterator[Plot]:
 
 
 def availability_plots(groups: Sequence[Group]) -> Iterator[Plot]:
-    """Shares of copies and contents online over time, for each group where they differ."""
+    """Plot the shares of copies and of contents that are online over time.
+
+    A group is left out if none of its copies went offline, or if it would repeat another group's
+    curve.
+    """
     series: list[Curve] = []
     scale, unit = _unit(groups)
     for group in groups[: SERIES // 2]:

@@ -33,10 +33,13 @@ class Finding:
     label: str
     """Description with the unit."""
     estimate: Estimate | None
-    """None if there was nothing to observe, or the fidelity does not measure it."""
+    """The value and its interval.
+
+    None if there was nothing to observe, or the fidelity does not measure it.
+    """
     share: bool = False
     correlated: bool = False
-    """The interval is too narrow, because even long batches of queries were correlated."""
+    """Whether the interval is too narrow, because even long batches of queries were correlated."""
 
     def __post_init__(self) -> None:
         if self.share and (found := self.estimate) is not None and found.bounded:
@@ -208,11 +211,11 @@ COPY_COUNTS = {
 
 
 MEAN_SHARES = {"coverage", "available", "copies_online", "nodes_online", "held", *COPY_SHARES}
-"""The means that are shares of 1."""
+"""The keys of the means that are fractions of 1."""
 
 
 def copy_measures(run: Observations) -> dict[str, float]:
-    """Those of `COPY_SHARES` and `COPY_COUNTS` that a run with `[copies]` has."""
+    """The measures of `COPY_SHARES` and `COPY_COUNTS` that exist for a run with `[copies]`."""
     n, table = run.totals, run.scenario.copies
     elsewhere = n["requests_rare"] + n["requests_popular"]
     ratios: dict[str, tuple[float, float]] = {
@@ -240,7 +243,7 @@ def copy_measures(run: Observations) -> dict[str, float]:
 
 
 def _copies(runs: Runs) -> Measures:
-    """The simulated days of `[copies]`, and searches for rare and popular studies."""
+    """The measures of the days of `[copies]`, and of searches for rare and popular studies."""
     runs = [run for run in runs if run.scenario.copies.days]
     measured = [copy_measures(run) for run in runs]
     for key, label in (COPY_SHARES | COPY_COUNTS).items():
@@ -255,7 +258,7 @@ def _copies(runs: Runs) -> Measures:
 
 
 def _viewers(runs: Runs) -> Measures:
-    """How the browsers of `[viewers]` have loaded their study."""
+    """The measures of how the browsers of `[viewers]` loaded their study."""
     totals = [run.totals for run in runs if run.scenario.viewers.count]
     label = "bytes sent by the clinic, in times the study"
     yield "clinic_sent", label, mean_of_runs, [each["clinic_sent"] for each in totals]

@@ -1,1 +1,1 @@
-"""Published results, reproduced."""
+"""Reproductions of published and analytic results."""

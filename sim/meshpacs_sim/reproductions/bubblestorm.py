@@ -27,7 +27,7 @@ SIZE, SPLIT = 100_000, 2
 MANY, FEW = 64, 8
 """Degrees of the two meshes."""
 SIZE_FACTORS = (0.25, 0.5, 0.75, 1.0, 1.25, 1.5, 2.0)
-"""c: nodes of a bubble in units of root n."""
+"""The values of c: the size of a bubble in units of the square root of n."""
 SEARCHES = 4_000
 DISTANCE = 0.03
 """Allowed difference of bubblecast with many links; some effect of common neighbours remains."""

@@ -26,15 +26,18 @@ from meshpacs_sim.strategies.strategy import Copies, Int64s, Searches
 
 RADII = (0, 1, 2, 3)
 MAX_HOPS = 12
-"""Largest distance of copies, unless all searches have found one before."""
+"""The largest distance that is compared.
+
+The comparison stops earlier once every search has a copy in reach.
+"""
 COPIES, SEARCHES = 50, 200
 DRAWN = ("8-regular", "PLRG", "grid")
 OWN_COPY_HOPS = MAX_HOPS + 1
-"""Distance of a copy at the origin, which is not searched for."""
+"""The distance assigned to a copy at the origin: out of reach, as it is not searched for."""
 
 
 def hops_to_copies(mesh: Csr, searches: Searches, copies: Copies) -> Int64s:
-    """Shape (searches, copies): from each origin to each copy of its content."""
+    """Shape (searches, copies): the hops from each origin to each copy of its content."""
     rows = []
     for origin, content in zip(searches.origins.tolist(), searches.contents.tolist(), strict=True):
         hops = floods.flood(mesh, origin).hops()[copies.of(content)].astype(np.int64)

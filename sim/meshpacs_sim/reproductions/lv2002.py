@@ -48,7 +48,7 @@ MIN_EXPECTED = 20
 for an interval."""
 ENOUGH = 0.99
 TWO_ORDERS = 10**1.5
-"""From this factor on, two orders of magnitude are closer than one."""
+"""The smallest factor that is closer to two orders of magnitude than to one."""
 
 
 def by_ttl(kind: str, mesh: Csr) -> tuple[list[Finding], Plot]:
@@ -158,7 +158,7 @@ def _point(name: str, outcomes: Outcomes) -> tradeoff_plot.StrategyPoint:
 
 
 def _sufficient_flood(scene: Scene, searches: Searches) -> tradeoff_plot.StrategyPoint:
-    """The flood with the smallest TTL that finds enough."""
+    """The flood with the smallest TTL that finds at least the share `ENOUGH` of the contents."""
     floods: dict[int, Outcomes] = {}
 
     def finds(ttl: int) -> bool:

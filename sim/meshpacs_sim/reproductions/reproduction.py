@@ -49,7 +49,7 @@ class Source(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     cite: str
     reading: Literal["read", "second-hand", "recomputed"]
-    """See `READINGS`."""
+    """How well the source was checked; see `READINGS`."""
     link: str = ""
 
 
@@ -85,12 +85,12 @@ class Finding:
 
     what: str
     expected: float
-    """As published, or as the formula says."""
+    """The value as published, or as the formula gives it."""
     ours: Estimate
     rule: str
     """When the value counts as reproduced, in words."""
     passed: bool | None
-    """None: there is no verdict, because no source gives a value."""
+    """Whether the value was reproduced; None if no source gives a value to compare with."""
     printed: bool = False
     """Whether a paper prints the expected number."""
 
@@ -105,7 +105,7 @@ class Reproduction:
 
     @property
     def passed(self) -> bool:
-        """Whether no value was missed."""
+        """Whether none of the findings failed."""
         return all(finding.passed is not False for finding in self.findings)
 
 
@@ -132,36 +132,42 @@ fixed, so the result is always the same."""
 
 
 def exactly(what: str, expected: int, ours: int) -> Finding:
-    """A count that must be equal."""
+    """A finding for a count that must equal the expected one."""
     return Finding(what, expected, certain(ours), "equal", expected == ours)
 
 
 def agreeing(what: str, expected: float, values: Numbers) -> Finding:
-    """The mean of independent observations, whose expectation is known exactly."""
+    """A finding for the mean of independent observations whose expectation is known exactly."""
     strict = mean_of(values, STRICT)
     passed = strict.low <= expected <= strict.high
     return Finding(what, expected, mean_of(values), "within the 99.9 % interval", passed)
 
 
 def within(what: str, expected: float, ours: Estimate, share: float) -> Finding:
-    """A value that is expected for large meshes; it may differ by this share of it."""
+    """A finding for a value that is expected for large meshes, with relative tolerance `share`."""
     passed = abs(ours.value - expected) <= share * abs(expected)
     return Finding(what, expected, ours, f"within {100 * share:g} %", passed)
 
 
 def near(what: str, expected: float, ours: Estimate, distance: float) -> Finding:
-    """A value between 0 and 1 that is expected for large meshes; it may differ by `distance`."""
+    """A finding for a value between 0 and 1 that is expected for large meshes.
+
+    Ours may differ by `distance`.
+    """
     passed = abs(ours.value - expected) <= distance
     return Finding(what, expected, ours, f"within {distance:g}", passed)
 
 
 def at_least(what: str, least: float, ours: Estimate) -> Finding:
-    """A claim of the form "at least this much"; the whole interval must be above."""
+    """A finding for a claim of the form "at least this much".
+
+    Our whole confidence interval must reach `least`.
+    """
     return Finding(what, least, ours, "at least", ours.low >= least)
 
 
 def certain(value: float) -> Estimate:
-    """A value without randomness."""
+    """An `Estimate` for a value without randomness, whose interval has no width."""
     return Estimate(value, value, value, 1)
 
 

@@ -30,14 +30,14 @@ ROUNDED = 0.005
 
 
 def zipf_rates(exponent_percent: int) -> Floats:
-    """Shape (contents,): share of queries for each, the most popular first."""
+    """Shape (contents,): each content's share of the queries, the most popular first."""
     weights = np.diff(np.array(popularity(CONTENTS, exponent_percent), np.float64), prepend=0)
     rates: Floats = weights / weights.sum()
     return rates
 
 
 def copies_of(share: str, rates: Floats) -> Int64s:
-    """Shape (contents,): number of copies of each."""
+    """Shape (contents,): the number of copies of each content."""
     budget = round(RHO * SIZE)
     return divide_budget(PLACEMENTS[share](budget).weights(rates), budget, SIZE)
 
@@ -50,7 +50,7 @@ def expected_probes(share: str, rates: Floats) -> float:
 
 
 def probes(rates: Floats, counts: Int64s, seed: int) -> Floats:
-    """Probes of each of many searches; nodes may be asked again."""
+    """The number of probes of each of many searches; a node may be probed more than once."""
     random = Prng(seed, b"square root")
     limits = np.cumsum(rates)
     wanted = np.searchsorted(limits, random.below("content", 1 << 40, SEARCHES) / 2**40)

@@ -46,7 +46,7 @@ class _Share(Bounded, ABC):
     percent: Percent = 10
     """Percentage of all members, rounded up."""
     from_us: NonNegative = 0
-    """When they begin."""
+    """When the members begin to attack."""
 
     def add_to(self, world: World, excluded: Collection[int] = ()) -> tuple[int, ...]:
         size = len(world.hosts)

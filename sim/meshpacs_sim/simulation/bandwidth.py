@@ -6,11 +6,11 @@ byte that arrives and ends no earlier than the queue before.
 
 Until it leaves, and while it queues for the receiver's download (which TCP reports to the sender),
 a message counts towards the sender's outbox for this link. Outboxes have the limits of
-`meshpacs.mesh.transport.link`, and what is in them is lost with the link. Socket buffers,
+`meshpacs.mesh.transport.link`, and their contents are lost with the link. Socket buffers,
 acknowledgements and packet headers are not simulated.
 
 Only a `World` with `Conditions` uses this network. It costs one or two more events for each
-message, and encoding it.
+message, and each message has to be encoded.
 """
 
 from collections import deque
@@ -63,14 +63,17 @@ class FifoQueue:
     """A queue with limited bandwidth, first in, first out."""
 
     bps: int
-    """0 for no limit."""
+    """The bandwidth in bits per second; 0 for no limit."""
     free_at: Micros = 0
-    """When everything that it has accepted is through."""
+    """When the queue will have sent all the bytes that it has accepted."""
     bytes: int = 0
     """Bytes accepted so far."""
 
     def carry(self, first: Micros, last: Micros, size: int) -> tuple[Micros, Micros]:
-        """Accept bytes that arrive from `first` to `last`. Returns when they begin and end."""
+        """Accept `size` bytes that arrive from time `first` to time `last`.
+
+        Returns the times at which their first and last byte leave the queue.
+        """
         self.bytes += size
         if not self.bps:
             return first, last
@@ -88,17 +91,17 @@ class Transmission:
     size: int
     sequence: int = 0
     departs: Micros | None = None
-    """When it leaves the outbox; None while it waits for the sender's upload."""
+    """When the event leaves the outbox; None while it waits for the sender's upload."""
     first: Micros = 0
     last: Micros = 0
     """When its first and last byte reach the receiver's download."""
     withdrawn: bool = False
-    """Whether it never left, because its sender crashed or its link closed or was blocked."""
+    """Whether the event was never sent: its sender crashed, or its link closed or was blocked."""
 
 
 @dataclass(slots=True)
 class Uplink(FifoQueue):
-    """A host's upload, and what waits for it."""
+    """A host's upload, and the transmissions that wait for it."""
 
     queue: deque[Transmission] = field(default_factory=deque)
     scheduled: bool = False
@@ -116,16 +119,16 @@ class Outbox:
     unsent: deque[Transmission] = field(default_factory=deque)
     """Transmissions that may not have left yet."""
     at_receiver: deque[tuple[Micros, int]] = field(default_factory=deque)
-    """Messages that wait for the receiver's download: until when, and bytes."""
+    """Messages that wait for the receiver's download, as (end of the wait, bytes)."""
     bytes: int = 0
-    """Size of `unsent` and `at_receiver`, and of what waits for a blocked channel."""
+    """Size of `unsent`, of `at_receiver`, and of the events that wait for a blocked channel."""
     last_departure: Micros = 0
-    """When the latest transmission leaves; no other leaves earlier."""
+    """When the most recent transmission leaves. No later transmission may leave before it."""
     last_arrival: Micros = 0
     """When the latest transmission that has left arrives."""
 
     def remove_sent(self, now: Micros) -> None:
-        """Remove what has left."""
+        """Remove the transmissions that have left, and the messages that have been received."""
         unsent = self.unsent
         while unsent and unsent[0].departs is not None and unsent[0].departs <= now:
             transmission = unsent.popleft()
@@ -158,7 +161,7 @@ class LimitedNetwork(Network):
         """Download of each host."""
         self._special_links = {(link.src, link.dst): link for link in conditions.roads}
         self._outboxes: dict[int, Outbox] = {}
-        """The outboxes, by the `id` of their channels, which live as long."""
+        """The outboxes by the `id` of their channels, which live as long as the network does."""
         self._callbacks = 0
         self._encoded: tuple[Message | None, int] = (None, 0)
         """The last message and its size."""
@@ -191,7 +194,7 @@ class LimitedNetwork(Network):
         transmission = Transmission(channel, event, self._size(event))
         outbox.bytes += transmission.size
         urgent = isinstance(event, Delivery) and isinstance(event.message, Ping | Pong)
-        if urgent:  # it overtakes what waits, as in `Link.post`
+        if urgent:  # it overtakes the waiting messages, as in `Link.post`
             departed = sum(each.departs is not None for each in outbox.unsent)
             outbox.unsent.insert(departed, transmission)
         else:
@@ -325,7 +328,7 @@ class LimitedNetwork(Network):
     # ------------------------------------------------------------ events that have not left
 
     def block(self, channel: Channel) -> None:
-        """Stop a channel. What has left arrives; everything else waits."""
+        """Stop a channel. Events that have already left still arrive; all others wait."""
         if not channel.blocks:
             withdrawn = self._withdraw(channel)
             channel.waiting.extend(transmission.event for transmission in withdrawn)
@@ -333,7 +336,7 @@ class LimitedNetwork(Network):
         super().block(channel)
 
     def unblock(self, channel: Channel, now: Micros) -> None:
-        """Remove one reason for blocking. After the last, everything that waits is sent."""
+        """Remove one reason for blocking. When none is left, the waiting events are sent."""
         if channel.blocks == 1:
             self._subtract_waiting(channel)
         super().unblock(channel, now)
@@ -351,7 +354,7 @@ class LimitedNetwork(Network):
                     self._withdraw(channel)
 
     def link_closed(self, src: int, dst: int, serial: int, grace_us: Micros) -> None:
-        """Drop what `src` has not sent `grace_us` after it closed a control link."""
+        """Drop the data that `src` has not sent within `grace_us` of closing a control link."""
         self._at(self._clock() + grace_us, lambda: self._drop(self.control(src, dst), serial))
 
     def _drop(self, channel: Channel, serial: int) -> None:
@@ -382,7 +385,7 @@ class LimitedNetwork(Network):
             if transmission.departs is not None:
                 self.up[channel.src].bytes -= transmission.size
         if withdrawn and withdrawn[0].departs is not None:
-            # What was only delayed on the link releases the time that it had reserved there.
+            # A transmission that was only delayed on the link releases the time it reserved there.
             outbox.last_departure, channel.busy_until = now, outbox.last_arrival
             outbox.limit.free_at = min(outbox.limit.free_at, withdrawn[0].departs)
         return withdrawn

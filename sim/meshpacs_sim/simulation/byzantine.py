@@ -2,9 +2,9 @@
 """Members that flood the mesh or lie (Byzantine faults).
 
 `Flooder` sends more queries than PROTOCOL 4.6 allows. `LyingMember` runs a correct engine and
-changes what it sends. It has its own keys and the mesh's secret: it can drop, change, reorder,
-repeat and invent messages, but cannot sign for others, read what is sealed for others, or use links
-of others.
+changes the messages that it sends. It has its own keys and the mesh's secret: it can drop, change,
+reorder, repeat and invent messages, but cannot sign for others, read data that is sealed for
+others, or use links of others.
 
 Each liar uses a random half of the tricks (swarm testing, Groce et al. 2012). Otherwise the tricks
 that cost it its links would hide the effects of the others.
@@ -136,8 +136,10 @@ TRICKS: dict[str, tuple[type[Message], ...]] = {
     "forge_pieces": (Part,),
     "flood_parts": (Part,),
 }
-"""Methods that change a message, and the types of message that they can change. The order is part
-of what a seed means."""
+"""Methods that change a message, and the types of message that they can change.
+
+Changing their order would change the run that each seed gives.
+"""
 
 PRUNING_TRICKS: dict[str, tuple[type[Message], ...]] = {
     "flip_prune": (Got,),
@@ -240,7 +242,7 @@ class LyingMember:
         return [replace(message, receipts=message.receipts[::2])]
 
     def _forge_receipt(self, dst: int, message: Closed | Receipts) -> list[Message]:
-        """Say before the true receipts that a member has nothing."""
+        """Put a forged receipt, which says that a member has no rows, before the true ones."""
         packed = self._bodies.get((dst, message.token))
         if packed is None:
             return [message]
@@ -289,7 +291,7 @@ class LyingMember:
         return [*(Part(part.token, sealed) for sealed in forged), part]
 
     def _forge_pieces(self, dst: int, part: Part) -> list[Message]:
-        """Send the first piece of an answer in each member's name, so that true ones contradict."""
+        """Forge the first piece of an answer from each member, to contradict the true pieces."""
         body = self._bodies.get((dst, part.token))
         if body is None:
             return [part]
@@ -348,5 +350,5 @@ class LyingMember:
 
 
 def _changed(data: bytes) -> bytes:
-    """The same data with another last byte."""
+    """The same data with its last byte altered."""
     return data[:-1] + bytes([data[-1] ^ 1])

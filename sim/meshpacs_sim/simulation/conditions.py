@@ -12,7 +12,7 @@ from meshpacs_sim.simulation.distributions import rank_of
 from meshpacs_sim.units import Bounded, NonNegative, Positive
 
 LossPpm = Annotated[int, Meta(ge=0, le=500_000)]
-"""TCP does not work if more than half of all segments are lost."""
+"""Lost segments per million, up to half of them: with more, TCP does not work."""
 
 _BANDWIDTH = word(b"line")
 _DIAL_ONLY = word(b"dial only")
@@ -71,8 +71,11 @@ class Conditions(Bounded):
     roads: tuple[LinkConditions, ...] = ()
     """Directions of links with another `bps` and `loss_ppm` than `link_bps` and `loss_ppm`."""
     reachable_percent: Annotated[int, Meta(ge=1, le=100)] = 100
-    """Percentage of nodes that others can dial. The rest is behind routers and called through
-    relays (PROTOCOL 14). Less than 100 needs `overlay = "own"`."""
+    """Percentage of nodes that others can dial.
+
+    The rest are behind routers and reached through relays (PROTOCOL 14). Less than 100 needs
+    `overlay = "own"`.
+    """
     rto_us: Positive = 200 * MILLISECOND
     """Shortest TCP retransmission timeout: that of Linux (RFC 6298 has 1 s)."""
 

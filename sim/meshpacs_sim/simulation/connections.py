@@ -34,7 +34,7 @@ CONNECT_US: Micros = HANDSHAKE_TIMEOUT_S * SECOND
 """Time limit of a connection attempt, as in a real node."""
 
 CLOSE_US: Micros = 2 * SECOND
-"""What a closed link has not sent after this time is lost, as in a real node."""
+"""Data that a closed link has not sent after this time is lost, as in a real node."""
 
 
 class Simulation(Protocol):
@@ -102,7 +102,7 @@ class Connections:
         return self._attempts
 
     def connect_requested(self, host: Host, src: int, attempt: int) -> None:
-        """`src` asks this host, which may be down or frozen, for a control link."""
+        """Handle the request of `src` for a control link. This host may be down or frozen."""
         world, caller = self._world, self._world.hosts[src]
         if host.powered_off or host.frozen or not world.network.reachable(host.index, src):
             return
@@ -211,7 +211,10 @@ class Connections:
                 self._dropped(host, dst, message)
 
     def _report_dropped_parts(self, host: Host, dst: int, message: Message) -> Message:
-        """A Closed after dropped parts names the host that dropped them. PROTOCOL 5.2."""
+        """If this host dropped parts of an answer, name it as unreached in the Closed.
+
+        PROTOCOL 5.2.
+        """
         if isinstance(message, Closed) and (dst, message.token) in host.dropped_parts:
             del host.dropped_parts[dst, message.token]
             hints = (host.node, *message.unreached)

@@ -38,7 +38,7 @@ SCALE = 1 << 20
 """Represents 1 in the table of the exponential distribution."""
 
 _EXACT = Context(prec=34)
-"""Twice the digits that the integers need."""
+"""A decimal context with twice as many digits as the integers of the tables need."""
 
 _PI = Decimal("3.141592653589793238462643383279502884197")
 
@@ -202,14 +202,21 @@ class DurationTable:
     """Steps of probability of one distribution, whatever its mean."""
 
     edges: tuple[int, ...]
-    """Rising, in units of 1 / `EDGE_SCALE`: 4,095 wide steps, then 4,096 narrow ones."""
+    """The edges of the steps, ascending, in units of 1 / `EDGE_SCALE`.
+
+    There are 4,095 wide steps, then 4,096 narrow ones.
+    """
     cumulative: tuple[int, ...]
-    """Sum of the durations up to the end of each step: its two edges, times `SLOTS` if wide."""
+    """The running sum of the durations, up to the end of each step.
+
+    A step adds the sum of its two edges, multiplied by `SLOTS` if it is a wide one.
+    """
 
     def step(self, bits: int) -> tuple[int, int, int, int]:
-        """The step that 64 random bits choose: its edges, and the place between them of 2^places.
+        """The step that 64 random bits choose, and a position within it.
 
-        Returns (lower edge, upper edge, place, places).
+        Returns (lower edge, upper edge, place, places). The position is place / 2^places of the way
+        from the lower edge to the upper one.
         """
         places = 64 - SLOT_BITS
         slot, between = bits >> places, bits & ((1 << places) - 1)
@@ -240,4 +247,4 @@ _QUANTILES: dict[Kind, Callable[[Decimal, Decimal], Decimal]] = {
     "weibull": lambda log, shape: (log.ln() / shape).exp() if log else log,
     "pareto": lambda log, shape: (log / shape).exp() - 1,
 }
-"""The quantile of scale 1 from -ln(1 - u) and the shape."""
+"""The quantile function of each kind at scale 1. Its arguments are -ln(1 - u) and the shape."""

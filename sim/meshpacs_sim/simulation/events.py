@@ -109,12 +109,12 @@ class Timer:
 
     KIND: ClassVar[int] = 9
     number: int
-    """Only the timer that was set last counts."""
+    """The number of the timer. Only the timer that was set last counts."""
 
 
 @dataclass(slots=True)
 class Callback:
-    """The scenario runs code. It does so before all other events of the same time."""
+    """A function of the scenario is called, before all other events of the same time."""
 
     KIND: ClassVar[int] = 10
     run: Callable[[], None]
@@ -133,7 +133,10 @@ separate sequence numbers for each (destination, source), and different kinds.
 """
 
 SLOT_BITS = 10
-"""A slot of the event queue is 2 ** this microseconds long. Most events are later than that."""
+"""A slot of the event queue lasts 2 ** SLOT_BITS microseconds.
+
+Most events are scheduled further ahead than that.
+"""
 
 
 class EventQueue:
@@ -145,7 +148,7 @@ class EventQueue:
 
     def __init__(self) -> None:
         self._present: list[ScheduledEvent] = []
-        """The events of the present slot, also those that `pop` has returned."""
+        """The events of the current slot, including those that `pop` has already returned."""
         self._popped = 0
         """How many events of `_present` `pop` has returned."""
         self._later: dict[int, list[ScheduledEvent]] = {}

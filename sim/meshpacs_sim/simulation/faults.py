@@ -1,4 +1,4 @@
-"""Faults that a scenario or a test can cause and repair, of nodes, links, disks and clocks."""
+"""Faults of nodes, links, disks and clocks that a scenario or a test can cause and repair."""
 
 from meshpacs.common.ids import Micros
 from meshpacs_sim.simulation.byzantine import Flooder
@@ -80,7 +80,7 @@ def roll_back(world: World, index: int) -> None:
 
 
 def lose_disk(world: World, index: int) -> None:
-    """Delete all durable state of a node that is down, but for its key, which has a backup.
+    """Delete all durable state of a node that is down, except its key, which has a backup.
 
     Its archive, boot number, roster and the boot numbers of others are lost.
     """
@@ -94,19 +94,19 @@ def lose_disk(world: World, index: int) -> None:
 
 
 def start_lying(world: World, index: int, message_filter: MessageFilter) -> None:
-    """From now on a filter changes what this member sends."""
+    """Make a member malicious: from now on, a filter changes the messages that it sends."""
     world.notify("fault", f"start_lying {index}")
     world.hosts[index].message_filter, world.hosts[index].malicious = message_filter, True
 
 
 def stop_lying(world: World, index: int) -> None:
-    """A malicious member sends what its engine wants again."""
+    """Remove the filter of a malicious member, so that its messages are sent unchanged again."""
     world.notify("fault", f"stop_lying {index}")
     world.hosts[index].message_filter = None
 
 
 def flood(world: World, index: int, flooder: Flooder, queries: int) -> None:
-    """A member sends many queries to everyone at once and ignores its own rate limit."""
+    """Make a member send many queries to everyone at once, ignoring its own rate limit."""
     world.notify("fault", f"flood {index} {queries}")
     world.hosts[index].malicious = True
     flooder.burst(queries)
@@ -125,7 +125,7 @@ def break_link(world: World, a: int, b: int) -> None:
 
 
 def half_open(world: World, src: int, dst: int) -> None:
-    """Lose what `src` sends on its present link to `dst`, without telling either side."""
+    """Lose the messages that `src` sends on its current link to `dst`; neither side is told."""
     world.notify("fault", f"half_open {src}>{dst}")
     channel = world.network.control(src, dst)
     channel.lost_serial = world.hosts[src].links.get(dst, channel.lost_serial)
@@ -138,13 +138,13 @@ def block(world: World, src: int, dst: int) -> None:
 
 
 def unblock(world: World, src: int, dst: int) -> None:
-    """Deliver what has waited, in order."""
+    """End a `block`, and deliver the waiting messages in order."""
     world.notify("fault", f"unblock {src}>{dst}")
     world.network.unblock(world.network.control(src, dst), world.now)
 
 
 def slow(world: World, src: int, dst: int, spacing_us: Micros) -> None:
-    """Deliver messages from `src` to `dst` at least this far apart; 0 ends it."""
+    """Deliver messages from `src` to `dst` at least this far apart; 0 ends the fault."""
     world.notify("fault", f"slow {src}>{dst} {spacing_us}")
     world.network.control(src, dst).spacing_us = spacing_us
 
@@ -170,13 +170,13 @@ def slow_disk(world: World, index: int, delay_us: Micros) -> None:
 
 
 def break_disk(world: World, index: int) -> None:
-    """Let searches that begin from now on fail."""
+    """Make all searches fail that begin from now on."""
     world.notify("fault", f"break_disk {index}")
     world.hosts[index].disk.broken = True
 
 
 def stick_disk(world: World, index: int) -> None:
-    """Let no search end until the disk is repaired."""
+    """Make searches hang until the disk is repaired."""
     world.notify("fault", f"stick_disk {index}")
     world.hosts[index].disk.stuck = True
 

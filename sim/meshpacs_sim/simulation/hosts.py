@@ -69,7 +69,7 @@ class SimulatedDisk:
 
 
 class MessageFilter(Protocol):
-    """Changes what a malicious member sends."""
+    """Changes the messages that a malicious member sends."""
 
     def incoming(self, src: int, message: Message) -> None:
         """Observe a message before the engine receives it."""
@@ -99,7 +99,7 @@ class Host:
     engine: Engine | None = None
     """The node's protocol engine; None while the node is down."""
     powered_off: bool = False
-    """The host is off too, so its kernel answers nobody."""
+    """Whether the whole host is off, not just the node, so that its kernel answers nobody."""
     frozen: bool = False
     """The node's process is stopped (SIGSTOP); the kernel still accepts data."""
     incarnation: int = 0
@@ -110,7 +110,7 @@ class Host:
     """Messages in `inbox` by sender. Once a frozen reader's TCP window is full, the sender's outbox
     fills."""
     links: dict[int, int] = field(default_factory=dict)
-    """Peers with a control link, as this host believes, and the serial of each link."""
+    """The peers to which this host believes it has a control link, and the serial of each link."""
     dials: dict[int, int] = field(default_factory=dict)
     """Peers to which this host is opening a control link, and the attempt number of each."""
     direct_dials: dict[int, int] = field(default_factory=dict)
@@ -131,7 +131,7 @@ class Host:
     seen_boots: dict[NodeId, int] = field(default_factory=dict)
     """Highest boot number of each node that connected, beginning with `saved_boots`."""
     message_filter: MessageFilter | None = None
-    """Changes what this member sends, while it is malicious."""
+    """The filter that changes this member's messages while it is malicious."""
     malicious: bool = False
     """The member is or was malicious, so no rule protects it."""
     dropped_parts: dict[tuple[int, int], None] = field(default_factory=dict)
@@ -150,7 +150,10 @@ class Host:
         return self.engine is not None and not self.frozen
 
     def window_full(self, src: int, slots: int) -> bool:
-        """Whether this frozen host accepts no more from a sender. Counts the message if it does."""
+        """Whether this frozen host's TCP window for a sender is full.
+
+        If it is not, the message is counted as unread.
+        """
         count = self.unread.get(src, 0)
         if count >= slots:
             return True
@@ -190,7 +193,7 @@ class FakeCrypto:
         return _public(private), private
 
     def seal(self, public: bytes, plain: bytes) -> bytes:
-        """The plain text between as many bytes as an ephemeral key and a tag have."""
+        """The plain text, with a prefix and a suffix of the sizes of an ephemeral key and a tag."""
         return public[::-1] + plain + _tag(public, plain)
 
     def unseal(self, public: bytes, private: bytes, sealed: bytes) -> bytes | None:

@@ -271,7 +271,7 @@ def read_round_trips(file: str, unit: str = "us") -> RoundTrips:
 
 
 def _without_titles(lines: Iterator[Row]) -> Iterator[Row]:
-    """Leave out titles above the numbers, and the names of a matrix above and before them."""
+    """Skip the title rows above the numbers, and a matrix's row and column names."""
     names: list[str] = []
     for number, cells in lines:
         if _is_title(cells):

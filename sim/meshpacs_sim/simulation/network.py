@@ -76,7 +76,7 @@ class OwnQuery:
 
 
 class OwnMessage(Message, tag=0):
-    """A message of such a protocol. It is never encoded, and no engine receives it."""
+    """A message of a user-defined protocol. It is never encoded, and no engine receives it."""
 
     sender: int
     kind: str
@@ -112,7 +112,7 @@ class Channel:
     waiting: deque[Event] = field(default_factory=deque)
     """Events that wait for a blocked channel."""
     lost_serial: int = 0
-    """Links up to this serial have lost data, so nothing more of them arrives."""
+    """Links up to this serial have lost data, so none of their later messages arrive."""
     dropped: int = 0
     """Messages that a full outbox has dropped."""
 
@@ -130,7 +130,7 @@ class Channel:
         return max(0, self.busy_until - self.latency_us - now) // self.spacing_us
 
     def lost(self, event: Event) -> bool:
-        """Whether this belongs to a link that has lost data."""
+        """Whether an event belongs to a link that has lost data."""
         return isinstance(event, Delivery | Fin) and event.serial <= self.lost_serial
 
 
@@ -182,7 +182,7 @@ class Network:
         return self.groups[src] == self.groups[dst]
 
     def send(self, channel: Channel, event: Event, now: Micros) -> bool:
-        """Put an event into the outbox. Returns False if a message is dropped as it is full."""
+        """Put an event into the outbox. Returns False if a full outbox drops the message."""
         if (
             (channel.blocks or channel.spacing_us)
             and isinstance(event, Delivery | DirectDelivery)
@@ -211,17 +211,17 @@ class Network:
         self.transmit(channel, event, now + delay_us)
 
     def node_crashed(self, host: int) -> None:
-        """Drop what a crashed node has not sent. Without bandwidth limits there is nothing."""
+        """Drop the unsent messages of a crashed node. Without bandwidth limits there are none."""
 
     def link_closed(self, src: int, dst: int, serial: int, grace_us: Micros) -> None:
-        """Drop what `src` has not sent `grace_us` after it closed a control link."""
+        """Drop the data that `src` has not sent within `grace_us` of closing a control link."""
 
     def block(self, channel: Channel) -> None:
-        """Stop a channel. What is already under way arrives."""
+        """Stop a channel. Events that are already in flight still arrive."""
         channel.blocks += 1
 
     def unblock(self, channel: Channel, now: Micros) -> None:
-        """Remove one reason for blocking. After the last, everything that waits is sent."""
+        """Remove one reason for blocking. When none is left, the waiting events are sent."""
         channel.blocks = max(0, channel.blocks - 1)
         if not channel.blocks:
             waiting, channel.waiting = channel.waiting, deque()

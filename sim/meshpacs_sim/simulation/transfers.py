@@ -122,7 +122,7 @@ class TransferModel:
         transfer.left = 0
 
     def minutes_to_send(self, site: int) -> int:
-        """Minutes that a site needs to send all it has to send, if nothing else slows it down."""
+        """Minutes that a site needs to send its whole backlog, if nothing else slows it down."""
         return self._unsent[site] // self._speeds[site][0]
 
     def advance(self, minute: int) -> None:

@@ -75,9 +75,11 @@ FINISH_US: Micros = 120 * SECOND
 """Default time limit of `finish`: four times the longest budget of a query."""
 
 NEW_OBJECTS = 100_000
-"""New containers after which Python looks for garbage in cycles during a simulation; its default is
-700. Messages under way are no garbage, but with 20,000 looking through them takes a tenth of the
-time."""
+"""The threshold of Python's cyclic garbage collector during a simulation, in new containers.
+
+The default is 700. Messages in flight are not garbage, but even with a threshold of 20,000,
+scanning them takes a tenth of the time.
+"""
 
 CryptoFactory = Callable[[int, NodeId, dict[NodeId, Member]], MessageCrypto]
 
@@ -87,7 +89,7 @@ _RELAY = word(b"relay")
 
 @contextmanager
 def _seldom_collecting() -> Iterator[None]:
-    """Let Python look for garbage less often."""
+    """Run Python's garbage collector less often inside the block."""
     before = gc.get_threshold()
     gc.set_threshold(NEW_OBJECTS, *before[1:])
     try:
@@ -397,7 +399,7 @@ class World:
             self.schedule(host, max(due, self.now), Timer(host.timer))
 
     def schedule(self, host: Host, when: Micros, event: Event, src: int | None = None) -> None:
-        """Schedule an event of a host's own; `src` names the peer that it concerns, if any."""
+        """Schedule a local event of a host; `src` names the peer that it concerns, if any."""
         host.sequence += 1
         peer = host.index if src is None else src
         self._queue.push((when, host.index, peer, host.sequence, event.KIND, event))

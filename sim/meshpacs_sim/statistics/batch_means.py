@@ -29,14 +29,20 @@ BATCH_COUNTS = (30, 24, 20, 16, 12, 10)
 """Numbers of batches to try, from short batches to long ones."""
 
 SIGNIFICANCE = 0.1
-"""Share of uncorrelated runs whose batches are taken for correlated. Law 2015 (Simulation Modeling
-and Analysis, 9.5.3) warns of tests that miss correlation."""
+"""Significance level of the test for correlation.
+
+It is the share of uncorrelated runs whose batches are mistaken for correlated. Law 2015 (Simulation
+Modeling and Analysis, 9.5.3) warns of tests that miss correlation.
+"""
 
 BATCH = 5
 """Observations in a batch of MSER-5."""
 
 LEAST_BATCHES = 10
-"""Minimum batches to look for a warm-up: half may be cut, and a variance needs the rest."""
+"""Minimum number of batches needed to look for a warm-up.
+
+Half of them may be cut, and the rest must be enough for a variance.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,11 +52,15 @@ class RunEstimate:
     estimate: Estimate
     """The value and its interval. For a mean, `n` is the number of batches."""
     correlated: bool
-    """Even the longest batches are correlated: the run is too short, and the interval too narrow.
+    """Whether even the longest batches are correlated.
+
+    The run is then too short, and the interval too narrow.
     """
     inflation: float
-    """Variance of the mean, relative to that of independent observations. This many times fewer
-    independent observations would say as much."""
+    """Variance of the mean, relative to that of independent observations.
+
+    The number of observations divided by this factor is the effective sample size.
+    """
 
 
 def run_mean(series: Numbers, confidence: float = CONFIDENCE) -> RunEstimate:
@@ -98,7 +108,11 @@ def run_quantile(series: Numbers, q: float, confidence: float = CONFIDENCE) -> E
 
 
 def _uncorrelated_batches(array: Floats) -> tuple[Floats, bool]:
-    """The largest number of uncorrelated batches; without any, the smallest number and True."""
+    """The batch means of a series, and whether they are still correlated.
+
+    Uses the largest number of batches whose means are uncorrelated, or else the smallest number of
+    batches.
+    """
     if len(array) < 2 * BATCH_COUNTS[-1]:
         return array, are_correlated(array)
     means = array
@@ -127,8 +141,10 @@ def batch_means(series: Numbers, count: int) -> Floats:
 
 
 def are_correlated(values: Numbers, significance: float = SIGNIFICANCE) -> bool:
-    """Whether neighbours are correlated, by the normal distribution of von Neumann's ratio, with
-    mean 0 and variance (n - 2) / (n^2 - 1) (Fishman 1978).
+    """Test whether successive values are correlated.
+
+    The test takes von Neumann's ratio as normally distributed, with mean 0 and variance (n - 2) /
+    (n^2 - 1) (Fishman 1978).
     """
     n = len(values)
     if n < 3:
@@ -156,7 +172,10 @@ def von_neumann(values: Numbers) -> float:
 
 
 def _inflation(array: Floats, means: Floats) -> float:
-    """Variance of the mean by its batches over that of independent observations; at least 1."""
+    """The variance of the mean, estimated from batch means, relative to independent observations.
+
+    The result is at least 1.
+    """
     if len(means) < 2:
         return 1.0
     independent = float(array.var(ddof=1)) / len(array)

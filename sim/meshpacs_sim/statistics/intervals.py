@@ -39,19 +39,19 @@ class Estimate:
 
     @property
     def half_width(self) -> float:
-        """Distance to the farther end."""
+        """The distance from the value to the farther end of the interval."""
         return max(self.high - self.value, self.value - self.low)
 
     @property
     def relative(self) -> float:
-        """The half-width as a share of the value; inf for a value of 0 with a width."""
+        """The half-width relative to the value; inf if the value is 0 and the width is not."""
         if self.half_width == 0:
             return 0.0
         return self.half_width / abs(self.value) if self.value else inf
 
 
 def floats(values: Numbers) -> Floats:
-    """The same numbers as one array.
+    """Convert observations to a one-dimensional array of floats.
 
     Raises:
         ValueError: there are none, or one is not finite.
@@ -150,10 +150,11 @@ def quantile_of(
 
 
 def gini_of(shares: Numbers) -> float:
-    """The Gini coefficient (Gini 1912): 0 if all have the same, (n - 1) / n if one has everything.
+    """The Gini coefficient (Gini 1912) of n values.
 
-    Computed from the ranks: sum((2i - n - 1) x_i) / (n sum x) over x in rising order (Damgaard &
-    Weiner 2000, Ecology 81:1139). If all have nothing, all have the same.
+    It is 0 if all values are equal, even if they are all 0, and (n - 1) / n if only one is not 0.
+    It is computed from the ranks: sum((2i - n - 1) x_i) / (n sum x) over x in ascending order
+    (Damgaard & Weiner 2000, Ecology 81:1139).
 
     Raises:
         ValueError: there is no share, or one is negative.

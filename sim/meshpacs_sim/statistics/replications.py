@@ -32,12 +32,14 @@ from meshpacs_sim.statistics.intervals import (
 )
 
 REPLICATIONS = 5
-"""Runs from which each counts as one observation. Student's factor is 2.8 then; with four runs it
-is 3.2, with two 12.7."""
+"""With at least this many runs, each run counts as one observation.
+
+Student's factor is 2.8 then; with four runs it is 3.2, with two 12.7.
+"""
 
 
 def mean_over(runs: Sequence[Numbers], confidence: float = CONFIDENCE) -> RunEstimate | None:
-    """The mean; each run has the same weight, whatever its number of observations.
+    """The mean over runs, which all have the same weight, whatever their number of observations.
 
     None if no run has an observation.
     """
@@ -159,7 +161,10 @@ class Precision:
     relative: float = 0.05
     """Half-width as a share of the value; 0: use the absolute width only."""
     absolute: float = 0.0
-    """Half-width in the unit of the value. A share near 0 never meets a relative one."""
+    """Half-width in the unit of the value.
+
+    It is needed for shares near 0, which never meet a relative half-width.
+    """
     least: int = 10
     """Repetitions before the first check (Law 2015, 9.4.1)."""
     most: int = 1_000
@@ -197,9 +202,10 @@ class Precision:
         return Verdict.LIMIT if done >= self.most else Verdict.MORE
 
     def next_look(self, done: int) -> int:
-        """Number of repetitions at the next check: half as many again.
+        """The number of repetitions at the next check: half as many again as are done.
 
-        Each check is a chance to stop too early, and parallel processes need work.
+        Checks are rare because each one is a chance to stop too early, and because parallel
+        processes need enough work between them.
         """
         return min(self.most, max(self.least, done + max(1, done // 2)))
 

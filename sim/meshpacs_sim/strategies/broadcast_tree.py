@@ -81,8 +81,8 @@ class BroadcastTree(CompiledStrategy):
     def upkeep(self, scene: Scene, joins: int, leaves: int, changes: int) -> Upkeep:  # noqa: ARG002
         """A node that joins gets the first query over every link, and prunes all links but one.
 
-        A tree of n nodes has n - 1 links, so a node that leaves has two on average and leaves one
-        part to be grafted. If the tree is not `repaired`, searches pay for that.
+        A tree of n nodes has n - 1 links, so a departing node has two on average, and cuts off one
+        subtree that must be grafted. If the tree is not `repaired`, the searches pay for that.
         """
         links = 2 * scene.overlay.edge_count // max(1, scene.overlay.size)
         notices = joins * max(0, links - 1) + (leaves if self.repaired else 0)

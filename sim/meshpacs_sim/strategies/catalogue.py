@@ -39,7 +39,7 @@ fields become keys of `[search]`, with the bounds in their annotations."""
 KERNEL: Mapping[str, type] = STRATEGIES
 
 Budget = Annotated[float, Meta(ge=0.5, le=30)]
-"""Seconds; the protocol allows 30 at most (PROTOCOL 4.4)."""
+"""The time budget of a query in seconds; the protocol allows 30 at most (PROTOCOL 4.4)."""
 
 BUDGET_S = 10.0
 """The engine's default time budget of a query, in seconds."""

@@ -61,7 +61,7 @@ from meshpacs_sim.strategies.strategy import (
 )
 
 KEY_BYTES = 32
-"""One content in an exact digest, or in the notice of a change: a SHA-256."""
+"""Bytes for one content in an exact digest, or in the notice of a change: a SHA-256."""
 
 _FALSE_POSITIVE = purpose("digests/false positive")
 
@@ -142,7 +142,10 @@ def _return_names(
     asked: Int64s,
     wrong: Int64s,
 ) -> None:
-    """Nodes that were asked name the owners of matching digests, and the origin asks these."""
+    """Count the answers that name the owners of matching digests, and the queries to these owners.
+
+    The nodes that the flood reached name the owners, and the origin then asks them directly.
+    """
     origin, content = np.int64(arrays.origins[search]), np.int64(arrays.contents[search])
     centres = np.int64(0)
     for wave in range(count):
@@ -195,7 +198,10 @@ def _name_node(
     names: Int64s,
     near: Int64s,
 ) -> None:
-    """A node's digest matches: all nodes near it that were asked name it to the origin."""
+    """Handle a node whose digest matches the query.
+
+    All nodes near it that received the query name it to the origin.
+    """
     best_us = best_hops = np.int64(-1)
     for each in range(len(near)):
         place = near[each, NEAR_NODE]
@@ -231,8 +237,10 @@ def _count_knowers(
     holders: Int32s,
     radius: Word,
 ) -> tuple[Word, Word]:
-    """Pairs of online nodes that have each other's digest, and online nodes near a holder of each
-    content.
+    """Count who knows about whom: returns (pairs, knowers).
+
+    `pairs` counts the ordered pairs of online nodes that have each other's digest. `knowers` counts
+    the other online nodes within `radius` hops of a content's holders, summed over all contents.
     """
     seen, near = nearby_buffers(len(up))
     pairs = knowers = np.int64(0)

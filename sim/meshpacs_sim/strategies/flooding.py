@@ -265,7 +265,7 @@ def _return_answers(
     answers: Word,
     started: Word,
 ) -> None:
-    """Count answers from the last wave to the first, and when each wave closes."""
+    """Count the answers from the last wave back to the first, and compute when each wave closes."""
     for holder in holders_of(arrays, arrays.contents[search]):
         nodes[holder, _HOLDS] = number
     asked = 0

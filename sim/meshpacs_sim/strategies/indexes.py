@@ -62,7 +62,7 @@ Replicas = Annotated[int, Meta(ge=1, le=64)]
 TimeOut = Annotated[int, Meta(ge=0, le=60_000_000)]
 
 SEPARATE = -1
-"""The server is a host of its own, which is none of the nodes and never offline."""
+"""Means that the server is a separate host, which is not one of the nodes and is never offline."""
 
 _NODE, _KEY, _UNAWARE = purpose("ring/node"), purpose("ring/key"), purpose("ring/unaware")
 
@@ -158,7 +158,7 @@ def successor(ring: Ring, place: np.uint64) -> Word:
 
 @compiled
 def has_entries(all_nodes: Ring, key: np.uint64, server: Word, replicas: Word) -> bool:
-    """Whether a node is one of those at which the entries were published."""
+    """Whether a node is one of those at which a key's entries were first published."""
     first = successor(all_nodes, key)
     for each in range(min(replicas, len(all_nodes.nodes))):
         if all_nodes.nodes[(first + each) % len(all_nodes.nodes)] == server:
@@ -177,10 +177,10 @@ def return_entries(
     hops: Word,
     when_us: Word,
 ) -> Word:
-    """The origin learns what a node's index has; returns the number of names.
+    """Report the holders in a node's index to the origin, and return their number.
 
-    A node at which the entries were published has all of them. Another has only those that online
-    holders have published again.
+    A node at which the entries were first published has all of them. Any other node has only the
+    entries that online holders have published again.
     """
     origin, content, names = arrays.origins[search], arrays.contents[search], 0
     for holder in holders_of(arrays, content):
@@ -375,12 +375,15 @@ def next_hop(online: Ring, at: Word, key: np.uint64) -> tuple[Word, np.uint64]:
 
 
 def entries_moved(scene: Scene, events: int, replicas: int) -> int:
-    """Entries that move because `events` nodes joined or left; each had an equal share."""
+    """The number of entries that move because `events` nodes joined or left.
+
+    Each node is assumed to keep an equal share of all entries.
+    """
     return events * replicas * len(scene.copies.holders) // scene.overlay.size
 
 
 def could_tell(scene: Scene, replicas: int) -> float:
-    """Nodes that keep a content's entries without holding it; mean over contents."""
+    """The mean number of nodes that keep a content's entries without holding the content."""
     copies, nodes = scene.copies, scene.overlay.size
     if not copies.contents:
         return 0.0

@@ -33,7 +33,7 @@ COPIES = 1_000_000_000
 """Largest budget; four bytes for each copy."""
 
 MAX_REPLICATION_CELLS = 1_000_000_000
-"""Largest number of nodes times contents with a replication; two bytes each."""
+"""Maximum of nodes times contents if a replication rule is used; each takes two bytes."""
 
 _HOLDER = purpose("placement/holder")
 _CONTENT, _ASKER = word(b"lab/earlier content"), word(b"lab/earlier asker")
@@ -41,7 +41,7 @@ _CONTENT, _ASKER = word(b"lab/earlier content"), word(b"lab/earlier asker")
 
 @dataclass(frozen=True)
 class Placement(Parameters, Policy, ABC):
-    """A budget of copies and a rule how to divide it.
+    """A budget of copies and a rule for dividing it.
 
     As `copies.strategy`, its budget is `copies.least` for each study.
     """
@@ -91,7 +91,7 @@ class Uniform(Placement):
     name: ClassVar[str] = "uniform"
 
     def weights(self, rates: Floats) -> Floats:
-        """Equal weights."""
+        """Give all contents the same weight."""
         return np.ones_like(rates)
 
 
@@ -104,7 +104,7 @@ class Proportional(Placement):
     name: ClassVar[str] = "proportional"
 
     def weights(self, rates: Floats) -> Floats:
-        """The rates themselves."""
+        """Use the request rates themselves as weights."""
         return rates
 
 
@@ -117,7 +117,7 @@ class SquareRoot(Placement):
     name: ClassVar[str] = "square_root"
 
     def weights(self, rates: Floats) -> Floats:
-        """Square roots, which IEEE 754 rounds alike on every host."""
+        """Use the square roots of the rates, which IEEE 754 rounds alike on every host."""
         return np.sqrt(rates)
 
 
@@ -152,10 +152,10 @@ REPLICATION_CHOICES: Mapping[str, type[NoReplication | Replication]] = {
 
 
 def divide_budget(weights: Floats, budget: int, nodes: int) -> Int64s:
-    """Shape (contents,): whole numbers from 1 to `nodes` with the sum `budget`.
+    """Shape (contents,): each content's number of copies, from 1 to `nodes`, adding up to `budget`.
 
-    What the limits take from one content goes to the others. Fractions are only multiplied, which
-    is rounded alike on every host, and only whole numbers are added.
+    Copies that the limits take from one content go to the others. Fractions are only multiplied,
+    which is rounded alike on every host, and only whole numbers are added.
 
     Raises:
         ValueError: the budget is too small or too large.

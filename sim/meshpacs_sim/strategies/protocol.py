@@ -1,4 +1,4 @@
-"""Search protocols of researchers: messages, timers and node state on the engine's network.
+"""User-defined search protocols: messages, timers and node state on the engine's network.
 
 The real engine of each node keeps the overlay. The protocol's messages share its links, so they
 meet the same latencies, bandwidths, churn and faults. docs/own-protocols.md is the manual.
@@ -40,7 +40,10 @@ class SearchProtocol(Parameters, ABC):
 
 
 def call(method: Callable[..., object], *arguments: Any) -> None:
-    """Call a method of a protocol. A result would be lost, and a generator would never run."""
+    """Call a method of a protocol, and check that it returns None.
+
+    A return value would be lost, and a generator would never run.
+    """
     if (result := method(*arguments)) is not None:
         raise wrong_result(method, result, "None (report with node.found, wait with node.after)")
 
@@ -71,7 +74,7 @@ class Node:
 
     @property
     def neighbours(self) -> list[int]:
-        """The nodes to which this one believes to have an overlay link."""
+        """The nodes to which this node believes it has an overlay link."""
         return sorted(self._host.links)
 
     @property
@@ -112,7 +115,7 @@ class Node:
 
         def expire() -> None:
             if self._host.engine is self._engine:
-                result = function(self, *arguments)  # of a lambda, it may be anything
+                result = function(self, *arguments)  # a lambda may return anything
                 if isinstance(result, Generator | Coroutine):
                     raise wrong_result(function, result, "None (wait with node.after)")
 

@@ -45,7 +45,7 @@ NOBODY = -1
 
 @dataclass(frozen=True)
 class RandomWalkers(CompiledStrategy):
-    """Random walkers that take other ways than those before, and regularly ask the origin whether
+    """Random walkers that avoid the links of earlier ones, and regularly ask the origin whether
     to continue (Lv et al. 2002).
     """
 
@@ -94,10 +94,11 @@ class RandomWalks:
         self._paths = np.empty((rule.walkers if record_paths else 0, rule.steps + 1), np.int32)
 
     def walk(self, search: int, holds: Int32s) -> Int32s:
-        """Send the walkers of one search. `holds` has its number at each holder, and is changed.
+        """Send the walkers of one search.
 
-        Returns the path of the walker whose answer arrived first, from the origin to the holder;
-        empty if none found a copy or paths are not recorded.
+        `holds` must have the number of the search at the index of each holder, and is modified.
+        Returns the path of the walker whose answer arrived first, from the origin to the holder.
+        The path is empty if no walker found a copy, or if paths are not recorded.
         """
         first, hops = _walk(
             self._arrays, self._counts, search, *self._options, holds, self.visited,

@@ -44,7 +44,7 @@ _CHOICE, _EVICTION = word(b"replication/choice"), word(b"replication/eviction")
 
 @dataclass(frozen=True)
 class Replication(Parameters, Policy, ABC):
-    """A rule which nodes keep a copy after a search, and the random walkers that search."""
+    """A rule for which nodes keep a copy after a search, and the random walkers that search."""
 
     name: ClassVar[str]
 
@@ -83,7 +83,7 @@ class Replication(Parameters, Policy, ABC):
         return 1
 
     def checked_holders(self, search: int, seed: int, path: Int32s, visited: Int32s) -> list[int]:
-        """The result of `new_holders`. Raises `ValueError` unless these are nodes."""
+        """Call `new_holders`, and raise `ValueError` unless it returns valid node numbers."""
         nodes = self.new_holders(search, seed, path, visited)
         with suppress(TypeError):
             nodes = [*map(index, nodes)]
@@ -159,7 +159,7 @@ class NodeStorage:
         copies, nodes = scene.copies, scene.overlay.size
         self._seed = scene.seed
         self.held: Bools = np.zeros((copies.contents, nodes), np.bool_)
-        """Shape (contents, nodes)."""
+        """Shape (contents, nodes): whether the node has a copy of the content."""
         self.held[np.repeat(np.arange(copies.contents), copies.counts), copies.holders] = True
         self._slots: Int64s = np.full((nodes, room), -1, np.int64)
         self._used = np.zeros(nodes, np.int64)

@@ -53,7 +53,7 @@ class SceneArrays(NamedTuple):
 
 
 class SearchCounts(NamedTuple):
-    """Finds and messages of the searches so far; see `Outcomes`."""
+    """The holders found and the messages sent by the searches so far; see `Outcomes`."""
 
     found: Int32s
     found_up: Int32s
@@ -130,7 +130,7 @@ class CompiledStrategy(Parameters, ABC):
 
     @abstractmethod
     def count_searches(self, arrays: SceneArrays, counts: SearchCounts) -> None:
-        """Enter the finds and messages of all searches."""
+        """Record the holders found and the messages sent by all searches."""
 
 
 def outcomes(counts: SearchCounts) -> Outcomes:
@@ -156,7 +156,10 @@ def record_found(
     hops: Word,
     when_us: Word,
 ) -> None:
-    """The origin learns of one more holder. Of several at once the nearest counts as first."""
+    """Record that the origin learns of one more holder.
+
+    If it learns of several at the same time, the nearest counts as the first.
+    """
     counts.found[search] += 1
     if arrays.up[holder]:
         counts.found_up[search] += 1
@@ -198,18 +201,21 @@ _CERTAIN = np.uint64((1 << 64) - 1)
 
 
 def purpose(name: str) -> np.uint64:
-    """The purpose of a draw, as compiled code takes it."""
+    """Encode the name of a draw's purpose as the 64-bit word that compiled code takes."""
     return np.uint64(word(name.encode()))
 
 
 def probability(share: float) -> np.uint64:
-    """A probability, as `happens` takes it."""
+    """Encode a probability as the 64-bit threshold that `happens` takes."""
     return np.uint64(min(int(share * 2.0**64), int(_CERTAIN)))
 
 
 @compiled
 def happens(bits: np.uint64, share: np.uint64) -> bool | np.bool_:
-    """Decide by 64 random bits; never with `probability(0.0)`, always with `probability(1.0)`."""
+    """Whether a random event happens, decided by 64 random bits.
+
+    It never happens with `probability(0.0)`, and always with `probability(1.0)`.
+    """
     return share == _CERTAIN or bits < share
 
 

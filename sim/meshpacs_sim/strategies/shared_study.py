@@ -27,29 +27,34 @@ from meshpacs_sim.strategies.strategy import Bools
 LEAF_BYTES = 1 << 20
 
 FROM_CLINIC, FROM_BROWSERS = 2, 3
-"""Chunks that a browser loads at the same time. These and the next seven are those of the page."""
+"""How many chunks a browser loads at the same time from the clinic, and from other browsers.
+
+These and the next seven constants have the same values as in the web page.
+"""
 
 SHOWN = 2
 """Images that the page loads first: one is shown, and one is decoded ahead."""
 
 GROUP = 8
-"""Browsers that connect to each other."""
+"""Size of a group of browsers that connect to each other."""
 
 POLL_US = 200 * MILLISECOND
 """Time until a browser looks again for a chunk that it can load."""
 
 SLOW_US = 20 * SECOND
-"""After this time a chunk of another browser is requested from the clinic."""
+"""If another browser has not delivered a chunk in this time, it is requested from the clinic."""
 
 LOADING_US = 30 * SECOND
 """How long a chunk is left to a browser that is loading it from the clinic."""
 
 MUCH_FASTER = 3
-"""The clinic also sends what other browsers have if its last chunk came this many times as fast as
-theirs."""
+"""How many times faster than browsers the clinic must be to be asked for their chunks too.
+
+The durations of the last chunk from the clinic and from a browser are compared.
+"""
 
 OUTDATED_US = 30 * SECOND
-"""After this time without a chunk from the clinic, a browser tries whether it has become faster."""
+"""After this time without a chunk from the clinic, a browser tests the clinic's speed again."""
 
 PIECE_BYTES = 64 * 1024
 
@@ -86,9 +91,9 @@ class Viewers:
     up_mbit: Mbit = 10.0
     """Upload of each browser."""
     opened_s: Annotated[float, Meta(ge=0, le=3_600)] = 2.0
-    """They open it at random moments within this time."""
+    """Users open the study at random moments within this time."""
     connected_s: Annotated[float, Meta(ge=0, le=3_600)] = 3.0
-    """Time from then on until two browsers are connected to each other."""
+    """Time from opening until two browsers are connected to each other."""
     lost_percent: Annotated[float, Meta(ge=0, lt=100)] = 0.0
     """The clinic goes offline when a browser has this share of the study; 0: never."""
 
@@ -136,7 +141,7 @@ def _first(_count: int) -> int:
 # ---------------------------------------------------------------- the simulation
 
 Process = Iterator[Micros]
-"""Something that takes time. It yields the moments at which it continues."""
+"""An activity that takes simulated time: a generator of the moments at which it resumes."""
 
 
 @dataclass(slots=True, eq=False)
@@ -154,10 +159,10 @@ class Browser:
     """Returns a random number."""
     opened_us: Micros
     browser_took_us: float = inf
-    """Time that the last chunk of another browser has taken."""
+    """How long the last chunk from another browser took to load."""
     clinic_took_us: Micros = 0
     clinic_sent_us: Micros = 0
-    """When the last chunk of the clinic had arrived."""
+    """When the last chunk from the clinic arrived."""
     complete_us: Micros = -1
     """When the browser had the whole study; -1: never."""
 
@@ -177,7 +182,7 @@ class SharedStudy:
         self.browsers = [self._browser(number, seed) for number in range(1, table.count + 1)]
         self.now: Micros = 0
         self.lost_us: Micros = -1
-        """When the clinic has gone offline; -1: never."""
+        """When the clinic went offline; -1: never."""
         self._is_over = False
         self._events: list[tuple[Micros, int, Process]] = []
         self._numbers = count()
@@ -216,13 +221,13 @@ class SharedStudy:
 
     @property
     def clinic_sent(self) -> float:
-        """Bytes that the clinic has sent with their headers, in times the study."""
+        """Bytes that the clinic has sent, including headers, as a multiple of the study's size."""
         return self.up[CLINIC].bytes / sum(self.sizes)
 
     # ------------------------------------------------------------ what browsers know
 
     def _others(self, browser: Browser, opened_us: Micros) -> list[Browser]:
-        """The browsers of this one's group that have opened the study until `opened_us`."""
+        """The other browsers of a browser's group that had opened the study by `opened_us`."""
         others = (self.browsers[number - 1] for number in browser.others)
         return [other for other in others if other.opened_us <= opened_us]
 
@@ -234,7 +239,7 @@ class SharedStudy:
             self.start(self._learn(other, browser))
 
     def _tell(self, browser: Browser) -> None:
-        """Tell the connected browsers what this one has and loads."""
+        """Tell the connected browsers which chunks this browser has, and which it is loading."""
         latest_us = self.now - round(self._table.connected_s * SECOND)
         if browser.opened_us <= latest_us:
             for other in self._others(browser, latest_us):

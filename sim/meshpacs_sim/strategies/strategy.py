@@ -105,7 +105,7 @@ class Copies:
 
     @cached_property
     def counts(self) -> Int64s:
-        """Shape (contents,): number of holders of each."""
+        """Shape (contents,): the number of holders of each content."""
         return np.diff(self.starts)
 
     def of(self, content: int) -> Int32s:
@@ -156,8 +156,10 @@ class Searches:
     """The nodes that ask. They are online."""
     contents: Int32s
     numbers: Int64s | None = None
-    """Distinguish the random numbers of searches; by default counted from 0. To split the searches
-    of one scenario among several scenes, continue counting."""
+    """The number of each search, which selects its random numbers; by default counted from 0.
+
+    To split the searches of one scenario among several scenes, continue counting.
+    """
 
 
 @dataclass(frozen=True, eq=False)
@@ -179,7 +181,7 @@ class Outcomes:
     latency_us: Int64s
     """Time until the origin knew of the first copy; -1 without one."""
     reached: Int32s
-    """Other nodes that learn that somebody searches for this content: disclosure."""
+    """Number of other nodes that learn that somebody searches for this content: the disclosure."""
     load: Int64s
     """Shape (n,): messages that each node received, over all searches."""
 

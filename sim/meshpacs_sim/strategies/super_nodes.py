@@ -92,11 +92,11 @@ class SuperNodes(CompiledStrategy):
             )  # fmt: skip
 
     def upkeep(self, scene: Scene, joins: int, leaves: int, changes: int) -> Upkeep:
-        """A node that joins tells its super-nodes all that it holds; leaves of one that left tell
-        another.
+        """The cost of keeping the indexes of the super-nodes current.
 
-        A node that leaves is a super-node with probability `share`. On average over all nodes that
-        leave, each of them causes `caches` such messages.
+        A node that joins tells its super-nodes everything that it holds. When a super-node departs,
+        its leaf nodes tell another one. A departing node is a super-node with probability `share`,
+        so on average each departure causes `caches` such messages.
         """
         messages = (joins + leaves + changes) * self.caches
         each = len(scene.copies.holders) // scene.overlay.size
@@ -113,10 +113,10 @@ class SuperNodes(CompiledStrategy):
         return Upkeep(messages, messages * ENVELOPE_BYTES + entries * ENTRY_BYTES, could_tell)
 
     def layout(self, seed: np.uint64, up: Bools) -> tuple[Int32s, Csr]:
-        """Shape (n, caches): the super-nodes of each node, -1 where none is; and the links among
-        them.
+        """The super-nodes of each node, and the links among the super-nodes.
 
-        A super-node has only itself.
+        The first has the shape (n, caches), with -1 in unused places. The row of a super-node
+        contains only that node.
         """
         nodes = len(up)
         members = np.flatnonzero(up) if self.repaired else np.arange(nodes)
@@ -139,7 +139,10 @@ def _first_online(caches: Int32s, up: Bools) -> Int32s:
 def _draw_links(
     seed: np.uint64, supers: Int32s, links: Word, caches: Int32s
 ) -> tuple[Int32s, Int32s]:
-    """Fill `caches`; returns both ends of the links among super-nodes."""
+    """Draw each node's super-nodes into `caches`, and the links among the super-nodes.
+
+    Returns both ends of each link.
+    """
     count = len(supers)
     wanted = min(links, count - 1)
     one = np.empty(count * wanted, np.int32)

@@ -163,11 +163,11 @@ class FailureStatusesAreJustified(Checker):
 
 
 class OutsideMeansOutOfReach(Checker):
-    """A member reported as beyond the TTL, without doubt, was out of its reach. PROTOCOL 4.3, 5.4.
+    """A member reported as certainly beyond the TTL was really out of reach. PROTOCOL 4.3, 5.4.
 
-    In reach are nodes that ran, and were connected by enough links that stayed up, from the query
-    to the final. The rule does not hold while somebody lies: an answer takes the path of the first
-    Ask, and a liar there can drop it (docs/security.md).
+    A node is in reach if it was running from the query to the final report, and was connected
+    closely enough by links that stayed up. The rule does not hold while a member lies: an answer
+    takes the path of the first Ask, and a liar on that path can drop it (docs/security.md).
     """
 
     def begin(self, world: "World") -> None:

@@ -99,7 +99,7 @@ class FloodRecorder(Observer):
                 self._hops[dst] = min(message.hops, known)
 
     def asks(self, origin: int, asked_at: Micros) -> Asks:
-        """The Asks of the last query. The origin receives repeats only."""
+        """The Asks of the last query. Any Ask that the origin receives is a duplicate."""
         return Asks(
             {
                 node: (at - asked_at, src)

@@ -26,11 +26,14 @@ FAULTS = (
     "crash", "partition", "lose_disk", "roll_back", "clock", "liar", "full", "destroy", "delete",
     "erase", "use",
 )  # fmt: skip
-"""Kinds of faults. The order is part of what a seed means."""
+"""Kinds of faults. Changing their order would change the history that each seed gives."""
 
 WITH_USE = frozenset({"crash", "partition", "clock", "full", "use"})
-"""Faults after which a mesh with caches must be in order again. After the others only the safety
-rules hold: a cached copy can be the last one, and replication does not look for it."""
+"""The faults from which a mesh with caches must fully recover.
+
+After other faults only the safety rules hold: a cached copy can be the last one, and replication
+does not look for it.
+"""
 
 FAULTY_ROUNDS = 12
 
@@ -38,14 +41,17 @@ ROUND_HOURS = (6, 12, 24, 36)
 """Hours between two rounds, in which each node does everything once."""
 
 REPAIRED_ROUNDS = 20
-"""Days until a mesh must be in order."""
+"""Maximum number of rounds, of a day each, that a mesh gets to recover after the repairs."""
 
 QUIET_ROUNDS = 3
-"""Days without news after which a mesh is in order. A node is gone after 36 hours, and waits two
-days before it asks whether it may remove a copy."""
+"""A mesh counts as settled after this many days without a change.
+
+A node counts as gone after 36 hours, and a holder waits two days before it asks whether it may
+remove a copy.
+"""
 
 FAULT_ONE_IN = 200
-"""Steps of tasks for each fault that happens between them."""
+"""On average, a fault happens between two steps of tasks once in this many steps."""
 
 SPACE_BYTES = 1 << 40
 
@@ -67,7 +73,7 @@ class CopyWorld(CopyMesh):
     """A mesh with users and faults, whose rules are checked."""
 
     def __init__(self, seed: int, only: Sequence[str] = ()) -> None:
-        """`only` names the kinds of faults, instead of drawing them."""
+        """Set up a random mesh. `only` names the kinds of faults; by default they are drawn."""
         super().__init__(seed)
         size = 2 + min(self.draws.below("size", 6), self.draws.below("size", 6))  # mostly few
         self.kinds = (
@@ -82,7 +88,7 @@ class CopyWorld(CopyMesh):
             for i in range(size)
             if "erase" in self.kinds
         ]
-        """All nodes, if their users also erase studies."""
+        """All nodes if the history includes erasures, otherwise empty."""
         kind = UsingHost if "use" in self.kinds else CopyHost
         self.hosts += self.erasing or [kind(self, i, self.rules) for i in range(size)]
         self.by_node |= {host.node: host for host in self.hosts}
@@ -250,13 +256,13 @@ class CopyWorld(CopyMesh):
         return True
 
     def _fill(self, host: CopyHost) -> bool:
-        """A node offers another amount of space, perhaps less than it uses."""
+        """A node changes the space that it offers, perhaps to less than it already uses."""
         size = self.draws.below("space", 6)
         host.space_bytes = INSTANCE_BYTES * size if size < 4 else SPACE_BYTES
         return True
 
     def _destroy(self, host: CopyHost) -> bool:
-        """Destroy a node for good. Two or more remain, and more than half."""
+        """Destroy a node for good, provided that at least two nodes and a majority remain."""
         left = [one for one in self.hosts if not one.destroyed]
         if len(left) < 3 or 2 * (len(left) - 1) <= len(self.hosts):
             return False
@@ -279,8 +285,8 @@ class CopyWorld(CopyMesh):
         return True
 
     def _erase(self, host: CopyHost) -> bool:
-        """A user erases or holds a study at all members, or ends that."""
-        uids = sorted(host.disk.owned)  # mostly, because only there a study can be erased
+        """A user erases a study at all members or puts it on legal hold, or ends either."""
+        uids = sorted(host.disk.owned)  # mostly own studies, as only the owner can erase one
         if not uids or self.draws.below("erase others'", 4) == 0:
             uids = sorted(host.disk.archive.keys() | host.disk.hidden.keys())
         if not uids or not host.running or not isinstance(host, ErasingHost):

@@ -19,7 +19,10 @@ COPY_RULES = (
 """The names of all rules. The last four must hold after all repairs."""
 
 TOLERANCE_S = 3600
-"""Messages take time, and so does a removal after its permission."""
+"""Slack in the rules' time limits.
+
+Messages take time, and a permitted removal is not carried out at once.
+"""
 
 
 class BrokenRule(AssertionError):
@@ -48,7 +51,7 @@ class CopyRules:
         self.removals = 0
 
     def lost(self, host: CopyHost) -> None:
-        """A fault is about to remove what a node has."""
+        """Record that a fault is about to destroy a node's studies."""
         until_s = self._world.now_s + STILL_KEPT_S + TOLERANCE_S
         for uid, instances in host.disk.archive.items():
             self._losses[host.node, uid] = _Loss(instances, self._world.now_s, until_s)
@@ -106,7 +109,11 @@ class CopyRules:
             )
 
     def _counts(self, other: CopyHost, uid: str, host: CopyHost) -> bool:
-        """Whether a node has as much of a study as `host`, as far as honest nodes can know."""
+        """Whether `other` counts as a holder with at least as many instances of a study as `host`.
+
+        It also counts if it has lost or secretly removed them, as long as honest nodes cannot know
+        that.
+        """
         now_s, instances = self._world.now_s, host.disk.archive.get(uid, 0)
         if other.disk.archive.get(uid, 0) >= instances:
             return True
@@ -123,7 +130,7 @@ class CopyRules:
 
 
 def check_liveness(world: CopyMesh) -> None:
-    """Check what must hold some days after the last fault.
+    """Check the liveness rules, which must hold some days after the last fault.
 
     Raises:
         BrokenRule: a liveness rule is broken.

@@ -1,7 +1,8 @@
-"""Simulated nodes whose users also erase and hold studies, with the decisions of real ones.
+"""Simulated nodes whose users also erase studies and put them on legal hold.
 
-A study has versions, as in `copy_hosts.py`: its number of instances. An erasure withdraws those up
-to one of them, and the next instance that is received has a higher number.
+They make their decisions with the code of real nodes. As in `copy_hosts.py`, the version of a study
+is its number of instances. An erasure withdraws all versions up to a given one, and the next
+instance that is received creates a higher version.
 """
 
 import math
@@ -63,7 +64,7 @@ class ErasureChecks(Protocol):
 
 
 class ErasingHost(CopyHost):
-    """One node with notes about studies, besides its copies."""
+    """A simulated node that keeps erasure notes about studies as well as copies."""
 
     notes: NoteTable
     _caught_up_s: float
@@ -75,7 +76,7 @@ class ErasingHost(CopyHost):
         self._erasure_rules = erasure_rules
 
     def start(self) -> None:
-        """Start the process."""
+        """Start the node's process, and apply the notes on its disk."""
         self.disk.notes = self.disk.notes or database()
         self.notes = NoteTable(self.disk.notes)
         self._caught_up_s = -math.inf
@@ -86,26 +87,26 @@ class ErasingHost(CopyHost):
     # ------------------------------------------------------------ notes
 
     def erasures(self, uid: str) -> tuple[SignedNote, ...]:
-        """The erasures of a study that apply, as this node knows."""
+        """The erasures of a study that are in force, as far as this node knows."""
         return self.notes.notes.erasures(study_digest(KEY, uid))
 
     def withdrawing(self, uid: str, version: int) -> list[SignedNote]:
-        """The erasures that cover this version of a study, as this node knows."""
+        """The erasures that cover this version of a study, as far as this node knows."""
         return [erasure for erasure in self.erasures(uid) if version <= erasure.note.number]
 
     def stopped(self, uid: str) -> bool:
-        """Whether somebody has stopped every erasure of a study that this node knows."""
+        """Whether every erasure of a study that this node knows of has been stopped."""
         notes = self.notes.notes
         erasures = notes.about(study_digest(KEY, uid), Act.ERASE)
         return all(notes.about(erasure.digest, Act.END) for erasure in erasures)
 
     def is_erased(self, uid: str, instances: int) -> bool:
-        """Whether this state of a study is erased, as this node knows."""
+        """Whether this version of a study is erased, as far as this node knows."""
         erased = self.notes.notes.erased(study_digest(KEY, uid), self.world.origins[uid])
         return erased is not None and instances <= erased.version
 
     def _sign(self, act: Act, about: Digest, number: int = 0, *, after_s: int = 0) -> SignedNote:
-        """Sign a note, END as the founder, and store it."""
+        """Sign a note and store it. An END note is signed as the founder."""
         by = FOUNDER if act is Act.END else self.node
         at_s = max(self.now_s, after_s + 1)
         while True:
@@ -119,9 +120,10 @@ class ErasingHost(CopyHost):
     # ------------------------------------------------------------ users
 
     def change_erasures(self, uid: str) -> bool:
-        """A user erases or holds a study, ends that, or stores the corrected study.
+        """Carry out a random action of a user on a study.
 
-        Returns False if it is refused.
+        The user erases the study or puts it on legal hold, ends an erasure or a hold, or stores the
+        corrected study. Returns False if the action is refused.
         """
         study, notes = study_digest(KEY, uid), self.notes.notes
         wish = self.world.draws.below("wish", 8)
@@ -153,9 +155,9 @@ class ErasingHost(CopyHost):
     # ------------------------------------------------------------ the archive
 
     def _apply(self) -> Task:
-        """Do in the archive what the notes say.
+        """Apply the notes to the archive: hide, restore or delete studies, and sign receipts.
 
-        A crash can come between two steps, and so can another task that does the same.
+        Between two steps the node can crash, or another task can apply the notes too.
         """
         disk, hidden, notes = self.disk, self.disk.hidden, self.notes.notes
         if not len(notes):
@@ -221,7 +223,7 @@ class ErasingHost(CopyHost):
         return reply
 
     def _compare(self, peer: CopyHost) -> Task:
-        """Make the notes here and at a member equal, and apply what is new."""
+        """Synchronise the notes with a member, and apply the new ones."""
         began_s = self.world.now_s
         steps = compare_notes(self.notes, read, self.now_s)
         request = next(steps)
@@ -237,7 +239,10 @@ class ErasingHost(CopyHost):
         self._caught_up_s = max(self._caught_up_s, began_s)
 
     def pass_hour(self) -> None:
-        """Compare notes with the members that do not do so with this one."""
+        """Compare notes with the reachable members, and apply them.
+
+        In each pair of members, the one with the lower index starts the comparison.
+        """
         for peer in self.linked():
             for _ in self._compare(peer) if peer.index > self.index else ():
                 pass
@@ -250,7 +255,10 @@ class ErasingHost(CopyHost):
             self.serve(uid)
 
     def serve(self, uid: str) -> int:
-        """Give a study to another member. First get the notes of a neighbour, if some may lack."""
+        """Serve a study to another member.
+
+        If this node may have missed notes, it first gets those of a neighbour.
+        """
         linked = self.linked()
         since_s = (self.world.linked_since_s(self, peer) for peer in linked)
         if linked and self._caught_up_s < notes_needed_since(self.world.now_s, since_s):

@@ -19,7 +19,10 @@ ERASURE_RULES = (
 """The names of all rules. The last three must hold after all repairs."""
 
 LEARNT_ERROR_S = 31 * 3600
-"""A node may have heard of an erasure while its clock was wrong by 30 hours."""
+"""Tolerance for the time at which a node learnt of an erasure.
+
+Its clock may have been wrong by 30 hours then.
+"""
 
 
 class ErasureRules:
@@ -31,7 +34,7 @@ class ErasureRules:
         self._heard_s: dict[tuple[NodeId, Digest], int] = {}
 
     def hears(self, host: ErasingHost) -> None:
-        """A node may have got new notes."""
+        """Record when a node first has each erasure; called whenever it may have new notes."""
         now_s = self._world.now_s
         for erasure in host.notes.notes.all(Act.ERASE):
             self._signed_s.setdefault(erasure.digest, now_s)
@@ -76,7 +79,7 @@ class ErasureRules:
 
 
 def check_erasures(world: CopyMesh, hosts: Iterable[ErasingHost]) -> None:
-    """Check what must hold some days after the last fault.
+    """Check the erasure rules that must hold some days after the last fault.
 
     Raises:
         BrokenRule: a liveness rule is broken.

@@ -44,7 +44,7 @@ dials (60 s)."""
 CLINIC_CONNECTIONS = Conditions(
     lines=(BANDWIDTHS["adsl"], BANDWIDTHS["mobile"], BANDWIDTHS["fibre"]), loss_ppm=2_000
 )  # fmt: skip
-"""Internet connections as clinics have them, with a loss of one segment in 500."""
+"""Typical internet connections of clinics, which lose one segment in 500."""
 
 
 @dataclass(slots=True)
@@ -87,9 +87,9 @@ def run_with_faults(
 ) -> FaultRun:
     """Run one simulation with random faults, or with the kinds in `only`.
 
-    By default there are no bandwidth limits. With limits, what a liar has sent may fill its
-    connection for minutes after all is repaired, so others do not hear it, though no engine broke a
-    rule. This happens at 128 kbit/s.
+    By default there are no bandwidth limits. With limits, a liar's messages may fill its connection
+    for minutes after everything is repaired, so that others do not hear from it, though no engine
+    broke a rule. This happens at 128 kbit/s.
 
     Raises:
         Violation: a rule is broken.

@@ -16,7 +16,7 @@ CUT_US: Micros = 60 * SECOND
 """When the power fails: after two keepalives."""
 
 LIMIT_US: Micros = 45 * SECOND
-"""Time until all survivors are connected."""
+"""Time after the power cut within which all survivors must be connected."""
 
 CALM_US: Micros = 10 * SECOND
 """How long the survivors must then stay connected."""
@@ -28,7 +28,7 @@ class Outage:
 
     off_percent: int
     reachable_percent: int = 100
-    """Members that others can dial."""
+    """Percentage of the members that others can dial."""
     nodes: int = 500
 
 
@@ -87,7 +87,7 @@ def cut_power(seed: int, outage: Outage) -> Healing:
 
 
 def largest_part(world: World, hosts: Sequence[int]) -> int:
-    """Number of these hosts in their largest part that control links connect."""
+    """The size of the largest component of these hosts that control links connect."""
     left, largest = dict.fromkeys(hosts), 0
     while left:
         reached = [left.popitem()[0]]

@@ -23,8 +23,11 @@ FAULTS = (
     "broken_disk", "stuck_disk", "clock", "roll_back", "liar", "flood",
     "lose_disk",
 )  # fmt: skip
-"""Kinds of faults, as columns of `nights --table` name them. `dark` is a power cut, `snap` a broken
-link, `clog` a blocked one. The order is part of what a seed means."""
+"""Kinds of faults, named as in the columns of `nights --table`.
+
+`dark` is a power cut, `snap` a broken link, `clog` a blocked one. Changing the order would change
+the run that each seed gives.
+"""
 
 FLOOD_QUERIES = 110
 """Queries of one flood. Members tolerate 80 at once (four times a burst of 20)."""
@@ -42,7 +45,7 @@ class RandomFaults:
     """Sends queries and causes faults in a simulation until `end`."""
 
     def __init__(self, world: World, draws: Draws, only: Sequence[str] = ()) -> None:
-        """`only` names the kinds of faults, instead of drawing them."""
+        """Prepare the faults. `only` names their kinds; by default the kinds are drawn."""
         self._world = world
         self._draws = draws
         self._size = world.graph.size
@@ -138,7 +141,7 @@ class RandomFaults:
         self._world.notify("fault", "all are repaired")
 
     def stop_lying(self) -> None:
-        """Let no member lie any more."""
+        """Make all lying members stop lying."""
         for stop in self.lying:
             stop()
 

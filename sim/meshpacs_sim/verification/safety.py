@@ -60,7 +60,7 @@ class _AskState:
     incarnation: int = 0
     """The receiver's incarnation when the Ask arrived; 0 before."""
     arrived: int = 0
-    """How often it arrived: once, unless a malicious sender repeats it."""
+    """How often the Ask arrived: once, unless a malicious sender repeats it."""
     got: bool = False
     closed: int = 0
 
@@ -294,9 +294,10 @@ class ReportNamesEveryMember(Checker):
 
 
 class NoFalseAccusations(Checker):
-    """No honest member raises `PeerFault` for another, whatever malicious members make it forward.
+    """No honest member accuses another, whatever malicious members make that one forward.
 
-    It may suspect one of a wrong answer that it only relayed; that has no consequences.
+    To accuse is to raise `PeerFault`. A member may suspect an honest peer of a wrong answer that
+    the peer only relayed; that has no consequences.
     """
 
     def peer_fault(self, now: Micros, host: int, peer: int, what: str) -> None:
@@ -319,7 +320,7 @@ class DirectLinksCarryRecallsOnly(Checker):
 
 
 class NoStateLeft(Checker):
-    """After the deadlines of all queries, engines keep nothing of them but for deduplication."""
+    """After all deadlines, engines keep no state of queries except for deduplication."""
 
     def ended(self, now: Micros) -> None:
         last = max((query.deadline for query in self.world.queries), default=now)

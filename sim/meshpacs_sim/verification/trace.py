@@ -82,7 +82,7 @@ class Trace(Observer):
         return f"q{self._queries.setdefault(query_id, len(self._queries))}"
 
     def _message(self, message: Message) -> list[object]:
-        """The message's type, and its fields as far as they do not depend on cryptography."""
+        """The message's type, and those of its fields that do not depend on cryptography."""
         values: list[object]
         match message:
             case Ask(token, ttl, hops, remaining_ms, body, _):

@@ -60,7 +60,7 @@ MODALITIES = (
 320 x 320, DX about 2,500 x 2,000, MG about 3,300 x 4,100."""
 
 CODES = {modality.code: number for number, modality in enumerate(MODALITIES)}
-"""Place of each code in `MODALITIES`."""
+"""The index of each modality code in `MODALITIES`."""
 
 NEW, EXACT, WILD, DATES = range(4)
 """Kinds of arrivals: a new study; a query by patient id, by the beginning of a name, by date."""
@@ -77,11 +77,11 @@ class Arrival(NamedTuple):
     """The clinic that stores the study or sends the query."""
     kind: int
     content: int
-    """Number of the patient; of a query by date, number of the day (0 is the first)."""
+    """Number of the patient or, for a query by date, of the day (0 is the first)."""
     study: int = NOTHING
     """Number of a new study. The next three fields describe it."""
     modality: int = NOTHING
-    """Place in `MODALITIES`."""
+    """Index in `MODALITIES`."""
     instances: int = 0
     size_bytes: int = 0
 
@@ -118,7 +118,7 @@ class Clinics(Bounded):
     studies_before: NonNegative = 4_000
     """Studies in the mesh when it begins."""
     before_days: Positive = 1_825
-    """Age of the oldest of them, in days."""
+    """Age of the oldest initial study, in days."""
     studies_a_day: NonNegative = 30
     """New studies of an average clinic on a Monday."""
     questions_a_day: NonNegative = 100
@@ -223,7 +223,11 @@ class _Generator:
     # ------------------------------------------------------------ times
 
     def _time_before(self, number: int) -> Micros:
-        """Time of an earlier study: one in each of equal parts of the days before."""
+        """The time of a study that exists before the start.
+
+        The days before the start are divided into equal intervals, with one study at a random time
+        in each.
+        """
         count, span_us = self._clinics.studies_before, self._clinics.before_days * DAY_US
         start, end = span_us * number // count, span_us * (number + 1) // count
         return start + self._below(number, _BEFORE, 0, end - start) - span_us

@@ -27,7 +27,7 @@ SYLLABLES = ("ba", "de", "fi", "go", "lu", "ma", "ne", "ri", "so", "tu")
 
 
 class Working:
-    """Runs a workload and records what became of it."""
+    """Runs a workload, and counts its studies and queries by outcome."""
 
     def __init__(
         self,

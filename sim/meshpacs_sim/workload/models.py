@@ -115,7 +115,7 @@ class PatientQueries:
         """For each patient, the clinics that have studies."""
 
     def queries(self) -> Iterator[PatientQuery]:
-        """The queries in the order of time. Can be called once."""
+        """The queries in time order. Can be called only once."""
         indexes = {patient: index for index, patient in enumerate(self.patients)}
         for arrival in self._arrivals:
             index = indexes.get(arrival.content) if arrival.kind == EXACT else None
