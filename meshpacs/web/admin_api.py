@@ -115,7 +115,10 @@ def admin_app(
 
 
 async def _answer(route: Route, parts: Mapping[str, object], request: Request) -> ASGIApp:
-    """Answer a request with a route's handler. `parts` that are not given are the node's."""
+    """Answer a request with a route's handler.
+
+    Any of the handler's parts that is not in `parts` is taken from the attributes of the node.
+    """
     node = parts["node"]
     if route.method == "POST" and route.upload is None:
         body = await read_json(request, route.body_type, MAX_ADMIN_BODY_BYTES)

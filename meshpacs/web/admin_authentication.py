@@ -71,7 +71,7 @@ class AccessMiddleware:
         return None
 
     def _is_own_host(self, host: str) -> bool:
-        """Accept any address, localhost, and the name on which the API listens."""
+        """Whether a Host header is an IP address, localhost, or the name the API listens on."""
         name = host.lower()
         name = name[1:].partition("]")[0] if name.startswith("[") else name.partition(":")[0]
         if name in ("localhost", self._host):

@@ -31,14 +31,14 @@ ROUTES = Routes()
 async def _import(
     node: NodeService, send: SendEvents, *, paths: tuple[str, ...], issuer: str = ""
 ) -> object:
-    """`issuer` is another clinic, for Patient IDs without an issuer."""
+    """`issuer` is the other clinic that issued Patient IDs which lack an issuer."""
     return await _import_paths(node, send, [absolute_path(path) for path in paths], issuer)
 
 
 async def _import_paths(
     node: NodeService, send: SendEvents, paths: Sequence[Path], issuer: str, prefix: str = ""
 ) -> object:
-    """Import, and send an event for each file, whose name is without `prefix`."""
+    """Import files, and send an event for each. `prefix` is removed from the names in events."""
     issuer = issuer and checked_issuer(issuer, node.patients.own_issuer)
     async with node.import_paths(paths, issuer=issuer) as importing:
         async for outcomes in importing:
@@ -65,7 +65,7 @@ async def _zip_file(node: NodeService, request: Request) -> AsyncIterator[Path]:
 async def _import_files(
     node: NodeService, send: SendEvents, upload: Path, *, issuer: str = ""
 ) -> object:
-    """The body is a zip file, of files that the node cannot open. Events have the names in it."""
+    """The body is a zip of files that the node cannot open itself. Events use the zip's names."""
     return await _import_paths(node, send, [upload], issuer, f"{upload}!")
 
 
@@ -79,9 +79,12 @@ async def _export(node: NodeService, *, study_uid: str) -> object:
 class MediumBody(Body):
     studies: tuple[str, ...] = ()
     patient: str = ""
-    """Instead of studies: a Patient ID."""
+    """A Patient ID whose studies are exported, instead of `studies`."""
     review: str = ""
-    """Instead of both: the name of a review, whose studies are exported de-identified."""
+    """The name of a review whose studies are exported de-identified.
+
+    It replaces both `studies` and `patient`.
+    """
     language: str = "en"
     """The language of `index.html`."""
 
@@ -111,7 +114,7 @@ async def _export_medium(node: NodeService, body: MediumBody) -> object:
 
 @ROUTES.add("POST /v1/export/review")
 async def _review(node: NodeService, body: MediumBody) -> object:
-    """Fetches `studies` or those of `patient`; returns the `name` of their export's review."""
+    """Fetches `studies` or all of `patient`'s; returns the `name` of their export's review."""
     return {"name": await node.exports.review(body.studies, body.patient)}
 
 

@@ -108,10 +108,10 @@ def fetch_json(done: FetchDone) -> Json:
 
 
 class EventStream:
-    """A response of one JSON object for each line, sent while the work goes on (x-ndjson).
+    """A response with one JSON object per line, sent while the work goes on (x-ndjson).
 
     The work is cancelled when the client disconnects. Starlette's StreamingResponse would leave its
-    generator suspended, and a query at the members open.
+    generator suspended, and a query would stay open at the members.
     """
 
     def __init__(self, work: Callable[[SendEvents], Awaitable[None]], last_event: str = "") -> None:
@@ -123,7 +123,11 @@ class EventStream:
         """Translates the sentences of an error into the client's language."""
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Do the work. An error is the response's status, or after the first event its last one."""
+        """Do the work, and send its events.
+
+        An error before the first event becomes the response's HTTP status. A later error is sent as
+        the last event.
+        """
         async with trio.open_nursery() as nursery:
             nursery.start_soon(cancel_on_disconnect, receive, nursery.cancel_scope)
             try:
@@ -160,7 +164,10 @@ class EventStream:
 
 
 class FileStream:
-    """A download that is sent while it is made. After an error it has no end, which clients see."""
+    """A download that is sent while it is being generated.
+
+    After an error the response is left unterminated, so clients can tell that it is incomplete.
+    """
 
     def __init__(
         self, work: Callable[[Write], Awaitable[None]], media_type: str, name: str

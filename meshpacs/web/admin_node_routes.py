@@ -53,16 +53,23 @@ class FindBody(Body):
     """Words, phrases and ranges that a study has in any of its attributes (docs/text-search.md)."""
     level: Level = Level.STUDY
     scope: Literal["auto", "local", "mesh"] = "auto"
-    """`local`: this archive. `mesh`: all members. `auto`: all, or the neighbourhood if many."""
+    """Where to search.
+
+    `local`: this archive. `mesh`: all members. `auto`: all members, or only the neighbourhood if
+    there are many.
+    """
     ball: int | None = None
     """Instead of `scope`: the TTL, in hops."""
     limit: int = MAX_ROWS_PER_HOLDER
-    """Most rows of one member."""
+    """Maximum rows from each member."""
     whole: bool = False
-    """All matches, however many there are, in events before the last; `limit` has no effect."""
+    """Whether to send all matches, however many there are, in events before the last one.
+
+    `limit` then has no effect.
+    """
     budget_s: float | None = None
     emergency: str | None = None
-    """Why restricted studies of this patient must be opened."""
+    """The reason for emergency (break-glass) access to this patient's restricted studies."""
 
 
 @ROUTES.add("POST /v1/find", last_event="found")
@@ -132,7 +139,7 @@ async def _fetch(
     to: str | None = None,
     emergency: str | None = None,
 ) -> object:
-    """`to` is a folder that gets the files as well, `emergency` a reason."""
+    """`to` is a folder that also gets the files; `emergency` is a reason for emergency access."""
     folder = None if to is None else absolute_path(to)
     is_name = " " in study_uid and not any(map(str.isdigit, study_uid))
     if is_name or not is_uid(study_uid):
@@ -214,13 +221,13 @@ async def _scheduled(node: NodeService, *, date: str = "") -> object:
 
 @ROUTES.add("POST /v1/config/reload")
 async def _reload(node: NodeService) -> object:
-    """Returns `config` of `status`."""
+    """Returns the same `config` as `status`."""
     return await node.reload()
 
 
 @ROUTES.add("POST /v1/restart")
 async def _restart(node: NodeService) -> object:
-    """Returns `boot`, which `status` has until the node has restarted."""
+    """Returns the boot number `boot`; `status` shows another once the node has restarted."""
     node.restart()
     return {"boot": node.context.boot}
 

@@ -32,7 +32,7 @@ def web_app(
     trusted_proxies: Sequence[str] = (),
     gdt: GdtFolder | None = None,
 ) -> ASGIApp:
-    """Return all as one ASGI application.
+    """Return the page, DICOMweb, links and metrics as one ASGI application.
 
     `public_url` is the address of a reverse proxy. Its path is not part of the requests' paths.
     `cors_origins` are other sites whose pages may use DICOMweb, with a token but without cookies.

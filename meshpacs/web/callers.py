@@ -1,4 +1,4 @@
-"""Finds out who sends a request: a user who is signed in, or an API client with a token."""
+"""Identifies the sender of a request: a user who is signed in, or an API client with a token."""
 
 import base64
 import binascii
@@ -35,7 +35,7 @@ SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 """Methods that change nothing (RFC 9110 9.2.1)."""
 
 SAME_REFUSAL_S = 600.0
-"""A refusal is logged once in this time: a client that keeps trying fills no disk."""
+"""The same refusal is logged once in this time, so a client that retries cannot fill the disk."""
 
 
 class Caller(Frozen):
@@ -66,7 +66,7 @@ class Callers:
         self._config = config
         self._audit = audit
         self._refusals: dict[str, set[tuple[str, str]]] = {}
-        """Address and reason of the refusals that were logged lately, by the caller's name."""
+        """Address and reason of the refusals that were logged recently, by the caller's name."""
         self._forget_s = 0.0
 
     @property
@@ -80,8 +80,8 @@ class Callers:
     def find(self, scope: Scope) -> Caller | None:
         """The sender of this request; None if unknown.
 
-        A request with a cookie that another site's page has caused has no caller if it could change
-        something.
+        The session cookie is ignored if another site's page caused the request and its method could
+        change something (cross-site request forgery).
         """
         headers = Headers(scope=scope)
         # Without a known token it may be a user: some proxies pass on a password of their own.
@@ -108,7 +108,7 @@ class Callers:
         return caller
 
     def log_forbidden(self, route: str) -> None:
-        """Log that the acting user may not use a route. Its text must name no patient."""
+        """Log that the acting user may not use a route. `route` must not name a patient."""
         self._log_refusal(Event.CHANGED, acting_user(), NOT_ALLOWED + route)
 
     def _log_refusal(self, event: Event, user: ActingUser, why: str) -> None:
@@ -122,7 +122,7 @@ class Callers:
                 self._audit.note(event, user=user, detail=why, failed=True)
 
     def may_read_metrics(self, scope: Scope) -> bool:
-        """Whether this request has any valid token, or is of a user who is signed in."""
+        """Whether this request has any valid token, or comes from a user who is signed in."""
         token = self._tokens.find(_token_text(Headers(scope=scope).get("authorization", "")))
         if token is None or token.has_expired:
             return self.find(scope) is not None
@@ -151,7 +151,7 @@ def cookie_name(node: NodeId) -> str:
 
 
 def is_from_other_site(scope: Scope) -> bool:
-    """Whether a page of another site has caused a request, as far as the browser says so."""
+    """Whether a page of another site caused a request, according to the browser's headers."""
     headers = Headers(scope=scope)
     if site := headers.get("sec-fetch-site"):
         return site not in ("same-origin", "none")

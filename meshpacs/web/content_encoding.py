@@ -1,8 +1,9 @@
 """Compresses images for a browser on a slow connection (RFC 9110 8.4).
 
-Most clients send `Accept-Encoding` also in a fast network, where compressing would slow them down,
-and a server behind a proxy cannot measure bandwidth. So the client asks: `Prefer: compressed`
-(RFC 7240). The same request gets the same bytes, so that a link can continue a response.
+Most clients send `Accept-Encoding` even in a fast network, where compressing would slow them down,
+and a server behind a proxy cannot measure bandwidth. So the client has to ask: `Prefer: compressed`
+(RFC 7240). The same request gets the same bytes, so that the viewer of a link can resume a
+response.
 """
 
 import re
@@ -23,12 +24,15 @@ else:
     from backports import zstd
 
 SAMPLE_BYTES = 16 * 1024
-"""The sample from the middle of the first piece that shows whether the data is compressible."""
+"""Size of the sample, from the middle of the first piece, that shows whether data compresses."""
 
 WORTH_SHARE = 0.9
 
 Encoder = Callable[[bytes, bool], bytes]
-"""Takes a piece, and whether it is the last one. Returns all that is needed to decode it."""
+"""Compresses one piece, given the piece and whether it is the last one.
+
+It returns all the bytes that the client needs to decode that piece.
+"""
 
 
 def _zstd() -> Encoder:

@@ -12,7 +12,7 @@ from meshpacs.common.logger import log
 
 
 def error_json(error: MeshError) -> dict[str, str]:
-    """Return what is wrong, and the remedy."""
+    """Return an error's description and remedy as JSON."""
     return {"what": error.what, "mend": error.mend}
 
 

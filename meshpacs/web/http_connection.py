@@ -20,7 +20,7 @@ import trio
 from anyio.streams.tls import TLSAttribute
 
 SEND_BYTES = 256 * 1024
-"""Bytes that a client must take within `send_s`: a connection of 35 kbit/s does so in 60 s."""
+"""Bytes that a client must read within `send_s`: a connection of 35 kbit/s does so in 60 s."""
 
 RECEIVE_BYTES = 64 * 1024
 
@@ -31,10 +31,10 @@ WRITES_PER_TURN = 8
 """Writes after which other tasks run, even if the client takes everything at once."""
 
 TURN_S = 0.1
-"""Seconds until a thread is given back, so that any number of responses share a few threads."""
+"""Seconds after which a response gives up its thread, so that many can share a few threads."""
 
 WAIT_S = 0.02
-"""Seconds that a thread waits for its client. The event loop waits for slower ones."""
+"""Seconds that a thread waits for its client. For slower clients, the event loop waits instead."""
 
 THREAD_BODY = "meshpacs.thread_body"
 """An ASGI extension, and the type of its message, whose `body` is a `ThreadBody`."""
@@ -108,7 +108,7 @@ class HttpConnection(anyio.abc.ByteStream):
         return data
 
     def _decrypt(self, tls: ssl.SSLObject, received: bytes, max_bytes: int) -> bytes | None:
-        """The next bytes of the client; None if more must be received."""
+        """The next decrypted bytes from the client; None if more must be received first."""
         with self._lock:
             if self._outgoing.pending > SEND_BYTES:  # TLS's own answers go with the next write
                 raise anyio.BrokenResourceError
@@ -140,7 +140,11 @@ class HttpConnection(anyio.abc.ByteStream):
                 await self._write(data)
 
     async def send_body(self, body: ThreadBody) -> None:
-        """Let threads send a body. Raises what its blocks raise, and closes the connection then."""
+        """Let threads send a body.
+
+        If reading its blocks raises an exception, the connection is closed and the exception is
+        passed on.
+        """
         turn = partial(self._turn, self._encrypted(body.blocks))
         try:
             while (left := await body.in_thread(turn)) is not None:
@@ -150,7 +154,10 @@ class HttpConnection(anyio.abc.ByteStream):
             raise
 
     def _turn(self, blocks: Iterator[memoryview]) -> memoryview | None:
-        """Send in a thread. Returns the rest of the last block; None if there are no more."""
+        """Send blocks for at most one turn; runs in a thread.
+
+        Returns the unsent rest of the current block, or None when all blocks are sent.
+        """
         until_s = monotonic() + TURN_S
         for block in blocks:
             left = block
@@ -181,7 +188,7 @@ class HttpConnection(anyio.abc.ByteStream):
             return memoryview(self._outgoing.read())
 
     def _write_nowait(self, data: memoryview) -> memoryview:
-        """Write what the system takes at once, and return the rest."""
+        """Write as many bytes as the socket takes without blocking, and return the rest."""
         try:
             with self._lock:
                 return data[self._socket.send(data) :]

@@ -65,7 +65,7 @@ def prepare_listeners(home: Home, config: Config, host: str = "") -> None:
 
 
 def unusable_addresses(config: Config) -> Iterator[LocalFault]:
-    """Why a node that is not running could not listen on its addresses now."""
+    """The reasons why a stopped node could not listen on its addresses if it started now."""
     if config.web_listen == WEB_LISTEN:  # the node takes another port if this one is in use
         config = replace(config, web_listen="")
     for addresses in _addresses(config):
@@ -102,7 +102,9 @@ def _port(address: str) -> int:
 
 
 def _check_address(address: str, *, is_own: bool) -> None:
-    """Check that a server could listen on an address. `is_own`: this node may use its port now.
+    """Check that a server could listen on an address.
+
+    `is_own` means that this node may be using the port already, which is then not an error.
 
     Raises:
         LocalFault: it could not.

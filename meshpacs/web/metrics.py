@@ -147,7 +147,10 @@ def _members(peers: Iterable[PeerView]) -> Iterator[Gauge]:
 
 
 def _popular(studies: Sequence[PopularStudyView]) -> Iterator[Gauge]:
-    """The most used own studies. Their label is their rank, as a UID leads to a patient."""
+    """The most used studies that this clinic owns.
+
+    They are labelled by rank, because a UID could identify a patient.
+    """
     prefix, rank = "meshpacs_popular_study", ("rank",)
     demand = Gauge(f"{prefix}_demand", "Clinics that use it, by age", labels=rank)
     copies = Gauge(f"{prefix}_copies", "The owner's and leased ones", labels=rank)

@@ -10,7 +10,7 @@ PUBLIC_URL = "meshpacs.public_url"
 """Key in a request's ASGI scope: the setting `web.public_url`, if there is one."""
 
 PROXY = "meshpacs.proxy"
-"""Key in a request's ASGI scope: the address of the proxy, if `client` is that of its client."""
+"""Key in a request's ASGI scope: the proxy's address, if `client` was set to the real client."""
 
 
 class ReverseProxies:
@@ -31,7 +31,7 @@ class ReverseProxies:
         peer = _address(scope["client"][0]) if forwarded and scope.get("client") else None
         if peer is None or not (peer.is_loopback or self._is_trusted(peer)):
             return scope
-        # Each proxy appends its caller. What stands before the first untrusted one may be forged.
+        # Each proxy appends its caller. Entries before the first untrusted one may be forged.
         client = peer
         for text in reversed(b",".join(forwarded).decode("latin-1").split(",")):
             if (address := _address(text)) is None:

@@ -1,4 +1,4 @@
-"""Removes users, second factors and tokens again that a restore has brought back."""
+"""Removes deleted users, second factors and tokens again after a restore has brought them back."""
 
 import trio
 
@@ -10,7 +10,10 @@ from meshpacs.web.users import change_user, read_users, remove_user
 
 
 async def keep_removed(node: NodeService) -> None:
-    """Apply the removals that this node has signed: now, and when members return some."""
+    """Apply the removals of credentials that this node has signed.
+
+    This happens now, and again whenever other members return such removals to this node.
+    """
     home, is_removed = node.context.home, node.access_changes.is_removed
 
     def remove_again() -> None:

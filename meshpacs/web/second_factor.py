@@ -1,4 +1,4 @@
-"""One-time codes of authenticator apps (TOTP, RFC 6238), and browsers that need none for a while.
+"""One-time codes of authenticator apps (TOTP, RFC 6238), and remembered browsers that skip them.
 
 SHA-1, six digits and 30 seconds are the only parameters that all common apps support.
 """
@@ -16,7 +16,7 @@ REMEMBER_S = 30 * 24 * 3600
 
 
 def key_from(secret: str) -> str:
-    """A key of 160 bits (RFC 4226 4) in base 32, made of a random text."""
+    """A key of 160 bits (RFC 4226 4) in base 32, derived from a random text."""
     return b32encode(hashlib.sha256(f"totp {secret}".encode()).digest()[:20]).decode()
 
 

@@ -163,9 +163,9 @@ class _Server:
             connection.close()
 
     async def _begin(self, sock: socket.socket, connection: HttpConnection) -> ASGIApp | None:
-        """Start TLS if the caller does, and choose its application.
+        """Start TLS if the client does, and choose the application for the connection.
 
-        None if there is no certificate, or the caller fails.
+        Returns None if there is no certificate, or if the connection or handshake fails.
         """
         try:
             is_local = is_loopback(sock.getpeername()[0])
@@ -207,7 +207,7 @@ class _Requests(TCPServer):
         self._body: ThreadBody | None = None
         self.send_lock = anyio.Lock(fast_acquire=True)
         self._idle_until_s = trio.current_time() + config.keep_alive_timeout
-        """Infinite during a request."""
+        """When the idle connection is closed; infinite during a request."""
 
     async def _idle_timeout(self) -> None:
         """Close an idle connection. anycorn would start a task for that after each request."""
@@ -266,7 +266,10 @@ class _NoFile:
 
 
 async def _if_for_this_host(app: ASGIApp, scope: Scope, receive: Receive, send: Send) -> None:
-    """Serve a browser or a proxy on this host. A forwarded port brings other clients."""
+    """Serve a plain HTTP request only if it is from a browser or a proxy on this host.
+
+    Other clients can arrive on loopback through a forwarded port, and are sent to HTTPS.
+    """
     headers = Headers(scope=scope)
     host = re.sub(r":[0-9]*$", "", headers.get("host", "")).strip("[]")
     is_private = is_loopback(host) or "x-forwarded-proto" in headers or "x-forwarded-for" in headers

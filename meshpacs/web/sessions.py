@@ -38,7 +38,7 @@ class Session(Mutable):
     _kept: OrderedDict[str, object] = field(default_factory=OrderedDict)
 
     def keep(self, value: object) -> str:
-        """Remember a value, such as a search, and return a name for addresses."""
+        """Remember a value, such as a search, and return a random name that URLs can refer to."""
         name = secrets.token_urlsafe(9)
         self._kept[name] = value
         while len(self._kept) > MAX_KEPT_VALUES:

@@ -20,7 +20,7 @@ from meshpacs.web.sessions import Sessions
 DEFAULTS = {"web": WEB_LISTEN, "mesh": MESH_LISTEN, "http": HTTP_LISTEN, "dicom": DICOM_LISTEN}
 
 PORTS_TRIED = 20
-"""Consecutive ports that are tried from a default one, before the system chooses any."""
+"""Consecutive ports to try, starting at the default, before the system may choose any port."""
 
 
 async def serve_setup(home: Home, show: Callable[[str], None]) -> tuple[Sessions, int]:

@@ -140,7 +140,7 @@ class TokenFile:
         return self._tokens.now.get(_digest(text))
 
     def problems(self) -> Iterator[Problem]:
-        """The notes for `meshpacs health`."""
+        """The notes for `meshpacs health` about tokens that have expired or will expire soon."""
         for token in self._tokens.now.values():
             if token.expires_us and token.expires_us < wall_us() + NOTICE_US:
                 yield Problem(

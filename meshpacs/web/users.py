@@ -27,10 +27,13 @@ MIN_PASSWORD_CHARACTERS = 10
 """NIST SP 800-63B asks for 8 at least. Failed attempts are delayed (`sessions.py`)."""
 
 MIN_GUESSES = 10**8
-"""The least that zxcvbn may estimate for a new password: its score 3."""
+"""The minimum guesses that zxcvbn must estimate for a new password: its score 3."""
 
 RATED_CHARACTERS = 72
-"""zxcvbn refuses longer texts, which would take it too long."""
+"""Only this many characters of a password are rated.
+
+It takes zxcvbn too long to rate longer texts, so it refuses them.
+"""
 
 TOKEN_PREFIX = "token "  # noqa: S105
 """Precedes the name of an API client in the audit log."""
@@ -47,7 +50,7 @@ class UserRole(StrEnum):
     """May also correct patients, and manage users, modalities and the mesh."""
 
     def includes(self, other: "UserRole") -> bool:
-        """Whether this role may do what the other one may."""
+        """Whether this role has all the rights of the other one."""
         roles = list(UserRole)
         return roles.index(self) >= roles.index(other)
 
@@ -59,7 +62,7 @@ class User(Frozen):
     """The password's argon2id digest, with salt and parameters."""
     created_us: int
     second_factor: bool = False
-    """Whether this user needs one, whatever `web.second_factor` says."""
+    """Whether this user needs a second factor, regardless of `web.second_factor`."""
     totp_key: str = ""
     """The key of the user's authenticator app; empty until its first code was typed."""
     totp_step: int = 0
@@ -73,7 +76,7 @@ class User(Frozen):
 
     @property
     def secrets(self) -> str:
-        """Changes with the password and with the second factor."""
+        """A value that changes whenever the password or the second factor does."""
         return self.password + self.totp_key
 
     @property
@@ -82,7 +85,10 @@ class User(Frozen):
         return f"factor {hashlib.sha256(self.totp_key.encode()).hexdigest()}"
 
     def factor_state(self, *, of_all: bool) -> Literal["none", "demanded", "active"]:
-        """`demanded` means that it is not set up yet. `of_all` is `web.second_factor`."""
+        """The state of the user's second factor; `demanded` means required but not set up yet.
+
+        `of_all` is the setting `web.second_factor`.
+        """
         return "active" if self.totp_key else "demanded" if self.second_factor or of_all else "none"
 
     @property
@@ -173,10 +179,10 @@ def change_user(
     reset_factor: bool = False,
     signs_as: str | None = None,
 ) -> User:
-    """Give a user another role or password, or demand, waive or reset the second factor.
+    """Give a user another role or password, or require, waive or reset the second factor.
 
-    With another password or second factor, the sessions end. `signs_as` gives the right to report
-    under this name, or takes it if it is empty.
+    A change of the password or the second factor ends the user's sessions. `signs_as` grants the
+    right to report under this name, or withdraws it if it is empty.
 
     Raises:
         LocalFault: there is no such user, or the password cannot be used.
@@ -218,9 +224,10 @@ def _with_signer_name(user: User, name: str) -> User:
 
 
 def use_code(file: Path, user: User, key: str, step: int) -> User | None:
-    """Note durably that a code of this key and time step is used up. The first one sets the key.
+    """Record durably that the code of this key and time step has been used.
 
-    Returns None if this or a later code was used before, or the user's secrets have changed.
+    The user's first code also sets the key. Returns None if this or a later code was used before,
+    or if the user's secrets have changed.
     """
     with _edited(file) as users:
         stored = _find(users, user.name)
@@ -235,7 +242,10 @@ def use_code(file: Path, user: User, key: str, step: int) -> User | None:
 
 @contextmanager
 def _edited(file: Path) -> Iterator[list[User]]:
-    """Give the list of users, and write it at the end. One process at a time can do that."""
+    """Yield the list of users for editing, and write it at the end.
+
+    The file is locked meanwhile.
+    """
     with _stored(file).locked() as document:
         users = list(document.users)
         yield users

@@ -1,7 +1,7 @@
-"""The OHIF viewer: takes its npm package into the node's home, and finds its files.
+"""The OHIF viewer: installs its npm package in the node's home, and finds its files.
 
-Files are stored compressed, as browsers take them. A running node uses a change at the next
-request.
+Files are stored compressed, as they are sent to browsers. A running node applies a change at the
+next request.
 """
 
 import gzip
@@ -52,9 +52,9 @@ class ViewerPackage(Frozen):
 
     version: str
     files: frozenset[str]
-    """Paths below its address."""
+    """The paths of the viewer's files, relative to its address."""
     sha512: str = ""
-    """Of its package. Releases up to 0.3.0 have not stored it."""
+    """The SHA-512 of the viewer's package. Releases up to 0.3.0 did not store it."""
 
     @property
     def was_tested(self) -> bool:
@@ -63,7 +63,7 @@ class ViewerPackage(Frozen):
 
 
 def add_viewer(folder: Path, package: Path | bytes, *, untried: bool = False) -> ViewerPackage:
-    """Put the viewer of an npm package into a home's `folder`, instead of the one that is there.
+    """Install the viewer of an npm package in a home's `folder`, replacing any that is there.
 
     Raises:
         LocalFault: this is no such package, or not the tested one and `untried` is false.
@@ -118,7 +118,7 @@ def unpack_viewer(file: BufferedIOBase, folder: Path, *, untried: bool = False) 
 
 
 def _examine(file: BufferedIOBase) -> ViewerPackage:
-    """The viewer in a file. Raises LocalFault, which says why there is none."""
+    """Describe the viewer in a package file. Raises LocalFault if it has none, with the reason."""
     if file.read(tarfile.BLOCKSIZE)[257:262] == b"ustar":  # the mark of an uncompressed tar file
         raise LocalFault(
             "The file has been unpacked, as some browsers do after a download.", KEEP_PACKED
@@ -207,12 +207,16 @@ class ViewerFiles:
 
     @property
     def bundled(self) -> ViewerPackage | None:
-        """The viewer that has come with meshpacs."""
+        """The viewer that is bundled with meshpacs."""
         return self._bundled.now
 
     @property
     def uses_bundled(self) -> bool:
-        """Only an untested viewer, which somebody has chosen, outlasts an update of meshpacs."""
+        """Whether the bundled viewer is served rather than the one in the home.
+
+        The home's viewer is preferred only if it is untested: somebody has chosen it deliberately,
+        so it survives an update of meshpacs.
+        """
         own = self.own
         return self.bundled is not None and (own is None or own.was_tested)
 

@@ -168,7 +168,7 @@ def _schema(media_type: str) -> Json:
 
 
 def _names(path: str) -> list[str]:
-    """The names in braces of a path."""
+    """The names of the parameters in a path, which are written in braces."""
     return re.findall(r"\{(\w+)", path)
 
 

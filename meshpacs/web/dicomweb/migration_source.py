@@ -33,10 +33,10 @@ T = TypeVar("T")
 CONNECT_S = 10.0
 
 SILENCE_S = 300.0
-"""Seconds without data. An archive may be fetching from tapes."""
+"""Seconds to wait for data. The wait is long because an archive may be reading from tape."""
 
 PAGES = (1000, 200, 100, 50, 10, 1)
-"""Matches that are requested at once. A source that refuses a number is asked for the next."""
+"""The page sizes to request, largest first. If a source refuses one, the next is tried."""
 
 AS_STORED = 'multipart/related; type="application/dicom"; transfer-syntax=*'
 
@@ -66,7 +66,7 @@ class WebSource:
 
 class _Session:
     def __init__(self, settings: Settings, tls: ssl.SSLContext | None, pages: list[int]) -> None:
-        """`pages` are those that the source has not refused. Its sessions share the list."""
+        """`pages` are the page sizes that the source has not refused; its sessions share them."""
         self._pages = pages
         self._address = urlsplit(settings.source)
         self._tls = tls
@@ -80,7 +80,7 @@ class _Session:
         self._socket: socket.socket | None = None
         self._response: HTTPResponse | None = None
         self._largest_page: dict[tuple[Level, int], int] = {}
-        """The most matches in a page, by level and requested number."""
+        """The most matches that a page has had, by level and requested page size."""
         self._follows_offset = False
 
     def close(self) -> None:
@@ -187,7 +187,10 @@ class _Session:
     async def _get_page(
         self, path: str, query: list[tuple[str, str]], offset: int, pages: list[int]
     ) -> HTTPResponse:
-        """Request the largest of `pages` that the source accepts, and remove the larger ones."""
+        """Request a page with the largest size in `pages` that the source accepts.
+
+        The larger sizes, which it refused, are removed from `pages`.
+        """
         refusals: list[HTTPResponse] = []
         for size in pages:
             paging = [("limit", str(size)), *([("offset", str(offset))] if offset else [])]

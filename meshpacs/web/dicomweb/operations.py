@@ -9,7 +9,7 @@ from starlette.types import ASGIApp
 from meshpacs.common.structs import Frozen
 
 Endpoint = Callable[[Any, Request], Awaitable[ASGIApp]]
-"""Gets the node or a collection, and a request; returns its answer. Raises `MeshError`."""
+"""Answers a request, given the node or a collection and the request. Raises `MeshError`."""
 
 DICOM = "application/dicom"
 DICOM_JSON = "application/dicom+json"
@@ -21,7 +21,7 @@ class Parameter(Frozen):
 
     name: str
     what: str
-    """Its description, as a sentence."""
+    """The parameter's description, as a sentence."""
     type: str = "string"
     """The parameter's type, as in JSON Schema."""
 

@@ -20,7 +20,7 @@ from meshpacs.web.dicomweb.http.responses import no_holder
 from meshpacs.web.dicomweb.operations import Endpoint, Operation
 
 PERSON = "meshpacs.person"
-"""Key in a request's ASGI scope: the `Person` whose studies alone are searched."""
+"""Key in a request's ASGI scope: the `Person` to whose studies the search is restricted."""
 
 
 def patient_operations(operations: Iterable[Operation]) -> Iterator[Operation]:
@@ -53,7 +53,7 @@ async def _answer(endpoint: Endpoint, node: NodeService, request: Request) -> AS
 
 
 def person_in(request: Request) -> Person | None:
-    """The person whose studies alone are searched; None for all studies."""
+    """The person to whose studies a request is restricted; None if it covers all studies."""
     person = request.scope.get(PERSON)
     assert person is None or isinstance(person, Person)
     return person

@@ -54,7 +54,7 @@ EVENTS = "/subscribers/{aetitle}"
 
 
 def ups_operations() -> Iterator[Operation]:
-    """The rows of the table in `app.py`."""
+    """The operations of UPS-RS, for the table in `app.py`."""
     search = (Parameter("limit", "Most work items.", "integer"),
               Parameter("offset", "Work items to leave out.", "integer"), ACCEPT)  # fmt: skip
     yield Operation(

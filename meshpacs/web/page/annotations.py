@@ -1,6 +1,6 @@
-"""Reads presentation states (PS3.3 A.33) for the viewer: their annotations, and how images look.
+"""Reads presentation states (PS3.3 A.33) for the viewer: annotations and display settings.
 
-An object with odd attributes is left out, and the others are still drawn.
+An object with malformed attributes is left out, and the others are still drawn.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -24,7 +24,7 @@ Item = Mapping[str, Any]
 """A data set or an item of a sequence in the DICOM JSON model. Another clinic may have sent it."""
 
 Reference = tuple[str, list[int]]
-"""An image with its frames; none: all frames."""
+"""An image and its referenced frames; an empty list means all frames."""
 
 Point = tuple[float, float]
 """Column and row in an image; 0, 0 is its upper left corner."""
@@ -70,10 +70,10 @@ LONGEST_NAME = 64
 
 
 def read_states(documents: Iterable[bytes], is_shown: Callable[[str, str], bool]) -> Json:
-    """The annotations and looks of presentation states, the newest first.
+    """The annotations and display settings of presentation states, the newest first.
 
-    `documents` are their metadata. `is_shown` says of a state and an image, by their SOP Instance
-    UIDs, whether the image is there and of the same patient.
+    `documents` are their metadata. `is_shown` takes the SOP Instance UIDs of a state and an image,
+    and returns whether the image is available and of the same patient.
     """
     states, size = [], 0
     parsed = [msgspec.json.decode(document) for document in documents]
@@ -111,7 +111,7 @@ def describe_state(state: Item) -> Json:
 def annotations_in(state: Item, is_shown: Callable[[str], bool]) -> Iterator[Json]:
     """The annotations of a presentation state, each on one image.
 
-    `is_shown` says of an image whether annotations on it are wanted.
+    `is_shown` returns whether annotations on an image are wanted.
     """
     everywhere, areas = _images_of(state), _displayed_areas(state)
     for annotation in _items(state, "GraphicAnnotationSequence"):
@@ -125,7 +125,11 @@ def annotations_in(state: Item, is_shown: Callable[[str], bool]) -> Iterator[Jso
 
 
 def looks_in(state: Item, is_shown: Callable[[str], bool]) -> Iterator[Json]:
-    """How a presentation state shows its images: for each window, and then for all other images."""
+    """The display settings that a presentation state gives its images.
+
+    There is one entry for each window and, unless meshpacs wrote the state, a last one for all
+    other images.
+    """
     everywhere = _images_of(state)
     # Saving a measurement must not undo the rotation or the shutter of an older state.
     own = {"only_window": True} if _text(state, "Manufacturer") == MANUFACTURER else {}
@@ -159,7 +163,10 @@ class _Area(Frozen):
 
     columns: Point
     rows: Point
-    """`columns` and `rows`: first and last as displayed, so reversed if the image is mirrored."""
+    """`columns` and `rows` each hold the first and the last in display order.
+
+    They are reversed if the image is mirrored.
+    """
     is_turned: bool
     """Whether the columns of the image are displayed as rows."""
 
@@ -204,7 +211,11 @@ def _graphic(graphic: Item, area: _Area | None, **where: Any) -> Iterator[Json]:
 
 
 def _text_object(item: Item, area: _Area | None, **where: Any) -> Iterator[Json]:
-    """A text at its bounding box, which a line may connect with its anchor, or at the anchor."""
+    """The annotations for a text object.
+
+    The text is placed in its bounding box, which a line may connect to its anchor point. Without a
+    box, it is placed at the anchor point.
+    """
     text = "\n".join(_text(item, "UnformattedTextValue")[:LONGEST_TEXT].splitlines())
     anchor = _points(item, "AnchorPoint", "AnchorPointAnnotationUnits", area)[:1]
     corners = [
@@ -228,7 +239,10 @@ def _text_object(item: Item, area: _Area | None, **where: Any) -> Iterator[Json]
 
 
 def _points(item: Item, keyword: str, units: str, area: _Area | None) -> list[Point]:
-    """Points in pixels of the image; none if they are odd, or in other units (PS3.3 C.10.5.1.1)."""
+    """Points in pixels of the image (PS3.3 C.10.5.1.1).
+
+    Empty if the points are malformed, or in unsupported units.
+    """
     numbers = _numbers(item, keyword)
     points = [*zip(numbers[::2], numbers[1::2], strict=False)]
     named = _text(item, units)
@@ -265,13 +279,13 @@ def _items(item: Item, keyword: str) -> list[Item]:
 
 
 def _text(item: Item, keyword: str) -> str:
-    """The first value; empty if it is no text."""
+    """The first value of an attribute; empty if it is not a string."""
     value = next(iter(_values(item, keyword)), None)
     return value.strip() if isinstance(value, str) else ""
 
 
 def _numbers(item: Item, keyword: str) -> list[float]:
-    """All values; empty if one of them is no number."""
+    """All values of an attribute; empty if one of them is not a number."""
     values = _values(item, keyword)
     are_numbers = all(isinstance(each, int | float) and abs(each) < LARGEST for each in values)
     return values if are_numbers else []

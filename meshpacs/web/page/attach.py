@@ -22,7 +22,7 @@ class AttachViews(Views):
 
     @get("/attach/{study}", UserRole.STAFF)
     async def show(self, request: Request) -> Response:
-        """The form, with the patient and study that an attachment gets.
+        """Show the form, with the patient and the study that the attachment will belong to.
 
         With `to=scheduled`, `study` is the key of a scheduled examination.
         """
@@ -45,7 +45,10 @@ class AttachViews(Views):
 
     @post("/attach/{study}", UserRole.STAFF)
     async def attach(self, request: Request) -> Response:
-        """Store the file that is the body. Its title is a header, which proxies do not log."""
+        """Store the request's body as an attachment.
+
+        The title comes in a header, because proxies do not log headers.
+        """
         node, content = self._node, await read_attachment(request)
         name, to = request.path_params["study"], request.query_params.get("to")
         attached = await node.attachments.attach(

@@ -40,11 +40,11 @@ ROWS_AT_ONCE = 2000
 """Entries of an export that are written together."""
 
 EVENTS = {event.value[1]: event.name.lower() for event in Event if event is not Event.PREFETCHED}
-"""The name of each event's text."""
+"""The key of each event's text in the page's catalogue, by the event's wording in the log."""
 
 
 class KeptFilter(Frozen):
-    """A filter in a session: a Patient ID must not be in an address."""
+    """A filter that is kept in the session, because a Patient ID must not appear in a URL."""
 
     fields: Mapping[str, str]
     wanted: AuditFilter
@@ -90,7 +90,7 @@ class AuditViews(Views):
 
     @get("/patients/{study}/accesses", UserRole.ADMINISTRATOR)
     async def of_patient(self, request: Request) -> Response:
-        """Who has read one person's studies that this clinic owns, at any clinic."""
+        """Show who, at any clinic, has read the studies of one person that this clinic owns."""
         node, texts = self._node, texts_of(request)
         person = await node.patients.person_of(request.path_params["study"])
         studies = {}
@@ -132,7 +132,10 @@ class AuditViews(Views):
 
     @get("/settings/audit.csv", UserRole.ADMINISTRATOR)
     async def export(self, request: Request) -> Response:
-        """All entries that pass the filter. The export is audited itself."""
+        """Export all entries that pass the filter.
+
+        The export is itself recorded in the audit log.
+        """
         wanted = _filter_of(request).wanted
         entries = await self._node.audit.newest(wanted)
         self._node.audit.note(Event.ASKED, wanted.study_uid, detail="exported as CSV")
@@ -162,7 +165,7 @@ def _filter_of(request: Request) -> KeptFilter:
 
 
 def _midnight(day: str, days_later: int) -> Micros:
-    """The beginning of a day by this host's clock; 0 for none."""
+    """The beginning of a day, plus `days_later`, by this host's clock; 0 if `day` is empty."""
     if not (day := day_in(day)):
         return 0
     midnight = datetime.combine(date.fromisoformat(day), time())

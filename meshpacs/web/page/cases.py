@@ -52,5 +52,5 @@ class CaseViews(Views):
 
 
 def frame_in(text: str) -> int:
-    """The number of a frame; the first if there is none."""
+    """Parse a frame number; 1 if the text is not a number."""
     return int(text[:9]) if text.isdecimal() else 1

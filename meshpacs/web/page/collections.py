@@ -78,7 +78,7 @@ class CollectionViews(Views):
 
     @post("/collections/{name}/labels", UserRole.STAFF)
     async def label(self, request: Request) -> Response:
-        """Give series a label. If all of them have it, take it from them."""
+        """Add a label to the selected series. If all of them already have it, remove it instead."""
         studies, datasets = open_collection(self._node, request), self._node.datasets
         form = await read_form(request)
         key, value = parse_label(form.get("set", ""))

@@ -1,7 +1,7 @@
-"""Lists a study between the press of the mouse button and the loaded page.
+"""Lists a study's instances early, from the press of the mouse button until the page has loaded.
 
 That time is enough for a long list, or several round trips. A press may not become a click, so no
-image is requested before the page is.
+image is requested until the browser has requested the page.
 """
 
 from collections.abc import Awaitable, Callable

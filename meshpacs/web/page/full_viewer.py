@@ -1,7 +1,8 @@
-"""The full viewer: OHIF as its makers have built it, at `/viewer`.
+"""The full viewer: an unmodified build of OHIF, at `/viewer`.
 
-It loads its files from `/`, so they are served there; below a proxy's path, that path is written
-into them. Only they may evaluate scripts, which the viewer's decoder of JPEG 2000 needs.
+It loads its files from `/`, so they are served there. Behind a proxy with a path prefix, that
+prefix is written into the files. Only these files may evaluate scripts, which the viewer's JPEG
+2000 decoder needs.
 """
 
 import gzip
@@ -73,7 +74,10 @@ class FullViewer(Views):
 
     @post("/settings/viewer", UserRole.ADMINISTRATOR)
     async def add(self, request: Request) -> Response:
-        """Take the package that is the body, but only the tested one: its scripts act as users."""
+        """Install the viewer package in the request's body.
+
+        Only the tested package is accepted, because its scripts run with the rights of the users.
+        """
         package = await read_upload(request, MAX_VIEWER_UPLOAD_BYTES, _too_large)
         added = await trio.to_thread.run_sync(add_viewer, self._node.context.home.viewer, package)
         return JSONResponse({"version": added.version}, headers=HEADERS)
@@ -86,7 +90,7 @@ class FullViewer(Views):
     @get("/viewer")
     @get("/viewer/{path:path}")
     async def index(self, request: Request) -> Response:
-        """The page of the viewer, also for addresses that its scripts make."""
+        """Serve the viewer's `index.html`, including at the URLs that its scripts generate."""
         file = self._writer.viewer_files.find("index.html")
         if file is None:
             raise LocalFault(
@@ -157,7 +161,7 @@ def _root(request: Request) -> bytes:
 
 
 def _read(file: Path, root: bytes) -> bytes:
-    """The content of a compressed file, which then refers to `root` instead of `/`."""
+    """The content of a compressed file, with its references to `/` replaced by `root`."""
     content = gzip.decompress(file.read_bytes())
     for reference in ROOTS.get(Path(file.stem).suffix, ()):
         content = content.replace(reference, reference[:-1] + root)

@@ -1,7 +1,7 @@
 """Links from the practice's software: IHE Invoke Image Display (RAD-106), and GDT's 6311.
 
-Their addresses contain patient data, as the standard has it. So the browser is sent on at once, to
-an address that only names the request.
+Their addresses contain patient data, as the standard requires. So the browser is redirected at once
+to an address that only names the request.
 """
 
 import re
@@ -57,11 +57,11 @@ class ImageDisplay(Views):
         self._gdt = gdt
         self._patients = writer.node.patients
         self._asked: OrderedDict[str, Asked] = OrderedDict()
-        """The last requests, since the user may have to sign in first."""
+        """The recent requests, which are kept because the user may have to sign in first."""
 
     @get("/IHEInvokeImageDisplay", role=None)
     async def remember(self, request: Request) -> Response:
-        """Take a link, and send the browser to an address without patient data."""
+        """Remember a link's request, and redirect the browser to a URL without patient data."""
         if len(request.url.query) > MAX_ADDRESS_BYTES:
             raise LocalFault("The address is too long.", "Ask for fewer studies.")
         asked: dict[str, str] = {}
@@ -72,7 +72,10 @@ class ImageDisplay(Views):
 
     @get("/gdt/show", role=None)
     async def remember_gdt(self, request: Request) -> Response:
-        """Take the GDT request to show before the sign-in, during which another may arrive."""
+        """Remember the pending GDT request to show a patient, and redirect the browser.
+
+        This happens before the sign-in, because another request may arrive in the meantime.
+        """
         if self._gdt is None or not self._node.context.config.config.gdt_folder:
             raise LocalFault(
                 "GDT is turned off.", "An administrator can change that under Settings."
@@ -191,7 +194,7 @@ def _filtered(studies: Sequence[Match], asked: Asked) -> list[Match]:
 
 
 def _bound(asked: Asked, name: str, fill: str) -> str:
-    """A time of XML Schema or DICOM as local YYYYMMDDHHMMSS; `fill` stands for missing digits."""
+    """Convert an XML Schema or DICOM time to local YYYYMMDDHHMMSS, padded with `fill`."""
     # A plus that is not escaped has become a blank.
     text = re.sub(r"(T\S+) (?=\d)", r"\1+", asked.get(name, ""))
     try:

@@ -74,7 +74,7 @@ class Images(Views):
 
     @get("/images/{study}")
     async def show(self, request: Request) -> Response:
-        """The view without its images."""
+        """Show the quick look's page. Its images are loaded separately."""
         studies = [check_uid(uid) for uid in (request.path_params["study"], *priors_of(request))]
         for uid in studies:
             await self._prepare(uid)
@@ -83,7 +83,7 @@ class Images(Views):
 
     @post("/images/{study}/prepare")
     async def prepare(self, request: Request) -> Response:
-        """The user has pressed the mouse button on a link to the study."""
+        """Start listing a study as soon as the user presses the mouse button on a link to it."""
         study, texts = check_uid(request.path_params["study"]), texts_of(request)
 
         async def find() -> QueryResult:
@@ -104,7 +104,10 @@ class Images(Views):
 
     @get("/images/{study}/count")
     async def count(self, request: Request) -> Response:
-        """An open viewer asks this again and again, to notice images that arrive late."""
+        """Return the study's number of instances.
+
+        An open viewer polls this to notice images that arrive late.
+        """
         count = await self.count_instances(check_uid(request.path_params["study"]))
         return JSONResponse({"count": count}, headers=HEADERS)
 
@@ -117,10 +120,10 @@ class Images(Views):
 
     @get("/images/{study}/contents")
     async def contents(self, request: Request) -> ASGIApp:
-        """Stream a study's series: first by the quick answers, then by all.
+        """Stream a study's series: first from the clinics that answer quickly, then from all.
 
-        The annotations on its images follow, those in this archive at once. `later` in the query
-        says that the view was loaded earlier, or without this study.
+        The annotations on its images follow; those in this archive are sent at once. The query
+        parameter `later` says that the view was loaded earlier, or without this study.
         """
         study, texts = check_uid(request.path_params["study"]), texts_of(request)
         if "later" in request.query_params:
@@ -167,7 +170,7 @@ class Images(Views):
         return EventStream(work)
 
     async def _begin_viewing(self, study: str, contents: Json) -> None:
-        """Tell the node the order of the images, and with which one the viewer will begin."""
+        """Tell the node the order of the images, and which one the viewer will show first."""
         order = [each["uid"] for series in contents["series"] for each in series["instances"]]
         with suppress(MeshError):  # the request for the image reports the error
             await self._node.retrievals.begin_viewing(study, order, contents["first"])
@@ -315,13 +318,13 @@ class Images(Views):
 
 
 def priors_of(request: Request) -> list[str]:
-    """The studies that an address shows beside its own."""
+    """The UIDs of the studies to show beside the opened one, from the query parameter `with`."""
     priors = dict.fromkeys(request.query_params.getlist("with"))
     return [uid for uid in priors if uid not in ("", request.path_params["study"])][:MOST_PRIORS]
 
 
 def check_uid(uid: str) -> str:
-    """Refuse an address that names no study; it may be a patient's name."""
+    """Refuse a value in an address that is not a study's UID; it may be a patient's name."""
     if not is_uid(uid) or not any(map(str.isdigit, uid)):
         raise LocalFault("The address names no study.", "Open one from the list of studies.")
     return uid

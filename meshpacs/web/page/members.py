@@ -13,15 +13,18 @@ from meshpacs.web.page.view_base import Views, choice, get, post, read_form, red
 from meshpacs.web.users import UserRole
 
 EXPIRY_S = {"day": 24 * 3600, "three_days": 3 * 24 * 3600, "week": 7 * 24 * 3600}
-"""How long an invite may be valid, by the name of its text."""
+"""The choices for how long an invite is valid, by the key of their text."""
 
 
 class MemberViews(Views):
-    """Changes the mesh's members, which only a founder's node can."""
+    """Changes the mesh's members, which only a founder's node can do."""
 
     @post("/mesh/invite", UserRole.ADMINISTRATOR)
     async def invite(self, request: Request) -> Response:
-        """Make an invite, and show it as text and as a QR code, with how far it reaches."""
+        """Make an invite, and show it as text and as a QR code.
+
+        The page also says if its addresses work only on this host, or only in a private network.
+        """
         form, membership = await read_form(request), self._node.membership
         role = choice(Role, form.get("role", ""))
         expires_s = choice(EXPIRY_S.__getitem__, form.get("expires", ""))
@@ -39,7 +42,7 @@ class MemberViews(Views):
 
     @get("/mesh/revoke", UserRole.ADMINISTRATOR)
     async def ask(self, request: Request) -> Response:
-        """Show what would be lost with a member."""
+        """Ask for confirmation to remove a member, and show what the mesh would lose with it."""
         member = self._member(request.query_params.get("node", ""))
         view = await self._node.departures.retire(member, confirmed=False)
         is_member = view.node in self._node.context.roster.members()  # else it is suspended
@@ -57,7 +60,10 @@ class MemberViews(Views):
         return self._writer.page(request, "revoked.html", member=revoked)
 
     def _member(self, node: str) -> str:
-        """Accept only a whole id, and not a member that has another's id as its name."""
+        """Check that `node` is the full id of a member.
+
+        An abbreviation is refused, and so is a member whose name is another member's id.
+        """
         with suppress(LocalFault):
             if self._node.membership.find_member(node).hex() == node:
                 return node

@@ -35,7 +35,7 @@ class MeshViews(Views):
 
     @get("/mesh")
     async def show(self, request: Request) -> Response:
-        """The whole view."""
+        """Show the whole view "Mesh"."""
         values = await self._values(request)
         return self._writer.page(request, "mesh.html", expiries=EXPIRY_S, **values)
 
@@ -122,7 +122,7 @@ def own_clinic(texts: Texts, status: StatusView, copies: CopiesView) -> Clinic:
 def other_clinic(
     texts: Texts, peer: PeerView, member: CopyMemberView | None, history: MemberHistoryView | None
 ) -> Clinic:
-    """Another member, in words that need no knowledge of networks."""
+    """Describe another member, in words that need no knowledge of networks."""
     words = verdict = texts(f"verdicts.{peer.verdict}")
     if peer.since_us and peer.verdict not in (Verdict.AWAY, Verdict.RELAYED, Verdict.TOO_OLD):
         words = texts("mesh.since", verdict=verdict, time=texts.moment(peer.since_us))

@@ -27,16 +27,16 @@ class Clinic(Frozen):
     state: str
     """`on`, `idle`, `slow` or `off`, which is also the colour of its dot."""
     words: str
-    """Its state in words."""
+    """The member's state in words."""
     facts: tuple[tuple[str, str], ...]
-    """Names and values."""
+    """Details about the member, as pairs of label and value."""
     rates: str = ""
     """The speed of a running transfer with this node."""
     relays: tuple[str, ...] = ()
     """The names of the members through which it is reached."""
     verdict: str = ""
     finding: Problem | None = None
-    """Like `verdict`, only for a member that is not simply online."""
+    """The verdict as a `Problem`; None for a member that is simply online."""
 
 
 class Spot(Frozen):
@@ -70,7 +70,7 @@ class Drawing(Frozen):
 
 
 def draw(clinics: Sequence[Clinic], view: OverlayView | QueryPathView) -> Drawing | None:
-    """The overlay, or the path of a query over it. The first clinic is this one."""
+    """Lay out the overlay, or the path of a query over it. The first clinic is this node's."""
     if not 1 < len(clinics) <= MOST_DRAWN:
         return None
     spots = {each.node: _spot(each, place, len(clinics)) for place, each in enumerate(clinics)}

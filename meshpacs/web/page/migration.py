@@ -22,7 +22,7 @@ class MigrationViews(Views):
         error: MeshError | None = None,
         typed: Mapping[str, str] | None = None,
     ) -> Response:
-        """Show the state, and the form with the present settings or with what was typed."""
+        """Show the state, and the form with the current settings or with the typed values."""
         view = await self._node.migration.view()
         fields = typed or {
             "source": view.source,
@@ -37,13 +37,13 @@ class MigrationViews(Views):
 
     @get("/settings/migration/state", UserRole.ADMINISTRATOR)
     async def state(self, request: Request) -> Response:
-        """The part that shows the progress."""
+        """The part of the view that shows the progress."""
         view = await self._node.migration.view()
         return self._writer.page(request, "migration_state.html", view=view)
 
     @post("/settings/migration", UserRole.ADMINISTRATOR)
     async def change(self, request: Request) -> Response:
-        """Start, verify, stop or release."""
+        """Start, verify or stop the migration, or release its studies."""
         form, migration = await read_form(request), self._node.migration
         action = form.get("action")
         try:

@@ -30,12 +30,12 @@ class ModalityViews(Views):
 
     @get("/machines", UserRole.ADMINISTRATOR)
     async def show(self, request: Request) -> Response:
-        """List all AEs, and what to enter at them to reach this node."""
+        """List all AEs, and the settings that they need to reach this node."""
         return await self._page(request, "modalities.html", shared=self._node.delivery.shared())
 
     @get(LAST_STEP, UserRole.ADMINISTRATOR)
     async def first(self, request: Request) -> Response:
-        """The last step of `meshpacs setup`."""
+        """Show the last step of `meshpacs setup`, which connects the first modality."""
         founder = self._node.context.is_founder
         return await self._page(request, "setup_modality.html", step=Step.DONE, founder=founder)
 
@@ -67,7 +67,7 @@ class ModalityViews(Views):
 
     @post("/machines/approve", UserRole.ADMINISTRATOR)
     async def approve(self, request: Request) -> Response:
-        """List a caller that was refused, for its address only."""
+        """Add a caller that was refused to the AE registry, for its address only."""
         form = await read_form(request)
         title, host = form.get("title", ""), form.get("host", "")
         if not (services := tuple(form.get("services", "").split())):
@@ -78,7 +78,7 @@ class ModalityViews(Views):
 
     @post("/machines", UserRole.ADMINISTRATOR)
     async def add(self, request: Request) -> Response:
-        """List an AE."""
+        """Add an AE to the registry."""
         form = await read_form(request)
         services = tuple(
             service
@@ -137,7 +137,7 @@ class ModalityViews(Views):
 
 
 def _is_approved(caller: RecentCaller, aes: tuple[RemoteAe, ...]) -> bool:
-    """Whether the registry now allows what a caller was refused."""
+    """Whether the registry now allows the association or services that a caller was refused."""
     return (caller.rejected == "unlisted" or bool(caller.refused_services)) and any(
         (ae.title, ae.host) == (caller.title, caller.host)
         and set(caller.refused_services) <= set(ae.services)

@@ -17,16 +17,16 @@ FIELDS = ("name", "number", "birth_date", "sex")
 
 
 class PatientCorrectionViews(Views):
-    """Corrects one study, or all of the patient, as `meshpacs correct` does."""
+    """Corrects one study, or all studies of the patient, as `meshpacs correct` does."""
 
     @get("/patients/{study}/correct", UserRole.ADMINISTRATOR)
     async def show(self, request: Request) -> Response:
-        """Ask for the right values."""
+        """Show the form that asks for the correct values."""
         return await self._page(request, {}, None)
 
     @post("/patients/{study}/correct", UserRole.ADMINISTRATOR)
     async def correct(self, request: Request) -> Response:
-        """Show what will change; correct it after a user has seen that."""
+        """Preview the correction, or apply it once the user has confirmed the preview."""
         form = await read_form(request)
         typed = {name: form[name].strip() for name in FIELDS if form.get(name, "").strip()}
         values = typed_values(*(typed.get(name) for name in FIELDS))

@@ -30,7 +30,10 @@ class _Decided(Frozen):
 
 
 async def own_patient_id(node: NodeService, person: Person) -> PatientId | None:
-    """The Patient ID under which this clinic decides. Another clinic's may be somebody else's."""
+    """This clinic's own Patient ID for a person, under which it records its decisions.
+
+    Another clinic's Patient ID is never used, as it may belong to somebody else here.
+    """
     own = [each for each in person.numbers if each.issuer == (node.patients.own_issuer or None)]
     if await node.context.executor.read(node.ownership.owns, study_uid_of(person.study)):
         own.insert(0, person.numbers[0])
@@ -62,7 +65,7 @@ class PatientViews(Views):
 
     @post("/patients/{study}/unlink", UserRole.STAFF)
     async def unlink(self, request: Request) -> Response:
-        """Take back one `decision`, or all links of a Patient ID."""
+        """Undo one `decision`, or remove all links of a Patient ID."""
         form, by = await read_form(request), caller_of(request).name
         if "decision" in form:
             await self._patients.take_back(lambda each: str(each.at_us) == form["decision"], by)
@@ -72,7 +75,7 @@ class PatientViews(Views):
 
     @get("/patients/{study}")
     async def show(self, request: Request, found: tuple[PatientView, ...] = ()) -> Response:
-        """The patient, and who may be the same person."""
+        """Show the patient, and the other patients who may be the same person."""
         node, study = self._node, request.path_params["study"]
         timeline, names = await find_timeline(self._patients, study), node.names()
         person, asked = timeline.person, request.query_params

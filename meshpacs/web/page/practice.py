@@ -25,7 +25,7 @@ def senders(node: NodeService) -> Mapping[str, object]:
 
 
 class PracticeViews(Views):
-    """Does what `meshpacs practice` does."""
+    """Shows and handles the messages of practice software, as `meshpacs practice` does."""
 
     @get("/practice", UserRole.STAFF)
     async def show(self, request: Request, error: LocalFault | None = None) -> Response:
@@ -46,7 +46,10 @@ class PracticeViews(Views):
 
     @post("/practice", UserRole.STAFF)
     async def decide(self, request: Request) -> Response:
-        """The name of the pressed button is the action, and its value names the messages."""
+        """Confirm a proposed change, or retry or dismiss messages.
+
+        The name of the pressed button is the action, and its value names the messages.
+        """
         form = await read_form(request)
         try:
             if "confirm" in form:
@@ -72,7 +75,7 @@ class PracticeViews(Views):
 
     @get("/settings/practice/senders", UserRole.ADMINISTRATOR)
     async def recent_senders(self, request: Request) -> Response:
-        """The part of the settings that refreshes itself."""
+        """The list of recent senders in the settings, which refreshes itself."""
         values = senders(self._node)
         return self._writer.page(request, "practice_senders.html", status=200, **values)
 

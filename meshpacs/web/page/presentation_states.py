@@ -1,7 +1,7 @@
 """Writes annotations as Grayscale or Color Softcopy Presentation States (PS3.3 A.33.1, A.33.2).
 
-Other programs then show the annotations on the images. A presentation state also says how the
-images look, in the place of what they say themselves, so it repeats that.
+Other programs then show the annotations on the images. A presentation state overrides the images'
+own display attributes, so these are copied into it.
 """
 
 import math
@@ -67,7 +67,7 @@ class Mark(Frozen):
 
 
 class Author(Frozen):
-    """Who stores annotations, and what the UIDs of their presentation states derive from."""
+    """The author of stored annotations, and the texts from which their UIDs are derived."""
 
     name: str
     series: str
@@ -94,16 +94,17 @@ HEAD_PART, HEAD_ANGLE = 0.2, 0.45
 
 
 def series_of_link(link: str) -> str:
-    """The Series Instance UID of all presentation states that come by a link."""
+    """The Series Instance UID of all presentation states that visitors of a link store."""
     return uid_from(link)
 
 
 def presentation_states(
     images: Iterable[Dataset], annotations: Sequence[Mark], author: Author, now: datetime
 ) -> list[Dataset]:
-    """Presentation states of one series. Images with other grey values need one of their own.
+    """Build the presentation states for annotations, all in one series.
 
-    `images` are the attributes of the annotated images.
+    Images with different greyscale transformations need separate states. `images` are the
+    attributes of the annotated images.
     """
     of_image: dict[str, list[Mark]] = {}
     for annotation in annotations:
@@ -229,7 +230,7 @@ def _presentation_state(
 
 
 def _plain(text: str, without: str = "") -> str:
-    """A text without control characters and those that have a meaning in its VR."""
+    """A text without control characters, and without characters that are special in its VR."""
     return "".join(c if c.isprintable() and c not in without else " " for c in text).strip()
 
 
@@ -243,7 +244,7 @@ def _reference(image: Dataset, frame: int = 0) -> Dataset:
 
 
 def _displayed_area(image: Dataset, frame: int) -> Dataset:
-    """The whole image, with pixels of the shape that they have."""
+    """A Displayed Area item that selects the whole image, with the image's pixel aspect ratio."""
     spacing = _find(image, frame, "PixelSpacing") or image.get("ImagerPixelSpacing")
     height, width = spacing or image.get("PixelAspectRatio") or (1, 1)
     return _item(
@@ -318,7 +319,7 @@ def _axes(corner: Point, opposite: Point) -> list[Point]:
 
 
 def _head(tail: Point, tip: Point) -> list[Point]:
-    """The rest of a line that has drawn an arrow from its tail to its tip."""
+    """The points that draw an arrow's head, continuing a polyline that ends at the tip."""
     x, y = tail[0] - tip[0], tail[1] - tip[1]
     length, direction = HEAD_PART * math.hypot(x, y), math.atan2(y, x)
     one, other = (

@@ -55,7 +55,10 @@ class PrivacyViews(Views):
 
     @get("/privacy/patient/{study}", UserRole.ADMINISTRATOR)
     async def patient(self, request: Request) -> Response:
-        """The address names a study, as it must not name a patient."""
+        """Show a patient's restrictions and opt-outs.
+
+        The address identifies the patient by a study, because it must not contain patient data.
+        """
         node, uid = self._node, _study_in(request)
         person = await node.patients.person_of(uid)
         own = await own_patient_id(node, person)
@@ -82,7 +85,7 @@ class PrivacyViews(Views):
 
     @post("/privacy/restrict", UserRole.ADMINISTRATOR)
     async def restrict(self, request: Request) -> Response:
-        """Restrict a patient or lift that, and show what the other clinics have done."""
+        """Restrict a patient or lift the restriction, and show how the other clinics responded."""
         form, restrictions = await read_form(request), self._node.restrictions
         change = restrictions.lift if "off" in form else restrictions.restrict
         view = await change(form.get("patient", "").strip())
@@ -92,7 +95,10 @@ class PrivacyViews(Views):
 
     @post("/privacy/consent", UserRole.STAFF)
     async def consent(self, request: Request) -> Response:
-        """Record or withdraw a consent, and return to a `study`'s patient or a `day`."""
+        """Record or withdraw a consent.
+
+        The user then returns to the patient of the form's `study`, or to the schedule of its `day`.
+        """
         form, consents = await read_form(request), self._node.consents
         study, day = quote(form.get("study", ""), safe=""), day_in(form.get("day", ""))
         back = f"/patients/{study}" if study else f"/scheduled?day={day}"
@@ -170,7 +176,7 @@ class PrivacyViews(Views):
         return redirect(request, back)
 
     async def _described(self, *uids: str) -> dict[str, dict[str, str]]:
-        """The attributes of studies by which a user knows them; none of an erased one."""
+        """The attributes by which a user recognises studies, by UID. Erased studies are missing."""
         keys = ["StudyInstanceUID=" + "\\".join(dict.fromkeys(uids)), *DESCRIBED]
         matches: tuple[Match, ...] = ()
         with suppress(MeshError):

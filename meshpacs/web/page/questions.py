@@ -26,7 +26,7 @@ from meshpacs.web.users import UserRole
 
 
 class QuestionViews(Views):
-    """Lets staff do what `meshpacs question` does."""
+    """Lets staff send and answer questions, as `meshpacs question` does."""
 
     @get("/questions", UserRole.STAFF)
     async def inbox(self, request: Request) -> Response:
@@ -38,7 +38,7 @@ class QuestionViews(Views):
 
     @get("/questions/count", UserRole.STAFF)
     async def count(self, _request: Request) -> Response:
-        """The number in the navigation."""
+        """The count of questions that the navigation bar shows."""
         return HTMLResponse(str(self._node.questions.count() or ""), headers=HEADERS)
 
     @get("/questions/new/{study}", UserRole.STAFF)
@@ -90,7 +90,10 @@ class QuestionViews(Views):
     async def show(
         self, request: Request, text: str = "", error: LocalFault | None = None
     ) -> Response:
-        """A question with its answers. With `part`, only its state, which opens nothing."""
+        """Show a question with its answers.
+
+        With `part`, show only its state, which does not open the question.
+        """
         questions, name = self._node.questions, request.path_params["question"]
         if "part" in request.query_params:
             question = await questions.view(name)

@@ -27,7 +27,7 @@ from meshpacs.web.page.view_base import HEADERS, Views, caller_of, get, post, te
 from meshpacs.web.users import User, UserRole, signer_name
 
 BODY_BYTES = 8 * MAX_REPORT_CHARACTERS
-"""JSON needs up to six bytes for a character."""
+"""Maximum size of an editor's request. JSON needs up to six bytes for a character."""
 
 Token = Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{1,32}\Z")]
 
@@ -42,7 +42,7 @@ class EditorBody(Frozen):
     key_images: KeyImages = ()
     revision: int = 0
     seen: tuple[str, ...] = ()
-    """The reports that its panel shows."""
+    """The signed reports that the editor's panel shows."""
 
 
 class ReportViews(Views):
@@ -70,7 +70,10 @@ class ReportViews(Views):
 
     @post("/images/{study}/reports/sign", UserRole.STAFF)
     async def sign(self, request: Request) -> Response:
-        """Sign the text that the user sees. Its draft goes, unless another tab has changed it."""
+        """Sign the text that the user sees.
+
+        Its draft is deleted, unless another tab has changed it.
+        """
         draft, seen = await self._read(request)
         report = await self._node.reports.sign(
             draft.study_uid,
@@ -99,7 +102,10 @@ class ReportViews(Views):
         return self._writer.callers.users.find(caller.name) if caller.session else None
 
     async def _read(self, request: Request) -> tuple[DraftView, tuple[str, ...]]:
-        """The draft in a request of a user with the right to report, and the reports seen."""
+        """Read the draft in a request, and the reports that the user has seen.
+
+        A user without the right to report is refused.
+        """
         signer_name(self._user(request))
         try:
             body = msgspec.json.decode(
@@ -107,7 +113,7 @@ class ReportViews(Views):
             )
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             raise LocalFault("The request has no form.", "Send it from the page.") from error
-        if body.user != caller_of(request).name:  # another one has signed in, in another tab
+        if body.user != caller_of(request).name:  # another user signed in from another tab
             raise LocalFault("You are not signed in.", "Sign in, and try again.")
         study = check_uid(request.path_params["study"])
         content = body.text, body.key_images, body.revision, body.editor
@@ -139,6 +145,6 @@ class ReportViews(Views):
 
 
 def _dated(texts: Texts, at_us: Micros) -> str:
-    """A time with its day, also if that is today."""
+    """Format a time with its date, even if that is today."""
     at = datetime.fromtimestamp(at_us / SECOND, UTC)
     return texts.day_time(*f"{at.astimezone():%Y%m%d %H%M}".split()) if at_us else ""

@@ -14,7 +14,7 @@ from meshpacs.web.users import UserRole
 
 
 class RequestViews(Views):
-    """The collections of which this clinic is a source, as `meshpacs collection` has them."""
+    """Shows the collections of which this clinic is a source, as `meshpacs collection` does."""
 
     @get("/requests", UserRole.ADMINISTRATOR)
     async def list(self, request: Request) -> Response:
@@ -61,7 +61,7 @@ class RequestViews(Views):
 
     @post("/privacy/opt-out", UserRole.ADMINISTRATOR)
     async def opt_out(self, request: Request) -> Response:
-        """Begin or end an opt-out; the view that has asked shows the result."""
+        """Begin or end a patient's opt-out, and return to the view with the form."""
         form = await read_form(request)
         patient, study = parse_patient_id(form.get("patient", "")), form.get("study", "")
         await self._node.collections.opt_out(patient, is_on="off" not in form)

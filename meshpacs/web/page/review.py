@@ -40,7 +40,7 @@ class ReviewViews(Views):
 
     @get("/reviews/{name}", UserRole.STAFF)
     async def show(self, request: Request) -> Response:
-        """More of a review's words and series than the embedding view shows."""
+        """Show more of a review's words and series than fit into the view that embeds it."""
         first = {each: _number(request.query_params.get(each, "0")) for each in ("word", "series")}
         return self._page(request, "review_more.html", view=await self._view(request), first=first)
 
@@ -76,7 +76,10 @@ class ReviewViews(Views):
 
     @post("/reviews/{name}", UserRole.STAFF)
     async def decide(self, request: Request) -> Response:
-        """Apply any form of the review. `shown` are the words whose boxes it had."""
+        """Apply the decisions in any of the review's forms.
+
+        The field `shown` lists the words for which the form had check boxes.
+        """
         name = await self._name(request)
         form = await read_form(request)
         values = partial(filled, form)
@@ -119,5 +122,5 @@ def _number(text: str) -> int:
 
 
 def _own_path(path: str) -> str:
-    """A path of this page, and never the address of another site."""
+    """The path if it belongs to this page, else `/studies`; never the address of another site."""
     return path if re.match(r"/\w", path) else "/studies"

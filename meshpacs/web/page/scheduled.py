@@ -41,7 +41,7 @@ from meshpacs.web.page.view_base import Views, get, post, read_form, redirect
 from meshpacs.web.users import UserRole
 
 PRIORS_SHOWN = 3
-"""Certain priors of an entry that are listed, and as many possible ones."""
+"""Maximum certain priors that are listed for an entry, and likewise possible priors."""
 
 DAYS_SHOWN = 7
 """Days with entries, from today on, that are offered."""
@@ -54,16 +54,16 @@ class _Row(Frozen):
     names: tuple[str, ...]
     referrer: str
     name: str
-    """Identifies it in addresses; empty if it is from a file of the worklist's folder."""
+    """Identifies the examination in URLs; empty if it is from a file in the worklist folder."""
     study_uid: str
-    """Its study, once that has images."""
+    """The UID of the examination's study, once that has images."""
     key: str
-    """Identifies it when a file is attached."""
+    """Identifies the examination when a file is attached to it."""
     attached: list[StudyRow]
     certain: list[StudyRow]
     possible: list[StudyRow]
     further: int
-    """Priors that are not listed."""
+    """The number of priors that are not listed."""
     state: State
     performed: list[PerformedView]
     has_entry: bool
@@ -82,7 +82,10 @@ class ScheduledViews(Views):
 
     @get("/scheduled")
     async def show(self, request: Request) -> Response:
-        """The steps of one `day`, from the one at `start`. Those without a date are in all days."""
+        """Show the scheduled steps of one `day`, beginning at index `start`.
+
+        Steps without a date appear on every day.
+        """
         today, asked = f"{datetime.now(UTC).astimezone():%Y%m%d}", request.query_params
         day = day_in(asked.get("day", "")).replace("-", "") or today
         start = int(asked["start"][:6]) if asked.get("start", "").isdecimal() else 0
@@ -165,7 +168,7 @@ class ScheduledViews(Views):
 
     @post("/scheduled/{entry}", UserRole.STAFF)
     async def save(self, request: Request) -> Response:
-        """Add or change an entry. After an error the form keeps what was typed."""
+        """Add or change an entry. After an error the form keeps the typed values."""
         name, form = request.path_params["entry"], await read_form(request)
         home, old, typed = self._node.context.home, "" if name == "new" else name, _entry_in(form)
         try:
@@ -230,5 +233,5 @@ def _entry_in(form: Mapping[str, str]) -> Entry:
 
 
 def _iso_day(day: str) -> str:
-    """A day as fields and addresses have it."""
+    """Convert a DICOM date to YYYY-MM-DD, the format of form fields and addresses."""
     return f"{day[:4]}-{day[4:6]}-{day[6:]}" if len(day) == 8 and day.isdecimal() else day

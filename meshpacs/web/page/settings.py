@@ -90,7 +90,7 @@ class SettingViews(Views):
 
     @post("/settings/tokens", UserRole.ADMINISTRATOR)
     async def add_token(self, request: Request) -> Response:
-        """Make a token for an API client, and show it this once."""
+        """Make a token for an API client, and show it. It is never shown again."""
         form = await read_form(request)
         role = TokenRole.STAFF if form.get("role") == TokenRole.STAFF else TokenRole.VIEWER
         name = form.get("name", "").strip()

@@ -84,7 +84,10 @@ class Form:
         return {key: _text(value) for key, value in values.items() if value is not False}
 
     def values(self, fields: Fields, _config: Config) -> dict[str, Value]:
-        """The settings that its texts stand for. `_config` has the present ones."""
+        """The settings that the form's field texts stand for.
+
+        `_config` has the current settings.
+        """
         values: dict[str, Value] = {}
         for key in self.keys:
             default = getattr(DEFAULTS, FIELDS[key])
@@ -96,12 +99,15 @@ class Form:
         return values
 
     def facts(self) -> Mapping[str, object]:
-        """Further values for its template. It may read files."""
+        """Further values for the form's template. This method may read files."""
         return {}
 
 
 def _text(value: Value | bool) -> str:
-    """A setting's value in its field: a list has an entry in each line, and no limit is empty."""
+    """The text of a setting's value in its form field.
+
+    A list has one entry per line, and an unlimited value is an empty field.
+    """
     if isinstance(value, tuple):
         return "\n".join(value)
     if isinstance(value, str):
@@ -196,13 +202,16 @@ class PracticeForm(Form):
 
 
 class ReadersForm(Form):
-    """Has a box `KEY:ENTRY` for each clinic, and for each entry that names none, so it stays."""
+    """The form for `readers`, with a check box `KEY:ENTRY` for each clinic.
+
+    An entry of the lists that matches no clinic also gets a box, so that saving does not drop it.
+    """
 
     name = "readers"
     lists = ("readers.browse", "readers.blocked")
 
     def _entries(self, config: Config, key: str) -> Iterator[str]:
-        """The entries of a list, with ids for the names of clinics."""
+        """The entries of a list, with the names of clinics replaced by their ids."""
         context = self.node.context
         for entry in getattr(config, FIELDS[key]):
             if (key, entry) != ("readers.browse", "*"):
@@ -287,7 +296,10 @@ class BackupForm(Form):
         return {**super().fields(config), **ticks}
 
     def _suggests_encryption(self, config: Config) -> bool:
-        """Whether the tick is only a suggestion for the next folder, and not the setting."""
+        """Whether encryption is ticked only as a suggestion for the next folder.
+
+        The setting itself is off then.
+        """
         is_waiting = config.backup_folder and not self.node.backup_schedule.made_us
         return not (config.backup_encrypt or is_waiting)
 
@@ -378,7 +390,10 @@ class SettingsForms(Views):
             yield View(path, partial(self.save, form), "POST", UserRole.ADMINISTRATOR)
 
     def _written(self) -> Config:
-        """The file's values, without options of the command line, unless it has an error."""
+        """The settings in `config.toml`, without the options of the command line.
+
+        If the file has an error, the running configuration is returned instead.
+        """
         config = self._node.context.config
         try:
             return load_config(config.file)
@@ -397,7 +412,7 @@ class SettingsForms(Views):
         return settings_page(self._writer, request, template, error, done, fields=fields, **facts)
 
     async def save(self, form: Form, request: Request) -> Response:
-        """Write the settings whose fields have changed. After an error, show what was typed."""
+        """Write the settings whose fields have changed. After an error, show the typed values."""
         fields, done = await read_form(request), ""
         try:
             config = await trio.to_thread.run_sync(self._written)
@@ -418,7 +433,7 @@ class SettingsForms(Views):
 
     @get("/settings/authority.pem", UserRole.ADMINISTRATOR)
     async def authority(self, _request: Request) -> Response:
-        """The certificate that browsers are to trust."""
+        """Download the certificate of the authority that browsers should trust."""
         credentials = await trio.to_thread.run_sync(read_credentials, self._node.context.home)
         if credentials is None or credentials.for_browsers is None:
             raise missing_key_error()
@@ -439,7 +454,10 @@ class SettingsForms(Views):
 
     @post("/settings/backup/key", UserRole.ADMINISTRATOR)
     async def backup_key(self, request: Request) -> Response:
-        """Show the key, and have it typed back. After that the page never shows it again."""
+        """Show the backup key, and ask the user to type it back.
+
+        After that the page never shows it again.
+        """
         fields, home = await read_form(request), self._node.context.home
         if not await trio.to_thread.run_sync(lacks_paper, home):
             return redirect(request, "/settings/backup")
@@ -458,7 +476,11 @@ class SettingsForms(Views):
 
     @post("/settings/restart", UserRole.ADMINISTRATOR)
     async def restart(self, request: Request) -> Response:
-        """Restart the node. The answer waits for it, and leads to where the page is then."""
+        """Restart the node.
+
+        The response is a page that waits for the restart, and then leads to the address that the
+        web page has by then.
+        """
         context = self._node.context
         back = (await read_form(request)).get("form", "")
         path = f"/settings/{back}?done=restarted" if back.isalpha() else "/settings?done=restarted"
@@ -475,7 +497,7 @@ class SettingsForms(Views):
 
     @get("/settings/started", UserRole.ADMINISTRATOR)
     async def started(self, request: Request) -> Response:
-        """Say whether the node has restarted since the start that the address names."""
+        """Say whether the node has restarted since the boot number in the parameter `after`."""
         is_new = request.query_params.get("after") != str(self._node.context.boot)
         return Response(status_code=204 if is_new else 202, headers=HEADERS)
 

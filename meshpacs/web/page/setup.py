@@ -56,7 +56,7 @@ class Step(IntEnum):
 
 
 def next_step(home: Home) -> Step:
-    """The first step that this home lacks."""
+    """The first step of the set-up that has not been done for this home."""
     if not home.has_node:
         return Step.CLINIC
     if home.unconfirmed_key.exists() and home.founder_key.exists():
@@ -65,7 +65,7 @@ def next_step(home: Home) -> Step:
 
 
 class Setup:
-    """Leads the one browser that has brought the key through the steps."""
+    """Leads the browser that presented the one-time key, and no other, through the set-up."""
 
     def __init__(
         self, home: Home, ports: Mapping[str, int], clock: Callable[[], float] = time.monotonic
@@ -74,7 +74,7 @@ class Setup:
         self.key = secrets.token_urlsafe(24)
         """The one-time key; empty once it is used."""
         self.sessions = Sessions()
-        """Gets the first user's session at the end of the set-up."""
+        """The session store, which gets the first user's session at the end of the set-up."""
         self.finished = trio.Event()
         self.restore = SetupRestore(home)
         self._home = home
@@ -189,7 +189,10 @@ class Setup:
         return redirect(request, "/setup")
 
     async def _create_node(self, form: Form) -> None:
-        """Do what `init` or `join` does. Only servers that are ticked listen beyond this host."""
+        """Found or join a mesh, as `init` or `join` does.
+
+        Only the servers that the user has ticked listen beyond this host.
+        """
 
         def listen(server: str) -> str:
             host = EVERY_NETWORK if f"open_{server}" in form else THIS_HOST

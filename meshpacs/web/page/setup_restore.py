@@ -31,7 +31,7 @@ class SetupRestore:
 
     @property
     def has_begun(self) -> bool:
-        """Whether the home is taken by a restore, also by an interrupted one."""
+        """Whether a restore into the home has begun, even if it was interrupted."""
         is_unfinished = (self._home.folder / UNFINISHED).exists() and not self._home.has_node
         return bool(self.progress or self.result or is_unfinished)
 

@@ -54,7 +54,11 @@ class SignIn(Views):
         self._callers = writer.callers
         self._delays = SignInDelays()
         self._code_delays = SignInDelays()
-        """Separate, since a right password must not allow further guesses of the code."""
+        """The delays after wrong codes.
+
+        They are kept apart from those for passwords, because a correct password must not allow
+        further guesses of the code.
+        """
         self._tickets = Sessions()
         """Sign-ins that have the right password, and wait for the code."""
         self._comparing = trio.CapacityLimiter(PASSWORDS_AT_ONCE)
@@ -141,7 +145,10 @@ class SignIn(Views):
         return self._signed_in(request, user, to)
 
     async def _is_right(self, request: Request, name: str, password: str) -> User | None:
-        """The user with this name and password; None counts as a wrong attempt."""
+        """The user with this name and password.
+
+        Otherwise returns None, and counts a failed attempt.
+        """
         user = self._callers.users.find(name)
         self._delays.failed(name)  # before the comparison, so that attempts at the same time count
         right = await trio.to_thread.run_sync(
@@ -187,7 +194,7 @@ class SignIn(Views):
 
     @get("/session", role=None)
     async def session(self, request: Request) -> Response:
-        """Who is signed in, and for how long, for `session.js`."""
+        """Tell `session.js` which user is signed in, and for how much longer."""
         state = {"user": None, "left_s": 0.0}
         if caller := request.scope[CALLER]:
             left_s = self._callers.sessions.left_s(caller.session) if caller.session else YEAR_S
@@ -238,7 +245,10 @@ def _delay(request: Request, delays: SignInDelays, name: str) -> str:
 
 
 def _browser_cookie(user: User) -> str:
-    """The name of the cookie that saves this user the code. Users may share a browser."""
+    """The name of the cookie that lets this user skip the code.
+
+    Each user has their own, because users may share a browser.
+    """
     return f"meshpacs-known-{hashlib.sha256(user.credential.encode()).hexdigest()[:8]}"
 
 

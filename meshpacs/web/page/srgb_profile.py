@@ -3,20 +3,20 @@
 import struct
 
 WHITE = 0.9642, 1.0, 0.8249
-"""D50, as X, Y and Z."""
+"""The white point D50, as X, Y and Z."""
 
 PRIMARIES = {
     b"rXYZ": (0.4361, 0.2225, 0.0139),
     b"gXYZ": (0.3851, 0.7169, 0.0971),
     b"bXYZ": (0.1431, 0.0606, 0.7141),
 }
-"""Adapted to D50."""
+"""The sRGB primaries, adapted to D50."""
 
 HEADER_BYTES = 128
 
 
 def srgb_profile() -> bytes:
-    """A profile of version 2 for an input device, as PS3.3 C.11.15.1.1 demands."""
+    """An ICC profile of version 2 for an input device, as PS3.3 C.11.15.1.1 requires."""
     linear = (
         value / 12.92 if value <= 0.04045 else ((value + 0.055) / 1.055) ** 2.4
         for value in (level / 255 for level in range(256))

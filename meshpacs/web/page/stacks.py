@@ -16,22 +16,25 @@ from meshpacs.dataset.attributes import (
 )
 
 DOCUMENTS = "1.2.840.10008.5.1.4.1.1.104."
-"""SOP classes of encapsulated documents begin with this."""
+"""The prefix of the SOP Class UIDs of encapsulated documents."""
 
 REPORTS = "1.2.840.10008.5.1.4.1.1.88."
-"""SOP classes of structured reports begin with this."""
+"""The prefix of the SOP Class UIDs of structured reports."""
 
 SEGMENTATIONS = frozenset({"1.2.840.10008.5.1.4.1.1.66.4", "1.2.840.10008.5.1.4.1.1.66.7"})
 """Segmentations have frames, which mean nothing without their source images."""
 
 ECGS = "1.2.840.10008.5.1.4.1.1.9.1."
-"""SOP classes of electrocardiograms begin with this."""
+"""The prefix of the SOP Class UIDs of electrocardiograms."""
 
 SLICED = frozenset({"CT", "MR", "PT"})
-"""Modalities whose instances with several frames are parts of a series, and no clips."""
+"""Modalities whose multi-frame instances are slices of a series, not clips."""
 
 SCOUT = re.compile("locali[sz]er|scout|topogram|surview|survey|scanogram", re.IGNORECASE)
-"""What vendors call the images on which a scan is planned, in Image Type or the description."""
+"""Matches vendors' names for the images on which a scan is planned.
+
+They appear in Image Type or in the series description.
+"""
 
 SAME_MM = 0.01
 """The tolerance within which two slice positions are the same."""
@@ -54,7 +57,7 @@ class StackEntry(Frozen):
     record: Record
     frames: int = 1
     position: float | None = None
-    """Millimetres along the normal of a stack of slices; None if they are no stack."""
+    """Millimetres along the normal of a stack of slices; None if the images do not form a stack."""
 
 
 class Stack(Frozen):
@@ -65,7 +68,7 @@ class Stack(Frozen):
     kind: Kind
     entries: tuple[StackEntry, ...]
     normal: tuple[float, ...] = ()
-    """The direction of growing positions in the patient; empty if they have none."""
+    """The direction in the patient in which positions increase; empty if there are no positions."""
 
     @property
     def clip(self) -> str:
@@ -84,9 +87,10 @@ def arrange(records: Iterable[Record]) -> tuple[Stack, ...]:
 
 
 def main_stack(stacks: Sequence[Stack]) -> int:
-    """The index of the stack that is shown first: the first one that is no scout.
+    """The index of the stack that is shown first: the first one that is not a scout.
 
-    Of a CT it is the longest original one, as bolus tracking and dose reports can come before it.
+    For a CT it is the longest original stack, because bolus tracking and dose reports can come
+    before it.
     """
 
     def rank(index: int) -> tuple[object, ...]:

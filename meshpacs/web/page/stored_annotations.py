@@ -24,7 +24,7 @@ from meshpacs.web.page.presentation_states import (
 
 
 class KeepBody(Frozen):
-    """POST …/marks."""
+    """The body of `POST …/marks`, a request to store annotations."""
 
     marks: Annotated[tuple[Mark, ...], Meta(min_length=1, max_length=MOST_ANNOTATIONS)]
     name: Name = ""
@@ -51,10 +51,11 @@ async def store_states(
     author: Author,
     came_from: str,
 ) -> None:
-    """Store annotations, durably. The same `author.request` again stores nothing more.
+    """Store annotations durably. Repeating the same `author.request` stores nothing more.
 
     `documents` are the metadata of the annotated images, and `issuers` their Issuers of Patient ID
-    by SOP Instance UID: without one, the archive would take another clinic's patient for its own.
+    by SOP Instance UID: without an issuer, the archive would mistake another clinic's patient for
+    its own.
 
     Raises:
         MeshError: nothing was stored, or not everything.

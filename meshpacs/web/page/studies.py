@@ -48,13 +48,19 @@ from meshpacs.web.page.view_base import (
 from meshpacs.web.users import UserRole
 
 REFRESH_S = 10
-"""Seconds between two searches of an open list; in a large mesh, one for each two members."""
+"""Minimum seconds between two searches of an open list.
+
+A large mesh waits one second for every two members.
+"""
 
 
 class Studies(Views):
     @cached_property
     def _listed_modalities(self) -> set[str]:
-        """The modalities of DICOM that lists have had since the start, also at other clinics."""
+        """The DICOM modalities that have appeared in study lists since the node started.
+
+        This includes the modalities of studies at other clinics.
+        """
         return set()
 
     @post("/studies")
@@ -64,7 +70,7 @@ class Studies(Views):
 
     @post("/studies/page")
     async def turn_page(self, request: Request) -> Response:
-        """Show the page `after` a position, or go `back` to that with this number."""
+        """Show the page `after` a position, or go `back` to the page with a given number."""
         search, form = _known_search(request), await read_form(request)
         try:
             if "back" in form:
@@ -77,7 +83,7 @@ class Studies(Views):
 
     @post("/studies/filters")
     async def use_filters(self, request: Request) -> Response:
-        """`keep` the filters of the search under a name, or `use` or `remove` kept ones."""
+        """`keep` the filters of the search under a name, or `use` or `remove` saved filters."""
         form = await read_form(request)
         if "use" in form:
             filters = (await self._kept_filters(request)).get(form["use"], Filters())
@@ -133,7 +139,7 @@ class Studies(Views):
 
     @get("/studies/found")
     async def found(self, request: Request) -> ASGIApp:
-        """Stream the page of the list: each event has all of it, as HTML."""
+        """Stream the current page of the list. Each event has the whole page, as HTML."""
         search, finder = _kept_search(request) or Search(), self._node.finder
 
         async def work(send: SendEvents) -> None:

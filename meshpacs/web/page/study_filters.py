@@ -20,7 +20,7 @@ from meshpacs.typed.days import read_day
 from meshpacs.typed.modalities import codes_of, searched_codes
 
 PERIODS = {"today": 1, "week": 7, "year": 366}
-"""Number of days whose studies are listed; any other period is all time."""
+"""The number of days that each period lists; any other period means all time."""
 
 X_RAY = "X-ray"
 """A choice of the filter that stands for several modalities."""
@@ -32,7 +32,7 @@ NAME_CHARACTERS = 40
 
 
 class Filters(Frozen):
-    """A search without its text, which may name a patient."""
+    """The filters of a search. They exclude the search text, which may name a patient."""
 
     here: bool = False
     period: str = "any"
@@ -43,7 +43,7 @@ class Filters(Frozen):
     description: str = ""
     referrer: str = ""
     sort: str = "-date"
-    """A column, with a minus if it descends."""
+    """The column to sort by, with a leading minus for descending order."""
     report: str = ""
     """A `ReportState`, or empty for any."""
 
@@ -58,18 +58,18 @@ class Filters(Frozen):
 
 
 class Search(Frozen):
-    """A user's search. It is kept in the session, so that no address has it."""
+    """A user's search. It is kept in the session, so that it never appears in a URL."""
 
     text: str = ""
     filters: Filters = Filters()
     pages: tuple[Position, ...] = ()
-    """Where each page before this one has ended."""
+    """The position at which each earlier page ended."""
     all_text: bool = False
     """Whether the text is searched in all attributes."""
 
     @property
     def fault(self) -> LocalFault | None:
-        """The error in its text, which the list shows below the field."""
+        """The error in the search text, if any, which the list shows below the field."""
         try:
             self.read()
         except LocalFault as fault:
@@ -135,7 +135,7 @@ def search_in(form: Mapping[str, str]) -> Search:
 
 
 def filters_in(pairs: Iterable[str]) -> Filters:
-    """Read the fields of that form from texts like `modality=CT`.
+    """Read the fields of the study list's form from texts like `modality=CT`.
 
     Raises:
         LocalFault: a key or a value is unknown.

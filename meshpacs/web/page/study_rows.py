@@ -43,13 +43,13 @@ class StudyRow(Frozen):
     referrer: str
     images: int
     at_least: bool
-    """Whether there may be more images: clinics have different ones."""
+    """Whether the study may have more images than counted, as clinics hold different ones."""
     clinics: tuple[Clinic, ...]
     snippet: Snippet | None = None
 
     @property
     def title(self) -> str:
-        """The description, after the modalities with which it does not begin."""
+        """The study's description, preceded by those modalities that it does not start with."""
         unnamed = [each for each in self.modalities if not self.description.startswith(each)]
         return " ".join([*unnamed, self.description]).strip()
 
@@ -90,9 +90,10 @@ def study_row(node: NodeService, match: Match, names: Mapping[NodeId, str]) -> S
 def issuer_name(
     node: NodeService, patient_id: PatientId, origin: NodeId | None, names: Mapping[NodeId, str]
 ) -> str:
-    """The clinic that has issued a Patient ID, else its issuer; empty if both are unknown.
+    """The name of the clinic that issued a Patient ID, else the Issuer of Patient ID itself.
 
-    `origin` is that of the study's match. A holder is never named, as it may have only a copy.
+    It is empty if both are unknown. `origin` is the origin of the study's match. A holder is never
+    named, as it may have only a copy.
     """
     if not patient_id.issuer:
         clinic = origin

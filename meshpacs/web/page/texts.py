@@ -34,7 +34,7 @@ class Texts(Frozen):
     _texts: Mapping[str, Mapping[str, str | Mapping[str, str]]]
 
     def __call__(self, key: str, **values: object) -> str:
-        """The text `section.name` with its values. `n` chooses between one and several."""
+        """The text `section.name` with its values filled in. `n` chooses singular or plural."""
         section, _, name = key.partition(".")
         text = self._texts[section][name]
         if not isinstance(text, str):
@@ -46,7 +46,10 @@ class Texts(Frozen):
         return text.format(**written)
 
     def event(self, name: str, fields: Mapping[str, object], user: str) -> str:
-        """An event of the history. A value that its release did not store is shown as `?`."""
+        """The text of an event in the history.
+
+        A value that an older release did not store is shown as `?`.
+        """
         known = self._texts["events"][name]
         wanted = dict.fromkeys(re.findall(r"{(\w+)}", str(known)), "?")
         values = wanted | dict(fields) | {"n": fields.get("instances")}
@@ -84,12 +87,12 @@ class Texts(Frozen):
         return time if then.date() == today else f"{self.day(then.strftime('%Y%m%d'))}, {time}"
 
     def day(self, date: str) -> str:
-        """A DICOM date (YYYYMMDD, or with separators), or the text as it is if it is none."""
+        """Format a DICOM date (YYYYMMDD, or with separators). Any other text is left unchanged."""
         found = re.fullmatch(r"(\d{4})[-.]?(\d{2})[-.]?(\d{2})", date.strip())
         return DAYS[self.language].format(*found.groups()) if found else date
 
     def clock(self, time: str) -> str:
-        """A DICOM time as HH:MM; empty if it is none."""
+        """Format a DICOM time as HH:MM; empty if the text is not a time."""
         found = re.match(r"(\d\d):?(\d\d)?", time.strip())
         return f"{found[1]}:{found[2] or '00'}" if found else ""
 

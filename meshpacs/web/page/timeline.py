@@ -71,7 +71,7 @@ class TimelineViews(Views):
 
     @post("/timeline/{study}", UserRole.STAFF)
     async def decide(self, request: Request) -> Response:
-        """Confirm or reject a match, and return to the view that has asked."""
+        """Confirm or reject a match, and return to the view with the form."""
         form, study = await read_form(request), request.path_params["study"]
         if form.get("same") not in ("yes", "no"):
             raise LocalFault("The request has no form.", "Send it from the page.")
@@ -85,7 +85,7 @@ class TimelineViews(Views):
 
 
 def timeline_values(writer: PageWriter, request: Request, timeline: Timeline) -> dict[str, Any]:
-    """A timeline for templates."""
+    """The values with which templates show a timeline."""
     node = writer.node
     names, staff = node.names(), caller_of(request).role.includes(UserRole.STAFF)
     return {

@@ -55,7 +55,7 @@ class Answer(Frozen):
 
     patient: FilePatient
     issuer: str
-    """The Issuer of Patient ID; empty: the files say it, or it is this one."""
+    """The Issuer of Patient ID; empty if the files name it, or if it is this clinic."""
     same_as: PatientId | None
     """A known Patient ID of the same person."""
 
@@ -72,7 +72,7 @@ class Upload(Views):
     async def take_file(self, request: Request) -> Response:
         """Store the file that is the request's body, or ask whose image it is.
 
-        `answers` has the names of the answers so far.
+        The query parameter `answers` names the user's earlier answers, which the session keeps.
         """
         caller = caller_of(request)
         async with aclosing(body_pieces(request)) as pieces:
@@ -132,7 +132,7 @@ class Upload(Views):
     # ------------------------------------------------------------ whose images
 
     def _is_own(self, issuer: str) -> bool:
-        """Whether this clinic issues the Patient IDs."""
+        """Whether an Issuer of Patient ID is this clinic's own."""
         return bool(issuer) and issuer == self._node.context.config.config.issuer
 
     async def _ask(self, request: Request, found: PatientHead) -> dict[str, str]:
@@ -190,7 +190,7 @@ class Upload(Views):
         return {names[node]: each for node, each in others.items() if node in names}
 
     def _issuer_of(self, clinic: str) -> str:
-        """The issuer of a member's Patient IDs if `clinic` is its name; else `clinic`."""
+        """The Issuer of Patient ID of the member named `clinic`; otherwise `clinic` itself."""
         issuers = {name.casefold(): issuer for name, issuer in self._issuers().items()}
         return issuers.get(clinic.casefold(), clinic)
 

@@ -53,14 +53,17 @@ FINDINGS = (
     departure_findings, correction_findings, version_findings, opt_out_findings,
     migration_findings, request_findings,
 )  # fmt: skip
-"""The functions by which templates say the same about a view as commands do."""
+"""Functions that templates share with the commands, so that both report the same findings."""
 
 TEMPLATES.globals |= {"readable": person_name} | {each.__name__: each for each in FINDINGS}
 
 LANGUAGE_COOKIE = "meshpacs-language"
 
 STAY_COOKIE = "meshpacs-stay"
-"""`session.js` sets it when a form is sent: if the session has ended, it shows the sign-in."""
+"""The cookie that `session.js` sets when a form is sent.
+
+If the session has ended, the script then shows the sign-in itself.
+"""
 
 HEADERS = {
     "Cache-Control": "no-store",
@@ -71,7 +74,10 @@ HEADERS = {
     "Referrer-Policy": "same-origin",  # with no-referrer, forms would not send their Origin
     "X-Content-Type-Options": "nosniff",
 }
-"""The page loads nothing from elsewhere, runs no scripts inside its HTML, and stays in no cache."""
+"""The security headers of all views.
+
+The page loads nothing from other sites, runs no inline scripts, and is never cached.
+"""
 
 
 MEDIA_TYPES = {
@@ -99,7 +105,7 @@ class View(Frozen):
     """Returns the response. A `MeshError` is shown to the user."""
     method: str = "GET"
     role: UserRole | None = UserRole.VIEWER
-    """The least role that may see it; None: everybody, without signing in."""
+    """The lowest role that may use the route; None: everybody, without signing in."""
 
 
 class PageWriter:
@@ -116,7 +122,10 @@ class PageWriter:
 
     @property
     def start(self) -> str:
-        """The first view. A researcher's node gets no studies of clinics."""
+        """The path of the first view.
+
+        On a researcher's node, which gets no studies from clinics, that is the collections.
+        """
         return "/collections" if self.node.is_researcher else "/studies"
 
     def write(self, request: Request, template: str, **values: object) -> str:
@@ -237,7 +246,7 @@ def static_digest() -> str:
 
 
 def texts_of(request: Request) -> Texts:
-    """The texts in the language of the user who asks."""
+    """The texts in the language of the request's user."""
     chosen = request.cookies.get(LANGUAGE_COOKIE, "")
     return texts_in(preferred_language(chosen, request.headers.get("accept-language", "")))
 
@@ -261,7 +270,9 @@ def session_of(caller: Caller) -> Session:
 
 
 async def read_form(request: Request) -> ImmutableMultiDict[str, str]:
-    """Read the fields of a form. Of repeated ones, the last counts; `filled` has all.
+    """Read the fields of a form.
+
+    If a field is repeated, its last value counts; `filled` returns all values.
 
     Raises:
         LocalFault: the body is too large, incomplete or no form.
@@ -279,7 +290,10 @@ def filled(form: ImmutableMultiDict[str, str], name: str) -> tuple[str, ...]:
 
 
 def choice(kind: Callable[[str], Choice], text: str) -> Choice:
-    """The option of a form, such as a member of an enumeration. Raises LocalFault if unknown."""
+    """Convert a form's value to one of its options, such as a member of an enumeration.
+
+    Raises LocalFault if there is no such option.
+    """
     try:
         return kind(text)
     except (ValueError, KeyError) as error:
@@ -322,7 +336,7 @@ async def read_upload(request: Request, limit: int, too_large: Callable[[], Mesh
 
 
 class ViewHandler:
-    """Checks who asks, calls a view, and shows its errors; none of them ends the node."""
+    """Checks the caller, calls a view, and shows its errors; no error ends the node."""
 
     def __init__(self, view: View, writer: PageWriter) -> None:
         self._view = view
@@ -395,7 +409,7 @@ def _json_error(request: Request, error: MeshError, status: int) -> Response:
 
 
 def _wants_json(request: Request) -> bool:
-    """Whether a script of the page asks, which shows errors itself."""
+    """Whether the request comes from a script of the page, which shows errors itself."""
     return "application/json" in request.headers.get("accept", "")
 
 
@@ -417,5 +431,8 @@ class KeptFiles(StaticFiles):
 
 
 def csv_delimiter(request: Request) -> str:
-    """Spreadsheets expect a semicolon where the comma is the decimal point."""
+    """The CSV delimiter for the user's language.
+
+    Spreadsheets expect a semicolon where the comma is the decimal point.
+    """
     return ";" if "," in texts_of(request).decimal(0) else ","

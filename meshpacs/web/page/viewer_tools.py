@@ -61,7 +61,10 @@ class ViewerTools(Views):
 
 
 async def note_picture(node: NodeService, to: Recipient, study_uid: str, use: str) -> Response:
-    """Pass the gate before a browser saves or prints a picture, which it makes itself."""
+    """Check access and log an export before a browser saves or prints a picture.
+
+    The browser makes the picture itself, so this request is what passes the gate.
+    """
     if use not in PICTURE_USES or not is_uid(study_uid) or not any(map(str.isdigit, study_uid)):
         raise LocalFault("The address names no picture.", "Use the buttons of the viewer.")
     with noted_as(PICTURE_USES[use]):

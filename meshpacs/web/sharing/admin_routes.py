@@ -25,9 +25,9 @@ class ShareBody(Body):
     uses: int = 0
     """How often the link may be opened; 0: any number of times."""
     code: bool = False
-    """Whether the doctor must type a code, which you tell by telephone."""
+    """Whether the visitor must type a code, which the sender tells them by telephone."""
     series: tuple[str, ...] = ()
-    """Only these series."""
+    """The series to share; empty for the whole study."""
     marks: bool = False
     """Whether annotations on the images can be stored in the archive."""
     through: str = ""
@@ -46,7 +46,9 @@ class ShareRequests:
         self._shares = shares
 
     async def add(self, body: ShareBody, seen_at: str = "") -> Json:
-        """Make a link, and say what to send. For `seen_at` see `link_address`.
+        """Make a link, and return the details to send to the visitor.
+
+        For `seen_at` see `link_address`.
 
         Raises:
             LocalFault: the study is not here or restricted, or no meeting place is known.
@@ -124,7 +126,7 @@ class ShareRequests:
         ]
 
     async def revoke(self, which: str) -> list[Json]:
-        """End a link, or all of a study.
+        """Revoke one link, or all links of a study.
 
         Raises:
             LocalFault: there is none.
@@ -145,5 +147,5 @@ ROUTES.call("POST /v1/shares/revoke", "sharing", ShareRequests.revoke, "shares")
 
 @ROUTES.add("POST /v1/shares")
 async def _add(sharing: ShareRequests, body: ShareBody) -> object:
-    """`code` asks for one, `uses` 0 is unlimited, and `through` is the meeting place."""
+    """`code`: visitors must type a code. `uses` 0 is unlimited. `through` is the meeting place."""
     return await sharing.add(body)

@@ -1,7 +1,7 @@
 """Data channels between the browsers that open links and this clinic (PROTOCOL 15.5).
 
-The optional package `wrtc`, Chrome's own implementation, finds the way and encrypts. It needs
-asyncio, so each channel has a thread with an event loop. trio and asyncio in one thread, as
+The optional package `wrtc`, Chrome's own implementation, finds a network path and encrypts. It
+needs asyncio, so each channel has a thread with an event loop. trio and asyncio in one thread, as
 `trio-asyncio` offers, would delay the whole node.
 """
 
@@ -23,7 +23,10 @@ if TYPE_CHECKING:
 
 
 GATHERING_S = 2.0
-"""Time limit for gathering the clinic's ICE candidates. A silent server costs only this."""
+"""Time limit for gathering the clinic's ICE candidates.
+
+A server that does not answer causes no longer delay than this.
+"""
 
 OPENED_S = 30.0
 """Time limit for the browser to connect. ICE itself gives up after about 15 s."""
@@ -212,10 +215,10 @@ class DirectChannel:
 
 
 def with_safe_candidates(offer: str) -> str:
-    """Leave out the addresses to which this node must not send anything.
+    """Remove the ICE candidates to whose addresses this node must not send anything.
 
-    Whoever has a link could name any. Browsers hide their local addresses, so they find a clinic in
-    the same network by its answer.
+    Anyone who has a link could name any address. Browsers hide their local addresses, so they find
+    a clinic in the same network by the candidates in its answer.
     """
     lines = offer.splitlines(keepends=True)
     candidates = [line for line in lines if line.startswith("a=candidate:")]

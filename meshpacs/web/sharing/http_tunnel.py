@@ -119,8 +119,10 @@ class MessageRequests(Component):
                     raise PeerFault(f"A viewer has sent a message of kind {kind}.")
 
     async def _send_ready(self) -> None:
-        """Send the messages of all requests. One that is cancelled must not interrupt this: the
-        other side could decrypt no later message.
+        """Send the messages of all requests.
+
+        This is a separate task because cancelling a request must not interrupt a send: the other
+        side could not decrypt any later message.
         """
         async for message in self._ready:
             await self._send(message)

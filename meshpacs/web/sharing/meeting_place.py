@@ -37,7 +37,7 @@ MOST_BROWSERS = 64
 """Maximum browsers that are connected at the same time."""
 
 MOST_BROWSERS_OF_ONE = 16
-"""Maximum browsers of one network address, which may be that of a whole practice."""
+"""Maximum browsers from one network address, which a whole practice may share."""
 
 MAX_MESSAGE_BYTES = 80 * 1024
 
@@ -51,7 +51,10 @@ class MeetingPlace:
     def __init__(
         self, node: NodeService, writer: PageWriter, has_own_links: Callable[[], bool] = bool
     ) -> None:
-        """A node that is no meeting place connects browsers with itself, if it `has_own_links`."""
+        """A node that is not a meeting place connects browsers only to itself.
+
+        It does so only if it `has_own_links`.
+        """
         self._has_own_links = has_own_links
         self._node = node
         self._writer = writer
@@ -80,7 +83,7 @@ class MeetingPlace:
         return self._writer.page(Request(below), "shared.html")
 
     async def _connect(self, socket: WebSocket) -> None:
-        """Pass on what a browser and a clinic say to each other, until one of them leaves."""
+        """Relay the messages between a browser and a clinic, until one of them leaves."""
         address = socket.client.host if socket.client else ""
         await socket.accept()
         with suppress(WebSocketDisconnect):
@@ -90,7 +93,10 @@ class MeetingPlace:
             await socket.close()
 
     async def _serve(self, socket: WebSocket, address: str) -> str:
-        """Returns why the browser could not be connected."""
+        """Connect a browser to its clinic, and relay their messages until the end.
+
+        Returns the reason if the browser could not be connected, else an empty string.
+        """
         clinic = None
         with suppress(ValueError):
             beginning = bytes.fromhex(socket.path_params["clinic"])

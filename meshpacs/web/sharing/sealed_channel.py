@@ -48,7 +48,7 @@ class LinkSecret(Frozen):
         return cls(clinic[:NODE_BYTES], secrets.token_bytes(KEY_BYTES))
 
     def __str__(self) -> str:
-        """32 characters that need no escapes in a link."""
+        """The secret as 32 characters that need no escaping in a link."""
         return base64.urlsafe_b64encode(self.clinic + self.key).decode()
 
 

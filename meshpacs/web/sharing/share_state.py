@@ -1,4 +1,4 @@
-"""Whether a link can be opened, after all that has happened to it and to its study."""
+"""Decides whether a link can still be opened, given its own history and that of its study."""
 
 from meshpacs.common.ids import SECOND
 from meshpacs.common.workers import logged
@@ -8,7 +8,11 @@ from meshpacs.web.sharing.shares import ENDED, Share, Shares, ShareState
 
 
 async def present_state(node: NodeService, shares: Shares, share: Share) -> ShareState:
-    """Whether somebody can open a link now. One that is found to have ended stays revoked."""
+    """The current state of a link.
+
+    If the link must end because of a later decision or a change to its study, it is revoked for
+    good.
+    """
     present = shares.find(bytes.fromhex(share.id))
     if present is None:
         return ShareState.REVOKED

@@ -22,9 +22,9 @@ class LinkAddress(Frozen):
 
 
 def link_address(node: NodeService, wanted: str = "", seen_at: str = "") -> LinkAddress:
-    """The address of the `wanted` or configured meeting place; without one that of the page.
+    """The address of the `wanted` or configured meeting place, or else that of this node's page.
 
-    `seen_at` is the address at which the user who shares has opened the page.
+    `seen_at` is the address at which the sharing user has opened the page.
 
     Raises:
         LocalFault: there is none, or the wanted member is no meeting place.

@@ -47,7 +47,7 @@ class ShareViews(Views):
 
     @get(f"{ROOT}/{{study}}", UserRole.STAFF)
     async def form(self, request: Request) -> Response:
-        """The form for a new link, and the links that there are."""
+        """Show the form for a new link, and the existing links."""
         return await self._page(request, None)
 
     async def _page(self, request: Request, shared: Json | None) -> Response:

@@ -42,7 +42,7 @@ VIEWING = "meshpacs.viewing"
 """Key in a request's ASGI scope: its `Viewing`."""
 
 DICOMWEB = ("RetrieveFrames", "RetrieveBulkdata")
-"""Operations of DICOMweb for what the browser cannot take out of the images' bytes."""
+"""The DICOMweb operations for data that the browser cannot extract from the images' bytes."""
 
 DESCRIBED_TOGETHER = 16
 """Instances that one thread describes before the next ones are sent."""
@@ -59,11 +59,11 @@ class Viewing(Mutable, eq=False):
     is_open: bool = False
     """Whether the user has pressed *Open*. Before that nothing of the study is sent."""
     roots: frozenset[Digest] = frozenset()
-    """The contents that the link shares, as far as they were looked up."""
+    """The root digests of the contents that the link shares and that have been looked up so far."""
 
 
 class SharedStudy:
-    """The requests of browsers, which come through `http_tunnel.py`."""
+    """Answers the requests of browsers, which come through `http_tunnel.py`."""
 
     def __init__(self, node: NodeService, shares: Shares, images: Images) -> None:
         """`images` describes a study as on the page."""
@@ -117,12 +117,12 @@ class SharedStudy:
         return JSONResponse({"state": ShareState.OPEN, "resume": secret})
 
     async def _study(self, request: Request) -> OpenStudy:
-        """Pass the gate, anew for each request."""
+        """Open the shared study through the gate, which is checked again for each request."""
         study_uid = _viewing(request).share.study_uid
         return await self._node.gate.open(LinkVisitor(), study_uid, Event.OPENED)
 
     async def _refuse(self, viewing: Viewing) -> Response | None:
-        """Refuse a browser whose link was revoked or has expired, also after it was opened."""
+        """Refuse a browser whose link was revoked or has expired, even after it was opened."""
         state = await present_state(self._node, self._shares, viewing.share)
         if state not in ENDED:
             return None
@@ -250,7 +250,7 @@ class SharedStudy:
         return await note_picture(self._node, LinkVisitor(), share.study_uid, use)
 
     async def _instances(self, request: Request) -> ASGIApp:
-        """How to verify the images of a series, and where their frames are."""
+        """Stream the data needed to verify the images of a series and to locate their frames."""
         study, series = await self._study(request), request.path_params["series"]
         wanted = request.query_params.getlist("instance")
         executor = self._node.context.executor

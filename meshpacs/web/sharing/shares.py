@@ -22,7 +22,7 @@ from meshpacs.web.sharing.sealed_channel import NODE_BYTES, LinkSecret, share_id
 
 MOST_SHARES = 10_000
 KEPT_S = 90 * 24 * 3600
-"""How long ended shares stay in the list, so that their links say why they do not open."""
+"""How long ended shares stay in the list, so that their links can say why they do not open."""
 
 CODE_DIGITS = 4
 WRONG_CODES = 5
@@ -49,22 +49,25 @@ class ShareState(StrEnum):
 
 
 ENDED = (ShareState.REVOKED, ShareState.EXPIRED)
-"""In other states, browsers that have opened a link may still be looking at the study."""
+"""The states that end all access.
+
+In other states, browsers that have opened a link may still be looking at the study.
+"""
 
 
 class Share(Frozen):
     """One link."""
 
     id: str
-    """The link's name in commands. It is no secret, and opens nothing."""
+    """The link's name in commands. It is not a secret, and opens nothing."""
     key: str
     study_uid: str
     series: tuple[str, ...]
-    """Only these series; empty: the whole study."""
+    """The shared series; empty: the whole study."""
     created_us: int
     until_us: int
     by: str
-    """The user who has made it."""
+    """The user who made the link."""
     address: str
     """The address of the meeting place."""
     uses: int = 0
@@ -73,7 +76,7 @@ class Share(Frozen):
     """The code that a visitor must type; empty: none."""
     opened_us: tuple[int, ...] = ()
     opened_by: tuple[str, ...] = ()
-    """Digests of the secrets by which browsers that have opened it return."""
+    """Digests of the secrets with which browsers that have opened the link can return to it."""
     revoked: bool = False
     wrong_codes: int = 0
     marks: bool = False
@@ -81,11 +84,11 @@ class Share(Frozen):
     decisions: frozenset[str] | None = None
     """`LinkRules.decisions` at creation. Release 0.2.0 recorded neither this nor `patients`."""
     patients: frozenset[str] | None = None
-    """`LinkRules.patients` when it was made."""
+    """`LinkRules.patients` when the link was made."""
     download: bool = False
     """Whether its visitors may download, save and print the images."""
     local: bool = False
-    """Whether `address` is that of this node's page, which is no meeting place for others."""
+    """Whether `address` is that of this node's page, which is not a meeting place for others."""
 
     @property
     def credential(self) -> str:
@@ -159,7 +162,10 @@ class Shares:
         return {each.study_uid for each in self.all() if self.state(each) not in ENDED}
 
     def has_local(self) -> bool:
-        """Whether links lead to this node's own page. Those that have ended say so there."""
+        """Whether any link leads to this node's own page.
+
+        Ended links count too, because the page must say that they have ended.
+        """
         return any(each.local for each in self._read().values())
 
     def find(self, wanted: bytes) -> Share | None:
@@ -195,7 +201,7 @@ class Shares:
         return share
 
     async def revoke(self, which: str) -> tuple[Share, ...]:
-        """End the links with this id, or all of a study, and return them.
+        """Revoke the link with this id, or all links of a study, and return the revoked links.
 
         Raises:
             LocalFault: there is none that can be opened.
@@ -215,15 +221,16 @@ class Shares:
         return found
 
     async def mark_revoked(self, share: Share) -> None:
-        """Store that a link has ended by what has happened to its study."""
+        """Store a link as revoked, because something has happened to its study that ends it."""
         async with self._changing:
             if (present := self._read().get(share.id)) is not None:
                 await self._replace(replace(present, revoked=True))
 
     async def open(self, share: Share, code: str, secret: str) -> ShareState | None:
-        """Count that a link is opened, before anything is shown; None if the code is wrong.
+        """Count an opening of a link before anything is shown, and return the link's state.
 
-        The browser that has opened it with the same secret needs no code, and is not counted again.
+        Returns None if the code is wrong. A browser that has opened the link before with the same
+        secret needs no code, and is not counted again.
         """
         digits = "".join(filter(str.isdecimal, code))
         browser = hashlib.sha256(secret.encode()).hexdigest()

@@ -20,7 +20,7 @@ async def store_annotations(
 ) -> None:
     """Store annotations as presentation states of their study. They are durable when this returns.
 
-    `study` has the records of its instances. The same `body` again stores nothing more, because
+    `study` has the records of its instances. Repeating the same `body` stores nothing more, because
     browsers repeat requests whose connection ends. Only one request may do this at a time.
 
     Raises:

@@ -1,10 +1,10 @@
 """Shows the users who have opened a link what one of them, the *leader*, sees (PROTOCOL 15.6).
 
-Only browsers of the same link see each other: another link may show less of the study, and who has
-it need not know of the others. Nothing of this is stored or logged.
+Only browsers of the same link see each other: another link may show less of the study, and its
+visitors need not know of the others. None of this is stored or logged.
 
-They can also connect to each other, to exchange images (PROTOCOL 15.7): the clinic passes on the
-descriptions of their connections.
+Browsers can also connect to each other, to exchange images (PROTOCOL 15.7): the clinic passes on
+the descriptions of their connections.
 """
 
 from collections.abc import AsyncIterator
@@ -58,7 +58,7 @@ class View(Frozen):
     """How far the image is moved, in heights of the whole image."""
     mirrored: bool = False
     turns: Annotated[int, Meta(ge=0, le=3)] = 0
-    """Quarter turns to the right, after left and right have changed places if it is `mirrored`."""
+    """Quarter turns clockwise, applied after the horizontal flip if the image is `mirrored`."""
     pointer: presentation_states.Point | None = None
 
 
@@ -86,7 +86,7 @@ class _Connect(Frozen):
 
 
 class _Session(Mutable, eq=False):
-    """Everybody who has opened one link, and what they see together."""
+    """All browsers that have opened one link, and their shared view."""
 
     people: dict[int, "_Person"] = field(default_factory=dict)
     leader: int | None = None
@@ -117,7 +117,7 @@ class _Person(Mutable, eq=False):
     number: int = 0
     name: str = ""
     untold: set[str] = field(default_factory=set)
-    """The fields that have changed since the last event to it."""
+    """The fields that have changed since the last event sent to this browser."""
     connects: dict[int, Json] = field(default_factory=dict)
     """The newest unsent connection description from each other browser."""
     connects_sent_s: list[float] = field(default_factory=list)
@@ -138,7 +138,7 @@ class Together:
 
     @asynccontextmanager
     async def connect(self, viewing: Viewing, send: SendMessage) -> AsyncIterator[None]:
-        """Send a browser what the others do, if it takes part."""
+        """Send a browser the actions of the others during the block, if it takes part."""
         person = self._people[viewing] = _Person()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(_tell, person, send)
@@ -149,7 +149,7 @@ class Together:
                 nursery.cancel_scope.cancel()
 
     async def receive(self, viewing: Viewing, event: Json) -> None:
-        """Take an event of a connected browser. It takes part from the first one on.
+        """Handle an event from a connected browser. A browser takes part from its first event on.
 
         Raises:
             PeerFault: it breaks the protocol.
@@ -220,7 +220,7 @@ def _read(event: Json, kind: type[Said]) -> Said:
 
 
 async def _tell(person: _Person, send: SendMessage) -> None:
-    """Send the changed fields. A slow browser gets fewer events, not old ones."""
+    """Keep sending a browser the changed fields. A slow one gets fewer events, never stale ones."""
     while True:
         await person.wake.wait()
         person.wake = trio.Event()

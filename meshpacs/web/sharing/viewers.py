@@ -35,7 +35,7 @@ MOST_VIEWERS = 64
 """Maximum browsers that are served at the same time."""
 
 NOT_SHARED = b""
-"""Answers a first message whose link this clinic does not know."""
+"""The reply to a first message whose link this clinic does not know."""
 
 
 class _Sealed:
@@ -70,9 +70,9 @@ class Viewers:
     async def serve(
         self, connection: ViewerConnection, address: str, ice: tuple[IceServer, ...] = ()
     ) -> None:
-        """Serve one browser until it leaves. Nothing that it does raises an error.
+        """Serve one browser until it leaves. Nothing that the browser does raises an error.
 
-        `ice` are the servers by which it can find a direct way to this clinic.
+        `ice` are the ICE servers with which it can find a direct path to this clinic.
         """
         if self._count >= MOST_VIEWERS:
             log.warning("viewer_refused", reason="too many at once")

@@ -1,4 +1,4 @@
-"""Sends data sets as DICOM JSON or XML, as the request accepts it (PS3.18 8.7.3)."""
+"""Sends data sets as DICOM JSON or XML, whichever the request accepts (PS3.18 8.7.3)."""
 
 from collections.abc import Iterator
 

@@ -8,11 +8,14 @@ from starlette.requests import Request
 from meshpacs.common.structs import Frozen
 
 _PART = re.compile(r'(?:"(?:\\.|[^"\\])*"|[^,;"])+|[,;]')
-"""Text without separators, or a separator. Those in quotes do not separate."""
+"""Matches a separator, or the text between separators. A quoted separator counts as text."""
 
 
 class MediaRange(Frozen):
-    """One media type, possibly with `*`, and its parameters. All but their values is lower case."""
+    """One media type, possibly with `*`, and its parameters.
+
+    Everything is in lower case except the values of the parameters.
+    """
 
     name: str
     parameters: Mapping[str, str]
@@ -28,7 +31,7 @@ def accepted_media(request: Request) -> tuple[MediaRange, ...]:
 
 
 def parse_accept(text: str) -> tuple[MediaRange, ...]:
-    """Parse the value of an Accept header. What cannot be read is left out."""
+    """Parse the value of an Accept header. Entries that cannot be parsed are skipped."""
     ranges: list[tuple[float, MediaRange]] = []
     parts: list[str] = []
     for part in [*_PART.findall(text), ","]:

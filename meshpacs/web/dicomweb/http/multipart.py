@@ -9,7 +9,7 @@ from meshpacs.web.dicomweb.http.media_types import parse_accept
 
 
 class MultipartWriter:
-    """The bytes between the parts of one body."""
+    """Writes the boundaries and headers between the parts of one body."""
 
     def __init__(self, part_type: str) -> None:
         """`part_type` is the media type of the parts."""
@@ -32,7 +32,7 @@ class MultipartWriter:
 
 class PartBegins(Frozen):
     media_type: str
-    """Its Content-Type in lower case, without parameters; empty if it has none."""
+    """The part's Content-Type in lower case, without parameters; empty if it has none."""
     transfer_syntax: str = ""
     """The parameter `transfer-syntax` of the part's Content-Type."""
     location: str = ""
@@ -46,7 +46,7 @@ class PartData(Frozen):
 
 
 class PartEnds(Frozen):
-    """A part has come to its end."""
+    """The end of a part."""
 
 
 Event = PartBegins | PartData | PartEnds
@@ -56,7 +56,7 @@ MAX_HEADERS_BYTES = 16 * 1024
 
 
 class MultipartReader:
-    """Finds the parts of one body. It holds back no more than a boundary or the headers."""
+    """Splits one body into its parts. It buffers no more than a boundary or a part's headers."""
 
     def __init__(self, boundary: str) -> None:
         """`boundary` is the parameter of the body's Content-Type."""
@@ -68,7 +68,7 @@ class MultipartReader:
 
     @property
     def complete(self) -> bool:
-        """Whether the last boundary has come."""
+        """Whether the closing boundary has arrived."""
         return self._state == "end"
 
     def read(self, data: bytes) -> Iterator[Event]:

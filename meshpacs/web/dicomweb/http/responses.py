@@ -29,10 +29,10 @@ NO_STORE = {"Cache-Control": "no-store"}
 
 
 def root_address(request: Request) -> str:
-    """The address of DICOMweb: the configured one, or else as the client has written it.
+    """The base URL of DICOMweb: the configured one, or else the one that the client used.
 
-    Some clients, such as dicomweb-client, leave the port out of `Host`. Unless a proxy has passed
-    the request on, it is the port that the request came to.
+    Some clients, such as dicomweb-client, leave the port out of `Host`. Unless a proxy has
+    forwarded the request, the port on which it arrived is then used.
     """
     study = request.path_params.get("patient")
     root = f"{ROOT}/patients/{quote(study)}" if study else ROOT  # see `patient_root.py`
@@ -56,7 +56,7 @@ def instance_address(request: Request, entry: InstanceEntry) -> str:
 
 
 def instance_path(study_uid: str, series_uid: str, sop_uid: str) -> str:
-    """The path of an instance after the address of DICOMweb."""
+    """The path of an instance, relative to the base URL of DICOMweb."""
     path = f"/studies/{study_uid}/series/{series_uid}/instances/{sop_uid}"
     return quote(path) if _NEEDS_QUOTING.search(path) else path
 
@@ -67,14 +67,14 @@ def warning_header(*texts: str) -> dict[str, str]:
 
 
 def _warning(text: str) -> str:
-    """One warning. Letters that a header cannot contain become `?`."""
+    """One entry of the Warning header. Characters that a header cannot contain become `?`."""
     possible = "".join(each if _latin(each) else "?" for each in text)
     escaped = possible.replace("\\", "\\\\").replace('"', '\\"')
     return f'299 meshpacs "{escaped}"'
 
 
 def missing_members(report: CompletenessReport, names: Mapping[NodeId, str]) -> str:
-    """Which members have not answered, as a sentence; empty if all have."""
+    """A sentence that names the members that have not answered; empty if all have."""
     missing = [member for member in report.asked if member.status is not Status.ANSWERED]
     limited = ""
     if report.withholding:
@@ -93,7 +93,7 @@ def missing_members(report: CompletenessReport, names: Mapping[NodeId, str]) -> 
 
 
 def _latin(name: str) -> str:
-    """The name if a header can contain it (RFC 9110 5.5)."""
+    """The name if a header can contain it (RFC 9110 5.5), otherwise an empty string."""
     return name if name.isprintable() and all(ord(letter) < 256 for letter in name) else ""
 
 
@@ -105,5 +105,5 @@ def not_acceptable(
 
 
 def no_holder(fault: NoHolderFound) -> JSONResponse:
-    """The refusal of a request for a study that no member has, or none that answers."""
+    """The response if no holder of a study is found: 503 if members were silent, else 404."""
     return JSONResponse(error_json(fault), 503 if fault.silent else 404)

@@ -43,7 +43,10 @@ async def search_newest(
 
 
 def continued(newest: SearchAnswer, answer: SearchAnswer) -> SearchAnswer:
-    """The newest studies that were found first, and after them all others."""
+    """Merge the answer of a full search into the earlier answer that had only the newest studies.
+
+    The newest studies stay first and in their order, and all other matches follow.
+    """
 
     def uid(match: bytes) -> str:
         return first_text(unpack_match(match)[0], STUDY_INSTANCE_UID)

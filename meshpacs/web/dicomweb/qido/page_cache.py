@@ -1,6 +1,6 @@
-"""Keeps the answers to searches, from which clients get the later pages.
+"""Caches the answers to searches, from which clients get the later pages.
 
-So no match is left out or repeated when a clinic leaves or a study arrives between two pages.
+That way no match is left out or repeated when a clinic leaves or a study arrives between two pages.
 """
 
 import zlib
@@ -52,7 +52,7 @@ class _KeptSearch(Frozen):
 
 
 class KeptSearches:
-    """The answers to the last searches, by what identifies a search."""
+    """A cache of the answers to recent searches, by a key that identifies the search."""
 
     def __init__(self) -> None:
         self._kept: dict[Hashable, _KeptSearch] = {}
@@ -72,7 +72,7 @@ class KeptSearches:
         self._drop_unused()
 
     def page(self, search: Hashable, first: int, last: int) -> SearchAnswer | None:
-        """The matches from `first` up to but without `last`; None if they are not kept."""
+        """The matches from `first` up to but excluding `last`; None if they are not cached."""
         self._drop_unused()
         kept = self._kept.get(search)
         if kept is None:
@@ -88,7 +88,7 @@ class KeptSearches:
         return replace(kept.answer, matches=matches[first - begin : last - begin])
 
     def newest(self, search: Hashable) -> SearchAnswer | None:
-        """The newest studies, if the older ones were not searched yet."""
+        """A search's cached answer if it covers only the newest studies, otherwise None."""
         kept = self._kept.get(search)
         if kept is None or not kept.answer.has_older:
             return None

@@ -28,7 +28,7 @@ OPTIONS = frozenset({
     "includefield", "limit", "offset", "fuzzymatching", "emptyvaluematching",
     "multiplevaluematching", "accept", "charset",
 })  # fmt: skip
-"""Query parameters that are no attributes."""
+"""Query parameters that are not attributes."""
 
 
 def _tags(*keywords: str) -> tuple[int, ...]:
@@ -71,7 +71,7 @@ class SearchRequest(Frozen):
     limit: int
     offset: int
     selects: Predicate | None = None
-    """Chooses among the matches of `query`, if names are matched fuzzily."""
+    """A further filter on the matches of `query`, if names are matched fuzzily."""
 
 
 def read_search(
@@ -142,7 +142,7 @@ def _is_true(options: Mapping[str, str], name: str) -> bool:
 
 
 def _field(name: str) -> set[int]:
-    """The tag of an attribute to return. One that the index does not have is left out."""
+    """The tag of an attribute to return, as a set; empty if the index lacks the attribute."""
     try:
         return {tag for tag, _ in parse_keys([name.strip()], Level.IMAGE)}
     except LocalFault:
@@ -162,7 +162,7 @@ def _number(options: Mapping[str, str], name: str, default: int) -> int:
 
 
 def order_key(record: Record) -> str:
-    """Sorts the newest studies first, then by series and instance number."""
+    """A sort key that puts the newest studies first, then orders by series and instance number."""
     return " ".join(
         (
             _descending(first_text(record, STUDY_DATE), 8),
@@ -179,16 +179,16 @@ def order_key(record: Record) -> str:
 _REVERSED_DIGITS = {
     code: "9876543210"[int(chr(code))] if chr(code).isdigit() else None for code in range(128)
 }
-"""For `str.translate`: turns the order of digits around, and removes everything else."""
+"""A table for `str.translate` that maps 0 to 9, 1 to 8 and so on, and drops the rest of ASCII."""
 
 
 def _descending(text: str, digits: int) -> str:
-    """Digits that sort later dates and times first, and those that are missing last."""
+    """A sort key for a date or time that puts later values first, and missing values last."""
     return text.translate(_REVERSED_DIGITS)[:digits].ljust(digits, "9")
 
 
 def _ascending(text: str) -> str:
-    """Digits that sort like the number in a text."""
+    """A sort key for a text that holds an integer, which sorts in numerical order."""
     if not text:
         return ""
     number = int(text) if re.fullmatch(r"\s*[+-]?[0-9]{1,12}\s*", text) else 0
@@ -198,10 +198,10 @@ def _ascending(text: str) -> str:
 def write_match(
     request: SearchRequest, record: Record, availability: str, *, root: str
 ) -> dict[str, JsonAttribute]:
-    """Write one match; `root` is the address of DICOMweb.
+    """Write one match; `root` is the base URL of DICOMweb.
 
-    A PatientID always comes with its issuer, if there is one: two clinics may give one Patient ID
-    to two patients, and nobody must take them for one.
+    A PatientID always comes with its issuer, if there is one: two clinics may give the same Patient
+    ID to two patients, who must not be mistaken for one person.
     """
     returned = {tag: record.get(tag, ()) for tag in request.returned}
     if record.get(attributes.ISSUER_OF_PATIENT_ID):
@@ -231,7 +231,7 @@ def _path(level: Level, record: Record) -> str:
 
 
 def missing_answers(result: QueryResult) -> str:
-    """Which members' matches may be missing, as a sentence; empty if none."""
+    """A sentence that names the members whose matches may be missing; empty if there are none."""
     if result.complete and result.report and any(each.lost for each in result.report.members):
         return "Lost studies may match."
     if result.is_indexing:

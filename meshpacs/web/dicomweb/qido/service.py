@@ -59,7 +59,10 @@ async def search(level: Level, node: Served, request: Request) -> Response:
 
 
 async def _find_page(node: Served, request: Request, asked: SearchRequest) -> SearchAnswer | None:
-    """The requested matches; None if the client has left. A later page is of a kept answer."""
+    """The requested page of matches; None if the client has disconnected.
+
+    Pages after the first come from the cached answer, if it has them.
+    """
     kept: KeptSearches = request.app.state.kept_searches
     first, last = asked.offset, asked.offset + asked.limit
     options = frozenset(

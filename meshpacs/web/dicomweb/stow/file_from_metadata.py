@@ -1,4 +1,4 @@
-"""Makes DICOM files of metadata and bulk data, for STOW-RS (PS3.18 10.5).
+"""Builds DICOM files from metadata and bulk data, for STOW-RS (PS3.18 10.5).
 
 The metadata are data sets in JSON or XML. Bulk data are large values, such as a JPEG picture, a PDF
 document or a video. They wait in a temporary file until the end of the request.
@@ -31,10 +31,10 @@ PICTURE_TYPES = (
     "image/jpeg", "image/png", "image/jls", "image/jp2", "image/jpx", "image/jphc", "video/mp4",
     "video/mpeg", "video/mpeg2", "video/h265",
 )  # fmt: skip
-"""Media types whose bytes describe their pixels."""
+"""Media types of pictures whose pixel format can be read from their own bytes."""
 
 UNREAD_TYPES = (OCTETS, "image/dicom-rle", "image/jxl")
-"""Media types of pixels that only the metadata describe."""
+"""Media types of pixel data whose format only the metadata describe."""
 
 GREYS = ("MONOCHROME2", "MONOCHROME1", "PALETTE COLOR")
 
@@ -53,7 +53,7 @@ class BulkPart(Frozen):
 
 
 Find = Callable[[str], Sequence[BulkPart]]
-"""Returns the parts with an address (Content-Location). Several with one address are frames."""
+"""Returns the parts that have a given Content-Location. If there are several, each is a frame."""
 
 ReadPart = Callable[[BulkPart, int, int], bytes]
 """Reads bytes of a part, as `byte_stream.Read` does."""
@@ -96,14 +96,14 @@ def make_file(
 
 
 def uids_of(document: Document) -> tuple[str, str]:
-    """SOP Class UID and SOP Instance UID, as far as they are there."""
+    """The SOP Class UID and SOP Instance UID of a data set; a missing one is empty."""
     values = (document.get(name, {}).get("Value") for name in ("00080016", "00080018"))
     sop_class, sop_uid = (str(v[0]) if v and isinstance(v, list) else "" for v in values)
     return sop_class, sop_uid
 
 
 def _frames(address: str, find: Find) -> Sequence[BulkPart]:
-    """The parts with an address, and those with the addresses of its single frames."""
+    """The parts at an address, followed by those at `ADDRESS/frames/N` for its single frames."""
     parts = list(find(address))
     while following := find(f"{address}/frames/{len(parts) + 1}"):
         parts += following
@@ -113,9 +113,9 @@ def _frames(address: str, find: Find) -> Sequence[BulkPart]:
 def _pixels(
     document: Document, frames: Sequence[BulkPart], named: str, read: ReadPart, convert: Convert
 ) -> tuple[Document, str, Sequence[bytes | memoryview | BulkPart] | None]:
-    """The attributes that the bytes imply, the transfer syntax, and the element with the pixels.
+    """The attributes that the bytes imply, the transfer syntax, and the Pixel Data element.
 
-    The element is None if the parts are its value.
+    The element is None if the parts can be used unchanged as its value.
     """
     first = frames[0]
     # Uncompressed bulk data is little endian, whatever the transfer syntax (PS3.18 8.7.3.3.1).
@@ -193,7 +193,10 @@ def _unread_syntax(document: Document, media_type: str, named: str, head: bytes)
 def _converted(
     document: Document, picture: pictures.Picture, photo: bytes
 ) -> tuple[Document, str, list[bytes | memoryview]]:
-    """Like `_pixels`, for a decoded picture. It is not recompressed, which would lose more."""
+    """Like `_pixels`, for a decoded picture.
+
+    The picture is not compressed again, which would lose more quality.
+    """
     rows, columns = PHOTO_SIZE.unpack_from(photo)
     pixels = memoryview(photo)[PHOTO_SIZE.size :]
     samples, bits = {1: (1, 8), 2: (1, 16), 3: (3, 8)}[len(pixels) // (rows * columns)]
@@ -206,7 +209,10 @@ def _converted(
 
 
 def _description(document: Document, picture: pictures.Picture, frames: int) -> Document:
-    """The attributes of a picture. Those of the metadata stay where they fit its bytes."""
+    """The attributes that describe a picture's pixels.
+
+    Values from the metadata are kept where they are consistent with the picture's bytes.
+    """
     if not (
         0 < picture.rows <= 0xFFFF and 0 < picture.columns <= 0xFFFF and 0 < picture.bits <= 32
     ):
@@ -244,7 +250,7 @@ def _description(document: Document, picture: pictures.Picture, frames: int) -> 
 
 
 def _fragments(frames: Sequence[BulkPart]) -> Iterator[bytes | BulkPart]:
-    """Compressed pixels, each frame in one fragment (PS3.5 A.4)."""
+    """Encapsulate compressed pixels, with each frame in one fragment (PS3.5 A.4)."""
     sizes = [8 + part.length + part.length % 2 for part in frames]
     offsets = [0, *accumulate(sizes)][:-1]
     table = b""

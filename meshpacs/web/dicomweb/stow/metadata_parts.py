@@ -44,7 +44,10 @@ class MetadataStorage:
     def __init__(
         self, node: Served, source: str, study_uid: str, report: StoreReport, address: str
     ) -> None:
-        """With `study_uid`, other studies' instances are refused. `address` is the request's."""
+        """With `study_uid`, other studies' instances are refused.
+
+        `address` is the request's URL.
+        """
         self._node = node
         self._source = source
         self._study_uid = study_uid

@@ -1,6 +1,6 @@
 """Reads the format of a picture or a video from its bytes, for STOW-RS (PS3.18 10.5.2).
 
-Clients know little about the files that they send, and what they say is often wrong. Metadata
+Clients know little about the files that they send, and their metadata is often wrong. Metadata
 counts only where the bytes leave a choice, as between MONOCHROME1 and MONOCHROME2.
 """
 
@@ -43,7 +43,10 @@ class Picture(Frozen):
     """The format of a picture or a video, as read from its bytes."""
 
     syntaxes: tuple[str, ...]
-    """Keywords of the transfer syntaxes that fit, the best first. None: it must be converted."""
+    """Keywords of the transfer syntaxes that fit, the best first.
+
+    If there are none, the picture must be converted.
+    """
     rows: int = 0
     columns: int = 0
     samples: int = 3
@@ -65,7 +68,7 @@ class Picture(Frozen):
 
 
 def read_picture(read: Read, size: int) -> Picture | None:
-    """Describe a file; None if it is none of JPEG, JPEG-LS, JPEG 2000, PNG, MP4 and MPEG-2.
+    """Describe a file; None if it is not JPEG, JPEG-LS, JPEG 2000, PNG, MP4 or MPEG-2.
 
     Raises:
         Refused: it is damaged, or DICOM has no transfer syntax for it.

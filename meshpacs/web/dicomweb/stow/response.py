@@ -16,7 +16,10 @@ from meshpacs.web.dicomweb.operations import DICOM_JSON, DICOM_XML
 Json = dict[str, object]
 
 NOT_USED = 0xB006
-"""Warning Reason of an instance that is kept, but is not the one that its address returns."""
+"""The Warning Reason for a duplicate instance that is kept only as the inactive version.
+
+Its address returns the other version.
+"""
 
 ANOTHER_IS_USED = (
     "Others with their SOP Instance UIDs were stored before. The new ones are kept, and become a "
@@ -31,7 +34,7 @@ class StoreReport(Mutable):
     failed: list[Json] = field(default_factory=list)
 
     def fail(self, status: int, reason: str, sop_class: str = "", sop_uid: str = "") -> None:
-        """Note an instance that is not stored, or a part that is none."""
+        """Record an instance that was not stored, or a part that is not an instance."""
         log.warning("dicomweb_instance_refused", sop_instance=sop_uid, what=reason)
         item: Json = {
             "00000902": {"vr": "LO", "Value": [reason]},

@@ -162,7 +162,7 @@ class FileStorage:
         """SOP Class UID and SOP Instance UID of the current file, if it has them."""
         try:
             meta = read_file_meta(self._head, whole=True)
-        except Refused:  # it is no DICOM file
+        except Refused:  # it is not a DICOM file
             meta = None
         return (meta.media_class, meta.media_uid) if meta else ("", "")
 
@@ -170,7 +170,7 @@ class FileStorage:
         """Do nothing: each file is stored when it ends."""
 
     async def discard(self) -> None:
-        """Remove what was written of an incomplete file."""
+        """Remove the data written so far for an incomplete file."""
         receiver, self._receiver = self._receiver, None
         if receiver is not None:
             async with receiver:

@@ -1,4 +1,4 @@
-"""Sends a value, or a part of it, which browsers request of videos (RFC 9110 14)."""
+"""Sends a value or a byte range of it, as browsers request for videos (RFC 9110 14)."""
 
 import re
 from collections.abc import Awaitable, Callable, Mapping
@@ -96,9 +96,10 @@ class OutsideValue(Exception):
 
 
 def requested_part(request: Request, size: int) -> tuple[int, int] | None:
-    """First byte of the requested part, and the one after its last; None if the whole is wanted.
+    """The requested range as (first byte, one past the last byte); None for the whole value.
 
-    So are several parts at once, and what cannot be read, as RFC 9110 14.2 allows.
+    A request for several ranges, or with a header that cannot be parsed, also gets the whole value,
+    as RFC 9110 14.2 allows.
 
     Raises:
         OutsideValue: there is no such part.
@@ -138,7 +139,8 @@ async def send_value(
             status_code=416, headers={**NO_STORE, "Content-Range": f"bytes */{value.size}"}
         )
     start, end = part or (0, value.size)
-    first = await value.read(start, min(start + LEAF_BYTES, end))  # an error still has a status
+    # Read first, so that an error can still become the HTTP status.
+    first = await value.read(start, min(start + LEAF_BYTES, end))
     about = {"Content-Type": content_type, "Content-Length": str(end - start)}
     if part:
         about["Content-Range"] = f"bytes {start}-{end - 1}/{value.size}"

@@ -28,10 +28,10 @@ DOCUMENT_TYPES: Mapping[str, str] = {
     "1.2.840.10008.5.1.4.1.1.104.4": "model/obj",
     "1.2.840.10008.5.1.4.1.1.104.5": "model/mtl",
 }
-"""Media types by SOP class. The type that an instance names does not count: it could be HTML."""
+"""Media types by SOP class. The type that an instance declares is ignored: it could be HTML."""
 
 REPORTS = "1.2.840.10008.5.1.4.1.1.88."
-"""SOP classes of structured reports begin with this."""
+"""The prefix of the SOP Class UIDs of structured reports."""
 
 REPORT_TYPES = ("text/html", "text/plain")
 """Media types of reports, the default one first."""
@@ -41,7 +41,10 @@ DOCUMENT, DOCUMENT_LENGTH = "00420011", "00420015"
 NO_SNIFFING = {"X-Content-Type-Options": "nosniff"}
 
 SANDBOX = {**NO_SNIFFING, "Content-Security-Policy": "sandbox; default-src 'none'"}
-"""Sandboxes documents: XML can run scripts in the page's origin. Browsers show no PDF in one."""
+"""The header that sandboxes a document, because XML can run scripts in the page's origin.
+
+Browsers do not show a PDF in a sandbox.
+"""
 
 
 async def send_document(

@@ -67,7 +67,8 @@ def choose_format(
     """Choose how to send frames: as they are stored if that is accepted, else decoded.
 
     Viewers request `application/octet-stream` with `transfer-syntax=*` for any stored frame.
-    Without a transfer syntax this type means uncompressed ones. None if neither is possible.
+    Without a transfer syntax, this type means uncompressed frames. Returns None if neither form is
+    possible.
     """
     compressed = transfer_syntax in MEDIA_TYPES
     for decoded in (False, True) if decodable else (False,):
@@ -95,7 +96,7 @@ def choose_format(
 
 
 def read_frame_list(text: str) -> tuple[int, ...]:
-    """Read frame numbers with commas.
+    """Parse a comma-separated list of frame numbers.
 
     Raises:
         LocalFault: the text is something else.
@@ -189,7 +190,8 @@ async def _send_parts(
     headers = {"Content-Type": writer.content_type}
     for number in numbers:
         value = await frame_value(frames, number, decoded=decoded)
-        first = await value.read(0, min(value.size, LEAF_BYTES))  # an error still has a status
+        # Read first, so that an error can still become the HTTP status.
+        first = await value.read(0, min(value.size, LEAF_BYTES))
         head = writer.part_head(
             {
                 "Content-Type": content_type,

@@ -30,7 +30,7 @@ class Reply:
         self.started = False
 
     async def whole(self, headers: Mapping[str, str], body: bytes) -> None:
-        """Send a response of one piece. With its length, the server need not copy it."""
+        """Send a response in one piece. Its length is declared, so the server need not copy it."""
         await self.start({**headers, "Content-Length": str(len(body))})
         await self.end(body)
 
@@ -62,10 +62,10 @@ Answer = Callable[[RetrievedInstances, tuple[InstanceEntry, ...], Reply], Awaita
 
 
 class StreamedResponse:
-    """An ASGI application that answers while data still arrives.
+    """An ASGI application that answers while data is still arriving.
 
-    It ends when the client disconnects. After an error in the middle the response has no end, so
-    that no client takes it for complete.
+    It ends when the client disconnects. After an error midway, the response is left unterminated,
+    so that no client mistakes it for complete.
     """
 
     def __init__(self, answer: Callable[[Reply], Awaitable[ASGIApp | None]]) -> None:
@@ -96,9 +96,9 @@ class StreamedResponse:
 def retrieval(
     node: Served, request: Request, answer: Answer, *, viewing: bool = False, export: bool = False
 ) -> ASGIApp:
-    """The response to a request for the images of a study, of a series, or for one.
+    """The response to a request for the instances of a study or a series, or for one instance.
 
-    `answer` sends what is requested of the instances. For the options see `Retrievals.retrieve`.
+    `answer` sends the requested form of the instances. For the options see `Retrievals.retrieve`.
     """
 
     async def retrieve(reply: Reply) -> ASGIApp | None:
@@ -114,7 +114,9 @@ def retrieval(
 
 
 def selected_uids(request: Request) -> tuple[str, frozenset[str], frozenset[str]]:
-    """The study, the series and the instances that a path selects; without any of them all.
+    """The UIDs of the study, the series and the instances that a path selects.
+
+    An empty set of series or instances means all of them.
 
     Raises:
         LocalFault: it has no Study Instance UID.
@@ -131,12 +133,15 @@ def selected_uids(request: Request) -> tuple[str, frozenset[str], frozenset[str]
 
 
 def log_retrieval(request: Request, study_uid: str, instances: int) -> None:
-    """Log who retrieves what; single instances only at level debug, as viewers want thousands."""
+    """Log a retrieval and its caller.
+
+    Single instances are logged only at level debug, because viewers request thousands.
+    """
     write = log.debug if "instance" in request.path_params else log.info
     caller = request.scope[CALLER].name
     write("dicomweb_retrieval", caller=caller, study=study_uid, instances=instances)
 
 
 def missing_instances(count: int) -> Unavailable:
-    """The error if instances did not arrive."""
+    """The error for instances that did not arrive."""
     return Unavailable(f"{count} instances could not be fetched from any member.", "Try again.")

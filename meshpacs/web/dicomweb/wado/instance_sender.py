@@ -27,9 +27,9 @@ BATCH_BYTES = 4 * LEAF_BYTES
 
 
 class InstanceSender:
-    """Sends instances as the parts of one response, or a single one alone.
+    """Sends instances as the parts of a multipart response, or one instance as the whole body.
 
-    The event loop lists what is to be sent, and one thread at a time reads, verifies and sends it.
+    The event loop lists the data to send, and one thread at a time reads, verifies and sends it.
     """
 
     def __init__(
@@ -43,9 +43,10 @@ class InstanceSender:
         warning: str,
         stored_if_damaged: bool,
     ) -> None:
-        """`left_out` instances cannot be sent. `warning` says what else may be missing.
+        """Prepare a response from which `left_out` instances are missing, as they cannot be sent.
 
-        With `stored_if_damaged` those that cannot be converted are sent as they are stored.
+        `warning` says which other instances may be missing. With `stored_if_damaged`, instances
+        that cannot be converted are sent as they are stored.
         """
         self._source = source
         self._root = root_address(request)
@@ -106,7 +107,11 @@ class InstanceSender:
         await self._flush()
 
     async def _add(self, entry: InstanceEntry, syntax: str) -> None:
-        """Add an instance to the batch. One that cannot be converted is replaced or counted."""
+        """Add an instance to the batch.
+
+        If it cannot be converted, it is sent as stored where that is allowed. Otherwise it counts
+        as missing from a multipart response, or the request fails.
+        """
         is_converted = syntax != entry.transfer_syntax
         if is_converted:  # conversions take long
             await self._flush()
@@ -147,7 +152,8 @@ class InstanceSender:
         batch, self._batch, self._batch_bytes = self._batch, [], 0
         size, blocks = sum(map(piece_size, batch)), self._source.blocks(batch)
         if not self._reply.started:
-            first = await self._source.in_thread(blocks.__next__)  # an error still has a status
+            # Read first, so that an error can still become the HTTP status.
+            first = await self._source.in_thread(blocks.__next__)
             await self._start()
             if len(first) == size:
                 await self._reply.write(bytes(first))
@@ -177,7 +183,7 @@ class InstanceSender:
     def _whole_size(self, chosen: Mapping[InstanceEntry, str]) -> int:
         """Size of the whole response, if all instances are sent as they are stored.
 
-        Clients then know how much is to come.
+        With it, clients know how much data to expect.
         """
         writer = MultipartWriter(DICOM)
         size = len(writer.end())

@@ -33,8 +33,11 @@ class AcceptedSyntaxes(Frozen):
     syntaxes: tuple[str, ...]
     """UIDs, or `AS_STORED`; the preferred ones first. Empty: it accepts no DICOM files."""
     default: bool
-    """Whether it names none. Then it gets explicit little endian if possible (PS3.18 8.7.3.5.2),
-    else the stored one, which most clients can read, too."""
+    """Whether the client names no transfer syntax.
+
+    It then gets explicit little endian if possible (PS3.18 8.7.3.5.2), else the stored syntax,
+    which most clients can read too.
+    """
 
     def choose(self, entry: InstanceEntry, decodable: frozenset[str]) -> str | None:
         """The transfer syntax for an instance; None if no accepted one is possible."""
@@ -71,7 +74,7 @@ def accepted_syntaxes(media: Sequence[MediaRange], *, multipart: bool) -> Accept
 
 
 async def retrieve_instances(node: Served, request: Request) -> ASGIApp:
-    """Answer a request for the instances of a study, of a series, or for one."""
+    """Answer a request for the instances of a study or a series, or for one instance."""
     media = accepted_media(request)
     caller = request.scope[CALLER]
     # OHIF needs single instances to show them. API clients may retrieve whatever their role is.

@@ -15,7 +15,10 @@ from meshpacs.web.dicomweb.served import Served
 from meshpacs.web.dicomweb.wado import instance_lookup
 
 ADDRESS = b'"BulkDataURI":"'
-"""Marks a bulk data address. No JSON string contains it, as quotation marks are escaped there."""
+"""The bytes that precede a bulk data address.
+
+They cannot occur inside a JSON string, where quotation marks are escaped.
+"""
 
 MOST_NAMED = 5
 """Maximum left-out instances that a header names. Some proxies refuse headers above 4 KiB."""
@@ -34,7 +37,8 @@ async def retrieve_metadata(node: Served, request: Request) -> ASGIApp:
         pieces = _write(
             writer, found.documents(), f"{responses.root_address(request)}/studies/{study}"
         )
-        piece, is_last = await trio.to_thread.run_sync(next, pieces)  # an error still has a status
+        # Read first, so that an error can still become the HTTP status.
+        piece, is_last = await trio.to_thread.run_sync(next, pieces)
         reasons = found.reasons
         if len(reasons) >= len(found.wanted):
             raise Unavailable(_left_out(reasons), "Try again, or retrieve the whole instance.")
@@ -60,7 +64,10 @@ def _left_out(reasons: Mapping[str, str]) -> str:
 def _write(
     writer: DataSetWriter, documents: Iterator[bytes], address: str
 ) -> Iterator[tuple[bytes, bool]]:
-    """Write documents with whole addresses of bulk data: large pieces, and which is the last."""
+    """Write documents with absolute addresses of bulk data.
+
+    Yields large pieces, each with a flag that says whether it is the last.
+    """
     whole = ADDRESS + address.encode() + b"/"
     lines: list[bytes] = []
     size = 0

@@ -141,7 +141,7 @@ def with_path(request: Request, names: Mapping[str, str]) -> Request:
 
 
 SelectFrames = Callable[[InstanceFrames], Sequence[int]]
-"""Which frames of an instance are rendered. Raises `LocalFault` if it does not have them."""
+"""Selects the frames of an instance to render. Raises `LocalFault` if they do not exist."""
 
 
 def _all_frames(frames: InstanceFrames) -> Sequence[int]:
@@ -170,7 +170,7 @@ class _Pictures:
         *,
         small: bool = False,
     ) -> None:
-        """`small`: send nothing but pictures, for thumbnails."""
+        """`small` is for thumbnails: only pictures are sent then."""
         self._node = node
         self._request = request
         self._format = choose_picture_format(accepted_media(request))
@@ -214,7 +214,10 @@ class _Pictures:
     async def _send_frames(
         self, reply: Reply, entry: InstanceEntry, frames: InstanceFrames, numbers: Sequence[int]
     ) -> None:
-        """Send the pictures of one instance: several ones, or if that is accepted one, as parts."""
+        """Send the pictures of one instance.
+
+        The response is multipart if there are several pictures, or if the client asks for that.
+        """
         assert self._format is not None
         several = len(numbers) > 1 and self._format.media_type != GIF
         if several or self._format.multipart:
@@ -260,7 +263,7 @@ class _Pictures:
         return None
 
     def _refusal(self, entry: InstanceEntry) -> ASGIApp | None:
-        """The answer if an image cannot be rendered as the request accepts it."""
+        """The response if an image cannot be rendered in a form that the request accepts."""
         if self._format is None:
             return not_acceptable(f"Accept {', '.join(PICTURES)}.")
         if not self._node.renderable:
@@ -295,7 +298,7 @@ class _Pictures:
         frames: InstanceFrames,
         numbers: Sequence[int],
     ) -> None:
-        """Send each picture as a part, or an animation as one."""
+        """Send each picture as a part. An animated GIF is a single part."""
         media_type = self._rendering.media_type
         together = len(numbers) if media_type == GIF else RENDERED_TOGETHER
         for start in range(0, len(numbers), together):

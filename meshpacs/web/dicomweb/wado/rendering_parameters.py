@@ -1,4 +1,4 @@
-"""Reads how a picture shall look from the parameters of a request (PS3.18 8.3.5)."""
+"""Reads the rendering parameters of a request, such as window and viewport (PS3.18 8.3.5)."""
 
 import re
 from collections.abc import Mapping
@@ -26,7 +26,7 @@ NUMBER = re.compile(r"\s*[+-]?(\d{1,9}(\.\d*)?|\.\d+)([eE][+-]?\d{1,2})?\s*", re
 
 
 def read_rendering(parameters: Mapping[str, str]) -> tuple[Rendering, list[str]]:
-    """Read the parameters. Returns also warnings about those that are not supported.
+    """Read the rendering parameters. Also returns warnings about unsupported ones.
 
     Raises:
         LocalFault: a parameter is wrong.

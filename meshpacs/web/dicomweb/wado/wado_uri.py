@@ -39,7 +39,10 @@ SAME_MEANING = {
     "region": "region",
     "presentationuid": "presentationuid",
 }
-"""Parameters in lower case, and what they are called in WADO-RS. The last two exist only here."""
+"""The WADO-RS name of each WADO-URI parameter, by its name in lower case.
+
+The last two exist only in WADO-URI.
+"""
 
 
 async def retrieve_by_uri(node: Served, request: Request) -> ASGIApp:

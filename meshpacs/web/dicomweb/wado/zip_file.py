@@ -1,4 +1,4 @@
-"""Sends the instances of a study as one zip file, while they still arrive."""
+"""Sends the instances of a study as one zip file, while they are still arriving."""
 
 from datetime import UTC, datetime
 
