@@ -80,7 +80,7 @@ class Client:
 
     @property
     def access(self) -> dict[str, str]:
-        """The node's address and token, for a command of another user."""
+        """The node's address and token, for a command that runs as another user."""
         host = f"[{self._host}]" if ":" in self._host else self._host
         return {"http": f"{host}:{self._port}", "token": self._token}
 
@@ -116,7 +116,7 @@ class Client:
         The body is a document, or the bytes of a file.
 
         Raises (also while the events are read):
-            Unavailable: the node stopped before the last event, so the events are no answer.
+            Unavailable: the node stopped before the last event, so the answer is incomplete.
         """
         return self._events(self._send("POST", path, body, answer_s))
 
@@ -137,7 +137,10 @@ class Client:
         return event
 
     def watch(self, path: str, body: Json, first: str, describe: Callable[[Json], str]) -> Json:
-        """Like `follow`. It shows the text `first`, and then describes each event of progress."""
+        """Like `follow`, with a progress display.
+
+        It shows the text `first`, and then the description of each progress event.
+        """
         with progress_text(first) as show:
 
             def report(event: Json) -> None:
@@ -234,7 +237,11 @@ class Client:
 
 
 def _not_serving(home: Home) -> LocalFault:
-    """Tell a process that uses the home from a killed one that left `running.json` behind."""
+    """The error for a node that does not accept commands.
+
+    It distinguishes a live process that uses the home from a killed one that left `running.json`
+    behind.
+    """
     pid = (home.running() or {}).get("pid")
     try:
         with home.lock():  # also removes the file

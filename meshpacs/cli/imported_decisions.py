@@ -1,4 +1,4 @@
-"""`ImportedDecisions`: sends the tables of decisions among the paths of an import to the node."""
+"""`ImportedDecisions`: finds tables of decisions in an import, and sends them to the node."""
 
 from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
@@ -15,7 +15,7 @@ from meshpacs.node.core.home import Home
 from meshpacs.node.core.view_json import to_json
 
 AT_ONCE = 1_000
-"""Rows of one request."""
+"""Maximum rows in one request."""
 
 
 class ImportedDecisions:
@@ -34,7 +34,10 @@ class ImportedDecisions:
         self._done, self._not_done = Counter[Kind](), list[NotDone]()
 
     def note_skipped(self, name: str) -> None:
-        """Report a table that the import has met deeper in a folder than it was looked for."""
+        """Report a table of decisions that was found only while the images were imported.
+
+        It lies deeper in a folder than tables are looked for.
+        """
         file = Path(name)
         if file.name == decision_rows.FILE and file.resolve() not in self._tables:
             with suppress(LocalFault):  # another program's table, or one in a zip file
@@ -42,13 +45,21 @@ class ImportedDecisions:
                 self._not_done.append(NotDone("", reason, len(read_decisions(file))))
 
     def check(self) -> None:
-        """Raise `LocalFault` if images would join another person's, or if the node is stopped."""
+        """Check the decisions before any image is imported.
+
+        Raises `LocalFault` if images would be filed under another person, or if the node is
+        stopped.
+        """
         for file, line, _, reason in self._posted({*Kind} if self.other_paths else (), check=True):
             if reason:
                 raise LocalFault(f"Nothing was imported. {file}, line {line}: {reason}")
 
     def send(self, *, holds: bool) -> None:
-        """Send the legal holds, which need their studies; or else the rest, which comes first."""
+        """Send either the legal holds or all other decisions to the node.
+
+        Holds are sent after the images, as they need their studies. The other decisions are sent
+        before them.
+        """
         for file, line, row, reason in self._posted([e for e in Kind if (e is Kind.HOLD) == holds]):
             if reason:
                 self._not_done.append(NotDone(row.study_uid, f"{file}, line {line}: {reason}"))
@@ -58,7 +69,10 @@ class ImportedDecisions:
     def _posted(
         self, kinds: Collection[Kind], *, check: bool = False
     ) -> Iterator[tuple[Path, int, Decision, str]]:
-        """Send the rows of these kinds; yield file, line, row and the node's reason of each."""
+        """Send the rows of these kinds, and yield file, line, row and reason for each.
+
+        The reason says why the node refused the row, and is empty otherwise.
+        """
         for file, table in self._tables.items():
             lines = [line for line, row in table.items() if row.decision in kinds]
             for first in range(0, len(lines), AT_ONCE):
@@ -83,7 +97,7 @@ class ImportedDecisions:
         return dict(to_json(Tally.of(expected, self._done.total(), self._not_done, "decisions")))
 
     def lines(self) -> Lines:
-        """Yield the closing count, and what was taken over."""
+        """Yield the closing count, and the number of imported decisions of each kind."""
         if self.tally()["expected"]:
             yield from tally_lines(self.tally(), "taken over")
         if self._done:
@@ -91,5 +105,8 @@ class ImportedDecisions:
 
 
 def _is_table(path: Path) -> bool:
-    """Other CSV files, as in `import folder/*`, are skipped like any file that is not DICOM."""
+    """Whether a path is a table of decisions: a CSV file with "decisions" in its name.
+
+    Other CSV files, as in `import folder/*`, are skipped like any file that is not DICOM.
+    """
     return path.suffix.lower() == ".csv" and "decisions" in path.name.lower() and path.is_file()

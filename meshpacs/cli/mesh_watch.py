@@ -23,7 +23,11 @@ BLOCKS = "▁▂▃▄▅▆▇█"
 
 
 def watch_mesh(client: Client) -> None:
-    """Redraw a terminal. Anything else gets the report again when a state or an event changes."""
+    """Show the mesh until Ctrl-C.
+
+    On a terminal the report is redrawn in place. Otherwise it is printed again when a member's
+    state changes or an event occurs. With `--json`, every reading is printed.
+    """
     out, as_json = console(), is_for_script()
     with suppress(KeyboardInterrupt):
         if out.is_terminal and not as_json:
@@ -47,7 +51,7 @@ def _readings(client: Client) -> Iterator[Json]:
 
 
 def report(reading: Json, width: int) -> Text:
-    """The members, then their absences, copies and space in words, then the events."""
+    """The whole report: the members, their absences, copies and space in words, then the events."""
     states = {peer["node"]: text(*verdict_words(peer)) for peer in reading["peers"]}
     members = [member for member in reading["members"] if member["node"] in states]
     listing = Table("Clinic", "Verdict", "In", "Out", "Last 30 days", right=("In", "Out"))
@@ -71,7 +75,10 @@ def report(reading: Json, width: int) -> Text:
 
 
 def _block(day: Json) -> Text:
-    """The online hours of a day; red if it has missed half an hour of its usual ones."""
+    """One character that shows a member's online time on one day.
+
+    It is red if the member missed half an hour or more of its usual hours.
+    """
     if not any(day.values()):
         return text("·", "dim")
     height = min(len(BLOCKS) - 1, day["online"] * len(BLOCKS) // (24 * 60))
@@ -92,7 +99,7 @@ def _availability(member: Json, days: list[str]) -> str:
 
 
 def _storage(reading: Json) -> Iterator[str]:
-    """The first recorded day, and today."""
+    """Lines about studies and disk space on the first recorded day, and on the latest one."""
     known = [pair for pair in zip(reading["days"], reading["storage"], strict=True) if pair[1]]
     for day, storage in dict(known[:1] + known[-1:]).items():
         yield (

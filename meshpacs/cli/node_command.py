@@ -32,7 +32,7 @@ class Answer(NamedTuple):
 
     document: Json
     incomplete: object = False
-    """If this is true, or not empty, the exit code is 1."""
+    """Whether the result is incomplete: any truthy value makes the exit code 1."""
     code: int = 0
     """An exit code that takes precedence, unless it is 0."""
 
@@ -105,10 +105,10 @@ class Shell(NamedTuple):
 
 
 json_command = Shell(lambda function: function)
-"""Makes a command that has no home."""
+"""Makes a command that needs no home."""
 
 node_command = Shell(home_option)
-"""Makes a command that gets a `home`. For the home of a service, that user runs it."""
+"""Makes a command that gets a `home`. For a service's home, it runs as the service's user."""
 
 home_command = Shell(_with_existing_node)
 """Makes a `node_command` that uses the files of an existing node, which need not be running. The

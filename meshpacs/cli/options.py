@@ -23,10 +23,10 @@ yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmati
 
 
 class CommandWithOthers(click.Command):
-    """A command that runs another one if the name of that is the first word."""
+    """A command that delegates to another command if the first argument is that one's name."""
 
     def __init__(self, *arguments: Any, others: tuple[click.Command, ...], **options: Any) -> None:
-        """`others` have names that cannot be this command's first argument."""
+        """The names of `others` must never be valid as this command's first argument."""
         super().__init__(*arguments, **options)
         self.others = others
 
@@ -148,7 +148,10 @@ def address_options(command: Command) -> Command:
 
 
 def config_fields(options: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the options that were given as fields of `Config`, after which they are named."""
+    """Return the options that were given, as fields of `Config`.
+
+    The options are named after those fields.
+    """
     fields = {name: value for name, value in options.items() if value not in (None, ())}
     for name in ("dicom", "dicom_tls"):
         if (port := fields.pop(f"{name}_port", None)) is not None:

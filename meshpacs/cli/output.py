@@ -33,17 +33,17 @@ PIPED_COLUMNS = 160
 """Width of output that does not go to a terminal."""
 
 LISTED = 20
-"""Entries that `listed` shows."""
+"""Maximum entries that `listed` shows."""
 
 LEVEL_COLOURS = {"fine": "green", "degraded": "yellow", "broken": "red"}
 
 
 _UNBROKEN = re.compile(r"`[^`]*`|meshpacs [a-z][^`]*$")
-"""Commands, which stay in one line so that they can be copied."""
+"""Matches commands in a text, which are never wrapped, so that they can be copied."""
 
 
 class Line(NamedTuple):
-    """A line with a style, such as `bold red`, or for standard error."""
+    """A line of output that has a style, such as `bold red`, or goes to standard error."""
 
     text: str
     style: str = ""
@@ -136,7 +136,10 @@ def console(*, to_stderr: bool = False) -> "Console":
 
 
 def safe(value: object) -> str:
-    """Replace control characters: text from files and members cannot move the cursor or colour."""
+    """Replace control characters, so that untrusted text cannot move the cursor or change colours.
+
+    Such text comes from files or from other members.
+    """
     return "".join(c if c.isprintable() or c == "\n" else "\ufffd" for c in str(value))
 
 
@@ -185,7 +188,7 @@ def tally_lines(document: Json, verb: str) -> Lines:
 def progress_bar(description: str, *, of_bytes: bool = False) -> Iterator[Callable[..., None]]:
     """Show progress on standard error, if that is a terminal and `--json` is not given.
 
-    The function that it gives takes `description`, `completed` and `total`. Until there is a total,
+    It yields a function that takes `description`, `completed` and `total`. Until there is a total,
     the bar only shows that work is going on.
     """
     if is_for_script() or not sys.stderr.isatty():
@@ -210,7 +213,7 @@ def progress_text(description: str) -> Iterator[Callable[[str], None]]:
 
 @contextmanager
 def if_interrupted(advice: Callable[[], str]) -> Iterator[None]:
-    """Let the program say after Ctrl-C what was done, and how to go on."""
+    """If Ctrl-C interrupts the block, add `advice` about the work done and how to continue."""
     try:
         yield
     except KeyboardInterrupt as interrupt:

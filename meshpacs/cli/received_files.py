@@ -25,15 +25,15 @@ if TYPE_CHECKING:
 COPY_BYTES = 1024 * 1024
 
 MEDIUM = ("DICOMDIR", "DICOM", "IHE_PDI", "index.html")
-"""What an export puts into its folder."""
+"""The files and folders that an export puts into its folder."""
 
 AddFile = Callable[[tarfile.TarInfo, IO[bytes]], None]
 
 
 def receive_study(client: "Client", study_uid: str, folder: Path) -> int:
-    """Write the files of a study in this archive; return how many the folder has then.
+    """Write the files of a study in this archive to a folder, and return how many are there now.
 
-    An existing file is never changed: it counts if it has the same bytes.
+    An existing file is never changed. It is counted if it has the same bytes.
 
     Raises:
         LocalFault: some files exist with other bytes. All other files are written.

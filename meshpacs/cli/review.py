@@ -38,7 +38,7 @@ REMARKS = {
 
 @dataclass(frozen=True, slots=True)
 class ReviewOptions:
-    """What `review_options` passes to a command as `review`."""
+    """The values that `review_options` passes to a command as `review`."""
 
     tick: tuple[str, ...] = ()
     untick: tuple[str, ...] = ()
@@ -117,7 +117,7 @@ def run_review(client: "Client", name: str, options: ReviewOptions) -> Json:
 
 
 def _check_applied(folder: Path, view: Json) -> None:
-    """Refuse to replace edited tables whose decisions the review lacks."""
+    """Refuse to replace edited tables whose decisions have not been applied to the review."""
     from meshpacs.cli.review_tables import edited_tables, has_tables, read_tables
 
     if has_tables(folder) and (edited := edited_tables(folder)) and read_tables(folder, view):
@@ -128,7 +128,7 @@ def _check_applied(folder: Path, view: Json) -> None:
 
 
 def check_apart_from_copies(private: Path, copies: Path | None = None) -> None:
-    """Refuse a place for a table of pseudonyms in an exported data set, or in `copies`."""
+    """Refuse to put a table of pseudonyms inside an exported data set, or inside `copies`."""
     for folder in (private.resolve(), *private.resolve().parents):
         if (copies and folder == copies.resolve()) or (folder / "croissant.json").exists():
             what = f"{private} identifies patients, and must not be in {folder}."
@@ -136,7 +136,7 @@ def check_apart_from_copies(private: Path, copies: Path | None = None) -> None:
 
 
 def pseudonym_rows(table: Json) -> "list[PseudonymRow]":
-    """The rows in a node's answer."""
+    """Read the rows of a table of pseudonyms from the node's response."""
     from meshpacs.deidentification.pseudonym_table import PseudonymRow
     from meshpacs.node.core.view_json import from_json
 
@@ -153,7 +153,7 @@ def remark_lines(rows: list[Json]) -> Lines:
 
 
 def aside_lines(names: list[str]) -> Lines:
-    """Yield where edited tables are, if new ones have replaced them."""
+    """Yield the names under which edited tables were kept, if new tables have replaced them."""
     if names:
         yield f"The tables are written anew. Your edited ones are kept as {' and '.join(names)}."
 

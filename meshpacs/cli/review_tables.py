@@ -84,9 +84,9 @@ def write_tables(
     *,
     needs_load: bool = False,
 ) -> list[str]:
-    """Write a review into a folder. `picture` returns one of a series as a JPEG file.
+    """Write a review into a folder. `picture` returns one picture of a series as a JPEG file.
 
-    Returns the new names of the tables that were edited.
+    Tables that the user has edited are kept under new names, which are returned.
     """
     words = (
         (_mark(is_set=each["is_ticked"]), each["word"], each["patients"], each["attribute"],
@@ -150,7 +150,7 @@ def has_tables(folder: Path) -> bool:
 
 
 def edited_tables(folder: Path, names: Iterable[str] = (WORDS, SERIES)) -> dict[str, bytes]:
-    """The digests of the tables that are not as they were written, by their names."""
+    """The digests of the tables that have changed since they were written, by their names."""
     with disk_faults(folder):
         found = {name: _content(folder / name) for name in names}
         written = _content(folder / DIGESTS).split()
@@ -168,7 +168,7 @@ def _digest(content: bytes) -> bytes:
 
 
 def missing_text(series: Json) -> str:
-    """What converters will lack in a series; empty if nothing."""
+    """A sentence about the data that a series lacks for converters; empty if it lacks none."""
     texts = labels("review")
     what = ", ".join(texts[f"missing_{each}"] for each in series.get("missing", ()))
     return what and texts["missing"].format(what=what)
@@ -217,7 +217,7 @@ def _word_id(word: str) -> str:
 
 
 def read_tables(folder: Path, view: Json) -> Json:
-    """The decisions by which the tables in a folder differ from the review.
+    """Read the tables in a folder, and return the decisions in which they differ from the review.
 
     Raises:
         LocalFault: a table is missing, or has a row that is not understood.
@@ -261,7 +261,7 @@ def _decide_series(row: dict[str, str], series: Json | None, decisions: Json) ->
 
 
 def _rows(file: Path, id_form: str, *names: str) -> Iterator[tuple[int, dict[str, str]]]:
-    """The line of each row, with its id and the named cells."""
+    """Yield each row's line number, and its id and the named cells."""
     table, seen = read_table(file, ["id"], errors="replace"), dict[str, dict[str, str]]()
     columns = {name: table.column(name) for name in ("id", *names)}
     for each in table.rows:

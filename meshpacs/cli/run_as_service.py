@@ -39,7 +39,10 @@ def act_for_caller() -> None:
 
 
 def other_owner(folder: Path) -> str | None:
-    """The user who owns the service's home, if this is that home and the command's user another."""
+    """The user as whom a command must run to use this home; None if it need not switch.
+
+    That is the owner of the service's home, unless the owner is root or already runs the command.
+    """
     if not folder.is_relative_to(SERVICE_HOME):
         return None
     if sys.platform == "win32":
@@ -75,14 +78,14 @@ def program() -> list[str]:
 
 
 def continue_as(owner: str, folder: Path, arguments: Sequence[str]) -> None:
-    """Replace this process by the same command of another user."""
+    """Replace this process with the same command, run as another user."""
     line = _command_line(owner, folder, arguments)
     sys.stdout.flush()
     os.execvpe(line[0], line, _environment(owner))  # noqa: S606 - no shell is wanted
 
 
 def access_as(owner: str, folder: Path) -> dict[str, str]:
-    """Ask for the address and the token of the running node.
+    """Get the running node's address and token by running `service access` as its owner.
 
     Raises:
         LocalFault: no node runs, or this person may not use it.
@@ -115,7 +118,7 @@ def _command_line(owner: str, folder: Path, arguments: Sequence[str]) -> list[st
 
 
 def _environment(owner: str) -> dict[str, str]:
-    """This process's environment, for the other user. `sudo` makes its own."""
+    """This process's environment, adapted for the other user. `sudo` builds its own anyway."""
     import pwd
 
     kept = {

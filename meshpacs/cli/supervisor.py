@@ -1,6 +1,6 @@
-"""Runs `meshpacs up`, keeps its log, and starts it again after a failure: what systemd does.
+"""Runs `meshpacs up`, keeps its log, and restarts it after a failure, as systemd would.
 
-The node is a process of its own, so that the log also gets what a crash prints.
+The node is a process of its own, so that the log also gets the output of a crash.
 """
 
 import json

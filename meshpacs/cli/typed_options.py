@@ -1,7 +1,7 @@
 """Callbacks for options that take a list, date, time, rate or modality.
 
-The command gets the clean value, and says how it has read one that it has rewritten. Readers that
-need msgspec are imported late, so that `--help` stays quick.
+The command gets the normalised value, and tells the user if that differs from the typed one.
+Readers that need msgspec are imported late, so that `--help` stays quick.
 """
 
 from collections.abc import Callable
@@ -18,7 +18,10 @@ Clean = str | tuple[str, ...]
 
 
 class Reader(NamedTuple):
-    """The `callback` of an option or argument. A repeated one gets all entries of its values."""
+    """The `callback` of an option or argument.
+
+    For a repeated option, it returns the entries of all its values together.
+    """
 
     read: Callable[[str], Clean]
 
@@ -39,7 +42,11 @@ class Reader(NamedTuple):
 
 
 def say_readings() -> None:
-    """Say what the callbacks have rewritten. They cannot: another user may run the command anew."""
+    """Tell the user which values the callbacks have rewritten.
+
+    The callbacks cannot print this themselves, because the command may be restarted as another user
+    and run them again.
+    """
     for reading in click.get_current_context().meta.pop(__name__, ()):
         say_reading(*reading)
 
@@ -76,7 +83,7 @@ def _key(word: str, *, for_ae: bool = False) -> str:
 
 
 def amount(_ctx: click.Context, _option: click.Parameter, text: str | None) -> float | None:
-    """The `callback` of an option that takes a number from 0 on, with or without decimals."""
+    """The `callback` of an option that takes a non-negative number, with or without decimals."""
     try:
         return None if text is None else click.FloatRange(0)(numbers.read_number(text))
     except LocalFault as fault:
@@ -99,7 +106,7 @@ def today() -> date:
 
 LIST = Reader(lists.read_list)
 WORDS = Reader(lists.read_words)
-"""For a list whose entries have no spaces."""
+"""The reader for a list whose entries have no spaces."""
 DAY = Reader(lambda text: str(days.read_day(text, today())))
 DAY_AHEAD = Reader(lambda text: str(days.read_day(text, today(), ahead=True)))
 BIRTH_DATE = Reader(lambda text: str(days.read_birth_day(text, today())))
@@ -109,6 +116,6 @@ HOURS = Reader(_hours)
 SPEED = Reader(_speed)
 MODALITY = Reader(modalities.read_modality)
 KEYS = Reader(_key)
-"""For `KEY=VALUE` arguments of a query; other words stay."""
+"""The reader for `KEY=VALUE` arguments of a query; other words stay unchanged."""
 AE_KEYS = Reader(lambda word: _key(word, for_ae=True))
-"""The same for a query to another AE."""
+"""Like `KEYS`, for a query to another AE."""

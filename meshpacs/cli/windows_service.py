@@ -37,13 +37,13 @@ FIRST_NODE = """The service is installed. There is no node yet. Make one in the 
 
 
 def _windows(name: str) -> Any:
-    """A module that only Windows can import."""
+    """Import a module of `meshpacs.windows`, which is possible only on Windows."""
     return import_module(f"meshpacs.windows.{name}")
 
 
 @contextmanager
 def _manager(doing: str, *, changes: bool = True) -> Iterator[Any]:
-    """The service control manager, with its errors as ours."""
+    """Yield the interface to the service control manager, and raise its errors as `LocalFault`."""
     services = _windows("services")
     try:
         if changes and not services.may_change():
@@ -57,7 +57,11 @@ def _manager(doing: str, *, changes: bool = True) -> Iterator[Any]:
 
 
 def home_to_serve(located: Home, *, is_chosen: bool) -> Path:
-    """The home that was named, else that of the service, else the user's node, else a new one."""
+    """The home that the service should use.
+
+    In order of preference: the home that the user named, the installed service's home, the user's
+    own home if it has a node, or a new one.
+    """
     if not is_chosen and (installed := installed_home()):
         return installed
     if is_chosen or located.has_node:
@@ -136,7 +140,7 @@ def _prepare(home: Home) -> None:
             raise LocalFault(
                 f"{folder} has other files, but no node.", "Choose an empty folder with --home."
             )
-        users = [files.current_user()] if home.has_node else []  # who has made it keeps access
+        users = [files.current_user()] if home.has_node else []  # its creator keeps access
         files.set_acl(folder, sddl.private_acl(*users, folder=True))
         # These do not inherit it if an earlier release has written them.
         for secret in (*folder.glob("*"), *home.dicom_tls.glob("*")):
@@ -210,7 +214,11 @@ def status() -> tuple[Json, str]:
 
 
 def run(home: Home) -> None:
-    """Be the service. With the command line that `install` sets, `__main__.py` does this sooner."""
+    """Run as the Windows service.
+
+    With the command line that `install` sets, `__main__.py` starts the service before this is
+    reached.
+    """
     if os.name != "nt":
         raise LocalFault("This command is for Windows.", "Use `meshpacs up`.")
     with _manager("run", changes=False) as services:

@@ -147,7 +147,10 @@ def backup_key(*, enter: bool, home: Home) -> None:
 
 
 def paper_key(home: Home, *, enter: bool, take_over: bool) -> None:
-    """Show the key and have it typed back, or with `enter` take it from paper."""
+    """Show the key for writing on paper, and check the copy that the user types back.
+
+    With `enter`, read a key from paper instead.
+    """
     from meshpacs.node.s3.setup import S3Setup
 
     home.require_node()
@@ -343,7 +346,7 @@ def _decrypt(folder: Path, home: Home, target: Path, file: str | None) -> Output
 
 
 def restore_images(home: Home, folder: Path, study_uid: str) -> Json:
-    """Have the running node restore a study, or all that it has lost; returns the result."""
+    """Have the running node restore one study or all its lost images, and return the result."""
     body = {"folder": str(folder.absolute()), "study_uid": study_uid}
     with if_interrupted(lambda: CONTINUES):
         return Client(home).watch("/v1/restore", body, "reading the backup's lists", _studies_done)

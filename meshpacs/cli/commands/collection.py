@@ -241,7 +241,7 @@ def _act(client: Client, name: str, action: str, **more: str) -> Json:
 
 
 def _wait(client: Client, name: str, work: str) -> Json:
-    """Show the progress of work, which also goes on without this command."""
+    """Show the progress of a job in the node, which continues even if this command ends."""
     with progress_text(work.capitalize()) as tell:
         while (view := _act(client, name, "progress"))["own"]["work"] == work:
             tell(f"{view['own']['done']} of {view['own']['total']}")

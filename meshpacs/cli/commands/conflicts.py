@@ -62,7 +62,10 @@ def conflicts(study_uid: str | None, *, use: str | None, remove: bool, home: Hom
 
 
 def conflict_lines(documents: list[Json], lost: int = 0) -> Lines:
-    """Yield the versions of each study side by side. `lost` images have none that is used."""
+    """Yield the versions of each study side by side.
+
+    `lost` is the number of images whose active version is missing from the disk.
+    """
     from meshpacs.node.core.view_json import from_json
     from meshpacs.node.corrections.findings import version_findings
     from meshpacs.node.corrections.views import VersionsView

@@ -189,7 +189,7 @@ def _state(member: Json) -> tuple[str, str]:
 
 
 def study_lines(view: Json) -> Lines:
-    """Yield the state of one study: owners, decisions, holders, and what is planned."""
+    """Yield the state of one study: owners, decisions, holders, and planned copies."""
     wanted = f" {plural(view['wanted'], 'clinic')} shall hold it." if view["wanted"] else ""
     if view["instances"]:
         yield f"{plural(view['instances'], 'image')}, {size(view['bytes'])}.{wanted}"

@@ -76,7 +76,7 @@ def _run(home: Home, path: str, body: Json, verb: str) -> Json:
 
 
 def export_lines(done: Json) -> Lines:
-    """Yield what is on the disk, and what is not."""
+    """Yield a summary of the studies that are on the disk, and of those that were left out."""
     name = done["name"]
     lines = [
         (done["studies"], "green", f"written for {name}: {size(done['bytes'])}."),
@@ -104,7 +104,7 @@ def export_lines(done: Json) -> Lines:
 
 
 def import_lines(done: Json) -> Lines:
-    """Yield what was taken from the disk, and what was not."""
+    """Yield a summary of the studies that were copied from the disk, and of those that were not."""
     if done["studies"]:
         amount = count_studies(done["studies"])
         yield Line(f"{amount} copied and verified: {size(done['bytes'])}.", "green")

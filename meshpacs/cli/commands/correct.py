@@ -115,7 +115,7 @@ def _move(client: Client, body: Json, *, yes: bool) -> Output:
 
 
 def _change_lines(document: Json) -> Lines:
-    """Yield what changes in each study, and what does not."""
+    """Yield the attributes that change in each study, then the findings about the correction."""
     from meshpacs.node.core.view_json import from_json
     from meshpacs.node.corrections.findings import correction_findings
     from meshpacs.node.corrections.views import PatientCorrectionView

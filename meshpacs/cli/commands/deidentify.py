@@ -69,7 +69,10 @@ def deidentify(
 
 
 def _announce_new_file(key: Path) -> None:
-    """Say that a key file does not exist, as its name may be mistyped. A terminal is asked."""
+    """Warn that a key file does not exist, as its name may be mistyped.
+
+    On a terminal, ask whether to create it.
+    """
     from meshpacs.deidentification.key_file import parse_key
 
     if parse_key(str(key)):

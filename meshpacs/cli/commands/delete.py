@@ -49,7 +49,7 @@ def delete(study_uid: str, *, even_if_last: bool, yes: bool, home: Home) -> Outp
 
 
 def sentences(view: Json) -> list[str]:
-    """Say what is here or deleted, who else has it, and what would be lost."""
+    """Describe a deletion: the instances here, the other holders, and any that would be lost."""
     if not view["instances"]:
         state = "no longer reported" if view["deleted"] else "reported"
         return [f"Nothing of this study is here. It is {state} as lost."]

@@ -121,7 +121,10 @@ def erase(
 
 
 def _confirm(look: Json, *, yes: bool) -> None:
-    """Show a dry run and ask. With several patients also in spite of --yes."""
+    """Show a dry run and ask for confirmation.
+
+    If several patients are affected, ask even with --yes.
+    """
     several = len({patient["patient_id"] for patient in look["patients"]}) > 1
     if several:
         advice = "To erase the images of one patient only, name them with --series."
@@ -131,7 +134,7 @@ def _confirm(look: Json, *, yes: bool) -> None:
 
 
 def _sentences(document: Json) -> Lines:
-    """Say what is or would be erased, of whom, who else has it, and what is left to do."""
+    """Describe an erasure or its dry run: instances, patients, other holders and next steps."""
     from meshpacs.node.core.view_json import from_json
     from meshpacs.node.erasure.findings import plan_findings
     from meshpacs.node.erasure.views import EraseView

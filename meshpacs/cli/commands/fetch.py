@@ -105,7 +105,7 @@ def _fetch_own(client: Client) -> Output:
 
 
 def _result_lines(done: Json) -> Lines:
-    """Yield what was fetched, from whom, and what is missing."""
+    """Yield the result of a fetch: the instances, their sources, and any that are missing."""
     instances = plural(done["instances"], "instance")
     if done["already_here"]:
         verb = "is" if done["instances"] == 1 else "are"

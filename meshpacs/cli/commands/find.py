@@ -1,6 +1,7 @@
 """`meshpacs find`: searches the mesh, and says how complete the answer is.
 
-Every answer ends with who answered, who did not, and since when (PROTOCOL 5.4).
+Every answer ends with the clinics that answered, those that did not, and since when they have been
+silent (PROTOCOL 5.4).
 """
 
 import re
@@ -168,7 +169,7 @@ def _all_matches(client: Client, body: Json) -> Json:
 
 
 def _advice(keys: Iterable[str]) -> str:
-    """Advice for finding a patient whose name was typed in part, or as it is shown."""
+    """Advice for finding a patient whose name was typed in part, or in its displayed form."""
     for key in keys:
         keyword, _, name = key.partition("=")
         family = re.split(r"[\s,^]", name.strip())[0]
@@ -239,13 +240,13 @@ def _value(match: Json, keyword: str) -> str:
 
 
 def _time(match: Json, date_keyword: str) -> str:
-    """The time of a study, to follow its date."""
+    """The time of a study, as a suffix for its date."""
     found = re.match(r"(\d\d):?(\d\d)", str(match["attributes"].get("StudyTime", "")))
     return f" {found[1]}:{found[2]}" if found and date_keyword == "StudyDate" else ""
 
 
 def completeness(report: Json | None) -> list[str]:
-    """Say how many clinics answered, then what became of each other one."""
+    """Say how many clinics answered, then why each of the others did not answer in full."""
     if report is None:
         return ["Only this clinic's archive was searched."]
     asked = [member for member in report["members"] if member["status"] != "outside"]
@@ -315,7 +316,7 @@ def _missing(member: Json) -> str:
 
 
 def _conclusion(found: Json) -> str:
-    """Say whether a study that is not listed does not exist."""
+    """The closing sentence of a search: whether nothing was found, and whether that is certain."""
     noun = NOUNS[found["level"]]
     nothing = not found["matches"]
     if found["report"] is None and not found.get("unindexed"):

@@ -84,7 +84,7 @@ def import_(paths: tuple[Path, ...], issuer: str, home: Home) -> Output:
 
 
 def _own_backup(home: Home, path: Path) -> Path | None:
-    """The folder of this node's backup, if the path is that or one of its folders of images."""
+    """The folder of this node's backup, if `path` is that folder or one of its image folders."""
     path = path.resolve()
     for folder in (path, *path.parents[:2]) if path.is_dir() else ():
         with suppress(OSError, ValueError, KeyError, TypeError):
@@ -97,7 +97,10 @@ def _own_backup(home: Home, path: Path) -> Path | None:
 
 
 def _restore(home: Home, folder: Path) -> Output:
-    """Restore instead: imported images would be new ones of this clinic, also erased ones."""
+    """Restore this node's own backup instead of importing it.
+
+    An import would treat all its images as new ones of this clinic, even those that were erased.
+    """
     from meshpacs.cli.commands.backup import image_lines, restore_images
 
     done = restore_images(home, folder, "")
@@ -179,7 +182,10 @@ def _import_events(home: Home, paths: list[Path], issuer: str) -> Iterator[Itera
 
 
 def _send_files(home: Home, paths: list[Path], issuer: str) -> Generator[Json, None, None]:
-    """Send the files' bytes to the node. Yield the events of an import that opens them itself."""
+    """Import files by sending their bytes to the node.
+
+    Yields the same events as an import in which the node opens the files itself.
+    """
     from meshpacs.node.core.view_json import to_json
     from meshpacs.node.incoming.tar_import import FilePacker, Package
 

@@ -158,7 +158,7 @@ def join(
 
 
 def _warn_of_addresses(home: Home) -> None:
-    """Warn of ports in use. That is no error: the old PACS, say, may be stopped later."""
+    """Warn of ports in use. That is not an error: the old PACS, say, may be stopped later."""
     from meshpacs.node.core.config_file import load_config
     from meshpacs.web.listeners import unusable_addresses
 
@@ -210,7 +210,7 @@ def _page_lines(config: "Config") -> Lines:
 
 
 def _copies_lines(home: Home, config: "Config") -> Lines:
-    """Say what leaves this clinic, and what is stored here for others."""
+    """Say which studies are copied to other clinics, and how much is stored here for others."""
     others, most = config.copies_least - 1, config.copies_most - 1
     if others > 0:
         told = (

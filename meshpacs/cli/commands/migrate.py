@@ -238,7 +238,7 @@ def _progress(view: "MigrationView") -> str:
 
 
 def sentences(view: "MigrationView", tally: Json | None) -> Lines:
-    """The state of a migration, and what is to be done."""
+    """Describe the state of a migration, and the next steps."""
     if view.phase == "none":
         yield "No migration was started. `meshpacs migrate --help` says how."
     else:

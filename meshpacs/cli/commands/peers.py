@@ -1,4 +1,4 @@
-"""`meshpacs peers`: lists the other members, and what is wrong with them."""
+"""`meshpacs peers`: lists the other members and their problems."""
 
 import click
 
@@ -61,7 +61,7 @@ def peers(moved: tuple[str, str] | None, *, watch: bool, everyone: bool, home: H
 
 
 def peer_lines(entries: list[Json]) -> Lines:
-    """Yield a line for each member, then their problems and what to do about them."""
+    """Yield a line for each member, then their problems and the remedies."""
     if not entries:
         yield "No other clinic yet. Make an invite for one with `meshpacs invite`."
         return

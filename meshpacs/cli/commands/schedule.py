@@ -155,7 +155,10 @@ def _priors(examination: dict[str, Any]) -> str:
 
 
 def _possible_priors(examinations: list[dict[str, Any]]) -> Lines:
-    """List the studies of similar patients under their own names, and the silent clinics."""
+    """List the studies of similar patients under their own names.
+
+    Then name the clinics that have not answered.
+    """
     from meshpacs.common.patient_id import PatientId
 
     timelines = [(each, each["timeline"]) for each in examinations if each.get("timeline")]
@@ -193,7 +196,10 @@ def _prefetched(priors: dict[str, Any] | None) -> str:
 
 
 def _check_unused(home: Home, typed: "Entry") -> None:
-    """Refuse the Patient ID or accession number of somebody else. Only a running node can tell."""
+    """Refuse a Patient ID or accession number that belongs to another patient.
+
+    This can be checked only while the node is running.
+    """
     from meshpacs.dicom.scp.worklist_entries import checked_entry
 
     entry = checked_entry(typed, datetime.now(UTC).astimezone())

@@ -53,7 +53,7 @@ class Manager:
 
     @property
     def runs(self) -> bool:
-        """Whether systemd has started this host. In a container or chroot it has not."""
+        """Whether this host was booted with systemd, which is not so in a container or chroot."""
         return Path("/run/systemd/system").is_dir()
 
     def call(self, *words: str) -> str:
@@ -272,7 +272,10 @@ def _service_has_node() -> bool:
 
 
 def _write_unit(path: Path, text: str) -> None:
-    """Write the unit file. Keep one with other contents, as somebody may have written it."""
+    """Write the unit file.
+
+    An existing file with other contents is kept as `.old`, as somebody may have written it by hand.
+    """
     path.parent.mkdir(parents=True, exist_ok=True)
     if path.exists() and path.read_text(encoding="utf-8") != text:
         kept = path.with_name(f"{path.name}.old")

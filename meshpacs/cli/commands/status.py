@@ -38,7 +38,7 @@ def status(home: Home) -> Output:
 
 
 def status_lines(view: Json) -> Lines:
-    """Yield the level, then each problem with what to do about it, then the details."""
+    """Yield the health level, then each problem with its remedy, then the details."""
     yield from problem_lines(view)
     details = Table("", "")
     for title, value in _details(view):
@@ -47,7 +47,7 @@ def status_lines(view: Json) -> Lines:
 
 
 def problem_lines(view: Json) -> Lines:
-    """Yield the level, then each problem with what to do about it."""
+    """Yield the health level, then each problem with its remedy."""
     level, risks = view["level"], view.get("risks", ())
     state = f"is {level}"
     if level == "fine" and risks:
@@ -95,7 +95,7 @@ def _details(view: Json) -> Iterator[tuple[str, str]]:
 
 
 def _reached(view: Json) -> Iterator[tuple[str, str]]:
-    """How others connect to this node, and what it relays for them."""
+    """Describe how other members connect to this node, and for which members it relays."""
     reached = view["reached"]
     if reached["dialled"]:
         yield "reached", "directly by other members"

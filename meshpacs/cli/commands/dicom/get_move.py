@@ -32,7 +32,7 @@ NOTHING_FOUND = (
 
 
 def selection_options(command: Command) -> Command:
-    """Add the arguments that select what is sent, and `--level`."""
+    """Add the arguments that select the instances to retrieve, and `--level`."""
     return add_options(
         command,
         click.argument(
@@ -165,7 +165,7 @@ def move(
 
 
 def _order(words: tuple[str, ...], level: str | None) -> "RetrieveOrder":
-    """Return what the arguments select.
+    """Return the retrieve request for the instances that the arguments select.
 
     Raises:
         LocalFault: a key cannot be used here, or one is missing.
@@ -199,7 +199,7 @@ def _order(words: tuple[str, ...], level: str | None) -> "RetrieveOrder":
 
 
 def _run_until_ctrl_c(work: "Callable[[trio.Event], Awaitable[Result]]") -> tuple[Result, bool]:
-    """Run something, and return its result and whether Ctrl-C was pressed.
+    """Run `work`, and return its result and whether Ctrl-C was pressed.
 
     The first Ctrl-C sets the event that `work` gets; the second raises KeyboardInterrupt.
     """
@@ -230,7 +230,7 @@ def _run_until_ctrl_c(work: "Callable[[trio.Event], Awaitable[Result]]") -> tupl
 
 @contextmanager
 def _progress() -> "Iterator[ReportProgress]":
-    """Show the counts of an order on standard error, if that is a terminal."""
+    """Show the sub-operation counts of a retrieval on standard error, if that is a terminal."""
     with progress_text("waiting") as show_text:
 
         def show(delivered: "RetrieveResult") -> None:

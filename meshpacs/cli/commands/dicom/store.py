@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 
 DECODERS_END_S = 5.0
-"""Seconds that the decoder processes have to end."""
+"""Seconds to wait for the decoder processes to end."""
 
 STATUS_TEXTS = {
     "0000": "stored",
@@ -33,7 +33,7 @@ STATUS_TEXTS = {
     "B": "stored, with a warning",
     "C": "refused, cannot understand",
 }
-"""Explanations of C-STORE statuses by how they begin (PS3.4 table B.2-1)."""
+"""Explanations of C-STORE statuses, by their leading digits (PS3.4 table B.2-1)."""
 
 
 @dataclass(slots=True)
@@ -43,7 +43,7 @@ class _Result:
     reasons: Counter[str] = field(default_factory=Counter)
     """Number of instances that could not be sent, by reason."""
     troubled: list[Json] = field(default_factory=list)
-    """Each instance that was not sent or not stored without a warning."""
+    """Each instance that was not sent, was not stored, or was stored with a warning."""
 
 
 @node_command()

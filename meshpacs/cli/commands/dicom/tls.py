@@ -173,7 +173,7 @@ def _check_name(name: str) -> None:
 
 
 def _write_trusted(home: Home, name: str, certificates: Iterable["Certificate"]) -> None:
-    """Save certificates alone: a private key in the same file is not copied."""
+    """Save trusted certificates. A private key in their source file is not copied."""
     from meshpacs.dicom.tls_key_store import trusted_file
     from meshpacs.dicom.x509_certificates import as_pem
 

@@ -1,4 +1,4 @@
-"""`meshpacs dicom worklist`: shows what modalities get from the worklist, and unusable files."""
+"""`meshpacs dicom worklist`: shows the worklist as modalities receive it, and unusable files."""
 
 from typing import TYPE_CHECKING
 
