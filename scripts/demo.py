@@ -1,7 +1,8 @@
-"""Starts five clinics on this host, and shows a search, a popular study and a lost disk.
+"""Starts seven clinics on this host, and shows a flood, a popular study and a lost disk.
 
-In a terminal the clinics stay up until Ctrl-C; otherwise the demo ends by itself. It leaves nothing
-behind, and exits with 1 if a node does not do what it says.
+Paths, counts and copies are read from the running nodes. In a terminal the clinics stay up until
+Ctrl-C; otherwise the demo ends by itself. It leaves nothing behind, and exits with 1 if a node does
+not do what the demo says.
 """
 
 import argparse
@@ -9,25 +10,36 @@ import contextlib
 import secrets
 import sys
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
 from pathlib import Path
 
+from meshpacs.cli.commands.peers import overlay_lines
 from meshpacs.cli.output import console, text
 from meshpacs.cli.tables import Table
 from meshpacs.common.disk import remove_folder
 from meshpacs.dataset.person_names import person_name
 from meshpacs.node.core.home import Home
-from meshpacs.web.users import UserRole, add_user
+from meshpacs.web.users import UserRole, add_user, change_user
 from testbed.demo_studies import (
     CLINICS,
     CURRENT,
+    HARBOUR,
     HILLSIDE,
+    LAKESIDE,
+    LINKS,
+    OLD_TOWN,
     PRIOR,
+    PRIOR_REPORT,
+    RARE,
+    RIVERSIDE,
     SCHEDULED,
     STUDIES,
+    DemoStudy,
     write_studies,
 )
+from testbed.flood_trace import FloodTrace, read_flood, read_overlay, simulate_searches
 from testbed.nodes import (
     Broken,
     Json,
@@ -36,7 +48,6 @@ from testbed.nodes import (
     found_and_join,
     script_folder,
     up_all,
-    wait_complete,
 )
 
 LIMIT_S = 90.0
@@ -45,11 +56,39 @@ LIMIT_S = 90.0
 VISIBLE = {each.uid for each in STUDIES if each.clinic != HILLSIDE or each.name == CURRENT.name}
 """The studies that the first clinic finds: of the separate practice, only its own patient's."""
 
+NEIGHBOURS = {
+    name: sorted(other for link in LINKS if name in link for other in link if other != name)
+    for name in CLINICS
+}
+
+USER = "demo"
+
+COLUMNS = 80
+
 screen = console()
+
+
+@dataclass
+class Clinic(NodeProcess):
+    """A node that links only with the given members, once these are known."""
+
+    neighbour_ids: tuple[str, ...] = ()
+
+    def start(self, *options: str) -> None:
+        super().start(*options, *(f"--only-neighbour={each}" for each in self.neighbour_ids))
+
+
+Clinics = dict[str, Clinic]
+"""By name."""
 
 
 def say(words: str, style: str = "") -> None:
     screen.print(text(words, style), soft_wrap=True)
+
+
+def print_table(table: Table) -> None:
+    for line in table.fitted(COLUMNS - 2).split("\n"):
+        screen.print(text("  ") + line, soft_wrap=True)
 
 
 def expect(what: str, holds: Callable[[], object]) -> float:
@@ -63,8 +102,9 @@ def expect(what: str, holds: Callable[[], object]) -> float:
     return time.monotonic() - began
 
 
-def find(node: NodeProcess, *keys: str) -> Json:
-    return node.ask("/v1/find", {"keys": keys or ["PatientName=*"], "scope": "mesh"})
+def find(node: NodeProcess, *keys: str, ttl: int | None = None) -> Json:
+    """Search with a TTL, or else as `meshpacs find` does by default."""
+    return node.ask("/v1/find", {"keys": keys or ["PatientName=*"], "ball": ttl})
 
 
 def uids(found: Json) -> set[str]:
@@ -75,90 +115,192 @@ def short_names(names: Iterable[str]) -> str:
     return ", ".join(sorted(name.rpartition(" ")[0] for name in names))
 
 
-def start(nodes: list[NodeProcess], folder: Path) -> None:
-    """Found the mesh, and give each clinic its studies."""
+def add_doctor(node: NodeProcess) -> str:
+    """Add an administrator who may sign reports, and return the password."""
+    file, password = Home(node.home).users_file, secrets.token_urlsafe(9)
+    add_user(file, USER, UserRole.ADMINISTRATOR, password)
+    change_user(file, USER, signs_as="Demo Radiologist")
+    return password
+
+
+def web_address(node: NodeProcess) -> str:
+    return f"http://{(Home(node.home).running() or {})['web']}"
+
+
+# ---------------------------------------------------------------- the mesh
+
+
+@contextlib.contextmanager
+def running_clinics(folder: Path) -> Iterator[Clinics]:
+    """The clinics, linked, and each study stored at two of them.
+
+    No query has been sent yet. One would prune the links over which duplicates arrive.
+    """
+    clinics = {name: Clinic(name, folder / name.split()[0].lower()) for name in CLINICS}
+    nodes = list(clinics.values())
     files = {node.name: folder / "files" / node.home.name for node in nodes}
-    with ThreadPoolExecutor(1) as thread:  # the phantom is computed while the nodes start
-        written = thread.map(write_studies, files, files.values())
-        found_and_join(nodes, "Demo")
-        for node in nodes:
-            node.configure("space_gib", 1)
-            node.configure("least", 2)
-        up_all(nodes)
-        for node, _ in zip(nodes, written, strict=True):
-            node.import_files(files[node.name])
+    with ending(nodes):
+        with screen.status(f"Starting {len(nodes)} clinics…"), ThreadPoolExecutor(1) as thread:
+            written = thread.map(write_studies, files, files.values())  # while the nodes start
+            found_mesh(clinics)
+            up_all(nodes)
+            for node, _ in zip(nodes, written, strict=True):
+                node.import_files(files[node.name])
+        expect("the overlay has its links", lambda: read_overlay(nodes) == NEIGHBOURS)
+        expect("each study has a second copy", lambda: replicated(nodes) == len(STUDIES))
+        yield clinics
+
+
+def found_mesh(clinics: Clinics) -> None:
+    """Let all clinics join, and configure them. Afterwards all nodes are down."""
+    founder = clinics[HARBOUR]
+    found_and_join(list(clinics.values()), "Demo")
+    ids = {peer["name"]: peer["node"] for peer in founder.client().get("/v1/peers")["peers"]}
+    ids[founder.name] = founder.client().get("/v1/status")["node"]
+    founder.end()
+    for name, node in clinics.items():
+        node.neighbour_ids = tuple(ids[other] for other in NEIGHBOURS[name])
+        node.configure("space_gib", 1)
+        node.configure("least", 2)
+        if node is not founder:  # whose page gets the default port
+            node.configure("web.listen", "127.0.0.1:0")
+    clinics[HILLSIDE].configure("readers.browse", [])
+    # Otherwise chance could put the second copy of the rare study within one hop of Harbour.
+    clinics[LAKESIDE].configure("copies.members", [OLD_TOWN])
+
+
+def schedule(node: NodeProcess) -> None:
     for hour, (modality, study) in enumerate(SCHEDULED.items(), 14):
-        nodes[0].run(
+        node.run(
             "schedule", "add", "--name", study.name, "--patient-id", study.patient_id,
             "--birth-date", study.born, "--sex", study.sex, "--modality", modality,
             "--description", study.description, "--time", f"{hour}:30",
         )  # fmt: skip
-    wait_complete(nodes)
-    nodes[CLINICS.index(HILLSIDE)].run("config", "set", "readers.browse=[]")
-    expect(f"{HILLSIDE} is a separate practice", lambda: not find(nodes[0])["complete"])
 
 
-def show_search(first: NodeProcess) -> None:
-    say(f"\n1. {first.name} searches all clinics for one of its patients", "bold")
-    born = f"PatientBirthDate={CURRENT.born}"
-    named = find(first, f"PatientName={CURRENT.name}", born)
-    found = find(first, born)  # also other spellings of the name
+def replicated(nodes: Iterable[NodeProcess]) -> int:
+    """The number of studies that have all their copies."""
+    reports = [node.client().get("/v1/copies") for node in nodes]
+    return sum(each["studies"] - each["owed"] for each in reports)
+
+
+def trace(clinics: Clinics, found: Json) -> FloodTrace:
+    """The flood of one of Harbour's searches, once its last message has arrived."""
+
+    def read() -> FloodTrace:
+        return read_flood(list(clinics.values()), clinics[HARBOUR], found["report"]["query_id"])
+
+    expect("the last duplicate has arrived", lambda: read().has_arrived)
+    return read()
+
+
+# ---------------------------------------------------------------- the story
+
+
+def show_flood(clinics: Clinics) -> FloodTrace:
+    """Search twice for a patient, and return the first search's flood."""
+    say(f"\n1. {HARBOUR} searches for a patient: the query floods the overlay", "bold")
+    keys = f"PatientName={CURRENT.name}", f"PatientBirthDate={CURRENT.born}"
+    named = find(clinics[HARBOUR], *keys)
+    first = trace(clinics, named)
+    found = find(clinics[HARBOUR], keys[1])  # also other spellings of the name
+    second = trace(clinics, found)
     if not named["complete"] or len(found["matches"]) != 3:
-        raise Broken("Expected three studies, and an answer of each clinic.")
+        raise Broken("Expected three studies, and an answer from each clinic.")
+    print_paths(first)
+    took_ms = named["report"]["took_us"] / 1000
+    say(
+        f"  All {len(named['report']['members'])} clinics answered within {took_ms:.0f} ms:",
+        "green",
+    )
+    print_studies(found)
+    simulated = simulate_searches(read_overlay(list(clinics.values())), HARBOUR, 2)
+    table = Table("Query messages sent (duplicates)", "Live", "Simulated")
+    labels = "first search", "second search, without redundant links"
+    for label, live, (sent, duplicates) in zip(labels, (first, second), simulated, strict=True):
+        counts = f"{len(live.sent)} ({len(live.duplicates)})", f"{sent} ({duplicates})"
+        table.add_row(label, *counts)
+    say("")
+    print_table(table)
+    if first.was_repeated or second.was_repeated:
+        say("  This host is busy: a node answered late, so a query was flooded twice.")
+    return first
+
+
+def print_paths(flood: FloodTrace) -> None:
+    for path in flood.paths():
+        hops, dropped = len(path) - 1, flood.dropped_at(path[-1])
+        branch = "  " * (hops - 1) + "-> " * bool(hops) + path[-1]
+        noun = "a duplicate" if len(dropped) == 1 else "duplicates"
+        duplicates = f"dropped {noun} from {short_names(dropped)}" if dropped else ""
+        say(f"  hop {hops}  {branch:<27} {duplicates}".rstrip())
+
+
+def print_studies(found: Json) -> None:
     owners = {study.uid: study.clinic for study in STUDIES}
-    table = Table("", "", "", "", "")
+    table = Table("", "", "", "")
     studies = [match["attributes"] for match in found["matches"]]
     for study in sorted(studies, key=lambda each: each["StudyDate"], reverse=True):
         day, kind = study["StudyDate"], "".join(study["ModalitiesInStudy"])
         table.add_row(
-            "",
             person_name(study["PatientName"]),
             f"{day[:4]}-{day[4:6]}-{day[6:]}",
             f"{kind} {study['StudyDescription']}",
             owners[study["StudyInstanceUID"]],
         )
-    table.print()
-    say(f"  All five have answered in {named['report']['took_us'] / 1000:.0f} ms.", "green")
-    expect(f"{HILLSIDE} shows no other patient", lambda: uids(find(first)) == VISIBLE)
-    say(f"  {HILLSIDE} is a separate practice: it shows only named patients.")
-    say(f"  So a search for everybody finds {len(VISIBLE)} of {len(STUDIES)} studies.", "green")
+    print_table(table)
 
 
-def show_popular(nodes: list[NodeProcess], owner: NodeProcess) -> None:
-    def leased() -> list[str]:
-        copies = owner.client().get(f"/v1/copies?study={PRIOR.uid}")["copies"]
+def show_popular(clinics: Clinics) -> None:
+    """Report on the prior, use it until it gains a copy, and search for it and a rare study."""
+    owner = clinics[LAKESIDE]
+
+    def holders(study: DemoStudy) -> list[str]:
+        copies = owner.client().get(f"/v1/copies?study={study.uid}")["copies"]
         return [copy["name"] for copy in copies if copy["state"] in ("origin", "kept")]
 
-    def are_copied() -> bool:
-        reports = [node.client().get("/v1/copies") for node in nodes]
-        return sum(each["studies"] - each["owed"] for each in reports) == len(STUDIES)
+    say("\n2. A popular study gains a copy, so a search with TTL 1 (one hop) finds it", "bold")
+    say(f"  The older head CT is stored at {short_names(holders(PRIOR))}.")
+    add_doctor(owner)
+    report = {"study_uid": PRIOR.uid, "text": PRIOR_REPORT, "user": USER}
+    owner.client().post("/v1/reports/sign", report)
+    owner.run("config", "set", 'copies.members=["*"]')
+    users = LAKESIDE, OLD_TOWN, RIVERSIDE
+    for name in users:
+        clinics[name].ask("/v1/fetch", {"study_uid": PRIOR.uid})
+    took_s = expect("it has a third copy", lambda: len(holders(PRIOR)) == 3)
+    say(f"  Doctors at {short_names(users)} open it; {took_s:.0f} s later it has 3 copies.")
+    table = Table("Search from Harbour", "Stored at", "TTL 1", "Default (no TTL)")
+    results = []
+    for label, study in (("popular head CT", PRIOR), ("rare bone scan", RARE)):
+        key = f"StudyInstanceUID={study.uid}"
+        hits = [study.uid in uids(find(clinics[HARBOUR], key, ttl=ttl)) for ttl in (1, None)]
+        cells = (text("found", "green") if hit else text("missed", "yellow") for hit in hits)
+        table.add_row(label, short_names(holders(study)), *cells)
+        results += hits
+    print_table(table)
+    if results != [True, True, False, True]:
+        raise Broken("Expected that TTL 1 misses only the rare study, and the default neither.")
 
-    say("\n2. A popular study gains a copy", "bold")
-    expect("each study has a second copy", are_copied)
-    say(f"  Two clinics keep each study; the older head CT is at {short_names(leased())}.")
-    users = [node for node in nodes[1:] if node is not owner]
-    for node in users:
-        node.run("fetch", PRIOR.uid)
-    took_s = expect("it has a third copy", lambda: len(leased()) == 3)
-    say(f"  Doctors at {short_names(node.name for node in users)} open it.")
-    say(f"  After {took_s:.0f} s three clinics keep it: {short_names(leased())}.", "green")
+
+def show_separate_practice(first: NodeProcess) -> None:
+    say(f"\n3. {HILLSIDE} is a separate practice: it shows only named patients", "bold")
+    expect(f"{HILLSIDE} shows no other patient", lambda: uids(find(first)) == VISIBLE)
+    say(f"  A search for everybody finds {len(VISIBLE)} of {len(STUDIES)} studies.", "green")
 
 
 def show_lost(first: NodeProcess, lost: NodeProcess) -> None:
     own = {study.uid for study in STUDIES if study.clinic == lost.name}
 
-    def events() -> list[str]:
-        return [each["name"] for each in first.client().get("/v1/peers/history")["events"]]
-
-    say(f"\n3. {lost.name} loses its disk", "bold")
+    say(f"\n4. {lost.name} goes off and loses its disk", "bold")
     lost.kill()
     remove_folder(lost.archive)
     found = find(first)
     silent = [m["name"] for m in found["report"]["members"] if m["status"] == "unreachable"]
     if uids(found) != VISIBLE or silent != [lost.name]:
         raise Broken(f"Expected the same studies, and that only {lost.name} does not answer.")
-    say(f"  A search says that it is off, and still finds all {len(VISIBLE)} studies.", "green")
-    expect("it is among the events", lambda: "member_silent" in events())
+    print_peers(first)
+    say(f"  A search still finds all {len(VISIBLE)} studies.", "green")
     lost.archive.mkdir()
     (lost.archive / "accept").touch()
     lost.up()
@@ -167,33 +309,44 @@ def show_lost(first: NodeProcess, lost: NodeProcess) -> None:
     say(f"  With a new disk, it has its {len(own)} studies back after {took_s:.0f} s.", "green")
 
 
+def print_peers(node: NodeProcess) -> None:
+    """Print the table and the summary of `meshpacs peers --all`, without its advice."""
+    table, summary, *_ = overlay_lines(node.client().get("/v1/peers/all", may_take_long=True))
+    say("  $ meshpacs peers --all", "cyan")
+    print_table(table)
+    say(f"  {summary}")
+
+
 def demo(folder: Path, *, stay: bool) -> None:
     """Start the nodes and tell the story."""
-    nodes = [NodeProcess(name, folder / name.split()[0].lower()) for name in CLINICS]
-    first, owner = nodes[0], nodes[CLINICS.index(PRIOR.clinic)]
-    with ending(nodes):
-        with screen.status("Starting five clinics…"):
-            start(nodes, folder)
-        say("Five clinics, each with its own archive: sample images, invented patients.", "bold")
-        if stay:
-            home, password = Home(first.home), secrets.token_urlsafe(9)
-            add_user(home.users_file, "demo", UserRole.ADMINISTRATOR, password)
-            address = (home.running() or {})["web"]
-            say(f"Open http://{address}   Name: demo   Password: {password}", "bold cyan")
-        show_search(first)
-        show_popular(nodes, owner)
-        show_lost(first, owner)
-        if stay:
-            say("\nOn the page, open today's head CT of Jonas Müller, then its prior, and scroll.")
-            say(
-                f"Commands: {Path(sys.executable).with_name('meshpacs')} --home {first.home} --help"
-            )
-            say("The clinics stay up until you press Ctrl-C.")
-            with contextlib.suppress(KeyboardInterrupt):
-                while True:
-                    time.sleep(3600)
-        else:
-            say("\nIn a terminal, or with --stay, the clinics stay up and serve their web page.")
+    with running_clinics(folder) as clinics:
+        first = clinics[HARBOUR]
+        say(
+            f"{len(clinics)} clinics, each with its own archive, joined by {len(LINKS)} links.",
+            "bold",
+        )
+        say("The images are samples, and the patients are invented.")
+        show_flood(clinics)
+        schedule(first)  # only now, since the node searches for the scheduled patients
+        show_popular(clinics)
+        show_separate_practice(first)
+        show_lost(first, clinics[LAKESIDE])
+        say("\nTo simulate larger meshes, use meshpacs-sim: see docs/simulator.md.")
+        if not stay:
+            say("In a terminal, or with --stay, the clinics stay up and serve their web page.")
+            say("Its page Mesh draws the overlay, and traces a query through it.")
+            return
+        say(
+            f"Open {web_address(first)}   Name: {USER}   Password: {add_doctor(first)}", "bold cyan"
+        )
+        say("  The page Mesh draws the overlay, and traces a query through it.")
+        say("  Open today's head CT of Jonas Müller beside its prior, which has a report.")
+        say("  Then choose Report, and sign your own.")
+        say(f"Commands: {Path(sys.executable).with_name('meshpacs')} --home {first.home} --help")
+        say("The clinics stay up until you press Ctrl-C.")
+        with contextlib.suppress(KeyboardInterrupt):
+            while True:
+                time.sleep(3600)
 
 
 def main() -> int:

@@ -1,16 +1,17 @@
-"""Takes the pictures of the web page in docs/pictures, from the demo's clinics. Needs Chromium."""
+"""Makes the pictures of a flood and of the web page in docs/pictures, from the demo's clinics.
 
-import secrets
+Needs Chromium.
+"""
+
 import shutil
 from pathlib import Path
 
-from playwright.sync_api import Page, expect, sync_playwright
+from playwright.sync_api import Browser, Page, expect, sync_playwright
 
 import demo
-from meshpacs.node.core.home import Home
-from meshpacs.web.users import UserRole, add_user
-from testbed.demo_studies import CLINICS, CURRENT, PRIOR
-from testbed.nodes import NodeProcess, ending, script_folder
+from testbed.demo_studies import CURRENT, HARBOUR, PRIOR
+from testbed.flood_picture import flood_svg
+from testbed.nodes import NodeProcess, script_folder
 
 PICTURES = Path(__file__).parent.parent / "docs" / "pictures"
 
@@ -21,30 +22,35 @@ def take(page: Page, name: str) -> None:
     page.screenshot(path=PICTURES / f"{name}.png")
 
 
+def sign_in(browser: Browser, node: NodeProcess) -> Page:
+    page = browser.new_page(base_url=demo.web_address(node), locale="en-GB")
+    password = demo.add_doctor(node)
+    page.goto("/sign-in")
+    page.fill("[name=name]", demo.USER)
+    page.fill("[name=password]", password)
+    page.press("[name=password]", "Enter")
+    page.wait_for_url("**/studies*")
+    return page
+
+
 def main() -> None:
-    """Start the clinics, and sign in at the first."""
-    with script_folder("pictures") as folder, sync_playwright() as driver:
-        nodes = [NodeProcess(name, folder / name.split()[0].lower()) for name in CLINICS]
-        first, password = nodes[0], secrets.token_urlsafe(12)
-        with ending(nodes):
-            demo.start(nodes, folder)
-            add_user(Home(first.home).users_file, "demo", UserRole.ADMINISTRATOR, password)
-            demo.show_popular(nodes, nodes[CLINICS.index(PRIOR.clinic)])
-            browser = driver.chromium.launch(executable_path=shutil.which("chromium"))
-            page = browser.new_page(
-                base_url=f"http://{(Home(first.home).running() or {})['web']}", locale="en-GB"
-            )
-            page.goto("/sign-in")
-            page.fill("[name=name]", "demo")
-            page.fill("[name=password]", password)
-            page.press("[name=password]", "Enter")
-            page.wait_for_url("**/studies*")
-            take(page, "page-studies")
-            first.run("patient", "confirm", "--yes", CURRENT.uid, PRIOR.uid)
-            page.set_viewport_size({"width": 1280, "height": 800})
-            page.goto(f"/images/{CURRENT.uid}?with={PRIOR.uid}")
-            expect(page.locator(".picture canvas:visible")).to_have_count(2, timeout=30_000)
-            take(page, "page-images")
+    """Start the clinics, draw their first query, and sign in at the first."""
+    with (
+        script_folder("pictures") as folder,
+        demo.running_clinics(folder) as clinics,
+        sync_playwright() as driver,
+    ):
+        first = clinics[HARBOUR]
+        (PICTURES / "flood.svg").write_text(flood_svg(demo.show_flood(clinics)), encoding="utf-8")
+        demo.schedule(first)
+        demo.show_popular(clinics)
+        page = sign_in(driver.chromium.launch(executable_path=shutil.which("chromium")), first)
+        take(page, "page-studies")
+        first.run("patient", "confirm", "--yes", CURRENT.uid, PRIOR.uid)
+        page.set_viewport_size({"width": 1280, "height": 800})
+        page.goto(f"/images/{CURRENT.uid}?with={PRIOR.uid}")
+        expect(page.locator(".picture canvas:visible")).to_have_count(2, timeout=30_000)
+        take(page, "page-images")
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""The studies of the demo: a generated head CT, and pydicom's samples, with invented patients."""
+"""The demo's clinics and studies: a generated head CT, and samples with invented patients."""
 
 import warnings
 from dataclasses import dataclass
@@ -10,10 +10,18 @@ import data_store
 import pydicom
 from pydicom.uid import generate_uid
 
-CLINICS = HARBOUR, HILLSIDE, LAKESIDE, OLD_TOWN, RIVERSIDE = (
+CLINICS = HARBOUR, HILLSIDE, LAKESIDE, OLD_TOWN, RIVERSIDE, PARKVIEW, WESTGATE = (
     "Harbour Radiology", "Hillside Practice", "Lakeside Hospital", "Old Town Clinic",
-    "Riverside Imaging",
+    "Riverside Imaging", "Parkview Clinic", "Westgate MRI",
 )  # fmt: skip
+
+LINKS = (
+    (HARBOUR, HILLSIDE), (HARBOUR, RIVERSIDE),
+    (HILLSIDE, PARKVIEW), (HILLSIDE, WESTGATE), (RIVERSIDE, WESTGATE), (RIVERSIDE, OLD_TOWN),
+    (PARKVIEW, LAKESIDE), (OLD_TOWN, LAKESIDE),
+)  # fmt: skip
+"""The overlay. Lakeside is three hops from Harbour, and the mesh stays connected without any one
+clinic. Left to themselves, so few nodes would all link with each other."""
 
 HEAD = "Generated head" if find_spec("numpy") else "Head"
 """The phantom needs numpy, which Wine 8 cannot load."""
@@ -61,8 +69,16 @@ class DemoStudy:
 
 CURRENT = DemoStudy(HARBOUR, 0, "Müller^Jonas", "19490312", "M", HEAD)
 PRIOR = DemoStudy(LAKESIDE, 212, "Mueller^Jonas", "19490312", "M", HEAD)
+RARE = DemoStudy(LAKESIDE, 3, "Dubois^Henri", "19550209", "M", "Bone scan")
+"""Nobody opens it, unlike `PRIOR`."""
 
 TUMOUR_MM = {CURRENT: 30, PRIOR: 17}
+
+PRIOR_REPORT = (
+    f"Findings: a round lesion of {TUMOUR_MM[PRIOR]} mm.\n\n"
+    "Impression: suspected tumour. Follow-up CT in six months.\n\n"
+    "This report is an invented example."
+)
 
 STUDIES = (
     CURRENT,
@@ -73,10 +89,10 @@ STUDIES = (
     DemoStudy(RIVERSIDE, 95, "Lindqvist^Erik", "19680104", "M", "Abdomen, portal venous"),
     DemoStudy(HILLSIDE, 1, "Rossi^Chiara", "19851130", "F", "Echocardiography"),
     DemoStudy(HILLSIDE, 1, "Rossi^Chiara", "19851130", "F", "Resting ECG"),
-    DemoStudy(LAKESIDE, 2, "Yılmaz^Emre", "19920617", "M", "Shoulder"),
-    DemoStudy(LAKESIDE, 3, "Dubois^Henri", "19550209", "M", "Bone scan"),
+    DemoStudy(WESTGATE, 2, "Yılmaz^Emre", "19920617", "M", "Shoulder"),
+    RARE,
     DemoStudy(OLD_TOWN, 2, "Kowalska^Zofia", "20090721", "F", "Lower leg"),
-    DemoStudy(OLD_TOWN, 5, "Tanaka^Haruto", "19780403", "M", "Lymph nodes, Doppler"),
+    DemoStudy(PARKVIEW, 5, "Tanaka^Haruto", "19780403", "M", "Lymph nodes, Doppler"),
     DemoStudy(RIVERSIDE, 4, "García^Lucía", "19630915", "F", "Chest PA"),
 )
 

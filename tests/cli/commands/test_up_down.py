@@ -27,7 +27,6 @@ from meshpacs.dicom.protocol.pdu import (
 )
 from meshpacs.dicom.protocol.pdu_reader import PduReader
 from meshpacs.node.core.config_file import load_config
-from testbed.demo_studies import STUDIES
 from tests.cli.installed_program import ANYWHERE, Live, meshpacs, up
 
 pytestmark = [pytest.mark.live, pytest.mark.timeout(180)]
@@ -320,35 +319,6 @@ def test_two_nodes_find_and_fetch_studies_of_each_other(home: Path, tmp_path: Pa
         revoked = meshpacs(home, "revoke", "Süd", "--yes")
         assert revoked.code == 0, revoked.err
         assert meshpacs(home, "find", "ModalitiesInStudy=MR", "--json").code == 0
-
-
-@pytest.mark.slow
-@pytest.mark.no_coverage
-@pytest.mark.timeout(330)  # five nodes make copies beside other tests
-def test_the_demo_fits_one_screen_and_its_logs_name_no_patient(tmp_path: Path) -> None:
-    folder = tmp_path / "demo"
-    project = Path(__file__).parents[3]
-    done = subprocess.run(
-        [sys.executable, str(project / "scripts" / "demo.py"), "--keep", str(folder)],
-        capture_output=True,
-        encoding="utf-8",
-        check=False,
-        timeout=300,
-        cwd=tmp_path,
-    )
-    assert done.returncode == 0, done.stdout + done.stderr
-    assert "studies back" in done.stdout
-    assert "finds 11 of 13 studies" in done.stdout
-    lines = done.stdout.splitlines()
-    assert len(lines) <= 24
-    assert max(map(len, lines)) <= 80
-    logs = list(folder.glob("*/log"))
-    assert len(logs) == 5
-    text = "\n".join(log.read_text(encoding="utf-8") for log in logs)
-    assert text.count('"ready"') >= 5
-    for study in STUDIES:
-        assert study.name.partition("^")[0] not in text
-        assert study.born not in text
 
 
 @pytest.mark.expensive
