@@ -5,12 +5,14 @@ As for matching keys, SQL selects the candidates, and Python decides. `node/read
 
 import json
 import sqlite3
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from meshpacs.archive.index.conditions import Condition
 from meshpacs.archive.index.instance_header import unpack
 from meshpacs.common.ids import NodeId
+from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset.attributes import PATIENT_ID, PATIENT_NAME, stripped_text
 
@@ -29,6 +31,16 @@ class IndexedPatient(NamedTuple):
     patient_id: str
 
 
+class ReadablePart(NamedTuple):
+    """The instances that a clinic owns in a study whose other instances it may not read."""
+
+    study_uid: str
+    entries: Sequence[InstanceEntry]
+    series: Counter[str]
+    """The number of these instances in each series."""
+    sop_uids: set[str]
+
+
 class ReaderFilter(Frozen):
     """The studies that one clinic may read.
 
@@ -44,6 +56,8 @@ class ReaderFilter(Frozen):
     """Returns the rows of studies for which the clinic may have a grant."""
     may_read: Callable[[str], bool]
     """Decides whether the clinic may read a study that has an origin outside `open_origins`."""
+    own_part: Callable[[str], Sequence[InstanceEntry]]
+    """Returns the instances that the clinic owns in a study that it may not read as a whole."""
 
     def __contains__(self, study_uid: object) -> bool:
         return study_uid in self.withheld
@@ -60,6 +74,12 @@ class ReaderFilter(Frozen):
     def shows(self, con: sqlite3.Connection, study_uid: str) -> bool:
         origins = origins_of(con, study_uid, self.node)
         return bool(origins and origins <= self.open_origins) or self.may_read(study_uid)
+
+    def part(self, study_uid: str) -> "ReadablePart":
+        """The part of a study that the clinic reads even if `shows` is false."""
+        entries = () if study_uid in self.withheld else self.own_part(study_uid)
+        series = Counter(each.series_uid for each in entries)
+        return ReadablePart(study_uid, entries, series, {each.sop_uid for each in entries})
 
     def condition(self) -> Condition:
         """A test of each study `t` that the other conditions select."""

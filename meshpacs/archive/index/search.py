@@ -20,13 +20,13 @@ from meshpacs.archive.index.conditions import (
 )
 from meshpacs.archive.index.instance_header import unpack
 from meshpacs.archive.index.reader import StudyStateCache
-from meshpacs.archive.index.reader_filter import ReaderFilter
+from meshpacs.archive.index.reader_filter import ReadablePart, ReaderFilter
 from meshpacs.archive.index.reports import IS_REPORTED
 from meshpacs.archive.index.sort_keys import sorted_studies
 from meshpacs.archive.index.writer import SEPARATOR
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import NodeId
-from meshpacs.common.instances import StudyState
+from meshpacs.common.instances import StudyState, study_root
 from meshpacs.common.limits import MAX_ROWS_PER_HOLDER, MAX_VALUES_PER_KEY, ROWS_PER_PAGE
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset import attributes
@@ -91,6 +91,10 @@ ORIGINS_OF_PATIENT = (
     "SELECT DISTINCT origin FROM studies JOIN manifests USING (study_uid) WHERE patient = ?"
 )
 """An SQL query for the owners of a patient's studies: the signers of their manifests."""
+
+SERIES_OF_STUDY = (
+    "SELECT series_uid FROM studies JOIN series USING (study) WHERE study_uid = ? AND patient = ?"
+)
 
 NUMBERS = "t.study IN (SELECT study FROM studies t WHERE {})"
 """A condition that makes SQLite sort only the row numbers of the studies in a date range.
@@ -205,6 +209,8 @@ class Search:
         self._reader = withheld if isinstance(withheld, ReaderFilter) else None
         self._readable = "", False
         """The study that `_reader` was last asked about, and whether it may be shown."""
+        self._part: ReadablePart | None = None
+        """The readable part of the study that was left out last."""
         if self._reader is not None and is_for_upkeep(query):
             self._reader, self._tags = None, {attributes.STUDY_INSTANCE_UID}
         self._last: dict[str, tuple[int, Record]] = {}
@@ -222,7 +228,9 @@ class Search:
         rows: list[Row] = []
         seen: set[int] = set()
         for (_, number), study, candidate in self._candidates():
-            if number in seen or not self._matcher.matches(candidate) or self._hides(study):
+            if number in seen or not self._matcher.matches(candidate):
+                continue
+            if self._hides(study, candidate):
                 continue
             if self._match_level is not self._query.level:
                 seen.add(number)  # several of its series or instances may match
@@ -255,7 +263,7 @@ class Search:
                 continue
             row = self._con.execute(reading, (study,)).fetchone()
             record, state = self._study(row), (row[2], uid, row[3])
-            if not matches(record) or self._hides(state):
+            if not matches(record) or self._hides(state, record):
                 continue
             if len(rows) >= limit or (len(rows) >= order.count and (key, uid) != last):
                 return SearchResult(tuple(rows), truncated=True)
@@ -272,7 +280,7 @@ class Search:
             if (
                 position == last
                 or not self._matcher.matches(candidate)
-                or self._hides(study)  # also in `end`, which names a row
+                or self._hides(study, candidate)  # also in `end`, which names a row
             ):
                 continue
             if len(rows) == ROWS_PER_PAGE:
@@ -283,16 +291,20 @@ class Search:
 
     def listed(self, study_uid: str) -> Iterator[Row]:
         """The rows of all instances of a study, without matching them, and without states."""
-        if self._is_left_out(study_uid):
+        part = self._readable_part(study_uid)
+        if part is None and self._is_left_out(study_uid):
             return
         all_series = f"SELECT {COLUMNS[Level.SERIES]} {FROM[Level.SERIES]} WHERE t.study_uid = ?"
         instances, tags = "SELECT record FROM instances WHERE series = ?", self._tags
         for series in self._con.execute(all_series, (study_uid,)).fetchall():
             above = self._study(series) | self._series(series)
+            above |= {} if part is None else _counts_of(part, above)
             shared = {tag: value for tag, value in above.items() if tag in tags}
             for (packed,) in self._con.execute(instances, (series[9],)).fetchall():
-                own = {tag: value for tag, value in unpack(packed).items() if tag in tags}
-                yield Row(shared | own, (), self._origin)
+                record = unpack(packed)
+                if part is None or _uid(record, Level.IMAGE) in part.sop_uids:
+                    own = {tag: value for tag, value in record.items() if tag in tags}
+                    yield Row(shared | own, (), self._origin)
 
     def _studies_of(self, patient: object) -> list[str]:
         """The UIDs of a patient's studies; empty if this search can leave out no study anyway."""
@@ -308,7 +320,20 @@ class Search:
             self._readable = study_uid, self._reader.shows(self._con, study_uid)
         return not self._readable[1] or study_uid in self._withheld
 
-    def _hides(self, study: tuple[int, str, int]) -> bool:
+    def _readable_part(self, study_uid: str) -> ReadablePart | None:
+        """The reader's own instances in a study that is left out, if it has any.
+
+        Patients and the results of a text search have no parts: they draw on whole studies.
+        """
+        if self._reader is None or self._text is not None or self._query.level is Level.PATIENT:
+            return None
+        if not self._is_left_out(study_uid):
+            return None
+        if self._part is None or self._part.study_uid != study_uid:
+            self._part = self._reader.part(study_uid)
+        return self._part if self._part.entries else None
+
+    def _hides(self, study: tuple[int, str, int], candidate: Record) -> bool:
         """Whether a candidate must be left out of the result.
 
         A patient is left out as soon as one of their studies is withheld.
@@ -317,11 +342,20 @@ class Search:
         if self._query.level is Level.PATIENT and (uids := self._studies_of(patient)):
             deciding = [study_uid] if study_uid else uids
             return any(u in self._withheld for u in uids) or all(map(self._is_left_out, deciding))
-        return self._is_left_out(study_uid)
+        if (part := self._readable_part(study_uid)) is None:
+            return self._is_left_out(study_uid)
+        if self._match_level is Level.IMAGE:
+            return _uid(candidate, Level.IMAGE) not in part.sop_uids
+        if self._match_level is Level.SERIES:
+            return _uid(candidate, Level.SERIES) not in part.series
+        series = self._con.execute(SERIES_OF_STUDY, (study_uid, patient))
+        return not any(uid in part.series for (uid,) in series)
 
     def _row(self, number: int, study: tuple[int, str, int], candidate: Record) -> Row:
         other = self._query.level is Level.PATIENT and self._match_level is not Level.PATIENT
         record = self._patient(number) if other else candidate
+        if (part := self._readable_part(study[1])) is not None:
+            record = record | _counts_of(part, record)
         kept = {tag: value for tag, value in record.items() if tag in self._tags}
         snippet = None if self._text is None else self._text.snippet(number, study[1])
         return Row(kept, self._study_states(*study), self._origin, snippet)
@@ -464,6 +498,8 @@ class Search:
         return {tag: (str(n),) for tag, n in zip(PATIENT_COUNTS, row, strict=True)}
 
     def _study_states(self, patient: int, study_uid: str, changed: int) -> tuple[StudyState, ...]:
+        if (part := self._readable_part(study_uid)) is not None:
+            return (StudyState(study_uid, study_root(part.entries), len(part.entries)),)
         if self._query.level is not Level.PATIENT:
             return (self._states.get(self._con, study_uid, changed),)
         rows = self._con.execute(
@@ -477,6 +513,21 @@ def was_received_first(con: sqlite3.Connection, study_uid: str) -> bool:
     """Whether a study was received here before any of its instances was fetched."""
     first = con.execute("SELECT min(study) FROM studies WHERE study_uid = ?", (study_uid,))
     return con.execute(FIRST_IS_OWN, first.fetchone()).fetchone() is not None
+
+
+def _uid(record: Record, level: Level) -> str:
+    return attributes.stripped_text(record, attributes.UNIQUE_KEYS[level])
+
+
+def _counts_of(part: ReadablePart, record: Record) -> Record:
+    """The attributes that sum up a record's study and series, for a part of the study."""
+    return {
+        MODALITIES: tuple(sorted({each.modality for each in part.entries} - {""})),
+        SOP_CLASSES: tuple(sorted({each.sop_class for each in part.entries})),
+        STUDY_SERIES: (str(len(part.series)),),
+        STUDY_INSTANCES: (str(len(part.entries)),),
+        SERIES_INSTANCES: (str(part.series[_uid(record, Level.SERIES)]),),
+    }
 
 
 def _values(column: object) -> Value:

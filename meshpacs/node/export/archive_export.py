@@ -252,6 +252,9 @@ class ArchiveExport:
         await self._node.gate.wait_hidden(uid)
         expected = (await self._read(self._archive.instance_counts, [uid]))[uid]
         entries = await self._read(partial(self._archive.study_entries, uid))
+        if await self._node.access.unreadable(context.node, [uid]):
+            entries = await self._read(partial(self._node.access.own_part, context.node, uid))
+            expected = len(entries)
         await self._read_losses()
         if not entries:
             return
@@ -374,7 +377,7 @@ class ArchiveExport:
         if kept is not None and any(file.sop_uid in missing for file in kept.files):
             return kept, dict.fromkeys(entries, KEPT)
         try:
-            study = await self._node.gate.open(LocalUser(), uid, Event.EXPORTED)
+            study = await self._node.gate.open(LocalUser(), uid, Event.EXPORTED, or_part=True)
         except Withheld:
             return kept, dict.fromkeys(entries, "Another clinic has restricted the study.")
         patients = await self._read(partial(arrange, SelectedStudy(study, entries), cached=False))

@@ -134,7 +134,7 @@ class Exports(Component):
                 )
         missing: dict[str, int] = {}
         for study_uid in dict.fromkeys(study_uids):
-            async with self._retrievals.fetch(study_uid) as following:
+            async with self._retrievals.fetch(study_uid, or_part=True) as following:
                 async for event in following:
                     if isinstance(event, FetchDone):
                         missing[study_uid] = event.missing_total
@@ -170,7 +170,7 @@ class Exports(Component):
     async def _open(
         self, to: Recipient, study_uid: str, series: Collection[str], missing: int = 0
     ) -> SelectedStudy:
-        study = await self._gate.open(to, study_uid, Event.EXPORTED)
+        study = await self._gate.open(to, study_uid, Event.EXPORTED, or_part=True)
         await study.leave_out_originals()
         entries = await self._context.executor.read(study.entries)
         entries = tuple(each for each in entries if not series or each.series_uid in series)

@@ -213,20 +213,34 @@ class Gate:
         withheld = await self.withheld(to)
         return withheld if self._access is None else self._access.filter(to.node, withheld)
 
-    async def check_reader(self, to: Recipient, study_uid: str) -> None:
-        """Raise `Withheld` unless the study's owners let the recipient's clinic read it."""
-        if self._access is None or isinstance(to, CopyHolder):
-            return
-        if isinstance(to, LocalUser | OtherMember) and to.upkeep:
-            return
-        reader = to.node if isinstance(to, OtherMember) else self._access.node
-        if await self._access.unreadable(reader, [study_uid]):
-            raise Withheld
+    async def check_reader(
+        self, to: Recipient, study_uid: str, *, or_part: bool = False
+    ) -> tuple[InstanceEntry, ...] | None:
+        """Raise `Withheld` unless the study's owners let the recipient's clinic read it.
 
-    async def open(self, to: Recipient, study_uid: str, event: Event | None) -> "OpenStudy":
+        With `or_part`, a clinic that may read only its own instances passes, too. They are
+        returned, and the caller must give it no others. None stands for the whole study.
+        """
+        if self._access is None or isinstance(to, CopyHolder):
+            return None
+        if isinstance(to, LocalUser | OtherMember) and to.upkeep:
+            return None
+        reader = to.node if isinstance(to, OtherMember) else self._access.node
+        if not await self._access.unreadable(reader, [study_uid]):
+            return None
+        if or_part and (
+            part := await self._executor.read(self._access.own_part, reader, study_uid)
+        ):
+            return part
+        raise Withheld
+
+    async def open(
+        self, to: Recipient, study_uid: str, event: Event | None, *, or_part: bool = False
+    ) -> "OpenStudy":
         """Open a study, which need not be here yet, and note `event` in the audit log.
 
-        `event` is None for copies, and if only UIDs and digests are sent.
+        `event` is None for copies, and if only UIDs and digests are sent. With `or_part`, the
+        result may be limited to `OpenStudy.part`; see `check_reader`.
 
         Raises:
             Withheld: the recipient must not get it.
@@ -236,7 +250,7 @@ class Gate:
         withheld = await self.withheld(to)  # a rule may look a study up in a file
         if bool(withheld) and await self._executor.read(contains, withheld, study_uid):
             raise Withheld
-        await self.check_reader(to, study_uid)
+        part = await self.check_reader(to, study_uid, or_part=or_part)
         if event is not None and isinstance(to, OtherMember) and self.activity is not None:
             self.activity.note_retrieval(to.node, study_uid, prefetch=to.prefetch)
         if event is not None and isinstance(to, OtherMember | CollectionReader) and to.node:
@@ -245,7 +259,7 @@ class Gate:
             self._audit.note(event, study_uid, clinic=clinic, user=user, detail=_detail.get())
         elif event is not None:
             self._audit.note(event, study_uid, detail=_detail.get())
-        return OpenStudy(study_uid, self._executor, self._transcoder)
+        return OpenStudy(study_uid, self._executor, self._transcoder, part)
 
     async def read_for_owner(self, name: str, root: Digest, offset: int, count: int) -> bytes:
         """A part of a file of a restricted study, empty if there is none: only for its owner.
@@ -263,17 +277,25 @@ class OpenStudy:
     it, and `Refused` if it cannot be corrected or converted.
     """
 
-    def __init__(self, study_uid: str, executor: ArchiveExecutor, transcoder: Transcoder) -> None:
+    def __init__(
+        self,
+        study_uid: str,
+        executor: ArchiveExecutor,
+        transcoder: Transcoder,
+        part: tuple[InstanceEntry, ...] | None = None,
+    ) -> None:
         """Use `Gate.open` instead."""
         self.uid = study_uid
+        self.part = part
+        """The only instances that the recipient may get; None if it may get all."""
         self._executor = executor
         self._transcoder = transcoder
         self._contents = Contents(executor.archive)
         self._correction: Correction | None = None
 
     def entries(self) -> tuple[InstanceEntry, ...]:
-        """The instances that are here."""
-        return self._executor.archive.study_entries(self.uid)
+        """The instances that are here, and that the recipient may get."""
+        return self.part or self._executor.archive.study_entries(self.uid)
 
     # ------------------------------------------------------------ corrected
 

@@ -121,7 +121,9 @@ class MemberSource:
             return CopyHolder(self._peer)
         return OtherMember(self._peer, self.user, prefetch=self._prefetch)
 
-    async def _open(self, study_uid: str | None, event: Event | None) -> OpenStudy | None:
+    async def _open(
+        self, study_uid: str | None, event: Event | None, *, or_part: bool = False
+    ) -> OpenStudy | None:
         if study_uid is None:
             return None
         to = self._to
@@ -130,7 +132,8 @@ class MemberSource:
         elif event is not None and not await self._is_offered(study_uid):
             return None
         try:
-            return await self._shared.gate.open(to, study_uid, None if self._is_copy else event)
+            noted = None if self._is_copy else event
+            return await self._shared.gate.open(to, study_uid, noted, or_part=or_part)
         except Withheld:
             return None
 
@@ -203,9 +206,14 @@ class MemberSource:
     async def chunks(self, wanted: Sequence[tuple[Digest, int]]) -> Sequence[FoundChunk]:
         """A prefix of the wanted chunks, verified, of one study. None: absent or damaged."""
         await self._look_up([root for root, _ in wanted])
-        if (opened := await self._open(self._studies.get(wanted[0][0]), Event.SENT)) is None:
+        opened = await self._open(self._studies.get(wanted[0][0]), Event.SENT, or_part=True)
+        if opened is None:
             return [None]
         batch = [*takewhile(lambda leaf: self._studies.get(leaf[0]) == opened.uid, wanted)]
+        if opened.part is not None:
+            roots = {each.root for each in opened.part}
+            if not (batch := [*takewhile(lambda leaf: leaf[0] in roots, batch)]):
+                return [None]
         return await self._shared.read(partial(self._read_chunks, opened, batch))
 
     def _read_chunks(

@@ -14,7 +14,7 @@ from meshpacs.mesh.fetching.fetch_manager import FetchHandle, FetchManager
 from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.outgoing.entry_cache import EntryCache
-from meshpacs.node.outgoing.gate import Gate, OpenStudy, recipient
+from meshpacs.node.outgoing.gate import Gate, OpenStudy, Withheld, recipient
 from meshpacs.node.outgoing.instance_stream import HeldInstances, RetrievedInstances
 from meshpacs.node.outgoing.metadata import MetadataFinder, StudyMetadata
 from meshpacs.node.search.finder import Finder
@@ -45,11 +45,14 @@ class Retrievals:
         """Images that a page shows first, until it requests their metadata."""
 
     @asynccontextmanager
-    async def fetch(self, study_uid: str, *, to: Path | None = None) -> AsyncIterator[FetchHandle]:
+    async def fetch(
+        self, study_uid: str, *, to: Path | None = None, or_part: bool = False
+    ) -> AsyncIterator[FetchHandle]:
         """Copy a study into this archive, verified. `to` also exports its files into a folder.
 
         The result yields `FetchProgress` at intervals and `FetchDone` at the end. Leaving the
-        context stops the fetch; verified instances stay staged for the next one.
+        context stops the fetch; verified instances stay staged for the next one. With `or_part`, a
+        clinic that may read only its own instances gets those, instead of a refusal.
 
         Raises (on entering):
             LocalFault: the study is being deleted.
@@ -57,30 +60,42 @@ class Retrievals:
         Raises (while iterating):
             Unavailable: no member that answers holds the study.
         """
-        await self._begin(study_uid)
+        selection, is_part = await self._readable(Selection(study_uid))
+        if is_part and not or_part:
+            raise Withheld
+        await self._context.events.used.tell(study_uid)
 
         async def finish(done: FetchDone) -> FetchDone:
-            study = await self._open(study_uid, export=to is not None)
+            study = await self._open(study_uid, export=to is not None, is_part=is_part)
             if to is None:
                 return done
             with self._context.events.reading(study_uid):
                 count = await trio.to_thread.run_sync(study.export, to)
             return replace(done, exported_to=to, exported=count)
 
-        async with self._fetcher.fetch(Selection(study_uid)) as following:
+        async with self._fetcher.fetch(selection) as following:
             following.finish = finish
             yield following
 
-    async def _begin(self, study_uid: str) -> None:
-        """Prepare a retrieval before selecting instances: none can be hidden during a fetch."""
-        await self._gate.wait_hidden(study_uid)
-        await self._gate.check_reader(recipient(), study_uid)
-        await self._context.events.used.tell(study_uid)
+    async def _readable(self, asked: Selection) -> tuple[Selection, bool]:
+        """The selection that the recipient may get, and whether that is limited to its own part.
 
-    async def _open(self, study_uid: str, *, export: bool = False) -> OpenStudy:
+        Call it before a fetch, during which no instance can be hidden.
+        """
+        await self._gate.wait_hidden(asked.study_uid)
+        part = await self._gate.check_reader(recipient(), asked.study_uid, or_part=True)
+        if part is None:
+            return asked, False
+        if not (own := frozenset(each.sop_uid for each in asked.of(part))):
+            raise Withheld
+        return replace(asked, instances=own), True
+
+    async def _open(
+        self, study_uid: str, *, export: bool = False, is_part: bool = False
+    ) -> OpenStudy:
         """Pass the gate. Call it once the study is found, so that the audit log is accurate."""
         event = Event.EXPORTED if export else Event.OPENED
-        study = await self._gate.open(recipient(), study_uid, event)
+        study = await self._gate.open(recipient(), study_uid, event, or_part=is_part)
         await self._context.events.opened.tell(study_uid)
         return study
 
@@ -107,9 +122,10 @@ class Retrievals:
             LocalFault: the study is being deleted.
             Unavailable: the node is stopping.
         """
-        await self._begin(study_uid)
-        open_study = partial(self._open, study_uid, export=export)
-        selection, executor = Selection(study_uid, series, instances), self._context.executor
+        selection, is_part = await self._readable(Selection(study_uid, series, instances))
+        await self._context.events.used.tell(study_uid)
+        open_study = partial(self._open, study_uid, export=export, is_part=is_part)
+        instances, executor = selection.instances, self._context.executor
         reading = self._context.events.reading(study_uid)
         if instances:
             held = await self._entry_cache.entries(selection)
@@ -203,11 +219,10 @@ class Retrievals:
             retrieval = self.retrieve(study_uid, series=series, instances=instances, viewing=True)
             async with retrieval as source:
                 await anext(source, None)
-        await self._gate.wait_hidden(study_uid)
-        await self._gate.check_reader(recipient(), study_uid)
-        open_study = partial(self._open, study_uid)
+        selection, is_part = await self._readable(Selection(study_uid, series, instances))
+        open_study = partial(self._open, study_uid, is_part=is_part)
         with self._context.connections.pacer.slowed():
-            return await self._metadata.find(open_study, Selection(study_uid, series, instances))
+            return await self._metadata.find(open_study, selection)
 
     async def tar_file(self, study_uid: str) -> Iterator[bytes]:
         """A study's files, for a caller whose folders this node cannot open."""

@@ -1,7 +1,8 @@
 """`ReadAccess`: keeping a study is not reading it (PROTOCOL 5.12).
 
 A clinic reads a study if each of its owners is that clinic or lets it browse, or with a grant from
-owners that have not blocked it. This binds other members, and this clinic's users for its copies.
+owners that have not blocked it. Otherwise it reads only the instances that it owns. This binds
+other members, and this clinic's users for its copies.
 """
 
 from collections.abc import Collection, Iterable, Sequence
@@ -12,7 +13,8 @@ import trio
 
 from meshpacs.archive.index.reader_filter import IndexedPatient, ReaderFilter
 from meshpacs.common.acting_user import ActingUser
-from meshpacs.common.ids import NodeId
+from meshpacs.common.ids import Digest, NodeId
+from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.structs import Component
 from meshpacs.dataset.person_names import fold_name
 from meshpacs.node.audit.audit_log import AuditLog
@@ -29,6 +31,9 @@ AUDIT_S = 10.0
 
 EMERGENCY_STUDIES = 50
 """Studies that a clinic can open by their UID in a day, as UIDs can be counted through."""
+
+ATTACHED_MODALITIES = frozenset({"DOC", "XC", "SR", "KO", "PR"})
+"""The modalities of attachments: documents, photos, reports, key images and annotations."""
 
 
 class ReadAccess(Component):
@@ -50,7 +55,8 @@ class ReadAccess(Component):
         if (limits := self.lists.limits(reader)) is None:
             return withheld
         rows, may_read = partial(self.grants.rows, reader), partial(self.may_read, reader)
-        return ReaderFilter(withheld, self.node, limits.open_origins, rows, may_read)
+        own_part = partial(self.own_part, reader)
+        return ReaderFilter(withheld, self.node, limits.open_origins, rows, may_read, own_part)
 
     async def unreadable(
         self, reader: NodeId, study_uids: Collection[str], *, also_absent: bool = False
@@ -62,7 +68,7 @@ class ReadAccess(Component):
         return await self._context.executor.read(lambda: {u for u in study_uids if not may_read(u)})
 
     def may_read(self, reader: NodeId, study_uid: str, *, also_absent: bool = False) -> bool:
-        """Whether a clinic may read a study. For worker threads.
+        """Whether a clinic may read a whole study. For worker threads.
 
         About one that is not here its holders decide. `also_absent` is for what this node still
         knows of such a study: only its owners, and clinics that may browse, get that.
@@ -98,24 +104,47 @@ class ReadAccess(Component):
     def _reads_shared(
         self, reader: NodeId, limits: Limits, patients: Sequence[IndexedPatient]
     ) -> bool:
-        """Whether a clinic reads a study without a grant, although one of its origins limits that.
+        """Whether a clinic reads a whole study without a grant, although an owner limits it.
 
-        Anybody becomes an owner by attaching a file, or by storing one with a known UID. So that
-        counts only if the clinic has received the study first, or the same patient.
+        Anybody becomes an owner by attaching a file, or by storing one with a known UID, so
+        owning a part gives only `own_part`. There are two exceptions, so that nobody can lock a
+        clinic out of its own examination. It reads the attachments of others. And its users read
+        a study that it has received first, unless an owner of other images has blocked it.
         """
         archive, uid = self._context.archive, patients[0].study_uid
-        if reader == self.node and archive.was_received_first(uid):
-            return True
         origins = self._ownership.origins(uid)
         if origins and origins.keys() <= limits.open_origins:  # the others have erased their part
             return True
-        here = {entry.sop_uid for entry in archive.study_entries(uid)}
-        parts = self._ownership.parts(uid).items()
-        counts = {owner: sum(e.sop_uid in here for e in entries) for owner, entries in parts}
-        least = max([1, *(counts.get(owner, 0) for owner in limits.blocked_by)])
-        people = {(each.birth_day, fold_name(each.name)) for each in patients}
-        own = counts.get(reader, 0)
-        return own == len(here) or (len(people) == 1 and own >= least)
+        parts = self._ownership.parts(uid)
+        own = parts.get(reader, ())
+        if _contents(archive.study_entries(uid)) <= _contents(own):
+            return True
+        if not _has_examination(own):
+            return False
+        examining = {
+            self._ownership.owner_of(origin)
+            for origin in origins.keys() - limits.open_origins
+            if _has_examination({*origins[origin]}.difference(own))
+        } - {reader}
+        if reader == self.node and archive.was_received_first(uid):
+            return examining.isdisjoint(limits.blocked_by)
+        return not examining and len({(e.birth_day, fold_name(e.name)) for e in patients}) == 1
+
+    def own_part(self, reader: NodeId, study_uid: str) -> tuple[InstanceEntry, ...]:
+        """The instances here that a clinic owns, and so may always read. For worker threads."""
+        if reader not in self.owners(study_uid):
+            return ()
+        own = _contents(self._ownership.parts(study_uid).get(reader, ()))
+        here = self._context.archive.study_entries(study_uid)
+        return tuple(each for each in here if (each.sop_uid, each.root) in own)
+
+    def has_only_attached(self, study_uid: str) -> bool:
+        """Whether this clinic owns only attachments to another's images. For worker threads."""
+        parts = self._ownership.parts(study_uid)
+        own = parts.pop(self.node, ())
+        return (
+            bool(own) and not _has_examination(own) and any(map(_has_examination, parts.values()))
+        )
 
     def owners(self, study_uid: str) -> set[NodeId]:
         """The owners of a study, as far as the index knows them. For worker threads."""
@@ -181,3 +210,13 @@ class ReadAccess(Component):
             for uid in sorted(await self._context.executor.read(opened, new) if new else ()):
                 self._audit.note(event, uid, clinic=clinic, user=acting, detail=detail)
         return new is not None
+
+
+def _has_examination(entries: Iterable[InstanceEntry]) -> bool:
+    """Whether any of these instances is more than an attachment."""
+    return any(each.modality not in ATTACHED_MODALITIES for each in entries)
+
+
+def _contents(entries: Iterable[InstanceEntry]) -> set[tuple[str, Digest]]:
+    """The instances by UID and content, as anybody can store a file with a known UID."""
+    return {(each.sop_uid, each.root) for each in entries}

@@ -75,7 +75,8 @@ class PatientNaming(Component):
         if not patients or not self.is_needed:
             return ()
         inside = await self.kept_inside([each.patient_id for each in patients])
-        names = (_named(each) for each in patients if each.patient_id not in inside)
+        guests = await self._context.executor.read(self._only_attached_to, patients)
+        names = (_named(e) for e in patients if e.patient_id not in inside and e not in guests)
         named = tuple(dict.fromkeys(filter(is_whole, names)))[:MAX_NAMED_PATIENTS]
         if await self._access.name(self._context.node, named, AUTOMATIC_SHARE):
             return named
@@ -116,6 +117,23 @@ class PatientNaming(Component):
         own = [each for each in own if not issuers or each.issuer in issuers]
         named = await self.name(own)
         return named, {each.number for each in own if _named(each) in named} == {*numbers}
+
+    def _only_attached_to(self, patients: Collection[StudyPatient]) -> set[StudyPatient]:
+        """The patients without a grant or appointment of whom this clinic owns only attachments.
+
+        Opening its own letter must not renew a grant that has ended. For worker threads.
+        """
+        access, scheduled, found = self._access, {*map(_named, self.scheduled)}, set()
+        for patient in patients:
+            day, named = birth_day(patient.birth_date), _named(patient)
+            if day is None or not patient.number or named in scheduled or self._is_granted(named):
+                continue
+            rows = self._context.archive.indexed_patients((), [day])
+            uids = (each.study_uid for each in rows if each.patient_id == patient.number)
+            own = [uid for uid in uids if access.node in access.owners(uid)]
+            if own and all(map(access.has_only_attached, own)):
+                found.add(patient)
+        return found
 
     def _is_granted(self, patient: NamedPatient) -> bool:
         indexed = IndexedPatient(0, "", birth_day(patient.birth_date) or 0, patient.name, "")

@@ -11,8 +11,9 @@ import trio
 from meshpacs.common.errors import Damaged, LocalFault, MeshError
 from meshpacs.common.members import Member
 from meshpacs.common.patient_id import PatientId
-from meshpacs.dataset.attributes import Level
+from meshpacs.dataset.attributes import Level, tag_of
 from meshpacs.mesh.fetching.metadata_client import request_metadata
+from meshpacs.mesh.protocol.messages import Chunk, WantChunks
 from meshpacs.node.audit.messages import NAMED
 from meshpacs.node.corrections.patient_corrections import typed_values
 from meshpacs.node.patients.timeline import find_timeline
@@ -173,6 +174,82 @@ async def test_an_attachment_of_an_open_clinic_opens_nothing_to_a_third(three):
     await three.nord.service.attachments.attach(STUDY, b"%PDF-1.4\n", "report")
     assert await listed(three.sued) == set()
     assert (await three.west.fetch(STUDY)).instances == 2
+
+
+async def attach_letters(three):
+    """Sued attaches more letters than West has images, and then all three have the whole study."""
+    await listed(three.sued, *ANNA)
+    attach = partial(three.sued.service.attachments.attach, STUDY, b"%PDF-1.4\n", "letter")
+    letters = {(await attach()).sop_uid for _ in range(2)}
+    await listed(three.nord, *ANNA)
+    for node in three.running:
+        assert (await node.fetch(STUDY)).instances == 3
+    return letters
+
+
+async def retrieved(node):
+    async with node.service.retrievals.retrieve(STUDY) as instances:
+        return {each.sop_uid async for each in instances}
+
+
+@pytest.mark.parametrize("end", ["block", "30 days"])
+async def test_an_attachment_gives_its_owner_only_that_part(three, tmp_path, end):
+    sued, retrievals = three.sued, three.sued.service.retrievals
+    (xray,) = three.west.context.archive.study_entries(STUDY)
+    letters = await attach_letters(three)
+    if end == "block":
+        await three.change(three.west, blocked=("Sued",))
+    else:
+        three.let_pass(days=31)
+    await find_timeline(sued.service.patients, STUDY)  # as the page does beside a letter
+    by_uid = f"StudyInstanceUID={STUDY}"
+    (study,) = (await search(sued, by_uid)).matches
+    assert study.record[tag_of("ModalitiesInStudy")] == ("DOC",)
+    assert study.record[tag_of("NumberOfStudyRelatedInstances")] == ("2",)
+    assert len((await search(sued, by_uid, level=Level.SERIES)).matches) == 2
+    sop_uid = tag_of("SOPInstanceUID")
+    for found in (
+        await search(sued, by_uid, "SOPInstanceUID=", level=Level.IMAGE),
+        await retrievals.list_instances(STUDY, (sop_uid,)),
+    ):
+        assert {each.record[sop_uid][0] for each in found.matches} == letters
+    assert await retrieved(sued) == (await retrievals.find_metadata(STUDY)).wanted == letters
+    (exported,) = (await sued.service.exports.for_patient([STUDY]))._selected
+    assert {each.sop_uid for each in exported.entries} == letters
+    with pytest.raises(MeshError):
+        await retrievals.find_metadata(STUDY, instances=frozenset({xray.sop_uid}))
+    with pytest.raises(MeshError):
+        await sued.fetch(STUDY)
+    links = [sued.context.connections.bulk]
+    if end == "block":  # any other clinic may be offered a copy
+        links.append(sued.context.connections.copies)
+    for holder in (three.west, three.nord):
+        assert await Clinics(holder, sued, tmp_path).member_metadata() is None
+        for connect in links:
+            async with connect(holder.context.node) as link:
+                await link.send(WantChunks(1, ((xray.root, 0, 1),)))
+                assert not isinstance(await link.receive(), Chunk)
+    await sued.service.deletion.delete(STUDY, confirmed=True)
+    assert (await sued.fetch(STUDY)).missing == (xray.sop_uid,)
+    assert await retrieved(sued) == letters
+
+
+async def test_an_owner_reads_its_whole_study_even_if_the_attaching_clinic_blocks_it(three):
+    await attach_letters(three)
+    await three.change(three.sued, blocked=("West",))
+    assert len(await retrieved(three.west)) == 3
+    await three.sued.stop()
+    await three.west.service.deletion.delete(STUDY, confirmed=True)
+    assert (await three.west.fetch(STUDY)).instances == 3
+
+
+async def test_a_block_holds_against_images_that_were_stored_with_the_known_uid(three):
+    await receive(three.sued, image(number=2), image(number=3))
+    await listed(three.sued, *ANNA)
+    await three.sued.fetch(STUDY)
+    assert len(await retrieved(three.sued)) == 3
+    await three.change(three.west, blocked=("Sued",))
+    assert len(await retrieved(three.sued)) == 2
 
 
 async def test_an_owner_gets_its_study_back_without_a_grant(three):

@@ -253,7 +253,14 @@ class CollectionGate(Gate):
         originals = await self._shared.gate.withheld(CollectionReader(to.node))
         return {u for u in here if (one := self._original(u)) is None or one.study_uid in originals}
 
-    async def open(self, to: Recipient, study_uid: str, event: Event | None) -> OpenStudy:
+    async def open(
+        self,
+        to: Recipient,
+        study_uid: str,
+        event: Event | None,
+        *,
+        or_part: bool = False,  # noqa: ARG002
+    ) -> OpenStudy:
         collection = self._collection
         if isinstance(to, OtherMember):
             await self._pass_original(to, study_uid, event)
