@@ -37,10 +37,11 @@ from meshpacs.dicom.scp.acceptor import ScpContext
 from meshpacs.dicom.scp.commitment_reporter import CommitmentReporter
 from meshpacs.dicom.scp.modality_worklist import Worklist
 from meshpacs.dicom.scp.sub_operations import DeliverySender
-from meshpacs.dicom.scp.worklist_day import appointments
-from meshpacs.dicom.scu.migration_source import AeSource
 from meshpacs.dicom.scu.storage_commitment import CommitmentRequests
 from meshpacs.dicom.server import DicomServer
+from meshpacs.features.migration.set_up import run_migrations
+from meshpacs.features.prefetch.set_up import run_prefetch
+from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.core.checks import Report
 from meshpacs.node.core.config import WEB_LISTEN, Config
 from meshpacs.node.core.config_change import change_settings
@@ -48,16 +49,7 @@ from meshpacs.node.core.config_file import FIELDS, ConfigFile
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.logs import set_up_logs
 from meshpacs.node.health.disks import mount_worker
-from meshpacs.node.migration.settings import Settings
-from meshpacs.node.migration.source import Source
-from meshpacs.node.results.views import Channel
-from meshpacs.node.service import NodeService
 from meshpacs.node.startup import open_node
-from meshpacs.practice_software import waiting
-from meshpacs.practice_software.gdt.folder import GdtFolder
-from meshpacs.practice_software.gdt.result_files import send_file
-from meshpacs.practice_software.hl7.result_messages import send_message
-from meshpacs.practice_software.hl7.server import Hl7Server
 from meshpacs.web.admin_api import admin_app
 from meshpacs.web.app import web_app
 from meshpacs.web.callers import Callers
@@ -160,15 +152,17 @@ async def _serve_once(
     """Run the node until it stops; return whether it is to start again."""
     async with (
         _reported_start() as starting,
-        open_node(home, config, only_neighbours=only_neighbours, is_whole=False) as node,
+        open_node(
+            WholeNode, home, config, only_neighbours=only_neighbours, adds_servers=True
+        ) as node,
         trio.open_nursery() as watchers,
     ):
         await watchers.start(_obey_signals, node)
         await node.history.load()
         parts = await _start_dicom_parts(node, watchers)
-        credentials, gdt = parts.credentials, GdtFolder(node)
+        credentials = parts.credentials
         await keep_removed(node)
-        page, app = _http_apps(node, parts, gdt, process.sessions)
+        page, app = _http_apps(node, parts, process.sessions)
         dicom_server = _dicom_server(node, parts, watchers)
         stopping = trio.Event()
         async with trio.open_nursery() as servers:
@@ -177,11 +171,13 @@ async def _serve_once(
             dicom_tls = await servers.start(
                 dicom_server.serve_tls, config.config.dicom_tls_listen, stopping
             )
-            hl7 = await servers.start(Hl7Server(node, credentials, trim).serve, stopping)
-            watchers.start_soon(node.migration.run, partial(_source, config, parts))
+            hl7 = await servers.start(node.practice_software.serve_hl7, credentials, trim, stopping)
+            watchers.start_soon(
+                run_migrations, node, node.migration, parts.registry, credentials, WebSource
+            )
             web = await servers.start(_serve_web, node, page, credentials, stopping, process.web)
             process.web, process.is_ready = {config.started_with.web_listen: web}, True
-            await watchers.start(node.context.workers.run, gdt.worker, *_result_senders(node, web))
+            await watchers.start(node.practice_software.run, _page_address(node, web))
             collect_seldom()
             starting.cancel()
             _report_ready(node, http, web, dicom, dicom_tls, hl7)
@@ -194,7 +190,7 @@ async def _serve_once(
     return node.restarting
 
 
-async def _start_dicom_parts(node: NodeService, watchers: trio.Nursery) -> _DicomParts:
+async def _start_dicom_parts(node: WholeNode, watchers: trio.Nursery) -> _DicomParts:
     """Read the TLS keys and the AEs, and start their workers and those of the process."""
     home, config = node.context.home, node.context.config
     tls_keys = tls_key_store.CredentialsWatcher(home)
@@ -223,9 +219,7 @@ async def _start_dicom_parts(node: NodeService, watchers: trio.Nursery) -> _Dico
     return _DicomParts(credentials, registry, reporter, CommitmentRequests())
 
 
-def _http_apps(
-    node: NodeService, parts: _DicomParts, gdt: GdtFolder, sessions: Sessions
-) -> tuple[ASGIApp, ASGIApp]:
+def _http_apps(node: WholeNode, parts: _DicomParts, sessions: Sessions) -> tuple[ASGIApp, ASGIApp]:
     """The page with DICOMweb, and the admin API."""
     home, config = node.context.home, node.context.config.config
     callers = _web_callers(node, sessions)
@@ -238,7 +232,6 @@ def _http_apps(
         ViewerFiles(home.viewer),
         sharing.app,
         config.web_trusted_proxies,
-        gdt,
     )
     return page, admin_app(
         node,
@@ -250,7 +243,7 @@ def _http_apps(
     )
 
 
-def _dicom_server(node: NodeService, parts: _DicomParts, watchers: trio.Nursery) -> DicomServer:
+def _dicom_server(node: WholeNode, parts: _DicomParts, watchers: trio.Nursery) -> DicomServer:
     """Make the DICOM server, add the health checks, and start the prefetch for its worklist."""
     home, config = node.context.home, node.context.config
     worklist = Worklist.of(home, config.config)
@@ -267,8 +260,8 @@ def _dicom_server(node: NodeService, parts: _DicomParts, watchers: trio.Nursery)
         node.dicom_callers,
         lambda: config.config.trust_host,
     )
-    node.context.checks.add(Report.HEALTH, access.problems, partial(waiting.problems, node))
-    watchers.start_soon(node.prefetch.run, partial(appointments, worklist, node))
+    node.context.checks.add(Report.HEALTH, access.problems)
+    watchers.start_soon(run_prefetch, node, node.prefetch, worklist)
     return DicomServer(
         ScpContext(
             node,
@@ -284,7 +277,7 @@ def _dicom_server(node: NodeService, parts: _DicomParts, watchers: trio.Nursery)
     )
 
 
-async def _wait_for_stop(node: NodeService) -> threading.Timer:
+async def _wait_for_stop(node: WholeNode) -> threading.Timer:
     """Wait until the node is to stop, and return the timer that limits the stop."""
     await node.stopping.wait()
     log.info("stopping")
@@ -292,16 +285,13 @@ async def _wait_for_stop(node: NodeService) -> threading.Timer:
     return _exit_after(RESTART_STOP_S if node.restarting else STOP_S)
 
 
-def _result_senders(node: NodeService, web: str) -> list[Worker]:
-    """The workers that send results to the practice software, with links to the page at `web`."""
-    context = node.context
-    pages = page_addresses(web, context.config.started_with.web_public_url)
-    page = next((each for each in pages if each.startswith("https:")), "".join(pages[:1]))
-    hl7, gdt = partial(send_message, context), partial(send_file, context.config)
-    return node.results.connect({Channel.HL7: hl7, Channel.GDT: gdt}, page)
+def _page_address(node: WholeNode, web: str) -> str:
+    """The address for links to the page that is served at `web`; with HTTPS if there is one."""
+    pages = page_addresses(web, node.context.config.started_with.web_public_url)
+    return next((each for each in pages if each.startswith("https:")), "".join(pages[:1]))
 
 
-def _web_callers(node: NodeService, sessions: Sessions) -> Callers:
+def _web_callers(node: WholeNode, sessions: Sessions) -> Callers:
     home, config = node.context.home, node.context.config
     tokens, users = TokenFile(home.tokens_file), UserFile(home.users_file)
     node.context.checks.add(Report.HEALTH, tokens.problems)
@@ -316,22 +306,8 @@ def _key_problems(home: Home, config: ConfigFile) -> tuple[Problem, ...]:
     return tuple(tls_key_store.credential_problems(home, listening=listening, https=https))
 
 
-async def _source(config: ConfigFile, parts: _DicomParts, settings: Settings) -> Source:
-    """The source of a migration."""
-    if settings.is_web:
-        return await trio.to_thread.run_sync(WebSource, settings, config.config.ca)
-    await parts.registry.refresh()  # the AE may have been added a moment ago
-    return AeSource(
-        settings,
-        parts.registry,
-        config.config.ae_titles[0],
-        parts.credentials(),
-        lambda: config.config.private_classes,
-    )
-
-
 async def _serve_web(
-    node: NodeService,
+    node: WholeNode,
     app: ASGIApp,
     credentials: Callable[[], tls_key_store.TlsCredentials | None],
     stopping: trio.Event,
@@ -389,7 +365,7 @@ def _raise_file_limit() -> None:
 
 
 def _report_ready(
-    node: NodeService,
+    node: WholeNode,
     http: str,
     web: str,
     dicom: tuple[str, ...],
@@ -435,7 +411,7 @@ def _ready_in_words(
 
 
 async def _obey_signals(
-    node: NodeService, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+    node: WholeNode, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
 ) -> None:
     """Stop the node at the first signal; a second one ends the process as the system does."""
     wanted = [signal.SIGINT, signal.SIGTERM]
@@ -454,7 +430,7 @@ async def _obey_signals(
                 return
 
 
-def _process_workers(node: NodeService) -> tuple[Worker, ...]:
+def _process_workers(node: WholeNode) -> tuple[Worker, ...]:
     """The workers that a node has only as a process of its own."""
 
     async def reload_if_changed() -> None:
@@ -471,7 +447,7 @@ def _process_workers(node: NodeService) -> tuple[Worker, ...]:
     )
 
 
-async def _reload(node: NodeService) -> None:
+async def _reload(node: WholeNode) -> None:
     view = await node.reload()
     config = node.context.config.config
     set_up_logs(config.log_level, config.log_format)

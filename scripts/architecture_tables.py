@@ -19,7 +19,8 @@ def tables() -> dict[str, list[Row]]:
     heading = ("layer", "part", "contents")
     return {
         "layers": [heading, *_parts(ROOT, "meshpacs", "meshpacs.mesh")],
-        "features": [heading, *_parts(ROOT, "meshpacs.node", "meshpacs.node.research")],
+        "core": [heading, *_parts(ROOT, "meshpacs.node")],
+        "features": [heading, *_parts(ROOT, "meshpacs.features")],
         "simulator": [heading, *_parts(ROOT / "sim", "meshpacs_sim")],
     }
 

@@ -41,10 +41,10 @@ def export(name: str, folder: Path, home: Home) -> Output:
     """
     import msgspec
 
+    from meshpacs.features.research.datasets import folder as files
+    from meshpacs.features.research.datasets.lists import SignedDocuments
+    from meshpacs.features.research.datasets.views import SeriesView
     from meshpacs.node.core.view_json import to_json
-    from meshpacs.node.research.datasets import folder as files
-    from meshpacs.node.research.datasets.lists import SignedDocuments
-    from meshpacs.node.research.datasets.views import SeriesView
 
     client, series = Client(home), list[SeriesView]()
     with progress_text("Asking the clinics") as tell:
@@ -82,9 +82,9 @@ def verify(folder: Path, home: Home) -> Output:
     It needs no node. If one runs and has the collection, it also names the studies that were
     withdrawn since. Exits with 1 if it finds anything.
     """
+    from meshpacs.features.research.datasets import folder as files
+    from meshpacs.features.research.datasets.lists import folder_name
     from meshpacs.node.core.view_json import to_json
-    from meshpacs.node.research.datasets import folder as files
-    from meshpacs.node.research.datasets.lists import folder_name
 
     with progress_text("Verifying") as tell:
         view = files.verify(folder, lambda done, total: tell(f"{done} of {total} files"))

@@ -1,1 +1,1 @@
-"""The features of a node, one in each folder."""
+"""The core of a node: stores, searches, fetches, replicates, withholds and erases."""

@@ -1,6 +1,6 @@
-"""`NodeParts` creates, starts and stops all parts of a node."""
+"""`NodeParts` creates, starts and stops the parts of a node's core."""
 
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from math import inf
@@ -14,7 +14,7 @@ from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import short
 from meshpacs.common.logger import log
 from meshpacs.common.structs import replace
-from meshpacs.common.workers import UNTIL_WOKEN, Worker
+from meshpacs.common.workers import Worker
 from meshpacs.compression.compressor import Codecs
 from meshpacs.mesh.fetching.bulk_server import BulkServer
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
@@ -22,8 +22,6 @@ from meshpacs.mesh.fetching.fetch_services import FetchServices
 from meshpacs.mesh.fetching.holder_sessions import RETURN_S
 from meshpacs.mesh.fetching.manifest_store import ManifestStore
 from meshpacs.mesh.replication.copy_count import DAY_S
-from meshpacs.mesh.signed_notes.study_notes import WITHDRAWALS
-from meshpacs.node.attachments.attachments import Attachments
 from meshpacs.node.audit.access_changes import AccessChanges
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.member_requests import AuditRequests
@@ -51,8 +49,6 @@ from meshpacs.node.erasure.mesh_erasure import Erasures
 from meshpacs.node.erasure.patient_traces import PatientTraces
 from meshpacs.node.erasure.restricted_copies import RestrictedCopies
 from meshpacs.node.erasure.retention import Retention
-from meshpacs.node.export.decisions import ExportedDecisions
-from meshpacs.node.export.exports import Exports
 from meshpacs.node.health.alerts import Notifier
 from meshpacs.node.health.disks import databases_on_share
 from meshpacs.node.health.health_checks import HealthReporter
@@ -66,7 +62,6 @@ from meshpacs.node.membership import last_heard
 from meshpacs.node.membership.founders import Founders
 from meshpacs.node.membership.relay_links import RelayLinks, RelayTimes
 from meshpacs.node.membership.retirement import Departures, retirement_note
-from meshpacs.node.migration.migration import Migration
 from meshpacs.node.network import Network
 from meshpacs.node.outgoing.answers import QueryAnswers
 from meshpacs.node.outgoing.gate import Gate, Rules
@@ -78,14 +73,6 @@ from meshpacs.node.ownership.owners import Ownership
 from meshpacs.node.patients.checks import former_issuer, missing_issuer, shared_issuer
 from meshpacs.node.patients.identity import Patients
 from meshpacs.node.patients.linked_patients import PatientLinks
-from meshpacs.node.prefetch.connections import PrefetchLinks
-from meshpacs.node.prefetch.prefetcher import Prefetcher
-from meshpacs.node.prefetch.scheduled_names import ScheduledNames
-from meshpacs.node.questions.arrivals import Arrivals
-from meshpacs.node.questions.exchange import QuestionExchange
-from meshpacs.node.questions.questions import Questions
-from meshpacs.node.questions.rules import QuestionRules
-from meshpacs.node.questions.store import QuestionStore
 from meshpacs.node.readers.access import ReadAccess
 from meshpacs.node.readers.activity import MemberActivity
 from meshpacs.node.readers.grants import Grants
@@ -101,17 +88,6 @@ from meshpacs.node.replication.checks import older_holders, unknown_members
 from meshpacs.node.replication.intervals import CopyTimes
 from meshpacs.node.replication.replicator import CopyService
 from meshpacs.node.replication.study_rules import StudyRules
-from meshpacs.node.reports.archived import ArchivedReports
-from meshpacs.node.reports.reports import Reports
-from meshpacs.node.reports.store import ReportStore
-from meshpacs.node.reports.submission import Submissions
-from meshpacs.node.research.collections.cohorts import Cohorts
-from meshpacs.node.research.collections.collection_archive import Shared
-from meshpacs.node.research.collections.manager import Collections
-from meshpacs.node.research.datasets.datasets import Datasets
-from meshpacs.node.research.reviews.reviews import Reviews
-from meshpacs.node.research.teaching.case_search import CaseSearch
-from meshpacs.node.research.teaching.publishing import Publishing
 from meshpacs.node.restrictions.confined import ConfinedStudies
 from meshpacs.node.restrictions.consents import Consents
 from meshpacs.node.restrictions.copy_search import CopySearch
@@ -124,14 +100,9 @@ from meshpacs.node.restrictions.recipients import Recipients
 from meshpacs.node.restrictions.restrictions import Restrictions
 from meshpacs.node.restrictions.table import DecisionTable
 from meshpacs.node.restrictions.unreleased import UnreleasedStudies
-from meshpacs.node.results.outbox import Outbox
-from meshpacs.node.results.results import Results
-from meshpacs.node.results.watcher import ResultWatcher
 from meshpacs.node.s3.service import S3Service
 from meshpacs.node.search.finder import Finder, ask_everyone, locate_study
 from meshpacs.node.search.text_indexing import TextIndexing
-from meshpacs.node.sharing.browser_relay import ViewerLinks
-from meshpacs.node.sharing.share_rules import LinkRules
 from meshpacs.node.signed_notes.exchange import NoteExchange
 from meshpacs.node.signed_notes.store import NoteStore
 from meshpacs.node.storage_commitment import CommitmentCheck, CommitmentStore
@@ -145,9 +116,11 @@ from meshpacs.transcoding.worker_pool import DecoderPool, Transcoder
 ROSTER_WRITE_S = 1.0
 """Seconds that a stop waits until the roster and the boot numbers are written."""
 
+Step = Callable[[], Awaitable[None]]
+
 GUARDS = (
     "gate.rules",
-    "_sources.may_copy",
+    "member_sources.may_copy",
     "audit.may_name",
     "patients.not_asked_about",
     "naming.kept_inside",
@@ -173,7 +146,10 @@ class Stores(NamedTuple):
 
 
 class NodeParts:
-    """Creates the parts of a node, each after those that it uses. Servers use the public ones."""
+    """Creates the parts of a node, each after those that it uses.
+
+    Servers and features use the public ones.
+    """
 
     def __init__(
         self,
@@ -182,7 +158,8 @@ class NodeParts:
         copy_times: CopyTimes | None,
         relay_times: RelayTimes | None,
     ) -> None:
-        self._network = network
+        self.network = network
+        self.stores = stores
         self.context = context = network.context
         self.membership = network.membership
         self.commitments = stores.commitments
@@ -191,21 +168,46 @@ class NodeParts:
         self._create_decisions(context, stores)
         self._create_replication(context, stores.notes, copy_times)
         self._create_monitoring(context, relay_times)
-        self._create_research(context, stores.notes)
-        self._create_clinical_features(context, stores)
-        self._create_questions(context, stores.notes)
+        self._create_services(context)
         self._create_administration(context, stores)
         self._connect_guards(context, stores.notes)
         self._add_checks()
+        self._before_serving: list[Step] = []
+        self._tasks: list[Callable[..., Awaitable[None]]] = []
+        self._added_workers: list[Worker] = []
+        self._at_stop: list[Step] = []
+
+    # ------------------------------------------------------------ for features
+
+    def before_serving(self, step: Step) -> None:
+        """Run a step at the start, before any task runs: to load a store, for example."""
+        self._before_serving.append(step)
+
+    def add_task(self, task: Callable[..., Awaitable[None]]) -> None:
+        """Start a task before members are served. An exception in it ends the node.
+
+        The task takes trio's `task_status`. Most background work should be a `Worker` instead.
+        """
+        self._tasks.append(task)
+
+    def add_workers(self, *workers: Worker) -> None:
+        """Start workers once the node serves members."""
+        self._added_workers += workers
+
+    def at_stop(self, step: Step) -> None:
+        """Run a short step when the node stops, even after an error."""
+        self._at_stop.append(step)
+
+    # ------------------------------------------------------------ creation
 
     def _create_basics(self, context: NodeContext, notes: NoteStore) -> None:
-        """Create the parts that most features use: ownership, fetches, audit log and gate."""
-        network = self._network
+        """Create the parts that most others use: ownership, fetches, audit log and gate."""
+        network = self.network
         archive, roster, connections = context.archive, context.roster, context.connections
         manifests = ManifestStore(context.node, archive, network.crypto, roster.head, notes.erased)
         self.manifest_store = manifests
         self.ownership = Ownership(context, manifests, notes)
-        self._codecs = Codecs(lambda: network.nursery)
+        self.codecs = Codecs(lambda: network.nursery)
         self._services = FetchServices(
             archive=archive,
             manifest_store=manifests,
@@ -215,12 +217,12 @@ class NodeParts:
             names=context.names,
             correct=partial(use_notes, archive, notes, context.node, self.ownership.owner_of),
             return_s=RETURN_S,
-            codecs=self._codecs,
+            codecs=self.codecs,
         )
         for_users = replace(self._services, locate=lambda uid: self.finder.locate(uid))  # noqa: PLW0108
-        self._fetcher = FetchManager(context.node, archive, for_users)
-        self._exchange = NoteExchange(context, notes)
-        self._links = PatientLinks(context.home.patient_links_file)
+        self.fetcher = FetchManager(context.node, archive, for_users)
+        self.note_exchange = NoteExchange(context, notes)
+        self.patient_links = PatientLinks(context.home.patient_links_file)
         self.audit = AuditLog(
             context.home.audit_log,
             context.config.config.name,
@@ -232,9 +234,9 @@ class NodeParts:
         self.access = ReadAccess(context, lists, Grants(context), self.ownership, self.audit)
         self.activity = MemberActivity(context, self.access, self.audit)
         self.naming = PatientNaming(context, self.access)
-        self.finder: Finder = Finder(context, self._fetcher.holdings, self.naming)
+        self.finder: Finder = Finder(context, self.fetcher.holdings, self.naming)
         self.patients = Patients(
-            self._links, self.finder.find_quickly, lambda: context.config.config.issuer,
+            self.patient_links, self.finder.find_quickly, lambda: context.config.config.issuer,
             context.issuers,
             lambda patient, what: self.audit.note(Event.CHANGED, patient=patient, detail=what),
             self.naming.name,
@@ -246,25 +248,26 @@ class NodeParts:
         self.gate = Gate(
             context.executor, self.transcoder, self.audit, context.names, self.access, self.activity
         )
-        self.retrievals = Retrievals(self.finder, self.gate, self._fetcher)
+        self.retrievals = Retrievals(self.finder, self.gate, self.fetcher)
         self.performed_steps = PerformedSteps(context, notes, self.audit, self.gate.wait_hidden)
         self.practice_store = PracticeStore(context)
-        self.reviews = Reviews(context, self.gate, self.audit, lambda: network.nursery)
-        self._sources = MemberSources(self.gate, archive, manifests, self._exchange.catch_up)
+        self.member_sources = MemberSources(
+            self.gate, archive, manifests, self.note_exchange.catch_up
+        )
         self._bulk_server = BulkServer(
-            roster.members, connections.report_fault, self._sources.open, context.requests.handlers,
-            self._codecs,
+            roster.members, connections.report_fault, self.member_sources.open,
+            context.requests.handlers, self.codecs,
         )  # fmt: skip
 
     def _create_decisions(self, context: NodeContext, stores: Stores) -> None:
-        """Create the features that sign and apply decisions about studies."""
-        exchange, ownership = self._exchange, self.ownership
+        """Create the parts that sign and apply decisions about studies."""
+        exchange, ownership = self.note_exchange, self.ownership
         services, gate, audit = self._services, self.gate, self.audit
         self.handovers = Handovers(context, self.membership, exchange, audit)
         context.archive.set_successors(context.node, self.handovers.successors)
         self._hidden = RestrictedCopies(context, exchange, self.manifest_store, ownership, gate)
         self._erased = ErasedCopies(
-            context, exchange, services, self._fetcher, ownership, self._hidden, gate
+            context, exchange, services, self.fetcher, ownership, self._hidden, gate
         )
         self.holds = LegalHolds(context, exchange, audit)
         self._retention = Retention(context, ownership)
@@ -289,18 +292,20 @@ class NodeParts:
         self.expired = ExpiredStudies(
             context, exchange, erasures, self.holds, self._retention, ownership, traces
         )
-        resolver = PatientStudies(context, stores.decisions, stores.notes, ownership, self._links)
+        resolver = PatientStudies(
+            context, stores.decisions, stores.notes, ownership, self.patient_links
+        )
         search = CopySearch(context, self.manifest_store, ownership)
         shared = context, stores.decisions, resolver, exchange, audit, ownership, search
         self.restrictions = restrictions = Restrictions(*shared, erasures, gate, stores.emergencies)
         self.opt_outs = OptOuts(*shared)
         self.consents = Consents(
-            context, stores.decisions, restrictions, self._links, exchange, audit
+            context, stores.decisions, restrictions, self.patient_links, exchange, audit
         )
         self.list_notes = ListNotes(context, stores.decisions, exchange, self.membership.publish)
-        self._confined = ConfinedStudies(context, stores.decisions, ownership)
+        self.confined = ConfinedStudies(context, stores.decisions, ownership)
         self.recipients = recipients = Recipients(
-            context, restrictions, self.opt_outs, self.consents, stores.unreleased, self._confined,
+            context, restrictions, self.opt_outs, self.consents, stores.unreleased, self.confined,
             self.access.grants,
         )  # fmt: skip
         self.emergencies = Emergencies(
@@ -321,18 +326,18 @@ class NodeParts:
             partial(still_lost, context, notes), manifests.signed, self._hidden.held_by,
         )  # fmt: skip
         self.copies = copies = CopyService(
-            context, self.membership, self._fetcher, self._bulk_server, self._sources, manifests,
-            rules, self.access, times,
+            context, self.membership, self.fetcher, self._bulk_server, self.member_sources,
+            manifests, rules, self.access, times,
         )  # fmt: skip
         ask = partial(ask_everyone, context)
         self.study_states = StudyStates(
-            context, ownership, self._exchange, self._services, self._fetcher, ask, copies.leases,
-            copies.popular.of_study, self._retention.kept_until,
+            context, ownership, self.note_exchange, self._services, self.fetcher, ask,
+            copies.leases, copies.popular.of_study, self._retention.kept_until,
         )  # fmt: skip
         self.own_studies = OwnStudies(context, self._services, ask, ownership, self._hidden)
 
     def _create_monitoring(self, context: NodeContext, relay_times: RelayTimes | None) -> None:
-        network, membership = self._network, self.membership
+        network, membership = self.network, self.membership
         self._relays = RelayLinks(context, membership, network.acceptor, network.relay, relay_times)
         self._disk_monitor = DiskMonitor(context.executor)
         self.monitor = MemberMonitor(context, self._disk_monitor)
@@ -347,99 +352,22 @@ class NodeParts:
             lambda: context.config.config, self.health.report, context.home.notified
         )
 
-    def _create_research(self, context: NodeContext, notes: NoteStore) -> None:
-        crypto = self._network.crypto
-        cohorts = Cohorts(
-            context, self.ownership, notes, self._links, self.recipients, self.opt_outs
-        )
-        shared = Shared(
-            context, self.gate, self.transcoder, self.audit, crypto, cohorts.has_changed,
-            self._codecs,
-        )  # fmt: skip
-        self.collections = Collections(shared, cohorts, self.reviews, self._exchange)
-        self.erasure_list.laboratories = self.collections.sent.laboratories
-        self.collections.notify = self.notifier.send
-        self.datasets = Datasets(self.collections)
-        self.cases = CaseSearch(self.collections, self.retrievals)
-        self.publishing = Publishing(self.collections, self.reviews)
-
-    def _create_clinical_features(self, context: NodeContext, stores: Stores) -> None:
-        gate, audit, patients = self.gate, self.audit, self.patients
+    def _create_services(self, context: NodeContext) -> None:
+        """Create the parts that serve users and AEs directly."""
         self._text_indexing = TextIndexing(context)
-        self.prefetch = Prefetcher(
-            context, patients, self.recipients, self.erasures.is_restricted, self._fetcher,
-            PrefetchLinks(context, self._sources, self._codecs), audit,
-            ScheduledNames(self.finder, self.naming),
-        )  # fmt: skip
-        self.copies.pinned.append(self.prefetch.kept)
-        self.exports = Exports(
-            context, gate, self.retrievals, patients, self.transcoder, self.reviews, self.recipients
-        )
-        self.attachments = Attachments(
-            self.finder,
-            patients,
-            gate,
-            self.ownership,
-            self.manifest_store,
-            self.transcoder,
-            audit,
-            stores.unreleased,
-        )
-        self._create_reports(context)
-        self._create_results(context)
         self.patient_corrections = PatientCorrections(
-            context, self.corrections, audit, self.finder.find_quickly, patients, self.restrictions,
-            self.opt_outs,
+            context, self.corrections, self.audit, self.finder.find_quickly, self.patients,
+            self.restrictions, self.opt_outs,
         )  # fmt: skip
-        self.link_rules = LinkRules(context, stores.notes)
-        self.viewer_links = ViewerLinks(context)
         self.delivery = DeliveryService(
-            context, self.membership, gate, self.access, self.retrievals
+            context, self.membership, self.gate, self.access, self.retrievals
         )
         self.commitment_check = CommitmentCheck(context.executor)
-
-    def _create_reports(self, context: NodeContext) -> None:
-        ownership, gate, retrievals = self.ownership, self.gate, self.retrievals
-        archived = ArchivedReports(context, gate, ownership, self.attachments)
-        submissions = Submissions(
-            context, ReportStore(context.home.reports), archived, self._exchange, ownership,
-            self.access, gate, retrievals, self.audit,
-        )  # fmt: skip
-        self.reports = Reports(
-            self.finder, submissions, ownership, gate, retrievals, self.attachments, self.audit
-        )
-
-    def _create_results(self, context: NodeContext) -> None:
-        outbox = Outbox(context.home.results)
-        self.results = Results(context, outbox, self.reports, self.gate, self.audit)
-        self.result_watcher = ResultWatcher(
-            context, outbox, self.reports, self.performed_steps, self.practice_store,
-            lambda: self.migration.settings.source,
-        )  # fmt: skip
-
-    def _create_questions(self, context: NodeContext, notes: NoteStore) -> None:
-        store = QuestionStore(context, self.access.grants, self.audit)
-        rules = QuestionRules(context, self.access, self.ownership, self.recipients, notes)
-        arrivals = Arrivals(context, store, self._fetcher, self.audit, self.notifier.send)
-        self._question_exchange = exchange = QuestionExchange(
-            context, store, rules, self._confined, self.reports.submissions, arrivals.wake
-        )
-        self.questions = Questions(
-            context, store, rules, exchange, arrivals, self.patients, self.reports,
-            self.membership.find_member,
-        )  # fmt: skip
-        self.copies.pinned.append(arrivals.kept)
-        self._exchange.on_new(WITHDRAWALS, self.questions.review_soon)
+        self.dicom_callers = RecentCallers()
 
     def _create_administration(self, context: NodeContext, stores: Stores) -> None:
-        services, exchange, audit = self._services, self._exchange, self.audit
+        services, exchange, audit = self._services, self.note_exchange, self.audit
         states, unreleased = self.study_states, stores.unreleased
-        self.dicom_callers = RecentCallers()
-        self.hl7_senders = RecentCallers()
-        self.migration = Migration(
-            context, stores.notes, self.ownership, unreleased, audit, self.patient_corrections,
-            self.moves, self.dicom_callers,
-        )  # fmt: skip
         self.s3 = S3Service(context, unreleased)
         self.access_changes = AccessChanges(context, exchange, audit)
         self.audit_requests = AuditRequests(context, audit, self.recipients.withholds, self.access)
@@ -449,21 +377,15 @@ class NodeParts:
             self.membership,
             states,
             self.recipients.count_without_notes,
-            self.collections.sent.readers_of,
+            lambda member: self.erasure_list.released.readers_of(member),  # noqa: PLW0108 - set later
         )
         self.deletion = StudyDeletion(
-            context, services, self._fetcher, self.holds, states, self._retention, self._hidden
+            context, services, self.fetcher, self.holds, states, self._retention, self._hidden
         )
         self.backups = Backups(context, services, exchange, self._erased, audit)
-        self.image_repair = ImageRepair(
-            context, self._fetcher, partial(image_sources, context.home)
-        )
+        self.image_repair = ImageRepair(context, self.fetcher, partial(image_sources, context.home))
         self.image_checks = ImageChecks(context, self.image_repair)
         self.backup_schedule = BackupSchedule(context.home, context.config)
-        self.exported_decisions = ExportedDecisions(
-            context, self.ownership, self.restrictions, self.opt_outs, self.consents, unreleased,
-            self.holds, self.patients, audit,
-        )  # fmt: skip
         self.old_home_import = partial(
             OldHomeImport, context, services, exchange, self.restrictions, self.opt_outs,
             self.consents, unreleased,
@@ -478,14 +400,14 @@ class NodeParts:
         self.gate.rules = Rules(
             self._restored.withheld, recipients.withheld, copies.excluded.withheld
         )
-        self._sources.may_copy = copies.offer_check.may_copy
+        self.member_sources.may_copy = copies.offer_check.may_copy
         self.audit.may_name = partial(self.access.may_read, context.node, also_absent=True)
         self.patients.not_asked_about = recipients.not_asked_about
         self.naming.kept_inside = recipients.secret_patients
         self._hidden.without_consent = self.consents.lacking
         lost = LostStudies(context, notes, lambda: copies.lost, recipients.withholds)
         context.engine_driver.answering = QueryAnswers(
-            context, self.gate, self.access, self.activity, self._exchange.catch_up, lost.count
+            context, self.gate, self.access, self.activity, self.note_exchange.catch_up, lost.count
         )
 
     def _check_guards(self) -> None:
@@ -499,6 +421,8 @@ class NodeParts:
         for part in (self.restrictions, self.opt_outs, self.consents, self.list_notes):
             await part.catch_up()
 
+    # ------------------------------------------------------------ start and stop
+
     def _add_checks(self) -> None:
         context = self.context
         add = context.checks.add
@@ -509,10 +433,10 @@ class NodeParts:
         add(Report.BOTH, self.rejections.problems, self.s3.problems, in_thread=True)
         add(Report.BOTH, self.image_repair.problems, in_thread=True)
         add(Report.BOTH, *of_context(missing_issuer))
-        add(Report.STATUS, self.migration.problems_of_status, self.copies.problems)
+        add(Report.STATUS, self.copies.problems)
         add(
-            Report.HEALTH, self.migration.problems, self.backup_schedule.problems,
-            self.collections.problems, self.notifier.problems, self.activity.problems,
+            Report.HEALTH, self.backup_schedule.problems, self.notifier.problems,
+            self.activity.problems,
             lambda: older_holders(context, self.copies.store),
             lambda: context.workers.problems(only_bugs=self._disk_monitor.is_failing),
             *of_context(unknown_members, retirement_note, shared_issuer, former_issuer),
@@ -523,60 +447,58 @@ class NodeParts:
         add(Report.HEALTH, self.emergencies.problems, self.handovers.problems, limit_s=inf)
         without_backup = partial(only_copies, context, self.ownership, self.recipients)
         add(Report.HEALTH, self.consents.problems, without_backup, limit_s=inf)
-        add(Report.HEALTH, self.reports.submissions.problems)
         add(Report.RISKS, without_backup)
-        add(Report.HEALTH, self.opt_outs.problems, self.collections.sent.problems)
+        add(Report.HEALTH, self.opt_outs.problems)
 
     def _workers(self) -> Iterator[Worker]:
         """The workers that start once the node serves members."""
         context = self.context
         if context.config.config.discover:
-            announce = partial(self._network.local_network.run, context.node)
+            announce = partial(self.network.local_network.run, context.node)
             yield local_port_worker("local_network", context.listening, announce)
         for part in (
             self._disk_monitor, self.membership, self.copies, self.audit,
             SyslogSender(context.home, lambda: context.config.config), self.emergencies,
-            self.corrections, self.handovers, self.rejections, self.reports.submissions,
+            self.corrections, self.handovers, self.rejections,
             MetadataPreparation(context), self._text_indexing, self.performed_steps,
             self.image_checks, self.image_repair, self.access_changes, self._restored,
             self.backup_schedule, self.activity, self.monitor, self.practice_store,
-            self.result_watcher,
         ):  # fmt: skip
             yield part.worker
         yield from (*self._relays.workers(), *self.restrictions.workers, *self.s3.workers)
         yield from (
             *self._hidden.workers,
-            *self.questions.workers,
             *self.opt_outs.workers,
             self.consents.worker,
             self.list_notes.worker,
         )
         yield Worker("expired_grants", self.access.grants.load, DAY_S, delay_s=DAY_S)
-        yield from (*archive_workers(context), self._exchange.check_worker)
+        yield from (*archive_workers(context), self.note_exchange.check_worker)
         yield last_heard.last_heard_worker(context)
-        yield manifest_worker(context, self._services, self._exchange, self.erasures)
-        yield Worker("absent_reviews", self.reviews.forget_absent, UNTIL_WOKEN)
-        yield Worker("old_reviews", self.exports.discard_old_reviews, UNTIL_WOKEN)
+        yield manifest_worker(context, self._services, self.note_exchange, self.erasures)
+        yield from self._added_workers
 
     @asynccontextmanager
     async def run(self) -> AsyncIterator[None]:
         """Start everything; stop it when the context is left."""
-        network, context = self._network, self.context
+        network, context = self.network, self.context
         self._check_guards()
         # Early, so that an address in use is reported before anything runs.
         context.listening = await network.listener.listen(context.config.config.mesh_listen)
         await self.access.grants.load()
-        await self._question_exchange.start()
+        for step in self._before_serving:
+            await step()
         async with trio.open_nursery() as nursery:
             network.nursery = nursery
             nursery.start_soon(context.roster_store.run)
             nursery.start_soon(context.engine_driver.run)
             await nursery.start(context.connections.run, context.engine_driver)
-            await nursery.start(self._fetcher.run)
-            await nursery.start(context.workers.run, self._exchange.worker)
+            await nursery.start(self.fetcher.run)
+            await nursery.start(context.workers.run, self.note_exchange.worker)
             await self._erased.apply()  # the archive may have been restored from a backup
             await nursery.start(context.workers.run, *self._erased.workers)
-            await nursery.start(self.collections.run)
+            for task in self._tasks:
+                await nursery.start(task)
             await nursery.start(network.listener.run)
             await last_heard.restore_last_heard(context)
             await context.engine_driver.tell(lambda engine, now: engine.start(now))
@@ -596,13 +518,14 @@ class NodeParts:
             finally:
                 with trio.move_on_after(ROSTER_WRITE_S, shield=True):
                     await self._decoders.close()
-                    await self._codecs.close()
-                    await self.reviews.close()
+                    await self.codecs.close()
+                    for step in self._at_stop:
+                        await step()
                     try:
                         await context.roster_store.settled()
                     except MeshError as error:
                         log.warning("ledger_unsettled", what=error.what)
                     with suppress(MeshError):  # an error has ended the node's tasks
                         await last_heard.write_last_heard(context)
-            await context.connections.say_goodbye()  # not after an error: that is no stop in order
+            await context.connections.say_goodbye()  # only after a clean shutdown
             nursery.cancel_scope.cancel()

@@ -1,14 +1,15 @@
-"""`NodeService`: a running node, as the DICOM server, the HTTP server and commands use it."""
+"""`NodeService`: the core of a running node, as servers, commands and features use it."""
 
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
-from functools import partial
 from pathlib import Path
+from typing import Protocol
 
 import trio
 
 from meshpacs.archive.file_import.importer import Import, RunningImport
-from meshpacs.archive.writers.instance_writer import AnnouncedInstance
+from meshpacs.archive.writers.instance_writer import Admit, AnnouncedInstance
+from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import InstanceEntry, InstanceReference
 from meshpacs.common.logger import log
@@ -23,10 +24,19 @@ from meshpacs.node.membership.relay_links import RelayTimes
 from meshpacs.node.network import Network
 from meshpacs.node.parts import NodeParts, Stores
 from meshpacs.node.replication.intervals import CopyTimes
-from meshpacs.node.sharing.signed_manifests import pack_manifests
 
 IMPORTS = 2
 """Imports that run at the same time. Each has threads of its own."""
+
+
+class StoreHook(Protocol):
+    """A feature's part in each C-STORE. Its methods are called in any thread."""
+
+    def admit_for(self, calling_ae: str) -> Admit | None:
+        """A further rule for the instances of this AE, if there is one."""
+
+    def note_refused(self, sop_uid: str, fault: MeshError) -> None:
+        """Record why an instance was refused."""
 
 
 class NodeService(NodeParts):
@@ -44,7 +54,12 @@ class NodeService(NodeParts):
         """Set by `stop`. The caller of `open_node` then leaves its context."""
         self.restarting = False
         """Whether the node is to start again after this stop."""
+        self.store_hook: StoreHook | None = None
         self._imports = trio.CapacityLimiter(IMPORTS)
+        self.set_up_features()
+
+    def set_up_features(self) -> None:
+        """Add features to the finished core. `features/whole_node.py` overrides this."""
 
     @property
     def node(self) -> NodeId:
@@ -63,12 +78,6 @@ class NodeService(NodeParts):
     def failed_to_decode(self, entry: InstanceEntry) -> bool:
         """Whether the compressed pixels of this instance could not be decoded before."""
         return self.transcoder.has_failed(entry)
-
-    async def manifests(self, study_uid: str, series: Sequence[str] = ()) -> bytes | None:
-        """The signed manifests of a study, or of some of its series, as browsers verify them."""
-        context, store = self.context, self.manifest_store
-        work = partial(pack_manifests, context, store, self.names(), study_uid, series)
-        return await context.executor.read(work)
 
     async def date_of_newest(self, count: int) -> str:
         """The date (DA) since which this archive has `count` studies; empty if it has fewer."""
@@ -89,8 +98,13 @@ class NodeService(NodeParts):
     ) -> InstanceReceiver:
         """Receive one data set in pieces, as a C-STORE request has announced it."""
         announced = AnnouncedInstance(sop_class, sop_uid, transfer_syntax, calling_ae)
-        admit = self.migration.admit_for(calling_ae)
+        admit = None if self.store_hook is None else self.store_hook.admit_for(calling_ae)
         return InstanceReceiver(self.context.executor, announced, admit=admit)
+
+    def note_stored(self, study_uid: str) -> None:
+        """Tell the listeners of the event `stored` about a study. For any thread."""
+        for listener in self.context.events.stored:
+            listener(study_uid)
 
     def receive_file(self, came_from: str, study_uid: str = "") -> InstanceReceiver:
         """Receive one DICOM file in pieces; if `study_uid` is given, only of that study."""

@@ -38,11 +38,13 @@ ARCHIVE_CLOSE_S = 2.5
 STORE_CLOSE_S = 0.4
 """Seconds to close each SQLite file beside the archive; includes its own `CLOSE_S`."""
 
+Node = TypeVar("Node", bound=NodeService)
 Store = TypeVar("Store", bound=SqliteStore | DecisionTable)
 
 
 @asynccontextmanager
 async def open_node(
+    kind: type[Node],
     home: Home,
     config: ConfigFile,
     *,
@@ -50,15 +52,17 @@ async def open_node(
     only_neighbours: tuple[NodeId, ...] = (),
     copy_times: CopyTimes | None = None,
     relay_times: RelayTimes | None = None,
-    is_whole: bool = True,
-) -> AsyncIterator[NodeService]:
+    adds_servers: bool = False,
+) -> AsyncIterator[Node]:
     """Run the node of this home. Leaving the context stops it cleanly.
+
+    `kind` is `NodeService` for the core alone, or `WholeNode` for a node with all features.
 
     With `only_neighbours` the overlay is frozen: the node connects to these members and accepts no
     other neighbours.
 
-    Members are answered once all parts have started. A caller that adds parts passes
-    `is_whole=False`, and sets `context.requests.started` itself.
+    Members are answered once all parts have started. A caller that passes `adds_servers` sets
+    `context.requests.started` itself, once these have started too.
 
     Raises:
         LocalFault: the home has no node or is in use, or the node cannot listen on an address.
@@ -102,9 +106,9 @@ async def open_node(
                     home, config, stored_identity, executor, await executor.boots(), settings
                 )
                 stores = Stores(commitments, notes, decisions, emergencies, work_items, unreleased)
-                service = NodeService(network, stores, copy_times, relay_times)
+                service = kind(network, stores, copy_times, relay_times)
                 async with service.run():
-                    if is_whole:
+                    if not adds_servers:
                         service.context.requests.started.set()
                     yield service
         finally:

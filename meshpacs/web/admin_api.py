@@ -17,33 +17,33 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from meshpacs.common.limits import MAX_ADMIN_BODY_BYTES
 from meshpacs.dicom.scu.storage_commitment import CommitmentRequests
 from meshpacs.dicom.tls_key_store import TlsCredentials
+from meshpacs.features.export import routes as export
+from meshpacs.features.migration import routes as migration
+from meshpacs.features.practice_software import routes as practice
+from meshpacs.features.practice_software.results import routes as results
+from meshpacs.features.questions import routes as questions
+from meshpacs.features.reports import routes as reports
+from meshpacs.features.research.collections import routes as collections
+from meshpacs.features.research.datasets import routes as datasets
+from meshpacs.features.research.reviews import routes as reviews
+from meshpacs.features.research.teaching import routes as teaching
+from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.audit import routes as audit
 from meshpacs.node.backup import routes as backup
 from meshpacs.node.core.routes import Route, SendEvents
 from meshpacs.node.core.view_json import to_json
 from meshpacs.node.corrections import routes as corrections
 from meshpacs.node.erasure import routes as erasure
-from meshpacs.node.export import routes as export
 from meshpacs.node.health import routes as health
 from meshpacs.node.membership import routes as membership
-from meshpacs.node.migration import routes as migration
 from meshpacs.node.ownership import routes as ownership
 from meshpacs.node.patients import routes as patients
-from meshpacs.node.questions import routes as questions
 from meshpacs.node.rejections import routes as rejections
 from meshpacs.node.repair import routes as repair
 from meshpacs.node.replication import routes as replication
-from meshpacs.node.reports import routes as reports
-from meshpacs.node.research.collections import routes as collections
-from meshpacs.node.research.datasets import routes as datasets
-from meshpacs.node.research.reviews import routes as reviews
-from meshpacs.node.research.teaching import routes as teaching
 from meshpacs.node.restrictions import routes as restrictions
-from meshpacs.node.results import routes as results
 from meshpacs.node.s3 import routes as s3
 from meshpacs.node.search import routes as search
-from meshpacs.node.service import NodeService
-from meshpacs.practice_software import routes as practice
 from meshpacs.web import admin_files, admin_node_routes
 from meshpacs.web.admin_authentication import AccessMiddleware
 from meshpacs.web.admin_json import EventStream, FileStream, read_json
@@ -83,7 +83,7 @@ ROUTES = (
 
 
 def admin_app(
-    node: NodeService,
+    node: WholeNode,
     *,
     token: str,
     host: str,

@@ -13,11 +13,11 @@ from starlette.types import Message
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.dicom.association_driver import SILENCE_S
 from meshpacs.dicom.scp.worklist_day import as_study, find_scheduled
+from meshpacs.features.export.packing import Write, add_file, tar_stream
+from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.core.routes import Body, Routes, SendEvents, absolute_path
 from meshpacs.node.core.view_json import to_json
-from meshpacs.node.export.packing import Write, add_file, tar_stream
 from meshpacs.node.incoming.receiver import DISCARD_S, TemporaryFile
-from meshpacs.node.service import NodeService
 from meshpacs.transcoding.patient_issuer import checked_issuer
 from meshpacs.web.admin_json import FileStream
 from meshpacs.web.page.attach import read_attachment
@@ -29,14 +29,14 @@ ROUTES = Routes()
 
 @ROUTES.add("POST /v1/import", last_event="imported")
 async def _import(
-    node: NodeService, send: SendEvents, *, paths: tuple[str, ...], issuer: str = ""
+    node: WholeNode, send: SendEvents, *, paths: tuple[str, ...], issuer: str = ""
 ) -> object:
     """`issuer` is the other clinic that issued Patient IDs which lack an issuer."""
     return await _import_paths(node, send, [absolute_path(path) for path in paths], issuer)
 
 
 async def _import_paths(
-    node: NodeService, send: SendEvents, paths: Sequence[Path], issuer: str, prefix: str = ""
+    node: WholeNode, send: SendEvents, paths: Sequence[Path], issuer: str, prefix: str = ""
 ) -> object:
     """Import files, and send an event for each. `prefix` is removed from the names in events."""
     issuer = issuer and checked_issuer(issuer, node.patients.own_issuer)
@@ -51,7 +51,7 @@ async def _import_paths(
 
 
 @asynccontextmanager
-async def _zip_file(node: NodeService, request: Request) -> AsyncIterator[Path]:
+async def _zip_file(node: WholeNode, request: Request) -> AsyncIterator[Path]:
     file = node.temporary_file()
     try:
         await _receive_file(request, file)
@@ -63,14 +63,14 @@ async def _zip_file(node: NodeService, request: Request) -> AsyncIterator[Path]:
 
 @ROUTES.add("POST /v1/import/files", last_event="imported", upload=_zip_file)
 async def _import_files(
-    node: NodeService, send: SendEvents, upload: Path, *, issuer: str = ""
+    node: WholeNode, send: SendEvents, upload: Path, *, issuer: str = ""
 ) -> object:
     """The body is a zip of files that the node cannot open itself. Events use the zip's names."""
     return await _import_paths(node, send, [upload], issuer, f"{upload}!")
 
 
 @ROUTES.add("POST /v1/export")
-async def _export(node: NodeService, *, study_uid: str) -> object:
+async def _export(node: WholeNode, *, study_uid: str) -> object:
     """Returns the study's files in this archive, as a tar file."""
     pieces = await node.retrievals.tar_file(study_uid)
     return StreamingResponse(pieces, media_type="application/x-tar")
@@ -90,7 +90,7 @@ class MediumBody(Body):
 
 
 @ROUTES.add("POST /v1/export/medium")
-async def _export_medium(node: NodeService, body: MediumBody) -> object:
+async def _export_medium(node: WholeNode, body: MediumBody) -> object:
     """Give `studies`, `patient` or `review`. Returns a tar file, which ends with `result.json`."""
     if body.language not in languages():
         raise LocalFault(
@@ -113,26 +113,26 @@ async def _export_medium(node: NodeService, body: MediumBody) -> object:
 
 
 @ROUTES.add("POST /v1/export/review")
-async def _review(node: NodeService, body: MediumBody) -> object:
+async def _review(node: WholeNode, body: MediumBody) -> object:
     """Fetches `studies` or all of `patient`'s; returns the `name` of their export's review."""
     return {"name": await node.exports.review(body.studies, body.patient)}
 
 
 @ROUTES.add("POST /v1/collections/files")
-async def _collection_files(node: NodeService, *, name: str, study_uid: str) -> object:
+async def _collection_files(node: WholeNode, *, name: str, study_uid: str) -> object:
     """Returns a study of the collection, as a tar file."""
     study = await node.datasets.open(name).open(study_uid)
     return StreamingResponse(study.tar_file(), media_type="application/x-tar")
 
 
 @asynccontextmanager
-async def _attachment(_node: NodeService, request: Request) -> AsyncIterator[bytes]:
+async def _attachment(_node: WholeNode, request: Request) -> AsyncIterator[bytes]:
     yield await read_attachment(request)
 
 
 @ROUTES.add("POST /v1/attach", last_event="attached", upload=_attachment)
 async def _attach(
-    node: NodeService,
+    node: WholeNode,
     upload: bytes,
     *,
     study: str = "",

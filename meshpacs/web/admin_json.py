@@ -17,9 +17,9 @@ from meshpacs.common.limits import MAX_HTTP_BODY_BYTES
 from meshpacs.common.logger import log
 from meshpacs.dataset.dicom_json import readable
 from meshpacs.dicom.protocol.storage_commitment import CommitmentReport
+from meshpacs.features.export.packing import Write
 from meshpacs.node.core.routes import SendEvents
 from meshpacs.node.core.view_json import Json, counts_json, member_json, to_json
-from meshpacs.node.export.packing import Write
 from meshpacs.query.merge import Match, QueryResult
 from meshpacs.query.query import CompletenessReport, ReaderLimits
 from meshpacs.web.admin_authentication import read_body

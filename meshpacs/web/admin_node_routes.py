@@ -14,16 +14,16 @@ from meshpacs.common.limits import MAX_COMMITMENT_INSTANCES, MAX_ROWS_PER_HOLDER
 from meshpacs.dataset.attributes import Level
 from meshpacs.dicom.scp.modality_worklist import Worklist
 from meshpacs.dicom.scp.study_sender import send_studies
-from meshpacs.dicom.scp.worklist_day import day_json
 from meshpacs.dicom.scu.requestor import AeEndpoint
 from meshpacs.dicom.scu.storage_commitment import CommitmentRequests, request_commitment
 from meshpacs.dicom.tls_key_store import TlsCredentials, missing_key_error
+from meshpacs.features.prefetch.worklist import day_json
+from meshpacs.features.reports.views import KeyImages
+from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.core.routes import Body, Routes, SendEvents, absolute_path
 from meshpacs.node.core.view_json import Json, to_json
 from meshpacs.node.delivery import DeliveryService
-from meshpacs.node.reports.views import KeyImages
 from meshpacs.node.search.study_search import find_text
-from meshpacs.node.service import NodeService
 from meshpacs.query.delivery import SubOperationCounts, is_uid
 from meshpacs.query.parser import parse_query
 from meshpacs.query.query import Ball, Everyone, Query
@@ -73,7 +73,7 @@ class FindBody(Body):
 
 
 @ROUTES.add("POST /v1/find", last_event="found")
-async def _find(node: NodeService, send: SendEvents, body: FindBody) -> object:
+async def _find(node: WholeNode, send: SendEvents, body: FindBody) -> object:
     """`keys` are `KEY=VALUE`, `text` is as in the page's search field, and `all_text` is a
     [text query](text-search.md). `ball` is the TTL, `limit` the rows of each clinic, `emergency` a
     reason. With `whole` and without `text`, all matches come in `matches` events.
@@ -122,7 +122,7 @@ def _check_limits(body: FindBody) -> None:
 
 
 async def _open_restricted(
-    node: NodeService, queries: Sequence[Query], reason: str | None, send: SendEvents
+    node: WholeNode, queries: Sequence[Query], reason: str | None, send: SendEvents
 ) -> None:
     """Request emergency access, if a reason is given."""
     if reason is not None:
@@ -132,7 +132,7 @@ async def _open_restricted(
 
 @ROUTES.add("POST /v1/fetch", last_event="fetched")
 async def _fetch(
-    node: NodeService,
+    node: WholeNode,
     send: SendEvents,
     *,
     study_uid: str,
@@ -160,7 +160,7 @@ async def _fetch(
 
 @ROUTES.add("POST /v1/dicom/send", last_event="sent")
 async def _send(
-    node: NodeService, send: SendEvents, *, title: str, studies: tuple[str, ...]
+    node: WholeNode, send: SendEvents, *, title: str, studies: tuple[str, ...]
 ) -> object:
     """`title` is an AE that is listed here, or that another member shares."""
 
@@ -175,7 +175,7 @@ async def _send(
 
 @ROUTES.add("POST /v1/dicom/commit")
 async def _commit(
-    node: NodeService,
+    node: WholeNode,
     requests: CommitmentRequests,
     credentials: Callable[[], TlsCredentials | None],
     *,
@@ -214,33 +214,33 @@ async def _commit(
 
 
 @ROUTES.add("GET /v1/scheduled")
-async def _scheduled(node: NodeService, *, date: str = "") -> object:
+async def _scheduled(node: WholeNode, *, date: str = "") -> object:
     worklist = Worklist.of(node.context.home, node.context.config.config)
-    return await day_json(worklist, node, date)
+    return await day_json(worklist, node, node.prefetch, date)
 
 
 @ROUTES.add("POST /v1/config/reload")
-async def _reload(node: NodeService) -> object:
+async def _reload(node: WholeNode) -> object:
     """Returns the same `config` as `status`."""
     return await node.reload()
 
 
 @ROUTES.add("POST /v1/restart")
-async def _restart(node: NodeService) -> object:
+async def _restart(node: WholeNode) -> object:
     """Returns the boot number `boot`; `status` shows another once the node has restarted."""
     node.restart()
     return {"boot": node.context.boot}
 
 
 @ROUTES.add("POST /v1/stop")
-async def _stop(node: NodeService) -> object:
+async def _stop(node: WholeNode) -> object:
     node.stop()
     return {"stopping": True}
 
 
 @ROUTES.add("POST /v1/reports/sign")
 async def _sign_report(
-    node: NodeService, *, study_uid: str, text: str, user: str, key_images: KeyImages = ()
+    node: WholeNode, *, study_uid: str, text: str, user: str, key_images: KeyImages = ()
 ) -> object:
     """`user` needs the right to report. A key image is `[SOP Instance UID, frame or 0]`."""
     signer = await trio.to_thread.run_sync(known_user, node.context.home.users_file, user)

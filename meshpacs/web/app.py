@@ -9,8 +9,7 @@ from collections.abc import Sequence
 from starlette.middleware.cors import CORSMiddleware
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from meshpacs.node.service import NodeService
-from meshpacs.practice_software.gdt.folder import GdtFolder
+from meshpacs.features.whole_node import WholeNode
 from meshpacs.web.callers import Callers
 from meshpacs.web.dicomweb.app import dicomweb_app
 from meshpacs.web.dicomweb.collection_root import COLLECTION_PATH
@@ -23,14 +22,13 @@ from meshpacs.web.viewer_package import ViewerFiles
 
 
 def web_app(
-    node: NodeService,
+    node: WholeNode,
     callers: Callers,
     public_url: str = "",
     cors_origins: Sequence[str] = (),
     full_viewer: ViewerFiles | None = None,
     sharing: ASGIApp | None = None,
     trusted_proxies: Sequence[str] = (),
-    gdt: GdtFolder | None = None,
 ) -> ASGIApp:
     """Return the page, DICOMweb, links and metrics as one ASGI application.
 
@@ -38,7 +36,7 @@ def web_app(
     `cors_origins` are other sites whose pages may use DICOMweb, with a token but without cookies.
     `sharing` makes and opens links to studies.
     """
-    dicomweb, page = dicomweb_app(node, callers), page_app(node, callers, full_viewer, gdt)
+    dicomweb, page = dicomweb_app(node, callers), page_app(node, callers, full_viewer)
     metrics = MetricsApp(node, callers)
     if cors_origins:
         dicomweb = CORSMiddleware(

@@ -7,9 +7,9 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.types import Receive, Scope, Send
 
+from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.health.views import CounterView, HealthView, PeerState, PeerView, StatusView
 from meshpacs.node.replication.views import CopiesView, PopularStudyView
-from meshpacs.node.service import NodeService
 from meshpacs.web.callers import Callers
 from meshpacs.web.error_responses import ErrorHandler
 
@@ -47,7 +47,7 @@ class Counter(Gauge):
 class MetricsApp:
     """The ASGI application, for API clients with a token and signed-in users."""
 
-    def __init__(self, node: NodeService, callers: Callers) -> None:
+    def __init__(self, node: WholeNode, callers: Callers) -> None:
         self._node = node
         self._callers = callers
         self._answer = ErrorHandler(self._metrics)

@@ -4,12 +4,12 @@ import trio
 
 from meshpacs.common.logger import log
 from meshpacs.common.workers import logged
-from meshpacs.node.service import NodeService
+from meshpacs.features.whole_node import WholeNode
 from meshpacs.web.tokens import read_tokens, remove_token
 from meshpacs.web.users import change_user, read_users, remove_user
 
 
-async def keep_removed(node: NodeService) -> None:
+async def keep_removed(node: WholeNode) -> None:
     """Apply the removals of credentials that this node has signed.
 
     This happens now, and again whenever other members return such removals to this node.

@@ -15,7 +15,7 @@ from meshpacs.dicom.scp.worklist_entries import entry_of, read_entries
 from meshpacs.node.core.home import Home
 from testbed.nodes import NodeProcess, single_node
 from tests.campaigns.campaign import CUT_LINE, Campaign, CampaignContext, Outcome, check_log
-from tests.practice_software.hl7.messages import exchange, order
+from tests.features.practice_software.hl7.messages import exchange, order
 
 
 def add_options(parser: argparse.ArgumentParser) -> None:

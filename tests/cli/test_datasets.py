@@ -8,12 +8,12 @@ import pytest
 
 from meshpacs.common.errors import Unavailable
 from meshpacs.common.patient_id import PatientId
-from meshpacs.node.research.collections.documents import OfferedStudy
-from meshpacs.node.research.datasets import folder as files
-from meshpacs.node.research.datasets.lists import united
+from meshpacs.features.research.collections.documents import OfferedStudy
+from meshpacs.features.research.datasets import folder as files
+from meshpacs.features.research.datasets.lists import united
 from tests.cli.installed_program import meshpacs
-from tests.node.research.collections.lab import ct, research, store
-from tests.node.research.datasets.laboratory import commands, released, segmentation, stow
+from tests.features.research.collections.lab import ct, research, store
+from tests.features.research.datasets.laboratory import commands, released, segmentation, stow
 from tests.web.page.browser import Browser
 
 

@@ -3,8 +3,8 @@
 import pytest
 
 from tests.cli.commands.test_deidentify import edit
-from tests.node.research.collections.lab import research
-from tests.node.research.datasets.laboratory import commands
+from tests.features.research.collections.lab import research
+from tests.features.research.datasets.laboratory import commands
 
 
 @pytest.mark.expensive

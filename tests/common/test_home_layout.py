@@ -42,8 +42,8 @@ from meshpacs.web.sharing.shares import Shares
 from meshpacs.web.tokens import read_tokens
 from meshpacs.web.users import read_users
 from meshpacs.web.viewer_package import ViewerFiles
+from tests.features.migration.old_pacs import OldPacs, attach, migrate
 from tests.node.backup.test_coding import visible_bytes
-from tests.node.migration.old_pacs import OldPacs, attach, migrate
 from tests.node.used_home import (
     PATIENT,
     add_step,

@@ -8,9 +8,9 @@ import pytest
 
 from testbed.images import SMALL_SIDE, Study, data_set, slices
 from testbed.nodes import single_node
+from tests.features.export.test_archive_export import listed
+from tests.features.export.test_exports import KINDS, of_anna
 from tests.interop.orthanc_or_skip import orthanc_or_skip
-from tests.node.export.test_archive_export import listed
-from tests.node.export.test_exports import KINDS, of_anna
 
 pytestmark = [pytest.mark.slow, pytest.mark.live, pytest.mark.filterwarnings("ignore::UserWarning")]
 

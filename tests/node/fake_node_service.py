@@ -20,6 +20,7 @@ from meshpacs.common.ids import Micros, NodeId
 from meshpacs.common.instances import InstanceEntry, InstanceReference
 from meshpacs.common.limits import LEAF_BYTES
 from meshpacs.common.structs import replace
+from meshpacs.features.prefetch.prefetcher import Prefetcher
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.member_requests import AuditRequests
 from meshpacs.node.backup.partial_restore import Backups, RestoredImages
@@ -42,7 +43,6 @@ from meshpacs.node.membership.views import AwayView, DepartureView, MemberView
 from meshpacs.node.outgoing.data_set import Piece, data_set_of, in_memory, needs_padding
 from meshpacs.node.patients.identity import Patients
 from meshpacs.node.patients.linked_patients import PatientLinks
-from meshpacs.node.prefetch.prefetcher import Prefetcher
 from meshpacs.node.repair.lost_studies import OwnStudies, OwnStudiesView
 from meshpacs.node.replication.popular import PopularStudies
 from meshpacs.node.replication.replicator import CopyService
@@ -345,7 +345,8 @@ class FakeNodeService:
 
     questions = SimpleNamespace(are_offered=bool, count=int)
     collections = datasets = SimpleNamespace(all=tuple)
-    migration = SimpleNamespace(brings=lambda _study_uid: False, note_refused=lambda *_: None)
+    store_hook = None
+    note_stored = staticmethod(lambda study_uid: None)
     is_researcher = False
     links_file: Path = Path("no-linked-patients.json")
 
@@ -410,7 +411,7 @@ class FakeNodeService:
         )  # fmt: skip
         self.copies.uncopied = self._uncopied
         self.copies.pinned = []
-        answers = {"note_arrival": None, "catch_up": None, "priors_of": None}
+        answers = {"catch_up": None, "priors_of": None}
         self.prefetch = canned(Prefetcher, lambda *_: None, answers)
         self.copies.popular = part(PopularStudies, of_mesh=POPULAR, of_node=[*POPULAR.studies])
         self.study_states = part(StudyStates, of=STUDY_COPIES)

@@ -19,11 +19,11 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.common.instances import LeafDigests
 from meshpacs.dataset.dates import DAY_US
 from meshpacs.dataset.part10 import file_meta_of
+from meshpacs.features.migration import work
 from meshpacs.node.backup.backup import back_up
 from meshpacs.node.backup.restore import check, restore
 from meshpacs.node.corrections.patient_corrections import typed_values
 from meshpacs.node.health.views import PeerState
-from meshpacs.node.migration import work
 from meshpacs.node.outgoing import metadata_preparation
 from meshpacs.node.outgoing.gate import LinkVisitor
 from meshpacs.node.repair import scrubbing
@@ -33,8 +33,8 @@ from meshpacs.node.s3.setup import S3Setup
 from meshpacs.node.search import text_indexing
 from tests.archive.s3.faulty_store import BROKEN_OFF, faulty_store
 from tests.dataset.small_files import EXPLICIT, blobs, instance
-from tests.node.export.test_archive_export import export, listed, reused
-from tests.node.migration.old_pacs import OldPacs, attach, migrate
+from tests.features.export.test_archive_export import export, listed, reused
+from tests.features.migration.old_pacs import OldPacs, attach, migrate
 from tests.node.replication.test_replicator import COPYING, kept
 from tests.node.s3.test_service import connect, quiet, settled
 from tests.node.whole_nodes import local_mesh, wait_for_state

@@ -33,5 +33,5 @@ async def test_a_node_without_one_of_its_guards_neither_starts_nor_listens(
             socket.create_server(parse_address(*nord.flags["mesh_listen"])),
             pytest.raises(RuntimeError, match=f"The guard {guard} is not connected"),
         ):
-            async with open_node(nord.home, ConfigFile(nord.home.config, nord.flags)):
+            async with open_node(nord.kind, nord.home, ConfigFile(nord.home.config, nord.flags)):
                 pytest.fail("the node has started")

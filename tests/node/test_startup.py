@@ -362,7 +362,7 @@ async def test_a_home_runs_only_one_node(tmp_path):
         nord = await mesh.founder()
         config = ConfigFile(nord.home.config, nord.flags)
         with pytest.raises(LocalFault, match="in use by process"):
-            async with open_node(nord.home, config):
+            async with open_node(nord.kind, nord.home, config):
                 pytest.fail("two nodes in one home")
 
 
@@ -373,7 +373,7 @@ async def test_an_address_in_use_is_reported_before_anything_runs(tmp_path):
         sued.found_mesh()
         config = ConfigFile(sued.home.config, {"mesh_listen": nord.context.listening})
         with pytest.raises(LocalFault, match="cannot be served"):
-            async with open_node(sued.home, config):
+            async with open_node(sued.kind, sued.home, config):
                 pytest.fail("two listeners on one port")
         await sued.start()
 

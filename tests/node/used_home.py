@@ -7,12 +7,12 @@ from meshpacs.common.patient_id import PatientId
 from meshpacs.dicom.ae_registry import AeRegistry, RemoteAe, write_ae_registry
 from meshpacs.dicom.scp.worklist_entries import Entry, save_entry
 from meshpacs.dicom.tls_key_store import create_credentials, trusted_file
+from meshpacs.features.practice_software.results.views import Channel
+from meshpacs.features.reports.views import DraftView
 from meshpacs.node.backup.backup import back_up
 from meshpacs.node.core.home import Home
 from meshpacs.node.corrections.patient_corrections import StudyPart
 from meshpacs.node.patients.views import StudyPatient
-from meshpacs.node.reports.views import DraftView
-from meshpacs.node.results.views import Channel
 from meshpacs.node.worklist.mpps_status import Order, PerformedStep
 from meshpacs.node.worklist.practice_store import Source
 from meshpacs.node.worklist.work_item_rules import REQUIRED
@@ -21,9 +21,9 @@ from meshpacs.web.sharing.shares import NewShare, Shares
 from meshpacs.web.tokens import TokenRole, add_token
 from meshpacs.web.users import UserRole, add_user
 from meshpacs.web.viewer_package import add_viewer
-from tests.node.migration.old_pacs import OldPacs, attach, migrate
+from tests.features.migration.old_pacs import OldPacs, attach, migrate
+from tests.features.research.collections.lab import ct, research, store
 from tests.node.rejections import test_rejections as rejections
-from tests.node.research.collections.lab import ct, research, store
 from tests.waiting import until
 from tests.web.viewer_packages import npm_package
 

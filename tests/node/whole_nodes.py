@@ -13,6 +13,7 @@ from meshpacs.archive.file_import.views import ImportSummary
 from meshpacs.common.fetch_results import FetchDone
 from meshpacs.common.ids import NodeId
 from meshpacs.dataset.attributes import Level
+from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.core.config import Config
 from meshpacs.node.core.config_file import ConfigFile
 from meshpacs.node.core.context import NodeContext
@@ -48,6 +49,7 @@ class LocalNode:
     copy_times: CopyTimes | None = None
     relay_times: RelayTimes | None = None
     only_neighbours: tuple[NodeId, ...] = ()
+    kind: type[NodeService] = WholeNode
     running: NodeService | None = None
     closed: trio.Event = field(default_factory=trio.Event)
 
@@ -84,6 +86,7 @@ class LocalNode:
         try:
             config = ConfigFile(self.home.config, self.flags)
             async with open_node(
+                self.kind,
                 self.home,
                 config,
                 only_neighbours=self.only_neighbours,
@@ -144,6 +147,7 @@ class LocalMesh:
         node = LocalNode(Home(self.folder / name), name, self.nursery)
         node.copy_times = flags.pop("copy_times", None)
         node.relay_times = flags.pop("relay_times", None)
+        node.kind = flags.pop("kind", WholeNode)
         node.flags |= flags
         return node
 

@@ -288,9 +288,9 @@ def _answer(view: Json) -> Output:
 
 
 def _own_lines(view: Json) -> Lines:
+    from meshpacs.features.research.collections.findings import request_findings
+    from meshpacs.features.research.collections.views import OwnPartView
     from meshpacs.node.core.view_json import from_json
-    from meshpacs.node.research.collections.findings import request_findings
-    from meshpacs.node.research.collections.views import OwnPartView
 
     name, own = view["name"], from_json(OwnPartView, view["own"])
     yield from request_findings(own)

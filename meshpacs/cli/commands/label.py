@@ -49,7 +49,7 @@ def label(
 
     A table is applied whole or not at all. Its empty cells change nothing.
     """  # noqa: D301
-    from meshpacs.node.research.datasets.labels import checked_key, parse_label
+    from meshpacs.features.research.datasets.labels import checked_key, parse_label
 
     if (table and series_uid) or (remove and not series_uid) or "=" in series_uid:
         raise click.UsageError("Give a SERIES_UID before the labels, or else --from.")
@@ -73,7 +73,7 @@ def label(
 
 
 def _read(file: Path, encoding: str) -> dict[str, dict[str, str]]:
-    from meshpacs.node.research.datasets.labels import SERIES_HEADINGS, read_table
+    from meshpacs.features.research.datasets.labels import SERIES_HEADINGS, read_table
 
     table = read_table(file, encoding)
     source = table.source
@@ -95,7 +95,7 @@ def _read(file: Path, encoding: str) -> dict[str, dict[str, str]]:
 
 
 def _tell_rewritten(keys: Iterable[str]) -> None:
-    from meshpacs.node.research.datasets.labels import folded_key, is_rewritten
+    from meshpacs.features.research.datasets.labels import folded_key, is_rewritten
 
     if read := [f"{e} as {folded_key(e)}" for e in keys if folded_key(e) and is_rewritten(e)]:
         print_lines(warning(f"Read {', '.join(read)}."))

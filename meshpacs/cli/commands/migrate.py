@@ -32,7 +32,7 @@ from meshpacs.common.typed_keys import plain_key
 from meshpacs.node.core.home import Home
 
 if TYPE_CHECKING:
-    from meshpacs.node.migration.views import FailedStudy, MigrationView
+    from meshpacs.features.migration.views import FailedStudy, MigrationView
 
 COMMANDS = {"Studies": {"migrate": "Copy the whole archive of another PACS, and verify it."}}
 
@@ -165,8 +165,8 @@ def migrate(
 
 
 def _view(document: Json) -> "MigrationView":
+    from meshpacs.features.migration.views import MigrationView
     from meshpacs.node.core.view_json import from_json
-    from meshpacs.node.migration.views import MigrationView
 
     return from_json(MigrationView, document)
 
@@ -277,7 +277,7 @@ def _studies(
 
 
 def _copy_sentences(view: "MigrationView") -> Iterator[str]:
-    from meshpacs.node.migration.findings import migration_findings
+    from meshpacs.features.migration.findings import migration_findings
 
     if view.obstacle:
         yield f"It waits: {view.obstacle}"

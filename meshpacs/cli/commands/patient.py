@@ -145,9 +145,9 @@ def opt_out(patient_id: str | None, *, off: bool, listing: bool, home: Home) -> 
     Released studies are withdrawn. Exits with 1 if this clinic owns no study of the patient, and
     until all who have received any have confirmed their deletion; repeat it to look again.
     """
+    from meshpacs.features.research.collections.findings import opt_out_findings
+    from meshpacs.features.research.collections.views import OptOutView
     from meshpacs.node.core.view_json import from_json
-    from meshpacs.node.research.collections.findings import opt_out_findings
-    from meshpacs.node.research.collections.views import OptOutView
 
     if listing == (patient_id is not None):
         raise click.UsageError("Give a PATIENT_ID, or --list.")

@@ -146,16 +146,15 @@ class _IncomingInstance:
         self._association.counts[kept.outcome] += kept.outcome != "stored"
         if kept.study_uid != self._association.new_study and kept.outcome == "stored":
             self._association.new_study = kept.study_uid
-            node = self._association.node_service
-            # A C-MOVE sends from an archive. Not all archives name its originator.
-            if not self._request.originator and not node.migration.brings(kept.study_uid):
-                node.prefetch.note_arrival(kept.study_uid)
+            if not self._request.originator:  # a C-MOVE sends from an archive
+                self._association.node_service.note_stored(kept.study_uid)
 
     def _refused(self, fault: InstanceNotStored) -> None:
         self._receiver = None
         self._status = STORE_STATUSES[fault.why]
         self._comment, self._reason = refusal_comment(fault), fault.what
-        self._association.node_service.migration.note_refused(self._request.sop_uid, fault)
+        if (hook := self._association.node_service.store_hook) is not None:
+            hook.note_refused(self._request.sop_uid, fault)
 
     async def discard(self) -> None:
         """Remove what was written of an incomplete instance."""

@@ -2,36 +2,32 @@
 
 from collections import Counter
 from collections.abc import Sequence
-from datetime import UTC, datetime
 from hashlib import sha256
-from itertools import zip_longest
 from pathlib import Path
 
 import trio
 
-from meshpacs.common.errors import LocalFault, Unavailable
-from meshpacs.common.structs import Frozen, asdict, replace
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID, first_text, stripped_text, tag_of
 from meshpacs.dataset.dates import parse_da
 from meshpacs.dicom.scp import worklist_files
-from meshpacs.dicom.scp.modality_worklist import STEP_STATUS, Worklist, with_timeout
+from meshpacs.dicom.scp.modality_worklist import Worklist, with_timeout
 from meshpacs.dicom.scp.worklist_entries import Entry, Identifiers, entry_of, json_entry
 from meshpacs.node.patients.person import PERSON_TAGS, study_uid_of
 from meshpacs.node.patients.timeline import Timeline, find_timelines, has_only_attachments
 from meshpacs.node.patients.views import Relation
-from meshpacs.node.prefetch.appointments import DESCRIBING, Appointment
-from meshpacs.node.prefetch.views import PriorsView
 from meshpacs.node.service import NodeService
 from meshpacs.node.worklist.mpps_status import PerformedStep, Progress
 from meshpacs.node.worklist.mpps_store import PerformedSteps
 from meshpacs.query.merge import Match
-from meshpacs.typed import days
 
 PAGE_ROWS = 100
 """Examinations whose priors are searched at once, and that the page shows."""
 
-ENDED = frozenset({"CANCELED", "CANCELLED", "COMPLETED", "DISCONTINUED", "DEPARTED"})
-"""Values of Scheduled Procedure Step Status with which a RIS leaves an entry in its folder."""
+BODY_PART = tag_of("BodyPartExamined")
+DESCRIBING = (tag_of("StudyDescription"), tag_of("RequestedProcedureDescription"), BODY_PART)
+"""The attributes that say what is examined."""
 
 
 class Examination(Frozen):
@@ -40,13 +36,6 @@ class Examination(Frozen):
     step: worklist_files.Step
     progress: Progress
     has_entry: bool = True
-
-    def priors(self, node: NodeService, *other_uids: str) -> PriorsView | None:
-        """The prefetched priors. `other_uids` are further UIDs under which its images may be."""
-        performed = (each.orders[0].study_uid for each in self.progress.steps)
-        scheduled = self.step.scheduled
-        uids = (scheduled.order.study_uid, *performed, *other_uids)
-        return node.prefetch.priors_of(uids, scheduled.patient.number)
 
     def studies(
         self, node: NodeService, timeline: Timeline
@@ -154,58 +143,6 @@ async def timelines_of(examinations: Sequence[Examination], node: NodeService) -
             withholding = await node.naming.withholding(person.described)
         found.append(replace(timeline, withholding=withholding))
     return found
-
-
-async def appointments(worklist: Worklist, node: NodeService) -> list[Appointment]:
-    """The steps of all days that are still to be done. Raises as `read_day` does."""
-
-    def work() -> list[Appointment]:
-        return [
-            Appointment(as_study(step, node), step.scheduled.start)
-            for step in worklist.to_do(worklist.everything().steps)
-            if first_text(step.item, STEP_STATUS).strip().upper() not in ENDED
-        ]
-
-    return await with_timeout(work)
-
-
-async def day_json(worklist: Worklist, node: NodeService, typed: str) -> dict[str, object]:
-    """A day's examinations as the admin API returns them, for a typed date or today."""
-    day = days.read_day(typed or "today", datetime.now(UTC).astimezone().date())
-    found = await read_day(worklist, node.performed_steps, f"{day:%Y%m%d}")
-    await node.prefetch.catch_up()
-    timelines: list[Timeline] = []
-    not_searched = ""
-    try:
-        for start in range(0, len(found.examinations), PAGE_ROWS):
-            timelines += await timelines_of(found.examinations[start : start + PAGE_ROWS], node)
-    except Unavailable as fault:  # the day's list is still of use
-        not_searched = str(fault)
-    rows = [await _row(*each, node) for each in zip_longest(found.examinations, timelines)]
-    return {"examinations": rows, "unusable": found.unusable, "not_searched": not_searched}
-
-
-async def _row(each: Examination, timeline: Timeline | None, node: NodeService) -> object:
-    own, attached, certain = each.studies(node, timeline) if timeline else ("", [], [])
-    shown = {*map(study_uid_of, certain)}
-    return asdict(entry_of(each.step)) | {
-        "study_uid": each.step.scheduled.order.study_uid,
-        "state": each.progress.state,
-        "has_entry": each.has_entry,
-        "performed": [await node.performed_steps.view(step) for step in each.progress.steps],
-        "attachments": [*map(study_uid_of, attached)],
-        "priors": each.priors(node, own),
-        "timeline": timeline
-        and {
-            "studies": [
-                view
-                for view in timeline.views(node.names())
-                if view.study_uid in shown or view.relation is Relation.POSSIBLE
-            ],
-            "missing": sorted(map(node.context.name_of, timeline.missing)),
-            "withholding": sorted(map(node.context.name_of, timeline.withholding)),
-        },
-    }
 
 
 def _day_of(step: worklist_files.Step) -> str:

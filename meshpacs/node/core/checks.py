@@ -44,10 +44,20 @@ class HealthChecks:
         """The bugs of checks that the log has."""
 
     def add(
-        self, report: Report, *checks: Check, in_thread: bool = False, limit_s: float = CHECK_S
+        self,
+        report: Report,
+        *checks: Check,
+        in_thread: bool = False,
+        limit_s: float = CHECK_S,
+        before: Check | None = None,
     ) -> None:
-        """Add checks, synchronous or not. `in_thread` is for synchronous ones that read files."""
-        self._entries += (_Entry(check, report, in_thread, limit_s) for check in checks)
+        """Add checks, synchronous or not. `in_thread` is for synchronous ones that read files.
+
+        Their problems are listed last, or before those of the check `before`.
+        """
+        listed = [entry.check for entry in self._entries]
+        at = len(listed) if before is None else listed.index(before)
+        self._entries[at:at] = (_Entry(check, report, in_thread, limit_s) for check in checks)
 
     async def run(self, report: Report) -> list[Problem]:
         """Run the checks of a report at the same time; return their problems in the list's order.

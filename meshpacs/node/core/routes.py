@@ -7,7 +7,7 @@ is the route's definition:
     async def _retire(departures: Departures, *, who: str, confirmed: bool = False) -> object:
 
 - Keyword-only parameters are the keys of the JSON body, or for GET the query parameters.
-- The others name parts of `NodeService`, or are `node` for all of it, `send` for the events of a
+- The others name attributes of the node, or are `node` for all of it, `send` for the events of a
   stream, `body` for a `Body` that has the keys as its fields, or `upload` (see `Route`).
 - The handler returns a view or a dictionary, which is the response.
 - Its docstring is the route's note in docs/admin-api.md.

@@ -46,6 +46,9 @@ class Listeners(Generic[T]):
 class StudyEvents(Frozen):
     """The events of one node. Studies are named by their Study Instance UID."""
 
+    stored: list[Callable[[str], None]] = field(default_factory=list)
+    """An AE has begun to store new instances of the study, not as a sub-operation of a C-MOVE.
+    These listeners are called in any thread, and must not block."""
     used: Listeners[str] = field(default_factory=Listeners)
     """A local user fetches or retrieves the study."""
     opened: Listeners[str] = field(default_factory=Listeners)

@@ -1,6 +1,6 @@
 """`ErasureList`: the erasures and restrictions that a node knows, with the members' receipts."""
 
-from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator
 from functools import cache
 
 import trio
@@ -20,7 +20,8 @@ from meshpacs.mesh.signed_notes.study_notes import (
     parts_of,
 )
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.erasure.views import ErasedStudy, ErasureView, Laboratories
+from meshpacs.node.erasure.released_studies import NothingReleased, ReleasedStudies
+from meshpacs.node.erasure.views import ErasedStudy, ErasureView
 from meshpacs.node.ownership.owners import Ownership
 from meshpacs.node.signed_notes.exchange import NoteExchange
 from meshpacs.node.study_state.receipts import Receipts
@@ -40,8 +41,7 @@ class ErasureList(Component):
 
     def __post_init__(self) -> None:
         self._store = self._exchange.store
-        self.laboratories: Callable[..., Awaitable[Mapping[str, Laboratories]]]
-        """`SentStudies.laboratories`, which is created later."""
+        self.released: ReleasedStudies = NothingReleased()
 
     def withdrawals(self) -> list[SignedNote]:
         """The erasures and restrictions that are in no batch."""
@@ -144,7 +144,7 @@ class ErasureList(Component):
         digests = {Digest(study[: batches.KEY_BYTES]): study for study in held}
         name_of, receipts = cache(self._context.name_of), Receipts(self._context, self._exchange)
         holders = [each.node for each in self._context.roster.members().values() if each.answers]
-        sent = await self.laboratories({"", *uids.values()})
+        sent = await self.released.laboratories({"", *uids.values()})
 
         def view(erasure: SignedNote) -> ErasureView:
             note, by = erasure.note, NodeId(erasure.note.by)

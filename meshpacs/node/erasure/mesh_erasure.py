@@ -105,6 +105,7 @@ class Erasures(Component):
             old |= self._context.outdated_members()
         name_of, traces = self._context.name_of, await self._traces.find(plan)
         # A founder can erase a former member's study without being one of its readers.
+        released = await self.listing.released.laboratories([study_uid], is_planned=True)
         may_name = await self._context.executor.read(self._audit.may_name, study_uid)
         view = EraseView(
             study_uid=study_uid,
@@ -119,7 +120,7 @@ class Erasures(Component):
             patients=await patients_of(self._context, plan) if may_name else (),
             owners=tuple(map(name_of, plan.owners)),
             former_owners=tuple(map(name_of, filter(self._ownership.has_left, plan.owners))),
-            laboratories=(await self.listing.laboratories([study_uid], is_planned=True))[study_uid],
+            laboratories=released[study_uid],
             traces=traces.view,
             names=self._context.names(),
         )

@@ -1,6 +1,6 @@
 """`PracticeStore`: the orders, refused messages and proposals that came from practice software.
 
-`meshpacs/practice_software/` fills it. It is part of the node so that erasures reach it. The first
+`features/practice_software/` fills it. It is part of the core so that erasures reach it. The first
 message creates the file, and each row has a time at which it expires.
 """
 

@@ -13,7 +13,7 @@ from starlette.routing import Match, Route, WebSocketRoute
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from meshpacs.dataset.attributes import Level, attributes_to
-from meshpacs.node.service import NodeService
+from meshpacs.features.whole_node import WholeNode
 from meshpacs.web.callers import Callers
 from meshpacs.web.dicomweb.capabilities import WADL, openapi, wadl
 from meshpacs.web.dicomweb.collection_root import collection_operations
@@ -51,7 +51,7 @@ SERIES = f"{STUDY}/series/{{series}}"
 INSTANCE = f"{SERIES}/instances/{{instance}}"
 
 
-def dicomweb_app(node: NodeService, callers: Callers) -> ASGIApp:
+def dicomweb_app(node: WholeNode, callers: Callers) -> ASGIApp:
     """Return DICOMweb as an ASGI application that checks each caller."""
     routes = [
         Route(root + each.path, ErrorHandler(partial(each.endpoint, node)), methods=[each.method])

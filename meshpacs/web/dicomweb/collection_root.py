@@ -10,8 +10,8 @@ from starlette.types import ASGIApp
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.structs import replace
-from meshpacs.node.research.datasets.studies import CollectionStudies
-from meshpacs.node.service import NodeService
+from meshpacs.features.research.datasets.studies import CollectionStudies
+from meshpacs.features.whole_node import WholeNode
 from meshpacs.web.callers import CALLER, SAFE_METHODS
 from meshpacs.web.dicomweb.operations import Endpoint, Operation
 from meshpacs.web.error_responses import error_json
@@ -30,7 +30,7 @@ def collection_operations(operations: Iterable[Operation]) -> Iterator[Operation
         yield replace(each, what=what, endpoint=partial(_answer, each.endpoint))
 
 
-async def _answer(endpoint: Endpoint, node: NodeService, request: Request) -> ASGIApp:
+async def _answer(endpoint: Endpoint, node: WholeNode, request: Request) -> ASGIApp:
     is_administrator = request.scope[CALLER].role is UserRole.ADMINISTRATOR
     try:
         studies = node.datasets.open(

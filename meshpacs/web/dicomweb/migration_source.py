@@ -22,10 +22,10 @@ from meshpacs.common.errors import LocalFault, PeerFault, Unavailable
 from meshpacs.common.limits import MAX_MIGRATION_MATCHES, MAX_MIGRATION_PAGE_BYTES, MIB
 from meshpacs.common.phrases import phrase
 from meshpacs.dataset.attributes import SERIES_INSTANCE_UID, STUDY_INSTANCE_UID, Level
+from meshpacs.features.migration.settings import Settings
+from meshpacs.features.migration.source import Answer, Keys, Part, Sink, refused_here
 from meshpacs.node.incoming.receiver import InstanceReceiver
 from meshpacs.node.incoming.views import InstanceNotStored
-from meshpacs.node.migration.settings import Settings
-from meshpacs.node.migration.source import Answer, Keys, Part, Sink, refused_here
 from meshpacs.web.dicomweb.http.multipart import MultipartReader, PartBegins, PartData
 
 T = TypeVar("T")

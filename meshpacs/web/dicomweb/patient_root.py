@@ -14,8 +14,8 @@ from starlette.types import ASGIApp
 
 from meshpacs.common.fetch_results import NoHolderFound
 from meshpacs.common.structs import replace
+from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.patients.person import Person
-from meshpacs.node.service import NodeService
 from meshpacs.web.dicomweb.http.responses import no_holder
 from meshpacs.web.dicomweb.operations import Endpoint, Operation
 
@@ -37,7 +37,7 @@ def patient_operations(operations: Iterable[Operation]) -> Iterator[Operation]:
             )
 
 
-async def _answer(endpoint: Endpoint, node: NodeService, request: Request) -> ASGIApp:
+async def _answer(endpoint: Endpoint, node: WholeNode, request: Request) -> ASGIApp:
     """Answer a request unless it is for another person's study."""
     study = request.path_params.get("study")
     try:

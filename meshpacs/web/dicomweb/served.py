@@ -1,6 +1,6 @@
 """The source of the studies at a DICOMweb address: the archives of the mesh, or one collection."""
 
-from meshpacs.node.research.datasets.studies import CollectionStudies
-from meshpacs.node.service import NodeService
+from meshpacs.features.research.datasets.studies import CollectionStudies
+from meshpacs.features.whole_node import WholeNode
 
-Served = NodeService | CollectionStudies
+Served = WholeNode | CollectionStudies

@@ -20,9 +20,9 @@ from meshpacs.dataset.attributes import Record
 from meshpacs.dataset.uids import new_uid
 from meshpacs.dicom.scp.modality_worklist import RULES
 from meshpacs.dicom.scp.worklist_files import dictionary_entry, json_record, tag_of
+from meshpacs.features.whole_node import WholeNode
 from meshpacs.json_xml.bounds import check_json
 from meshpacs.json_xml.xml_reader import read_xml
-from meshpacs.node.service import NodeService
 from meshpacs.node.worklist import work_item_rules
 from meshpacs.node.worklist.work_items import FILTERED_WORKLIST, NoSuchWorkItem, WorkItemExists, now
 from meshpacs.query.delivery import is_uid
@@ -93,8 +93,8 @@ def ups_operations() -> Iterator[Operation]:
 
 
 async def _answered(
-    endpoint: Callable[[NodeService, Request], Awaitable[Response]],
-    node: NodeService,
+    endpoint: Callable[[WholeNode, Request], Awaitable[Response]],
+    node: WholeNode,
     request: Request,
 ) -> Response:
     """Call an endpoint, and give its refusals the status codes and warnings of chapter 11."""
@@ -130,7 +130,7 @@ def _warning(text: str) -> dict[str, str]:
 # ---------------------------------------------------------------- work items
 
 
-async def _create(node: NodeService, request: Request) -> Response:
+async def _create(node: WholeNode, request: Request) -> Response:
     item = await _read_item(request)
     named = _uid_in_query(request, "workitem", "affectedsopinstanceuid")
     uid = (
@@ -146,7 +146,7 @@ async def _create(node: NodeService, request: Request) -> Response:
     return Response(status_code=201, headers={"Location": address, "Content-Location": address})
 
 
-async def _update(node: NodeService, request: Request) -> Response:
+async def _update(node: WholeNode, request: Request) -> Response:
     changes = await _read_item(request)
     uid = _uid_in_query(request, "transaction-uid", "transaction", "transactionuid")
     uid = uid or work_item_rules.first_value(changes, work_item_rules.TRANSACTION_UID)
@@ -157,7 +157,7 @@ async def _update(node: NodeService, request: Request) -> Response:
     return Response()
 
 
-async def _change_state(node: NodeService, request: Request) -> Response:
+async def _change_state(node: WholeNode, request: Request) -> Response:
     body = await _read_item(request)
     wanted, uid = (
         str(work_item_rules.first_value(body, work_item_rules.STATE)),
@@ -170,7 +170,7 @@ async def _change_state(node: NodeService, request: Request) -> Response:
     return Response()
 
 
-async def _request_cancel(node: NodeService, request: Request) -> Response:
+async def _request_cancel(node: WholeNode, request: Request) -> Response:
     reasons = await _read_item(request, may_be_empty=True)
     named = request.path_params.get("aetitle") or request.query_params.get("requester", "")
     requestor = named if is_ae_title(named) else request.scope[CALLER].name[:16]
@@ -181,12 +181,12 @@ async def _request_cancel(node: NodeService, request: Request) -> Response:
     return Response(status_code=202)
 
 
-async def _retrieve(node: NodeService, request: Request) -> Response:
+async def _retrieve(node: WholeNode, request: Request) -> Response:
     item = await node.work_items.get(request.path_params["workitem"])
     return _items_response(request, [item])
 
 
-async def _search(node: NodeService, request: Request) -> Response:
+async def _search(node: WholeNode, request: Request) -> Response:
     pairs = [
         (name, value)
         for name, value in request.query_params.multi_items()
@@ -303,7 +303,7 @@ def matches_filter(words: str, item: work_item_rules.Json) -> bool:
 # ---------------------------------------------------------------- subscriptions
 
 
-async def _subscribe(node: NodeService, request: Request) -> Response:
+async def _subscribe(node: WholeNode, request: Request) -> Response:
     title, uid = _title(request), request.path_params["workitem"]
     words = request.query_params.get("filter", "")
     if uid == FILTERED_WORKLIST:
@@ -316,12 +316,12 @@ async def _subscribe(node: NodeService, request: Request) -> Response:
     return Response(status_code=201, headers={"Content-Location": f"ws{address[4:]}"})
 
 
-async def _unsubscribe(node: NodeService, request: Request) -> Response:
+async def _unsubscribe(node: WholeNode, request: Request) -> Response:
     await node.work_items.unsubscribe(_title(request), request.path_params["workitem"])
     return Response()
 
 
-async def _suspend(node: NodeService, request: Request) -> Response:
+async def _suspend(node: WholeNode, request: Request) -> Response:
     uid = request.path_params["workitem"]
     await node.work_items.unsubscribe(_title(request), uid, only_new=True)
     return Response()
@@ -334,7 +334,7 @@ def _title(request: Request) -> str:
     return title
 
 
-async def send_events(node: NodeService, socket: WebSocket) -> None:
+async def send_events(node: WholeNode, socket: WebSocket) -> None:
     """Send the events of a subscriber over its WebSocket, until it is closed (PS3.18 8.10.4)."""
     await socket.accept()
     async with (

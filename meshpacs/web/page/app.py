@@ -8,8 +8,7 @@ from starlette.routing import Mount, Route
 from starlette.types import ASGIApp
 
 from meshpacs.common.errors import LocalFault
-from meshpacs.node.service import NodeService
-from meshpacs.practice_software.gdt.folder import GdtFolder
+from meshpacs.features.whole_node import WholeNode
 from meshpacs.web.callers import Callers
 from meshpacs.web.page.attach import AttachViews
 from meshpacs.web.page.audit import AuditViews
@@ -46,12 +45,7 @@ from meshpacs.web.page.viewer_tools import ViewerTools
 from meshpacs.web.viewer_package import ViewerFiles
 
 
-def page_app(
-    node: NodeService,
-    callers: Callers,
-    viewer_files: ViewerFiles | None = None,
-    gdt: GdtFolder | None = None,
-) -> ASGIApp:
+def page_app(node: WholeNode, callers: Callers, viewer_files: ViewerFiles | None = None) -> ASGIApp:
     """Return the page as an ASGI application that checks each caller."""
     writer = PageWriter(node, callers, viewer_files)
     parts = (
@@ -60,7 +54,7 @@ def page_app(
         SettingsForms, PrivacyViews, AuditViews, MemberViews, QuestionViews,
         ViewerTools, ExportViews, AttachViews, ReviewViews, ReportViews,
         TimelineViews, ScheduledViews, PracticeViews, RequestViews,
-        CollectionViews, CaseViews, PublishViews, MigrationViews, FullViewer,
+        CollectionViews, CaseViews, PublishViews, MigrationViews, FullViewer, ImageDisplay,
     )  # fmt: skip
 
     async def no_such_page(request: Request, error: Exception) -> Response:
@@ -71,7 +65,6 @@ def page_app(
     return Starlette(
         routes=[
             *(route for part in parts for route in part(writer).routes()),
-            *ImageDisplay(writer, gdt).routes(),
             Mount("/static/{digest}", KeptFiles(directory=STATIC)),
             Route("/{name:path}", FullViewer(writer).file),
         ],

@@ -10,9 +10,9 @@ from meshpacs.dataset.dicom_json import dicom_json
 from meshpacs.dataset.person_names import readable_names
 from meshpacs.dicom.scp.worklist_day import as_study, find_scheduled
 from meshpacs.dicom.scp.worklist_entries import entry_of
+from meshpacs.features.attachments.attachments import too_large
 from meshpacs.json_xml.json_reader import Json
 from meshpacs.json_xml.keywords import text_in
-from meshpacs.node.attachments.attachments import too_large
 from meshpacs.web.page.view_base import HEADERS, Views, get, post, read_upload
 from meshpacs.web.users import UserRole
 

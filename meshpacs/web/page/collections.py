@@ -9,13 +9,13 @@ from starlette.types import ASGIApp
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.dataset.attributes import PATIENT_ID, first_text
+from meshpacs.features.research.datasets.labels import parse_label
+from meshpacs.features.research.datasets.series import PAGE_SERIES, UNLABELLED, gallery
+from meshpacs.features.research.datasets.studies import CollectionStudies
+from meshpacs.features.research.datasets.views import GalleryView
+from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.core.routes import SendEvents
 from meshpacs.node.core.view_json import Json
-from meshpacs.node.research.datasets.labels import parse_label
-from meshpacs.node.research.datasets.series import PAGE_SERIES, UNLABELLED, gallery
-from meshpacs.node.research.datasets.studies import CollectionStudies
-from meshpacs.node.research.datasets.views import GalleryView
-from meshpacs.node.service import NodeService
 from meshpacs.query.merge import Match
 from meshpacs.web.admin_json import EventStream
 from meshpacs.web.page.images import Images, check_uid
@@ -117,7 +117,7 @@ class CollectionViews(Views):
         return EventStream(work)
 
 
-def open_collection(node: NodeService, request: Request) -> CollectionStudies:
+def open_collection(node: WholeNode, request: Request) -> CollectionStudies:
     """The collection that a path names, if the caller may read it."""
     is_administrator = caller_of(request).role is UserRole.ADMINISTRATOR
     return node.datasets.open(request.path_params["name"], is_administrator=is_administrator)

@@ -10,11 +10,11 @@ from starlette.types import ASGIApp
 from meshpacs.dataset.attributes import PATIENT_NAME, STUDY_INSTANCE_UID, first_text
 from meshpacs.dataset.dicom_json import readable
 from meshpacs.dataset.person_names import readable_names
-from meshpacs.node.export.deidentified import DeidentifiedMedium
-from meshpacs.node.export.medium import Medium, WriteIndex
-from meshpacs.node.export.packing import Write, zip_stream
-from meshpacs.node.export.views import ExportedStudy
-from meshpacs.node.service import NodeService
+from meshpacs.features.export.deidentified import DeidentifiedMedium
+from meshpacs.features.export.medium import Medium, WriteIndex
+from meshpacs.features.export.packing import Write, zip_stream
+from meshpacs.features.export.views import ExportedStudy
+from meshpacs.features.whole_node import WholeNode
 from meshpacs.query.query import Status
 from meshpacs.web.admin_json import FileStream
 from meshpacs.web.page.stacks import text
@@ -88,7 +88,7 @@ class ExportViews(Views):
 
 
 def zip_download(
-    node: NodeService, medium: Medium | DeidentifiedMedium, texts: Texts, made: datetime
+    node: WholeNode, medium: Medium | DeidentifiedMedium, texts: Texts, made: datetime
 ) -> ASGIApp:
     """An export as a zip file. Its name has no patient, and says if instances are missing."""
     made, is_deidentified = made.astimezone(), isinstance(medium, DeidentifiedMedium)
@@ -103,7 +103,7 @@ def zip_download(
     return FileStream(work, "application/zip", f"{name}-{made:%Y-%m-%d-%H%M}.zip")
 
 
-def index_writer(node: NodeService, texts: Texts, *, is_deidentified: bool = False) -> WriteIndex:
+def index_writer(node: WholeNode, texts: Texts, *, is_deidentified: bool = False) -> WriteIndex:
     """A function that writes the `index.html` of an export in one language."""
     clinic = node.names().get(node.node, "")
 

@@ -22,7 +22,6 @@ from meshpacs.dataset.attributes import tag_of
 from meshpacs.node.patients.identity import parse_patient_id
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.patients.views import StudyPatient
-from meshpacs.practice_software.gdt.folder import GdtFolder
 from meshpacs.query.merge import Match
 from meshpacs.query.order import moment_of
 from meshpacs.query.typed_search import is_in_name, typed_words
@@ -52,9 +51,8 @@ Asked = Mapping[str, str]
 class ImageDisplay(Views):
     """Shows the images that another program asks for."""
 
-    def __init__(self, writer: PageWriter, gdt: GdtFolder | None = None) -> None:
+    def __init__(self, writer: PageWriter) -> None:
         super().__init__(writer)
-        self._gdt = gdt
         self._patients = writer.node.patients
         self._asked: OrderedDict[str, Asked] = OrderedDict()
         """The recent requests, which are kept because the user may have to sign in first."""
@@ -76,11 +74,12 @@ class ImageDisplay(Views):
 
         This happens before the sign-in, because another request may arrive in the meantime.
         """
-        if self._gdt is None or not self._node.context.config.config.gdt_folder:
+        if not self._node.context.config.config.gdt_folder:
             raise LocalFault(
                 "GDT is turned off.", "An administrator can change that under Settings."
             )
-        patient = await self._gdt.patient_to_show(request.query_params.get("from", ""))
+        gdt = self._node.practice_software.gdt
+        patient = await gdt.patient_to_show(request.query_params.get("from", ""))
         asked = {"patientID": str(patient.patient_id), "patientName": patient.patient_name}
         return self._remembered(request, asked | {"patientBirthDate": patient.birth_date})
 

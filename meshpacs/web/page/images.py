@@ -17,11 +17,11 @@ from meshpacs.common.structs import replace
 from meshpacs.dataset import attributes
 from meshpacs.dataset.attributes import Level, first_text, tag_of
 from meshpacs.dataset.person_names import readable_names
+from meshpacs.features.research.datasets.studies import CollectionStudies
+from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.core.routes import SendEvents
 from meshpacs.node.core.view_json import Json
 from meshpacs.node.patients.person import patient_id_in
-from meshpacs.node.research.datasets.studies import CollectionStudies
-from meshpacs.node.service import NodeService
 from meshpacs.query.delivery import is_uid
 from meshpacs.query.merge import Match, QueryResult, reading_order
 from meshpacs.query.query import Query, Status
@@ -63,7 +63,7 @@ class Images(Views):
     def __init__(self, writer: PageWriter) -> None:
         """`writer` writes the view; the images in it are drawn by `static/images/`."""
         super().__init__(writer)
-        self._served: NodeService | CollectionStudies = writer.node
+        self._served: WholeNode | CollectionStudies = writer.node
         self._early = EarlyListings()
 
     @get("/images/{study}/copies")

@@ -9,10 +9,10 @@ from starlette.responses import Response
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.person_names import readable_names
+from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.patients.person import Known, Person, study_uid_of
 from meshpacs.node.patients.timeline import find_timeline
 from meshpacs.node.patients.views import PatientLink, PatientView, StudyPatient
-from meshpacs.node.service import NodeService
 from meshpacs.web.page.study_rows import issuer_name, study_row
 from meshpacs.web.page.timeline import timeline_values
 from meshpacs.web.page.view_base import PageWriter, Views, caller_of, get, post, read_form, redirect
@@ -29,7 +29,7 @@ class _Decided(Frozen):
     clinic: str
 
 
-async def own_patient_id(node: NodeService, person: Person) -> PatientId | None:
+async def own_patient_id(node: WholeNode, person: Person) -> PatientId | None:
     """This clinic's own Patient ID for a person, under which it records its decisions.
 
     Another clinic's Patient ID is never used, as it may belong to somebody else here.

@@ -7,10 +7,10 @@ from starlette.responses import Response
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.dataset.person_names import person_name
-from meshpacs.node.results.watcher import own_study
-from meshpacs.node.service import NodeService
-from meshpacs.practice_software import patient_changes, waiting
-from meshpacs.practice_software.hl7.server import is_listed
+from meshpacs.features.practice_software import patient_changes, waiting
+from meshpacs.features.practice_software.hl7.server import is_listed
+from meshpacs.features.practice_software.results.watcher import own_study
+from meshpacs.features.whole_node import WholeNode
 from meshpacs.web.page.view_base import Views, get, post, read_form, redirect
 from meshpacs.web.users import UserRole
 
@@ -18,10 +18,11 @@ SHOWN = 100
 """Refused messages that are shown, the oldest first, and as many proposals and results."""
 
 
-def senders(node: NodeService) -> Mapping[str, object]:
+def senders(node: WholeNode) -> Mapping[str, object]:
     """The values of `practice_senders.html`: each recent sender, and whether it is listed now."""
     hosts = node.context.config.config.hl7_hosts
-    return {"senders": [(each, is_listed(each.host, hosts)) for each in node.hl7_senders.all()]}
+    recent = node.practice_software.hl7_senders.all()
+    return {"senders": [(each, is_listed(each.host, hosts)) for each in recent]}
 
 
 class PracticeViews(Views):
@@ -29,7 +30,7 @@ class PracticeViews(Views):
 
     @get("/practice", UserRole.STAFF)
     async def show(self, request: Request, error: LocalFault | None = None) -> Response:
-        view = await waiting.waiting(self._node)
+        view = await waiting.waiting(self._node, self._node.practice_software.hl7_senders)
         results, context = await self._node.results.unsent(), self._node.context
         return self._writer.page(
             request,

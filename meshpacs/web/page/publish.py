@@ -7,8 +7,8 @@ from starlette.responses import Response
 
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.limits import MAX_DIAGNOSIS_CHARACTERS, MAX_DISCUSSION_CHARACTERS
-from meshpacs.node.export.medium import spread
-from meshpacs.node.research.teaching.publishing import Draft
+from meshpacs.features.export.medium import spread
+from meshpacs.features.research.teaching.publishing import Draft
 from meshpacs.web.page.cases import frame_in
 from meshpacs.web.page.images import check_uid
 from meshpacs.web.page.view_base import Views, filled, get, post, read_form, redirect

@@ -14,10 +14,10 @@ from meshpacs.common.ids import SECOND, Micros
 from meshpacs.common.limits import MAX_REPORT_CHARACTERS
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level
+from meshpacs.features.reports.views import DraftView, KeyImages, ReportView
 from meshpacs.json_xml.keywords import text_in
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.view_json import to_json
-from meshpacs.node.reports.views import DraftView, KeyImages, ReportView
 from meshpacs.query.query import Query
 from meshpacs.web.admin_authentication import read_body
 from meshpacs.web.page.images import check_uid

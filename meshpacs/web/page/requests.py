@@ -6,8 +6,8 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from meshpacs.common.errors import LocalFault, MeshError
+from meshpacs.features.research.collections.collection_archive import Collection
 from meshpacs.node.patients.identity import parse_patient_id
-from meshpacs.node.research.collections.collection_archive import Collection
 from meshpacs.web.page.review import table_download
 from meshpacs.web.page.view_base import Views, get, post, read_form, redirect
 from meshpacs.web.users import UserRole

@@ -25,13 +25,14 @@ from meshpacs.dicom.scp.worklist_entries import (
     find_entry,
     save_entry,
 )
+from meshpacs.features.practice_software.results.views import ResultState
+from meshpacs.features.prefetch.views import PriorsView
+from meshpacs.features.prefetch.worklist import prefetched_priors
 from meshpacs.node.patients.identity import InUse
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.patients.timeline import Timeline
 from meshpacs.node.patients.views import Relation
-from meshpacs.node.prefetch.views import PriorsView
 from meshpacs.node.restrictions.views import ConsentView
-from meshpacs.node.results.views import ResultState
 from meshpacs.node.worklist.mpps_status import State
 from meshpacs.node.worklist.mpps_store import PerformedView
 from meshpacs.typed.modalities import MODALITIES, codes_of, unusual_modality
@@ -116,7 +117,7 @@ class ScheduledViews(Views):
         entry, names = entry_of(step), self._node.names()
         own, attached, certain = examination.studies(self._node, timeline)
         possible = timeline.of(Relation.POSSIBLE)
-        prefetched = examination.priors(self._node, own)
+        prefetched = prefetched_priors(self._node.prefetch, examination, own)
         selected = prefetched.studies if prefetched else ()
         certain.sort(key=lambda match: study_uid_of(match) not in selected)
         shown = max(PRIORS_SHOWN, len(selected))

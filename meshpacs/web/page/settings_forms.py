@@ -20,6 +20,7 @@ from meshpacs.dicom.tls_key_store import (
     unconstrained_authority,
 )
 from meshpacs.dicom.x509_certificates import as_pem, expiry_us, fingerprint_of, hosts_of
+from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.backup.backup import encrypted_backups, lacks_paper
 from meshpacs.node.backup.schedule import scheduled
@@ -36,7 +37,6 @@ from meshpacs.node.core.config_file import FIELDS, load_config, toml_value
 from meshpacs.node.core.init_join import default_issuer
 from meshpacs.node.health.channels import SMTP_PORTS
 from meshpacs.node.s3.setup import S3Setup
-from meshpacs.node.service import NodeService
 from meshpacs.typed.lists import read_list, write_list
 from meshpacs.typed.weekly_hours import WEEKDAYS
 from meshpacs.web.listeners import (
@@ -75,7 +75,7 @@ class Form:
     keys: tuple[str, ...] = ()
     """The settings that have one field each, which is named by their key."""
 
-    def __init__(self, node: NodeService) -> None:
+    def __init__(self, node: WholeNode) -> None:
         self.node = node
 
     def fields(self, config: Config) -> Fields:

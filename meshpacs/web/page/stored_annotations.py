@@ -10,8 +10,8 @@ from pydicom.dataset import Dataset
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.structs import Frozen
+from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.audit.messages import Event
-from meshpacs.node.service import NodeService
 from meshpacs.web.page.annotations import MOST_STATES, STATE_CLASSES
 from meshpacs.web.page.presentation_states import (
     MOST_ANNOTATIONS,
@@ -42,7 +42,7 @@ def read_marks(body: bytes) -> KeepBody:
 
 
 async def store_states(
-    node: NodeService,
+    node: WholeNode,
     study_uid: str,
     documents: Iterable[bytes],
     marks: Sequence[Mark],
@@ -82,7 +82,7 @@ async def store_states(
         node.audit.note(Event.CHANGED, study_uid, detail="kept annotations on images")
 
 
-def _without_stored(node: NodeService, study_uid: str, states: list[Dataset]) -> list[Dataset]:
+def _without_stored(node: WholeNode, study_uid: str, states: list[Dataset]) -> list[Dataset]:
     """The presentation states that are not in the archive.
 
     Raises:

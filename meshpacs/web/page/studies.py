@@ -15,10 +15,10 @@ from meshpacs.common.ids import NodeId, short
 from meshpacs.common.limits import MAX_VALUE_CHARACTERS
 from meshpacs.common.structs import replace
 from meshpacs.dicom.scp.study_sender import Destination, read_destinations
+from meshpacs.features.reports.study_list import ReportStates
 from meshpacs.node.core.routes import SendEvents
 from meshpacs.node.outgoing.gate import LinkVisitor
 from meshpacs.node.patients.person import study_uid_of
-from meshpacs.node.reports.study_list import ReportStates
 from meshpacs.node.search.study_search import FoundStudies, search_all_clinics, search_own_archive
 from meshpacs.query.order import COLUMNS
 from meshpacs.query.query import MemberAnswer, Position, ReaderLimits, Status

@@ -11,7 +11,7 @@ from meshpacs.common.json_file import JsonFile
 from meshpacs.common.limits import MAX_KEPT_FILTERS
 from meshpacs.common.structs import Frozen, field, replace
 from meshpacs.dataset.attributes import Value, tag_of
-from meshpacs.node.reports.views import ReportState
+from meshpacs.features.reports.views import ReportState
 from meshpacs.query.order import COLUMNS
 from meshpacs.query.query import Order, Position
 from meshpacs.query.typed_search import TypedSearch, read_search

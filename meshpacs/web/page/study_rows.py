@@ -7,8 +7,8 @@ from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.attributes import PATIENT_NAME, stripped_text, tag_of
 from meshpacs.dataset.person_names import person_name, readable_names
+from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.patients.person import study_uid_of
-from meshpacs.node.service import NodeService
 from meshpacs.query.merge import Match
 from meshpacs.query.query import Snippet
 
@@ -54,7 +54,7 @@ class StudyRow(Frozen):
         return " ".join([*unnamed, self.description]).strip()
 
 
-def study_row(node: NodeService, match: Match, names: Mapping[NodeId, str]) -> StudyRow:
+def study_row(node: WholeNode, match: Match, names: Mapping[NodeId, str]) -> StudyRow:
     """One study; `names` are those of all members."""
     record = match.record
 
@@ -88,7 +88,7 @@ def study_row(node: NodeService, match: Match, names: Mapping[NodeId, str]) -> S
 
 
 def issuer_name(
-    node: NodeService, patient_id: PatientId, origin: NodeId | None, names: Mapping[NodeId, str]
+    node: WholeNode, patient_id: PatientId, origin: NodeId | None, names: Mapping[NodeId, str]
 ) -> str:
     """The name of the clinic that issued a Patient ID, else the Issuer of Patient ID itself.
 

@@ -21,13 +21,13 @@ from meshpacs.common.logger import log
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset.person_names import person_name
 from meshpacs.dicom.association_driver import SILENCE_S
+from meshpacs.features.migration.findings import migration_findings
+from meshpacs.features.research.collections.findings import opt_out_findings, request_findings
+from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.corrections.findings import correction_findings, version_findings
 from meshpacs.node.erasure.findings import erasure_findings, plan_findings
 from meshpacs.node.membership.findings import departure_findings
-from meshpacs.node.migration.findings import migration_findings
-from meshpacs.node.research.collections.findings import opt_out_findings, request_findings
 from meshpacs.node.restrictions.findings import restriction_doubts, restriction_findings
-from meshpacs.node.service import NodeService
 from meshpacs.web.admin_authentication import read_body
 from meshpacs.web.admin_json import EventStream
 from meshpacs.web.callers import CALLER, SAFE_METHODS, Caller, Callers, is_from_other_site
@@ -112,7 +112,7 @@ class PageWriter:
     """Writes views from the templates in `templates/`."""
 
     def __init__(
-        self, node: NodeService, callers: Callers, viewer_files: ViewerFiles | None = None
+        self, node: WholeNode, callers: Callers, viewer_files: ViewerFiles | None = None
     ) -> None:
         """`node` gives the clinic's name for the header."""
         self.node = node

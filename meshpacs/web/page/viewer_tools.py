@@ -9,10 +9,10 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
 from meshpacs.common.errors import LocalFault
+from meshpacs.features.whole_node import WholeNode
 from meshpacs.json_xml.keywords import text_in
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.outgoing.gate import LocalUser, Recipient, noted_as
-from meshpacs.node.service import NodeService
 from meshpacs.query.delivery import is_uid
 from meshpacs.web.admin_authentication import read_body
 from meshpacs.web.page.images import check_uid
@@ -60,7 +60,7 @@ class ViewerTools(Views):
         return JSONResponse({}, headers=HEADERS)
 
 
-async def note_picture(node: NodeService, to: Recipient, study_uid: str, use: str) -> Response:
+async def note_picture(node: WholeNode, to: Recipient, study_uid: str, use: str) -> Response:
     """Check access and log an export before a browser saves or prints a picture.
 
     The browser makes the picture itself, so this request is what passes the gate.

@@ -3,12 +3,12 @@
 from meshpacs.common.acting_user import acting_user
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.workers import logged
+from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.routes import Body, Routes
 from meshpacs.node.core.view_json import Json
 from meshpacs.node.outgoing.gate import LinkVisitor
 from meshpacs.node.restrictions.recipients import No
-from meshpacs.node.service import NodeService
 from meshpacs.query.delivery import is_uid
 from meshpacs.web.sharing.share_state import present_state
 from meshpacs.web.sharing.share_url import link_address
@@ -41,7 +41,7 @@ class ShareBody(Body):
 class ShareRequests:
     """Makes, lists and revokes links."""
 
-    def __init__(self, node: NodeService, shares: Shares) -> None:
+    def __init__(self, node: WholeNode, shares: Shares) -> None:
         self._node = node
         self._shares = shares
 

@@ -2,7 +2,7 @@
 
 from starlette.applications import Starlette
 
-from meshpacs.node.service import NodeService
+from meshpacs.features.whole_node import WholeNode
 from meshpacs.web.callers import Callers
 from meshpacs.web.page.images import Images
 from meshpacs.web.page.view_base import PageWriter
@@ -17,7 +17,7 @@ from meshpacs.web.sharing.viewers import Viewers
 class Sharing:
     """Shares studies of this clinic by links, and lets browsers open those of all members."""
 
-    def __init__(self, node: NodeService, callers: Callers) -> None:
+    def __init__(self, node: WholeNode, callers: Callers) -> None:
         """From now on, browsers that come through other members are served."""
         writer = PageWriter(node, callers)
         images = Images(writer)

@@ -23,9 +23,9 @@ from meshpacs.common.errors import MeshError, Unavailable
 from meshpacs.common.ice_server import IceServer
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.logger import log
+from meshpacs.features.sharing.browser_relay import ViewerConnection
+from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.core.config import Config
-from meshpacs.node.service import NodeService
-from meshpacs.node.sharing.browser_relay import ViewerConnection
 from meshpacs.web.admin_authentication import ON_TOKEN
 from meshpacs.web.page.view_base import STATIC, KeptFiles, PageWriter
 from meshpacs.web.page.viewer_tools import NAMES, attribute_names
@@ -49,7 +49,7 @@ class MeetingPlace:
     """This node as the meeting place of browsers and clinics."""
 
     def __init__(
-        self, node: NodeService, writer: PageWriter, has_own_links: Callable[[], bool] = bool
+        self, node: WholeNode, writer: PageWriter, has_own_links: Callable[[], bool] = bool
     ) -> None:
         """A node that is not a meeting place connects browsers only to itself.
 

@@ -2,12 +2,12 @@
 
 from meshpacs.common.ids import SECOND
 from meshpacs.common.workers import logged
+from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.outgoing.gate import LinkVisitor
-from meshpacs.node.service import NodeService
 from meshpacs.web.sharing.shares import ENDED, Share, Shares, ShareState
 
 
-async def present_state(node: NodeService, shares: Shares, share: Share) -> ShareState:
+async def present_state(node: WholeNode, shares: Shares, share: Share) -> ShareState:
     """The current state of a link.
 
     If the link must end because of a later decision or a change to its study, it is revoked for
@@ -25,7 +25,7 @@ async def present_state(node: NodeService, shares: Shares, share: Share) -> Shar
     return ShareState.REVOKED
 
 
-async def _has_ended(node: NodeService, share: Share) -> bool:
+async def _has_ended(node: WholeNode, share: Share) -> bool:
     study, rules = share.study_uid, node.link_rules
     decisions = rules.decisions(study)
     if share.decisions is None:

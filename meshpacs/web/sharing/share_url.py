@@ -8,7 +8,7 @@ from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Frozen
 from meshpacs.dicom.tls_key_store import read_credentials
 from meshpacs.dicom.x509_certificates import hosts_of
-from meshpacs.node.service import NodeService
+from meshpacs.features.whole_node import WholeNode
 
 
 class NoLinkAddress(LocalFault):
@@ -21,7 +21,7 @@ class LinkAddress(Frozen):
     """Whether it is this node's page, which only browsers in the clinic's network may reach."""
 
 
-def link_address(node: NodeService, wanted: str = "", seen_at: str = "") -> LinkAddress:
+def link_address(node: WholeNode, wanted: str = "", seen_at: str = "") -> LinkAddress:
     """The address of the `wanted` or configured meeting place, or else that of this node's page.
 
     `seen_at` is the address at which the sharing user has opened the page.
@@ -65,7 +65,7 @@ def link_address(node: NodeService, wanted: str = "", seen_at: str = "") -> Link
     return LinkAddress(chosen)
 
 
-def _page_address(node: NodeService, seen_at: str) -> str:
+def _page_address(node: WholeNode, seen_at: str) -> str:
     """The page's HTTPS address for other hosts, which browsers need to open links; or ""."""
     home, public = node.context.home, node.context.config.config.web_public_url
     for url in (public, seen_at):

@@ -17,11 +17,11 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import Digest
 from meshpacs.common.structs import Mutable, field, replace
 from meshpacs.dataset.attributes import SERIES_INSTANCE_UID, first_text
+from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.routes import SendEvents
 from meshpacs.node.outgoing.chunk_map import describe_contents, entries_of_series
 from meshpacs.node.outgoing.gate import LinkVisitor, OpenStudy
-from meshpacs.node.service import NodeService
 from meshpacs.query.merge import QueryResult
 from meshpacs.web.admin_json import EventStream
 from meshpacs.web.content_encoding import compressed_on_request
@@ -65,7 +65,7 @@ class Viewing(Mutable, eq=False):
 class SharedStudy:
     """Answers the requests of browsers, which come through `http_tunnel.py`."""
 
-    def __init__(self, node: NodeService, shares: Shares, images: Images) -> None:
+    def __init__(self, node: WholeNode, shares: Shares, images: Images) -> None:
         """`images` describes a study as on the page."""
         self._node = node
         self._shares = shares
@@ -225,7 +225,7 @@ class SharedStudy:
         return Response(await executor.read(work), media_type="application/zlib")
 
     async def _dicomweb(
-        self, endpoint: Callable[[NodeService, Request], Awaitable[ASGIApp]], request: Request
+        self, endpoint: Callable[[WholeNode, Request], Awaitable[ASGIApp]], request: Request
     ) -> ASGIApp:
         if request.path_params["study"] != _viewing(request).share.study_uid:
             return _not_shared()
@@ -266,7 +266,7 @@ class SharedStudy:
     async def _manifests(self, request: Request) -> Response:
         """The signed manifests of the images (PROTOCOL 15.8)."""
         share = _viewing(request).share
-        packed = await self._node.manifests(share.study_uid, share.series)
+        packed = await self._node.signed_manifests.packed(share.study_uid, share.series)
         if packed is None:
             return JSONResponse({"what": "The clinic gets its manifests again."}, 404)
         return Response(packed, media_type="application/zlib")

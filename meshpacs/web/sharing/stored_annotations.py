@@ -5,19 +5,17 @@ from hashlib import sha256
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.dataset.attributes import SOP_INSTANCE_UID, first_text
+from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.outgoing.gate import LinkVisitor
 from meshpacs.node.patients.person import patient_id_in
-from meshpacs.node.service import NodeService
 from meshpacs.query.merge import QueryResult
 from meshpacs.web.page.presentation_states import Author
 from meshpacs.web.page.stored_annotations import read_marks, store_states
 from meshpacs.web.sharing.shares import Share
 
 
-async def store_annotations(
-    node: NodeService, share: Share, study: QueryResult, body: bytes
-) -> None:
+async def store_annotations(node: WholeNode, share: Share, study: QueryResult, body: bytes) -> None:
     """Store annotations as presentation states of their study. They are durable when this returns.
 
     `study` has the records of its instances. Repeating the same `body` stores nothing more, because
@@ -54,7 +52,7 @@ async def store_annotations(
     )
 
 
-def _issuers(node: NodeService, study: QueryResult) -> Mapping[str, str]:
+def _issuers(node: WholeNode, study: QueryResult) -> Mapping[str, str]:
     """The Issuer of Patient ID, by SOP Instance UID."""
     own = node.context.config.config.issuer
     issuers = {}

@@ -13,9 +13,9 @@ from meshpacs.common.acting_user import ActingUser, act_for
 from meshpacs.common.errors import MeshError, PeerFault, Unavailable
 from meshpacs.common.ice_server import IceServer
 from meshpacs.common.logger import log
+from meshpacs.features.sharing.browser_relay import ViewerConnection
+from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.outgoing.gate import LinkVisitor, retrieve_for
-from meshpacs.node.service import NodeService
-from meshpacs.node.sharing.browser_relay import ViewerConnection
 from meshpacs.web.callers import CALLER, Caller
 from meshpacs.web.sharing.direct_channels import DirectChannel
 from meshpacs.web.sharing.http_tunnel import MessageRequests, pack_event
@@ -59,7 +59,7 @@ class _Sealed:
 class Viewers:
     """All browsers that look at studies of this clinic by a link."""
 
-    def __init__(self, node: NodeService, shares: Shares, app: ASGIApp) -> None:
+    def __init__(self, node: WholeNode, shares: Shares, app: ASGIApp) -> None:
         """`app` answers their requests."""
         self._node = node
         self._shares = shares

@@ -23,6 +23,7 @@ from starlette.types import ASGIApp, Message
 from meshpacs.cli.main import run as run_command
 from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import NodeId
+from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.core.config import Config
 from meshpacs.node.core.config_file import ConfigFile
 from meshpacs.node.core.home import Home
@@ -33,7 +34,6 @@ from meshpacs.node.outgoing.gate import (
     OtherMember,
     Withheld,
 )
-from meshpacs.node.service import NodeService
 from meshpacs.node.startup import open_node
 from meshpacs.web.admin_api import admin_app
 from meshpacs.web.callers import Callers
@@ -71,7 +71,7 @@ class Clinic:
     say: Callable[[str], None]
     host: Host = field(default_factory=Host)
     node: NodeId = field(init=False)
-    service: NodeService | None = None
+    service: WholeNode | None = None
     bucket: ClinicBucket | None = None
     _app: ASGIApp | None = None
     _stopped: trio.Event = field(default_factory=trio.Event)
@@ -118,7 +118,7 @@ class Clinic:
         with on(self.host):
             if self.bucket is not None:
                 self.bucket.connect(home)
-            async with open_node(home, ConfigFile(home.config, {})) as service:
+            async with open_node(WholeNode, home, ConfigFile(home.config, {})) as service:
                 self.service, self.node = service, service.node
                 callers = Callers(TokenFile(home.tokens_file), UserFile(home.users_file), self.node)
                 sharing = Sharing(service, callers).requests

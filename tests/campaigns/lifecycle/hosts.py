@@ -122,7 +122,8 @@ class Simulation(trio.abc.Instrument):
             "trio.from_thread.check_cancelled": lambda: None,
             "concurrent.futures.ThreadPoolExecutor.submit": _submit,
             "meshpacs.archive.s3.threads.Workers.submit": lambda pool, job, **_: _submit(pool, job),
-            "meshpacs.node.results.watcher.RECENT_S": EPOCH_S,  # every study gets a result
+            # Every study gets a result.
+            "meshpacs.features.practice_software.results.watcher.RECENT_S": EPOCH_S,
             # As trio's own plug-in for Hypothesis does.
             "trio._core._run._ALLOW_DETERMINISTIC_SCHEDULING": True,
             "trio._core._run._r": self._random,

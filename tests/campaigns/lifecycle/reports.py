@@ -9,8 +9,8 @@ from contextlib import contextmanager, suppress
 from unittest.mock import patch
 
 from meshpacs.common.errors import MeshError
-from meshpacs.node.reports.archived import ArchivedReports
-from meshpacs.node.reports.views import DraftView, ReportView
+from meshpacs.features.reports.archived import ArchivedReports
+from meshpacs.features.reports.views import DraftView, ReportView
 from tests.campaigns.lifecycle.clinic import Clinic
 from tests.campaigns.lifecycle.hosts import on
 from tests.campaigns.lifecycle.images import REPORT_SERIES, Image, image_of, study_uid
@@ -43,7 +43,7 @@ def following_reports(world: World) -> Iterator[None]:
 
     with (
         patch.object(ArchivedReports, "add", add_and_note),
-        patch("meshpacs.node.reports.documents.uid_from", lambda uid: image_of(uid).series_uid),
+        patch("meshpacs.features.reports.documents.uid_from", lambda uid: image_of(uid).series_uid),
     ):
         yield
 
@@ -52,7 +52,7 @@ def following_reports(world: World) -> Iterator[None]:
 async def sign_report(world: World, clinic: Clinic, study: int) -> None:
     model, image = world.model, Image(study, REPORT_SERIES, world.count)
     needs(images := [each for each in world.patients if each.study == study])
-    with on(clinic.host), patch("meshpacs.node.reports.reports.uid_from", lambda _: image.uid):
+    with on(clinic.host), patch("meshpacs.features.reports.reports.uid_from", lambda _: image.uid):
         try:
             text = image.pixels.decode()
             report = await clinic.service.reports.sign(study_uid(study), text, signer="Eva")

@@ -2,7 +2,7 @@
 
 from functools import partial
 
-from meshpacs.node.results.views import Channel, Result
+from meshpacs.features.practice_software.results.views import Channel, Result
 from tests.campaigns.lifecycle.clinic import Clinic
 from tests.campaigns.lifecycle.hosts import on
 from tests.campaigns.lifecycle.images import study_uid

@@ -4,7 +4,7 @@ import pytest
 
 from testbed.nodes import mesh
 from tests.cli.commands.test_collection import say
-from tests.node.research.teaching.community import ROOT, striped
+from tests.features.research.teaching.community import ROOT, striped
 
 pytestmark = [pytest.mark.live, pytest.mark.slow]
 

@@ -7,7 +7,7 @@ import time
 import pytest
 
 from testbed.nodes import NodeProcess, ending, found_and_join, local_addresses, up_all, wait_known
-from tests.node.research.collections.lab import QUERY, ct
+from tests.features.research.collections.lab import QUERY, ct
 
 pytestmark = [pytest.mark.live, pytest.mark.slow]
 

@@ -3,7 +3,7 @@
 import pytest
 
 from testbed.nodes import mesh
-from tests.node.attachments.test_attachments import PDF
+from tests.features.attachments.test_attachments import PDF
 from tests.web.page.test_patients import ANNA, file
 
 

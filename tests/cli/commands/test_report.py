@@ -5,8 +5,8 @@ import pytest
 from meshpacs.node.core.home import Home
 from meshpacs.web.users import UserRole, add_user
 from testbed.nodes import mesh
+from tests.features.reports.test_reports import SIGNER, TEXT
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
-from tests.node.reports.test_reports import SIGNER, TEXT
 from tests.web.page.browser import PASSWORD
 
 pytestmark = [pytest.mark.expensive, pytest.mark.live, pytest.mark.timeout(180)]

@@ -24,7 +24,7 @@ from meshpacs.dataset.uids import PERFORMED_PROCEDURE_STEP as MPPS
 from meshpacs.dicom.protocol.storage_commitment import PUSH_MODEL_INSTANCE
 from meshpacs.dicom.scp import storage_commitment
 from meshpacs.dicom.scp.modality_worklist import Worklist
-from meshpacs.dicom.scp.worklist_day import day_json
+from meshpacs.features.prefetch.worklist import day_json
 from meshpacs.node.worklist import mpps_store as performed_steps
 from tests.dicom.running_server import running_server
 from tests.node.rejections.test_rejections import (
@@ -148,7 +148,7 @@ async def node(tmp_path):
 async def day(node):
     """What `meshpacs schedule list` gets."""
     worklist = Worklist.of(node.home, node.context.config.config)
-    return (await day_json(worklist, node.service, ""))["examinations"]
+    return (await day_json(worklist, node.service, node.service.prefetch, ""))["examinations"]
 
 
 async def counts(node):

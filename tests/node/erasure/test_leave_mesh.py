@@ -4,7 +4,7 @@ import pytest
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.node.erasure.leave_mesh import CopiesRemoval
-from tests.node.export.test_archive_export import blob, image, take_in
+from tests.features.export.test_archive_export import blob, image, take_in
 from tests.node.whole_nodes import local_mesh
 from tests.waiting import until
 

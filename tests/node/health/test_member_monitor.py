@@ -144,7 +144,7 @@ async def test_a_frozen_neighbour_is_unreachable_after_a_search_and_after_its_ke
 async def test_a_member_behind_a_full_relay_is_judged_all_the_same(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         relay = await mesh.founder()
-        relay.service._network.relay._transfers.day_bytes = 2**60
+        relay.service.network.relay._transfers.day_bytes = 2**60
         west, east = [await mesh.member(name, relay, **HIDDEN) for name in ("West", "Ost")]
         await until(lambda: west.context.roster.record(east.context.node))
         await has_verdict(west, "Ost", Verdict.RELAYED)

@@ -23,9 +23,9 @@ from meshpacs.archive.file_import.media_reader import Media
 from meshpacs.common.errors import Refused
 from meshpacs.dataset.part10 import MEDIA_DIRECTORY
 from meshpacs.dataset.uids import DEFLATED
+from meshpacs.features.migration.settings import Settings
+from meshpacs.features.migration.source import Part
 from meshpacs.node.incoming.tar_import import FilePacker
-from meshpacs.node.migration.settings import Settings
-from meshpacs.node.migration.source import Part
 from meshpacs.web.dicomweb.migration_source import WebSource
 from meshpacs.web.users import UserRole
 from tests.dataset.small_files import CT, element, fragments, instance, item, part10

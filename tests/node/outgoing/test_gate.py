@@ -20,21 +20,21 @@ from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level
 from meshpacs.dicom.ae_registry import RemoteAe
 from meshpacs.dicom.scu.c_get_move import RetrieveOrder, get, move
 from meshpacs.dicom.scu.requestor import AeEndpoint
+from meshpacs.features.export.archive_export import ArchiveExport
+from meshpacs.features.practice_software.results.views import Channel
 from meshpacs.mesh.fetching.metadata_client import request_metadata
 from meshpacs.mesh.protocol.messages import Chunk, WantChunks
 from meshpacs.mesh.signed_notes.study_notes import Act
 from meshpacs.node.corrections.patient_corrections import typed_values
-from meshpacs.node.export.archive_export import ArchiveExport
 from meshpacs.node.replication.disk_export import DiskExport
-from meshpacs.node.results.views import Channel
 from meshpacs.query.delivery import DeliveryOrder, DeliveryResult, SubOperationCounts
 from meshpacs.web.admin_api import admin_app
 from meshpacs.web.sharing.shares import NewShare
 from tests.dicom.running_server import FakeAeRegistry, running_server
+from tests.features.practice_software.results.practice import Practice
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.fake_node_service import FakeNodeService
 from tests.node.replication.test_replicator import COPYING, kept
-from tests.node.results.practice import Practice
 from tests.node.whole_nodes import LocalNode, local_mesh, study
 from tests.waiting import until
 from tests.web.asgi_client import TOKEN, ask

@@ -12,13 +12,13 @@ from meshpacs.common.errors import Damaged, LocalFault, MeshError
 from meshpacs.common.members import Member
 from meshpacs.common.patient_id import PatientId
 from meshpacs.dataset.attributes import Level, tag_of
+from meshpacs.features.prefetch.appointments import Appointment
+from meshpacs.features.prefetch.scheduled_names import ScheduledNames
 from meshpacs.mesh.fetching.metadata_client import request_metadata
 from meshpacs.mesh.protocol.messages import Chunk, WantChunks
 from meshpacs.node.audit.messages import NAMED
 from meshpacs.node.corrections.patient_corrections import typed_values
 from meshpacs.node.patients.timeline import find_timeline
-from meshpacs.node.prefetch.appointments import Appointment
-from meshpacs.node.prefetch.scheduled_names import ScheduledNames
 from meshpacs.node.replication.checks import older_holders
 from meshpacs.node.search.all_studies import _query as upkeep_query
 from meshpacs.node.search.finder import ask_everyone

@@ -11,9 +11,9 @@ from meshpacs.common.fetch_results import NoHolderFound
 from meshpacs.common.patient_id import PatientId
 from meshpacs.node.outgoing.gate import LinkVisitor
 from tests.dataset.small_files import instance
+from tests.features.migration.test_migration import COPYING
 from tests.node.backup.test_backup import save
 from tests.node.backup.test_old_home_import import correct, imported, same_notes
-from tests.node.migration.test_migration import COPYING
 from tests.node.restrictions.test_covered_studies import (
     FIRST,
     SECOND,

@@ -5,7 +5,7 @@ from PIL import Image
 from pydicom.data import get_testdata_file
 from pydicom.pixels import pixel_array
 
-from meshpacs.node.research.teaching.case import is_descriptor, similarity
+from meshpacs.features.research.teaching.case import is_descriptor, similarity
 from meshpacs.transcoding.rendering.descriptor import describe
 
 NAMES = """

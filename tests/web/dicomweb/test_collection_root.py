@@ -3,11 +3,11 @@
 import pytest
 
 from meshpacs.common.patient_id import PatientId
+from meshpacs.features.research.reviews.reviews import Subject
 from meshpacs.node.outgoing.gate import CollectionReader
-from meshpacs.node.research.reviews.reviews import Subject
 from meshpacs.web.users import UserRole
-from tests.node.research.collections.lab import ct, research, store
-from tests.node.research.datasets.laboratory import released, segmentation, stow
+from tests.features.research.collections.lab import ct, research, store
+from tests.features.research.datasets.laboratory import released, segmentation, stow
 from tests.waiting import until
 from tests.web.page.browser import Browser
 

@@ -13,9 +13,9 @@ import pytest
 from meshpacs.common.errors import LocalFault, PeerFault, Unavailable
 from meshpacs.dataset.attributes import PATIENT_NAME, STUDY_INSTANCE_UID, Level
 from meshpacs.dicom.x509_certificates import make_authority, make_certificate
+from meshpacs.features.migration.settings import Settings
+from meshpacs.features.migration.source import Part
 from meshpacs.node.incoming.receiver import InstanceReceiver, open_temporary_archive
-from meshpacs.node.migration.settings import Settings
-from meshpacs.node.migration.source import Part
 from meshpacs.web.dicomweb.http.multipart import MultipartWriter
 from meshpacs.web.dicomweb.migration_source import WebSource
 from tests.dataset.small_files import instance

@@ -21,10 +21,10 @@ NOT_ON_THE_PAGE = (
     # Commands, and the parts of a node that only commands use.
     "cli/*", "daemon.py", "web/admin_*", "*/admin_routes.py",
     "archive/export.py", "archive/file_import/o*", "*/backup/old_home*", "*/backup/decryption.py",
-    "node/export/archive_*", "node/replication/disk_*", "node/s3/setup.py", "*/datasets/folder.py",
+    "*/export/archive_*", "node/replication/disk*", "node/s3/setup.py", "*/datasets/folder.py",
     "*/datasets/lists.py", "node/corrections/moves.py", "deidentification/folders.py",
     "node/membership/founders.py", "dicom/scu/storage_commitment.py", "*/key_file.py",
-    "common/decision_rows.py", "node/export/decisions.py",
+    "common/decision_rows.py", "features/export/decisions.py",
     # Answers to other programs: DICOM, DICOMweb, a visitor's browser, a router.
     "dicom/protocol/*", "dicom/scp/c_*", "dicom/scp/study_sender.py", "dicom/scp/worklist_files.py",
     "dicom/scp/accepted_association.py", "dicom/scp/storage_commitment.py", "json_xml/*",

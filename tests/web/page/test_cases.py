@@ -6,8 +6,8 @@ import re
 import pytest
 
 from meshpacs.web.users import UserRole
-from tests.node.research.collections.lab import store
-from tests.node.research.teaching.community import ROOT, chest, community, striped
+from tests.features.research.collections.lab import store
+from tests.features.research.teaching.community import ROOT, chest, community, striped
 from tests.waiting import until
 from tests.web.page.browser import Browser
 

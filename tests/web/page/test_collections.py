@@ -4,10 +4,10 @@ import re
 
 import pytest
 
-from meshpacs.node.research.datasets import series as gallery
+from meshpacs.features.research.datasets import series as gallery
 from meshpacs.web.users import UserRole
-from tests.node.research.collections.lab import TERMS, research
-from tests.node.research.datasets.laboratory import released, segmentation, stow
+from tests.features.research.collections.lab import TERMS, research
+from tests.features.research.datasets.laboratory import released, segmentation, stow
 from tests.web.page.browser import Browser
 from tests.web.page.test_text_stays_text import HTML, Forms
 

@@ -8,7 +8,7 @@ import trio
 from playwright.sync_api import expect
 
 from meshpacs.web.server import serve_http
-from tests.node.research.collections.lab import research
+from tests.features.research.collections.lab import research
 from tests.web.page.browser import PASSWORD, Browser
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(180)]

@@ -10,7 +10,7 @@ from meshpacs.common.structs import replace
 from meshpacs.mesh.fetching.fetch import Fetch
 from meshpacs.web.page.texts import texts_in
 from meshpacs.web.users import UserRole
-from tests.node.attachments.test_attachments import PDF
+from tests.features.attachments.test_attachments import PDF
 from tests.node.whole_nodes import local_mesh, uids
 from tests.web.page.test_patients import BELA, browser, file
 

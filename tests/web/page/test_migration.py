@@ -4,7 +4,7 @@ import re
 
 from meshpacs.dataset.attributes import PATIENT_ID
 from meshpacs.web.users import UserRole
-from tests.node.migration.old_pacs import OldPacs, attach, migrate, view_when
+from tests.features.migration.old_pacs import OldPacs, attach, migrate, view_when
 from tests.node.whole_nodes import local_mesh
 from tests.web.page.browser import Browser
 

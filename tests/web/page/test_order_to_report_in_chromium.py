@@ -14,9 +14,9 @@ from meshpacs.node.core.home import Home
 from meshpacs.web.users import UserRole, add_user, change_user
 from testbed.nodes import free_ports, mesh
 from tests.dicom.scp.test_mpps import MPPS, STEP, begun, ended, today
+from tests.features.practice_software.results.practice import EVA, gdt_fields, gdt_file
 from tests.interop.hl7_receivers import HERE, hl7_receiver
 from tests.interop.peer import run
-from tests.node.results.practice import EVA, gdt_fields, gdt_file
 from tests.waiting import HANG_S
 from tests.web.page.browser import PASSWORD
 

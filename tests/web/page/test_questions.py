@@ -3,7 +3,7 @@
 import pytest
 
 from meshpacs.web.users import UserRole
-from tests.node.questions.test_questions import TEXT, reaches
+from tests.features.questions.test_questions import TEXT, reaches
 from tests.node.readers.practices import STUDY, practices
 from tests.web.page.test_patients import browser
 

@@ -9,7 +9,7 @@ from pydicom.data import get_testdata_file
 
 from meshpacs.node.core.home import Home
 from meshpacs.web.users import change_user
-from tests.node.reports.test_reports import SIGNER, TEXT
+from tests.features.reports.test_reports import SIGNER, TEXT
 from tests.web.page.browser import PASSWORD
 
 pytestmark = [pytest.mark.slow, pytest.mark.live, pytest.mark.timeout(300)]

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.node.research.collections.lab import TERMS, research
+from tests.features.research.collections.lab import TERMS, research
 from tests.waiting import until
 from tests.web.page.browser import Browser
 

@@ -11,7 +11,7 @@ import trio
 from meshpacs.node.outgoing.gate import LocalUser
 from meshpacs.web.users import UserRole
 from tests.deidentification.samples import KEY, PATIENT, ULTRASOUND, image, read
-from tests.node.research.reviews.test_reviews import SUBJECTS, take_in
+from tests.features.research.reviews.test_reviews import SUBJECTS, take_in
 from tests.node.whole_nodes import local_mesh
 from tests.web.page.test_patients import browser
 

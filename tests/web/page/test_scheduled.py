@@ -13,7 +13,7 @@ from meshpacs.dicom.scp.worklist_files import STUDY_UID
 from meshpacs.web.users import UserRole
 from tests.dicom.running_server import run_dcmtk, running_server
 from tests.dicom.scp.test_c_find import printed_values
-from tests.node.attachments.test_attachments import PDF
+from tests.features.attachments.test_attachments import PDF
 from tests.node.whole_nodes import local_mesh, uids
 from tests.web.page.test_patients import ANNA, browser, file
 

@@ -11,9 +11,9 @@ from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import LEAF_BYTES, MAX_ANIMATED_PIXELS
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.uids import VIDEOS, syntax_keyword
+from meshpacs.features.research.datasets.studies import CollectionStudies
 from meshpacs.node.outgoing.frames import InstanceFrames
 from meshpacs.node.outgoing.instance_stream import RetrievedInstances
-from meshpacs.node.research.datasets.studies import CollectionStudies
 from meshpacs.transcoding.jobs import PICTURE_FORMATS, Rendering
 from meshpacs.web.dicomweb.http.media_types import MediaRange, accepted_media
 from meshpacs.web.dicomweb.http.multipart import MultipartWriter

@@ -6,7 +6,7 @@ import trio
 from starlette.types import ASGIApp
 
 from meshpacs.common.instances import InstanceEntry, exported_name
-from meshpacs.node.export.packing import zip_stream
+from meshpacs.features.export.packing import zip_stream
 from meshpacs.node.outgoing.instance_stream import RetrievedInstances
 from meshpacs.web.dicomweb.wado.instance_lookup import Reply, missing_instances
 

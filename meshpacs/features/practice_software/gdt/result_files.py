@@ -1,0 +1,109 @@
+"""Writes a result as a record 6310, in the manner of the request that it answers."""
+
+import textwrap
+from collections.abc import Iterator
+from contextlib import suppress
+from datetime import UTC, datetime
+from pathlib import Path
+
+import trio
+
+from meshpacs.common import limits
+from meshpacs.common.disk import read_file, write_durably
+from meshpacs.common.errors import Unavailable
+from meshpacs.common.ids import SECOND
+from meshpacs.common.phrases import phrase
+from meshpacs.features.practice_software.gdt.records import (
+    CHARSETS,
+    Field,
+    RecordType,
+    writable,
+    write_record,
+)
+from meshpacs.features.practice_software.results.views import Result, ResultRefused
+from meshpacs.node.core.config_file import ConfigFile
+
+LINE_CHARACTERS = 60
+"""The length of a text field."""
+
+
+async def send_file(config: ConfigFile, result: Result) -> bool:
+    """Put a result into the folder. False: its name is taken by one that was not read yet."""
+    folder = Path(config.config.gdt_results_folder or config.config.gdt_folder)
+    try:
+        return await trio.to_thread.run_sync(_write, folder, result, abandon_on_cancel=True)
+    except OSError as error:
+        raise folder_fault(folder, error) from error
+
+
+def folder_fault(folder: Path, error: OSError) -> Unavailable:
+    return Unavailable(
+        "The GDT folder {folder} cannot be used: {cause}.",
+        "Check that it exists, and that the node's account may change its files.",
+    ).format(folder=folder, cause=phrase(error.strerror or type(error).__name__))
+
+
+def _write(folder: Path, result: Result) -> bool:
+    data, file = result_record(result), folder / result.order.repeated("file")
+    is_counted = file.suffix[1:].isdigit()
+    names = [f"{file.stem}.{number:03}" for number in range(1, 1000)] if is_counted else [file.name]
+    present = {each.name.upper(): each for each in folder.iterdir()}
+    last = max((at for at, name in enumerate(names) if name.upper() in present), default=-1)
+    with suppress(FileNotFoundError):
+        if last >= 0 and read_file(present[names[last].upper()]) == data:  # just before a crash
+            return True
+    if last + 1 == len(names):
+        return False
+    write_durably(folder / names[last + 1], data, shared=True)
+    return True
+
+
+def result_record(result: Result) -> bytes:
+    """Raises `ResultRefused` if GDT cannot hold the result."""
+    order, patient = result.order, result.patient
+    code = next((code for code, name in CHARSETS.items() if name == order.repeated("charset")), "3")
+    charset = CHARSETS[code]
+    if writable(patient.number, charset) != patient.number:
+        raise ResultRefused("The Patient ID has a character that the receiver cannot read.")
+    family, given, *_ = f"{patient.patient_name.partition('=')[0]}^".split("^")
+    fields = [
+        (Field.RECEIVER, order.source.application),
+        (Field.SENDER, order.repeated("device")),
+        (Field.CHARSET, code),
+        (Field.VERSION, "02.10"),
+        (Field.PATIENT_ID, patient.number),
+        (Field.FAMILY_NAME, family),
+        (Field.GIVEN_NAME, given),
+        (Field.BIRTH_DATE, _day_first(patient.birth_date)),
+        (Field.SEX, {"M": "1", "F": "2"}.get(result.sex, "")),
+        (Field.PROCEDURE, order.repeated("procedure", "ALLG00")),
+        (Field.DATE, _day_first(result.date)),
+        (Field.TIME, result.time),
+    ]
+    for text in _texts(result):
+        lines = textwrap.wrap(writable(text, charset), LINE_CHARACTERS)
+        fields += ((Field.FINDING, line) for line in lines)
+    if result.link:
+        fields += (Field.FILE_NUMBER, "000001"), (Field.FILE_FORMAT, "URL")
+        fields += (Field.FILE_DESCRIPTION, "Bilder"), (Field.FILE_ADDRESS, result.link)
+    data = write_record(RecordType.RESULT, fields, charset)
+    if len(data) > limits.MAX_GDT_BYTES:
+        raise ResultRefused("The report is too long for a GDT record.")
+    return data
+
+
+def _texts(result: Result) -> Iterator[str]:
+    """The lines for the patient's chart, in German like all software that has GDT."""
+    if not result.reports:
+        yield ": ".join(filter(None, ("Bilder liegen vor", result.description)))
+        return
+    report = result.reports[-1]
+    signed = datetime.fromtimestamp(report.signed_us / SECOND, UTC).astimezone()
+    kind = "Nachtrag" if report.predecessor else "Befund"
+    signer = ", ".join(filter(None, (report.signer, report.clinic)))
+    yield f"{kind} vom {signed:%d.%m.%Y %H:%M}, {signer}:"
+    yield from report.text.splitlines()
+
+
+def _day_first(date: str) -> str:
+    return date[6:] + date[4:6] + date[:4]

@@ -1,0 +1,38 @@
+"""`EarlyReports`: tries refused reports again when a study of their patient arrives or changes."""
+
+from collections.abc import Iterable
+from contextlib import suppress
+
+from meshpacs.common.acting_user import ActingUser, act_for
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.workers import Worker
+from meshpacs.features.practice_software.hl7.receiver import Receiver
+from meshpacs.node.core.study_changes import LOOK_S, Changed, StudyChanges
+from meshpacs.node.patients.person import patient_in
+from meshpacs.node.service import NodeService
+from meshpacs.node.worklist.practice_store import RefusedMessage
+
+
+class EarlyReports:
+    """It tries all of them at the start, as images may have come just before a stop."""
+
+    def __init__(self, node: NodeService, receiver: Receiver) -> None:
+        self._node, self._receiver = node, receiver
+        changes = StudyChanges(node.context.executor, self._retry_for)
+        self.worker = Worker("early_reports", changes.poll, LOOK_S, prepare=self._retry_all)
+
+    async def _retry_all(self) -> None:
+        await self._retry(await self._receiver.refused_reports())
+
+    async def _retry_for(self, changed: Changed) -> None:
+        if changed and (waiting := await self._receiver.refused_reports()):
+            context = self._node.context
+            studies = await context.executor.read(context.archive.study_patients, [*changed])
+            numbers = {patient_in(r).number for each in studies.values() for r in each.records}
+            await self._retry(e for e in waiting if any(p.number in numbers for p in e.patients))
+
+    async def _retry(self, messages: Iterable[RefusedMessage]) -> None:
+        for each in messages:
+            act_for(ActingUser(f"HL7 {each.source.application}".strip(), ""))
+            with suppress(LocalFault):  # it goes on waiting, with this reason
+                await self._node.practice_store.retry(each.name)

@@ -1,0 +1,214 @@
+"""`Receiver`: applies each HL7 message once, and makes its acknowledgement.
+
+The order is: effect, digest, acknowledgement, each of the first two durable. After a crash in
+between the sender repeats the message, and every effect is the same when it is made twice. The
+digest stops a repetition that comes after later messages, such as an order after its cancellation.
+"""
+
+import re
+import secrets
+from contextlib import suppress
+from datetime import UTC, datetime
+from functools import partial
+
+import trio
+
+from meshpacs.common import limits
+from meshpacs.common.acting_user import ActingUser, act_for
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.logger import log
+from meshpacs.common.workers import fault_of, log_fault, logged
+from meshpacs.features.practice_software.hl7 import codec, fields
+from meshpacs.features.practice_software.hl7.codec import Code, Message, Place, Refusal, Segment
+from meshpacs.features.practice_software.hl7.fields import at
+from meshpacs.features.practice_software.hl7.mllp import END, Frame
+from meshpacs.features.practice_software.hl7.order_messages import BOOKING, UNBOOKING, apply_orders
+from meshpacs.features.practice_software.hl7.patient_messages import (
+    MERGE,
+    NEW_ID,
+    UPDATES,
+    apply_patients,
+)
+from meshpacs.features.practice_software.hl7.report_messages import (
+    DOCUMENTS,
+    REVISIONS,
+    apply_reports,
+)
+from meshpacs.features.reports.reports import Reports
+from meshpacs.node.service import NodeService
+from meshpacs.node.worklist.practice_store import RefusedMessage, name_for
+from meshpacs.typed.hl7_charsets import UTF_8, codec_of
+
+TYPES = {
+    "ORM": ("orders", ("O01",)),
+    "OMG": ("orders", ("O19",)),
+    "OMI": ("orders", ("O23",)),
+    "SIU": ("orders", (*BOOKING, *UNBOOKING)),
+    "ADT": ("patients", (*UPDATES, MERGE, NEW_ID)),
+    "ORU": ("reports", ("R01",)),
+    "MDM": ("reports", (*DOCUMENTS, *REVISIONS)),
+}
+"""The subject and the trigger events of each message type."""
+
+VERSIONS = re.compile(r"2\.[3-9](\.\d)?")
+"""Versions after 2.5.1 only add to the fields that are read."""
+
+REJECTED = (
+    Code.UNSUPPORTED_MESSAGE_TYPE, Code.UNSUPPORTED_EVENT_CODE, Code.UNSUPPORTED_VERSION_ID,
+    Code.APPLICATION_INTERNAL_ERROR,
+)  # fmt: skip
+"""The conditions that are answered with AR. AE means an error in the content."""
+
+ON_SUCCESS = ("AL", "SU")
+"""The values of MSH-15 and MSH-16 that ask for a positive acknowledgement (HL7 table 0155)."""
+
+CUT = END
+"""Ends the stored beginning of a message that was too large. No whole message has this byte."""
+
+
+class Receiver:
+    """Handles the messages of all connections, one at a time."""
+
+    def __init__(self, node: NodeService, reports: Reports) -> None:
+        self._node, self._store = node, node.practice_store
+        self._appliers = {
+            "orders": partial(apply_orders, node),
+            "patients": partial(apply_patients, node),
+            "reports": partial(apply_reports, node, reports),
+        }
+        self._one = trio.StrictFIFOLock()
+        self._store.retries["hl7"] = self._retry
+
+    async def answer(self, frame: Frame, host: str) -> bytes | None:
+        """Apply or refuse a message, and return its acknowledgement; None if it is one itself."""
+        message, refusal = Message(), None
+        data = frame.data if frame.is_whole else frame.data + CUT
+        async with self._one:
+            try:
+                message = Message([codec.parse_header(data)])
+                if message.first("MSH").text(9) == "ACK":
+                    return None
+                message = await self._parse(data)
+                act_for(ActingUser(f"HL7 {at(message.first('MSH'), 3).text}".strip(), host))
+                await self._apply_once(message, None)
+                if await self._store.is_refused(name := name_for(data)):
+                    await self._store.remove([name])
+            except Refusal as error:
+                # The traceback would keep the message in memory, in a reference cycle.
+                refusal = error.with_traceback(None)
+            except Exception as error:  # noqa: BLE001 - a full disk, say; the sender must know
+                log_fault("hl7", fault := fault_of(error), "hl7_message_failed")
+                refusal = Refusal(Place("MSH"), Code.APPLICATION_INTERNAL_ERROR, fault)
+            if refusal:
+                log.warning("hl7_refused", host=host, field=str(refusal.place), code=refusal.code)
+                with logged("hl7_refusal_not_kept"):
+                    await self._keep(data, message, refusal)
+        charset = self._node.context.config.config.hl7_charset
+        return _acknowledgement(message.first("MSH"), refusal, charset)
+
+    async def refused_reports(self) -> list[RefusedMessage]:
+        """The waiting ORU and MDM messages, with one that is just being refused."""
+        async with self._one:
+            return [e for e in await self._store.refused() if e.kind.startswith(("ORU", "MDM"))]
+
+    async def _retry(self, refused: RefusedMessage, data: bytes) -> None:
+        async with self._one:
+            await self._apply_once(await self._parse(data), refused.received_s)
+
+    async def _parse(self, data: bytes) -> Message:
+        if data.endswith(CUT):
+            fault = LocalFault(
+                "The message is larger than {n} MiB.", "Send a smaller document."
+            ).format(n=limits.MAX_HL7_MESSAGE_BYTES // limits.MIB)
+            raise Refusal(Place("MSH"), Code.DATA_TYPE_ERROR, fault)
+        charset = self._node.context.config.config.hl7_charset
+        return await trio.to_thread.run_sync(codec.parse, data, charset)
+
+    async def _apply_once(self, message: Message, received_s: float | None) -> None:
+        """Apply a message unless it is a repetition.
+
+        Some senders give a repetition a new time, and some use one control ID for many messages. So
+        the time counts only for a control ID that has come with different contents.
+        """
+        _check_structure(message)
+        header, known = message.first("MSH"), self._store.was_handled
+        sender = fields.source_of(header), header.text(10)
+        body = name_for(header.repetitions(9), [str(each.fields) for each in message.segments[1:]])
+        control_id, reused, content, exact = (
+            bytes.fromhex(name_for(sender, *parts))
+            for parts in ((), ("reused",), (body,), (body, header.text(7)))
+        )
+        is_used = await known(control_id)
+        if is_used and await known(exact if await known(reused) else content):
+            return
+        subject, _ = TYPES[header.text(9)]
+        await self._appliers[subject](message, received_s)
+        await self._store.note_handled(reused if is_used else control_id, content, exact)
+
+    async def _keep(self, data: bytes, message: Message, refusal: Refusal) -> None:
+        header, own_issuer, study_uid = message.first("MSH"), self._node.patients.own_issuer, ""
+        named = (*message.all("PID"), *message.all("MRG"))[: 2 * limits.MAX_HL7_GROUPS]
+        found = dict.fromkeys(fields.patient_of(each, own_issuer) for each in named)
+        patients = tuple(each for each in found if each.number or each.patient_name)
+        with suppress(Refusal):
+            study_uid = fields.study_in(message).text
+        kind = f"{at(header, 9).text}^{fields.event_of(message).text}".strip("^")
+        await self._store.refuse(fields.source_of(header), kind, data, refusal, patients, study_uid)
+
+
+def _check_structure(message: Message) -> None:
+    header, event = message.first("MSH"), fields.event_of(message)
+    if header.text(9) not in TYPES:
+        raise fields.unsupported(at(header, 9), ", ".join(TYPES), Code.UNSUPPORTED_MESSAGE_TYPE)
+    _, events = TYPES[header.text(9)]
+    if event.text not in events and (event.text or len(events) > 1):
+        raise fields.unsupported(event, ", ".join(events), Code.UNSUPPORTED_EVENT_CODE)
+    if not VERSIONS.fullmatch(header.text(12)):
+        versions = "2.3, 2.3.1, 2.4, 2.5, 2.5.1"
+        raise fields.unsupported(at(header, 12), versions, Code.UNSUPPORTED_VERSION_ID)
+    most = dict.fromkeys(("PID", "ORC", "OBR", "IPC", "AIS"), limits.MAX_HL7_GROUPS)
+    most |= {"MSH": 1, "SCH": 1, "OBX": limits.MAX_HL7_OBSERVATIONS}
+    most |= {} if header.text(9) in ("ADT", "ORU") else {"PID": 1}
+    text_bytes = 0
+    for each in message.segments:
+        text_bytes += 0 if (each.name, each.text(2)) == ("OBX", "ED") else len(str(each.fields))
+        if text_bytes > limits.MAX_HL7_TEXT_BYTES:
+            raise codec.too_much_text(each.at())
+        if each.sequence > most.get(each.name, each.sequence):
+            raise fields.too_many(each.at(), most[each.name])
+
+
+def _acknowledgement(header: Segment, refusal: Refusal | None, default_charset: str) -> bytes:
+    """The one ACK of a message, in its version and character set.
+
+    It is a commit acknowledgement if the sender asks for that, and expects no other after success.
+    """
+    mode = "C" if header.text(15) in ON_SUCCESS and header.text(16) not in ON_SUCCESS else "A"
+    version = header.text(12) if VERSIONS.fullmatch(header.text(12)) else "2.5.1"
+    charset, control_id = header.text(18) or default_charset, at(header, 10).text
+    try:
+        codec_of(charset)
+    except LocalFault:
+        charset = UTF_8
+    segments: list[codec.Fields] = [("MSA", {1: f"{mode}A", 2: control_id})]
+    if refusal:
+        place, code, text = refusal.place, refusal.code, str(refusal)
+        location = place.segment, str(place.sequence), str(place.field or "")
+        condition = str(code), code.name.replace("_", " ").capitalize(), "HL70357"
+        error: dict[int, codec.Value] = {2: location, 3: condition, 4: "E", 8: text[:250]}
+        segments = [
+            ("MSA", {1: mode + ("R" if code in REJECTED else "E"), 2: control_id, 3: text[:80]}),
+            ("ERR", error if version >= "2.5" else {1: (*location, condition)}),
+        ]
+    names = {n: [at(header, n, part).text for part in (1, 2, 3)] for n in (3, 4, 5, 6)}
+    return codec.build(
+        ("ACK", at(header, 9, 2).text, "ACK"),
+        segments,
+        control_id=secrets.token_hex(10),
+        now=datetime.now(UTC).astimezone(),
+        sender=(names[5], names[6]),
+        receiver=(names[3], names[4]),
+        version=version,
+        charset=charset,
+        processing=at(header, 11).text or "P",
+    )

@@ -1,0 +1,149 @@
+"""Sends a result as an ORU^R01 over MLLP, and reads its acknowledgement."""
+
+import ssl
+from collections.abc import Iterator
+from datetime import UTC, datetime
+
+import trio
+
+from meshpacs.common import limits
+from meshpacs.common.addresses import parse_address
+from meshpacs.common.authorities import client_context
+from meshpacs.common.errors import LocalFault, Unavailable
+from meshpacs.common.ids import SECOND
+from meshpacs.common.phrases import phrase
+from meshpacs.features.practice_software.hl7 import codec
+from meshpacs.features.practice_software.hl7.mllp import FrameReader, framed
+from meshpacs.features.practice_software.results.views import Result, ResultRefused
+from meshpacs.features.reports.views import ReportView
+from meshpacs.node.core.config import Config
+from meshpacs.node.core.context import NodeContext
+from meshpacs.typed.hl7_charsets import UTF_8
+
+ANSWER_S = 30.0
+"""Seconds for connecting, sending and the acknowledgement."""
+
+STUDY = "113014", "DICOM Study", "DCM"
+LINK = "IID", "Link to the images", "L"
+REPORT = "18748-4", "Diagnostic imaging study", "LN"
+
+
+def result_message(result: Result, config: Config, now: datetime) -> bytes:
+    """The message in the version and character set of its order; in UTF-8 if it needs that."""
+    order = result.order
+
+    def build(charset: str) -> bytes:
+        return codec.build(
+            ("ORU", "R01", "ORU_R01"),
+            _segments(result),
+            control_id=result.id,
+            now=now,
+            sender=(
+                order.repeated("application", "MESHPACS"),
+                order.repeated("facility", config.name),
+            ),
+            receiver=(order.source.application, order.source.facility),
+            version=order.repeated("version", "2.5.1"),
+            charset=charset,
+        )
+
+    wanted, whole = build(order.repeated("charset", UTF_8)), build(UTF_8)
+    return wanted if wanted.count(b"?") == whole.count(b"?") else whole
+
+
+def _segments(result: Result) -> Iterator[codec.Fields]:
+    patient, order, reports = result.patient, result.order, result.reports
+    placer = (
+        (order.numbers.placer, order.repeated("placer_namespace")) if order.numbers.placer else ""
+    )
+    numbers: dict[int, codec.Value] = {2: placer, 3: order.numbers.filler or result.accession}
+    # Table 0123: stored and not verified, final, corrected.
+    status = ("R", "F", "C")[min(len(reports), 2)]
+    request: dict[int, codec.Value] = {
+        1: "1", 4: (order.repeated("service", "IMAGING"), result.description),
+        7: result.date and result.date + result.time, 18: result.accession, 24: "RAD", 25: status,
+    }  # fmt: skip
+    if reports:
+        request |= {22: f"{_signed(reports[-1]):%Y%m%d%H%M%S%z}", 32: (("", reports[-1].signer),)}
+    yield "PID", {
+        1: "1", 3: (patient.number, "", "", order.issuer or patient.issuer),
+        5: codec.hl7_name(patient.patient_name), 7: patient.birth_date, 8: result.sex,
+    }  # fmt: skip
+    yield "ORC", {1: "RE", 5: "CM", **numbers}
+    yield "OBR", request | numbers
+    observations = (
+        ("FT", REPORT, "\n\n".join(_texts(reports)), status),
+        ("RP", LINK, result.link, "F"),
+        ("ST", STUDY, result.study_uid, "F"),
+    )
+    for number, (kind, code, value, state) in enumerate((e for e in observations if e[2]), 1):
+        yield "OBX", {1: str(number), 2: kind, 3: code, 5: value, 11: state}
+
+
+def _texts(reports: tuple[ReportView, ...]) -> Iterator[str]:
+    """All reports so far: a corrected result replaces the text that the receiver has."""
+    for report in reports:
+        signature = f"\n-- {report.signer}, {_signed(report):%Y-%m-%d %H:%M}" if reports[1:] else ""
+        yield "Addendum:\n" * bool(report.predecessor) + report.text + signature
+
+
+def _signed(report: ReportView) -> datetime:
+    return datetime.fromtimestamp(report.signed_us / SECOND, UTC).astimezone()
+
+
+async def send_message(context: NodeContext, result: Result) -> bool:
+    """Deliver a result to `hl7.send_to`, on a connection of its own.
+
+    Raises:
+        ResultRefused: the acknowledgement is negative.
+        Unavailable: there is none.
+    """
+    config = context.config.config
+    message = result_message(result, config, datetime.now(UTC).astimezone())
+    tls = await trio.to_thread.run_sync(_tls_context, context) if config.hl7_send_tls else None
+    host, port = parse_address(config.hl7_send_to)
+    cause: str = phrase("no acknowledgement")
+    try:
+        with trio.move_on_after(ANSWER_S):
+            async with await trio.open_tcp_stream(host, port) as plain:
+                stream = trio.SSLStream(plain, tls, server_hostname=host) if tls else plain
+                await stream.send_all(framed(message))
+                frames = FrameReader()
+                async for chunk in stream:
+                    if any(_accepts(each.data, result.id) for each in frames.feed(bytes(chunk))):
+                        return True
+    except (OSError, UnicodeError):  # the latter for an invalid host name
+        cause = phrase("no connection")
+    except trio.BrokenResourceError as error:
+        if isinstance(failed := error.__cause__, ssl.SSLError):
+            cause = f"TLS, {getattr(failed, 'verify_message', failed.reason)}".rstrip(".")
+    raise Unavailable(
+        "The HL7 receiver {address} is not available: {cause}.",
+        "Check that it runs, and the settings hl7.send_to, hl7.send_tls and hl7.send_ca.",
+    ).format(address=config.hl7_send_to, cause=cause)
+
+
+def _tls_context(context: NodeContext) -> ssl.SSLContext:
+    home, authority = context.home, context.config.config.hl7_send_ca
+    tls = client_context(authority and str(home.folder / authority), "hl7.send_ca")
+    if home.tls_key.exists():  # some receivers identify their clients
+        tls.load_cert_chain(home.tls_chain, home.tls_key, password="")
+    return tls
+
+
+def _accepts(data: bytes, control_id: str) -> bool:
+    """Whether a frame acknowledges the message. Raises `ResultRefused` if it is negative."""
+    try:
+        answer = codec.parse(data)
+        msa, err = answer.first("MSA"), answer.first("ERR")
+        code, about = msa.text(1).upper(), msa.text(2)
+        text = msa.text(3) or err.text(8) or err.text(3, 2) or err.text(1, 4, 2)
+    except LocalFault:
+        return False
+    if about not in (control_id, ""):  # a receiver that cannot read the message leaves it empty
+        return False
+    if code in ("AE", "AR", "CE", "CR"):
+        raise ResultRefused("The receiver has answered {code}. {text}").format(
+            code=code, text=text[: limits.MAX_RESULT_REASON_CHARACTERS]
+        )
+    return code in ("AA", "CA")

@@ -1,0 +1,144 @@
+"""Follows a change of a patient in the practice software.
+
+Worklist entries follow at once. Studies never do: a wrong merge would show two people as one. Staff
+get a proposal, which becomes an ordinary correction or link when they confirm it.
+"""
+
+import trio
+
+from meshpacs.common.acting_user import acting_user
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.structs import Frozen, replace
+from meshpacs.dataset.attributes import (
+    ISSUER_OF_PATIENT_ID,
+    PATIENT_ID,
+    PATIENT_NAME,
+    stripped_text,
+)
+from meshpacs.dicom.scp.worklist_entries import Entry, update_entry
+from meshpacs.features.practice_software.studies import SEX, own_studies_with, studies_with
+from meshpacs.node.patients.identity import may_be
+from meshpacs.node.patients.person import (
+    BIRTH_DATE,
+    are_same_at_one_issuer,
+    patient_in,
+    study_uid_of,
+)
+from meshpacs.node.patients.views import StudyPatient
+from meshpacs.node.service import NodeService
+from meshpacs.node.worklist.entry_files import entry_files
+from meshpacs.node.worklist.practice_store import Proposal, Source, name_for, not_waiting
+from meshpacs.query.merge import Match
+
+
+class PatientChange(Frozen):
+    source: Source
+    old: StudyPatient
+    """The patient as the sender knew them. Only the Patient ID is certain to be given."""
+    values: dict[str, str]
+    """The new, checked values, by the fields of `Entry`. Others stay."""
+    is_merge: bool
+
+    def entry(self, old: Entry) -> Entry:
+        """An entry after the change. It keeps its issuer unless the sender changes that."""
+        new = replace(old, **self.values)
+        return new if self.old.issuer not in ("", new.issuer) else replace(new, issuer=old.issuer)
+
+    def patient(self, old: StudyPatient) -> StudyPatient:
+        entry = Entry(old.patient_name, old.number, old.birth_date, issuer=old.issuer)
+        return self.entry(entry).patient
+
+    def resembles(self, patient: StudyPatient) -> bool:
+        """Whether a patient has the old Patient ID, and a name or birth date of the message."""
+        new = replace(Entry(**self.values).patient, number=self.old.number)
+        return any(are_same_at_one_issuer(patient, each) for each in (self.old, new))
+
+
+async def update_worklist(node: NodeService, change: PatientChange) -> None:
+    """Change the patient's entries and orders. Orders come last, as they say whose entry it is."""
+    home, store = node.context.home, node.practice_store
+    orders = await store.orders_of(change.old.number)
+    of_sender = {each.name for each in orders if each.source == change.source}
+
+    def is_meant(name: str, patient: StudyPatient) -> bool:
+        has_id = may_be(patient.patient_id, change.old.patient_id)
+        return has_id and (name in of_sender or change.resembles(patient))
+
+    def update_entries() -> None:
+        for each in entry_files(home):
+            if is_meant(each.file.stem, each.patient):
+                update_entry(home, each.file, change.entry)
+
+    await trio.to_thread.run_sync(update_entries)
+    for order in orders:
+        if is_meant(order.name, order.patient):
+            await store.save_order(replace(order, patient=change.patient(order.patient)))
+
+
+async def propose(node: NodeService, change: PatientChange) -> None:
+    """Make a proposal for each spelling of the patient in this clinic's studies that differs."""
+    store, own = node.practice_store, node.patients.own_issuer
+    issuer = change.old.issuer or own
+    found = dict.fromkeys(
+        map(_spelling, await own_studies_with(node, PATIENT_ID, change.old.number))
+    )
+    # Many modalities drop the sender's issuer, so that their studies get this clinic's.
+    meant = [(p, sex) for p, sex in found if p.issuer in (issuer, own) and change.resembles(p)]
+    # An unknown patient of an emergency gets both another name and another birth date.
+    for old, sex in meant or [(p, sex) for p, sex in found if p.issuer == issuer]:
+        new = change.patient(old)
+        kind = "link" if change.is_merge and new.patient_id != old.patient_id else "correction"
+        proposal = Proposal(
+            name_for(old, sex, new.patient_id == old.patient_id), change.source, kind,
+            store.now_s(), old, sex, new, change.values.get("sex", sex),
+        )  # fmt: skip
+        if _differences(proposal):
+            await store.propose(proposal)
+        else:  # the sender may have taken a change back
+            await store.remove([proposal.name])
+
+
+async def confirm(node: NodeService, name: str) -> Proposal:
+    """Carry a proposal out, and return it.
+
+    Raises:
+        LocalFault: it is not waiting, its studies have changed, or the correction is refused.
+    """
+    proposal = next((p for p in await node.practice_store.proposals() if p.name == name), None)
+    if proposal is None:
+        raise not_waiting()
+    old, values = proposal.old, _differences(proposal)
+    uids = {
+        study_uid_of(each)
+        for each in await own_studies_with(node, PATIENT_ID, old.number)
+        if _spelling(each) == (old, proposal.old_sex)
+    }
+    if not uids:
+        raise LocalFault("No study has this patient's former data any more.", "Dismiss this one.")
+    if proposal.kind == "link":
+        await node.patients.keep_decision(old, proposal.new, acting_user().name, same=True)
+    else:
+        here = await studies_with(node, PATIENT_ID, old.number)
+        with_id = {study_uid_of(m) for m in here if patient_in(m.record).issuer == old.issuer}
+        for uid in [""] if with_id == uids else sorted(uids):  # "": all studies with the ID
+            await node.patient_corrections.correct(uid, str(old.patient_id), values, confirmed=True)
+    await node.practice_store.remove([name])
+    return proposal
+
+
+def _spelling(study: Match) -> tuple[StudyPatient, str]:
+    return patient_in(study.record), stripped_text(study.record, SEX)
+
+
+def _differences(proposal: Proposal) -> dict[int, str]:
+    """The new values by their tags. A name that a modality has only put in capitals is the same."""
+    old, new = proposal.old, proposal.new
+    pairs = {
+        PATIENT_ID: (old.number, new.number),
+        ISSUER_OF_PATIENT_ID: (old.issuer, new.issuer),
+        BIRTH_DATE: (old.birth_date, new.birth_date),
+        SEX: (proposal.old_sex, proposal.new_sex),
+    }
+    if old.patient_name.rstrip("^").casefold() != new.patient_name.casefold():
+        pairs[PATIENT_NAME] = old.patient_name, new.patient_name
+    return {tag: after for tag, (before, after) in pairs.items() if before != after}

@@ -1,0 +1,76 @@
+"""A result as a channel gets it, and as commands and the page show it."""
+
+from enum import StrEnum
+
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import Micros
+from meshpacs.common.structs import Frozen, field
+from meshpacs.features.reports.views import ReportView
+from meshpacs.node.patients.views import StudyPatient
+from meshpacs.node.worklist.practice_store import OrderNumbers, Source
+
+
+class Channel(StrEnum):
+    HL7 = "HL7"
+    GDT = "GDT"
+
+
+class ResultState(StrEnum):
+    INCOMPLETE = "incomplete"
+    """More images may arrive."""
+    WAITING = "waiting"
+    SENT = "sent"
+    REFUSED = "refused"
+    DISMISSED = "dismissed"
+
+
+class ResultRefused(LocalFault):
+    """One result cannot be delivered. It waits for a user, and the others go on."""
+
+
+class OrderReference(Frozen):
+    """The values of an order that its results repeat, so that the sender can file them."""
+
+    source: Source = Source("", "")
+    numbers: OrderNumbers = OrderNumbers()
+    details: dict[str, str] = field(default_factory=dict)
+    issuer: str = ""
+    """The sender's Issuer of Patient ID, which many modalities drop."""
+
+    def repeated(self, key: str, default: str = "") -> str:
+        return self.details.get(key) or default
+
+
+class ResultView(Frozen):
+    """One row of the outbox."""
+
+    id: str
+    """The same at each attempt, and the message control ID in HL7."""
+    channel: Channel
+    study_uid: str
+    report_uid: str
+    """Empty if the result says that the images are complete."""
+    state: ResultState
+    changed_us: Micros
+    reason: str
+    """Why it was refused."""
+
+
+class Result(Frozen):
+    """The content of a result, as the archive has it when it is sent."""
+
+    id: str
+    order: OrderReference
+    patient: StudyPatient
+    sex: str
+    study_uid: str
+    accession: str
+    description: str
+    date: str
+    """YYYYMMDD, or empty."""
+    time: str
+    """HHMMSS, or empty."""
+    link: str
+    """Empty if the node has no web page."""
+    reports: tuple[ReportView, ...]
+    """The new report at the end, after those that were signed before it."""

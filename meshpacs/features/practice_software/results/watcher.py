@@ -1,0 +1,193 @@
+"""`ResultWatcher`: follows the archive, and decides which results are due.
+
+Only images that this clinic receives, and reports that are signed, while a channel is turned on
+give results. Images need an order by that channel. For HL7 it is also enough that an AE has sent
+a recent study: imported files and other clinics' studies have Patient IDs of other issuers, and
+old studies come from a former archive.
+"""
+
+from collections.abc import Callable
+from datetime import UTC, datetime
+
+from meshpacs.common.errors import MeshError
+from meshpacs.common.ids import SECOND, Micros
+from meshpacs.common.phrases import phrase
+from meshpacs.common.structs import Component, Frozen
+from meshpacs.common.workers import Worker
+from meshpacs.dataset.attributes import Record, stripped_text, tag_of
+from meshpacs.features.practice_software.results.outbox import Outbox
+from meshpacs.features.practice_software.results.views import Channel, ResultState, ResultView
+from meshpacs.features.reports.reports import Reports
+from meshpacs.features.reports.views import ReportSource, ReportView
+from meshpacs.node.core.config import Config
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.core.study_changes import LOOK_S, Changed, StudyChanges
+from meshpacs.node.patients.person import are_same_at_one_issuer, patient_in
+from meshpacs.node.patients.views import StudyPatient
+from meshpacs.node.worklist.mpps_status import PerformedStep
+from meshpacs.node.worklist.mpps_store import PerformedSteps
+from meshpacs.node.worklist.practice_store import PracticeStore
+from meshpacs.query.order import moment_of
+
+BATCH = 100
+"""Studies that are read at once, and that may fail before all others wait."""
+
+RECENT_S = 7 * 24 * 3600
+"""The age up to which a study without an order is reported."""
+
+STEP_WAIT_US = 3600 * SECOND
+"""How long after the last image a step may still end, or an image that it has listed arrive."""
+
+NO_IMAGES = frozenset({"SR", "DOC", "KO", "PR"})
+"""Modalities of instances that are added to a study, and are no examination by themselves."""
+
+WRONG_ENTRY = phrase("The modality reports that the wrong worklist entry was chosen.")
+
+
+def channels_on(config: Config) -> set[Channel]:
+    settings = {Channel.HL7: config.hl7_send_to, Channel.GDT: config.gdt_folder}
+    return {channel for channel, value in settings.items() if value}
+
+
+class OwnStudy(Frozen):
+    """The part of a study that this clinic has received."""
+
+    uid: str
+    records: tuple[Record, ...]
+    """One for each patient in it, as corrected."""
+
+    @property
+    def patient(self) -> StudyPatient:
+        return patient_in(self.records[0])
+
+    @property
+    def accession(self) -> str:
+        return self.text("AccessionNumber")
+
+    def text(self, keyword: str) -> str:
+        return stripped_text(self.records[0], tag_of(keyword))
+
+
+async def own_study(context: NodeContext, study_uid: str) -> OwnStudy | None:
+    """None if this clinic has received nothing of the study, or that is erased."""
+    archive = context.archive
+
+    def read() -> tuple[Record, ...]:
+        uids = [each.sop_uid for each in archive.own_entries(study_uid)]
+        return tuple(record for record, _ in archive.patients_of_instances(uids))
+
+    records = await context.executor.read(read)
+    return OwnStudy(study_uid, records) if records else None
+
+
+async def signed_reports(reports: Reports, study_uid: str) -> list[ReportView]:
+    """A study's reports, without those that the practice software or an AE has sent."""
+    return [e for e in await reports.stored(study_uid) if e.source is ReportSource.SIGNED]
+
+
+class ResultWatcher(Component):
+    _context: NodeContext
+    _outbox: Outbox
+    _reports: Reports
+    _performed: PerformedSteps
+    _practice: PracticeStore
+    _migration_source: Callable[[], str]
+
+    def __post_init__(self) -> None:
+        context = self._context
+        self._changes = StudyChanges(context.executor, self._note_changes, BATCH)
+        self._since: dict[Channel, Micros] | None = None
+        self._failed: dict[str, MeshError] = {}
+        """Studies that could not be read. The stored position stays before them."""
+        self._started_us = self._looked_us = context.clock.wall()
+        self.worker = Worker("results", self._look, LOOK_S, on_stop=self._outbox.close)
+
+    async def _look(self) -> None:
+        on, outbox = channels_on(self._context.config.config), self._outbox
+        now_us = self._context.clock.wall()
+        if self._since is None and on:
+            self._changes.seek(self._context.archive.position_after_open(await outbox.position()))
+        if self._since is None or on != self._since.keys():
+            if on:
+                await outbox.set_position(self._changes.position)
+            self._since = await outbox.set_channels(on, self._looked_us)
+        self._looked_us = now_us
+        if on:
+            await self._changes.poll()
+            for result in await outbox.in_state(ResultState.INCOMPLETE):
+                await self._check_complete(result)
+            if self._failed:
+                raise next(iter(self._failed.values()))
+
+    async def _note_changes(self, changed: Changed) -> None:
+        for study_uid in (*self._failed, *changed):
+            try:
+                if study := await own_study(self._context, study_uid):
+                    await self._note_study(study)
+                self._failed.pop(study_uid, None)
+            except MeshError as fault:
+                if study_uid not in self._failed and len(self._failed) >= BATCH:
+                    raise
+                self._failed[study_uid] = fault
+        if changed and not self._failed:
+            await self._outbox.set_position(max(changed.values()))
+
+    async def _note_study(self, study: OwnStudy) -> None:
+        context, outbox, now_us = self._context, self._outbox, self._context.clock.wall()
+        placed = await self._practice.orders_for(study.uid, study.accession)
+        for order in sorted(placed, key=lambda each: each.study_uid == study.uid):
+            if are_same_at_one_issuer(order.patient, study.patient):
+                await outbox.keep_order(study.uid, order)
+        orders = await outbox.orders(study.uid, study.patient.number)
+        others = {*context.issuers().values()} - {context.config.config.issuer}
+        for channel, since_us in (self._since or {}).items():
+            if channel not in orders and (channel is Channel.GDT or study.patient.issuer in others):
+                continue
+            entries = await context.executor.read(context.archive.own_entries, study.uid, since_us)
+            images = sum(each.modality not in NO_IMAGES for each in entries)
+            if images and (channel in orders or await self._is_new_examination(study)):
+                await outbox.add(channel, study.uid, "", now_us, images)
+            for report in await signed_reports(self._reports, study.uid) if entries else ():
+                if report.signed_us // SECOND >= since_us // SECOND:
+                    await outbox.add(channel, study.uid, report.uid, now_us)
+
+    async def _is_new_examination(self, study: OwnStudy) -> bool:
+        context = self._context
+        if any(not each.report_uid for each in await self._outbox.of_study(study.uid)):
+            return True
+        oldest = datetime.fromtimestamp(context.clock.wall() / SECOND - RECENT_S, UTC)
+        if moment_of(study.records[0]) < f"{oldest:%Y%m%d}":
+            return False
+        senders = await context.executor.read(context.archive.senders, study.uid)
+        return bool({*senders.values()} - {"", self._migration_source()})
+
+    async def _check_complete(self, result: ResultView) -> None:
+        """Release the images' result when MPPS, a pause or a report says that they are complete."""
+        now_us, outbox = self._context.clock.wall(), self._outbox
+        study = await own_study(self._context, result.study_uid)
+        if study is None:
+            await outbox.remove(result)
+            return
+        steps = await self._steps(study)
+        views = [await self._performed.view(each) for each in steps]
+        if steps and all(each.wrong_entry for each in steps):
+            await outbox.set_state(result, ResultState.REFUSED, now_us, WRONG_ENTRY)
+            return
+        wait_us = self._context.config.config.results_quiet_minutes * 60 * SECOND
+        if any(each.report_uid for each in await outbox.of_study(study.uid)):
+            wait_us = 0
+        elif any(each.missing or not each.state.final for each in views):
+            wait_us = max(wait_us, STEP_WAIT_US)
+        elif any(each.listed for each in views):
+            wait_us = 0
+        # No modality could send while the node was off. `abs`: the clock may have been set back.
+        if abs(now_us - max(result.changed_us, self._started_us)) >= wait_us:
+            await outbox.set_state(result, ResultState.WAITING, now_us)
+
+    async def _steps(self, study: OwnStudy) -> list[PerformedStep]:
+        names = {study.uid, study.accession} - {""}
+        return [
+            step
+            for step in await self._performed.with_patient_id(study.patient.number)
+            if any(names & {each.study_uid, each.accession} for each in step.orders)
+        ]

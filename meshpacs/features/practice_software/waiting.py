@@ -1,0 +1,71 @@
+"""The refused messages and proposals that wait for staff, as the page and commands use them."""
+
+from collections.abc import Sequence
+
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.problems import Health, Problem
+from meshpacs.common.structs import Frozen
+from meshpacs.features.practice_software.hl7.server import is_listed
+from meshpacs.node.audit.messages import Event
+from meshpacs.node.incoming.recent_callers import RecentCallers
+from meshpacs.node.service import NodeService
+from meshpacs.node.worklist.practice_store import Proposal, RefusedMessage, not_waiting
+
+
+class WaitingView(Frozen):
+    refused: list[RefusedMessage]
+    proposals: list[Proposal]
+    refused_hosts: list[str]
+    """Hosts that have connected since the start, and are not in `hl7.hosts`."""
+
+
+class RetriedView(Frozen):
+    applied: int
+    reasons: list[str]
+    """Why each of the others was refused again."""
+
+
+async def waiting(node: NodeService, hl7_senders: RecentCallers) -> WaitingView:
+    store, listed = node.practice_store, node.context.config.config.hl7_hosts
+    refused = (each.host for each in hl7_senders.all() if each.rejected == "unlisted")
+    hosts = [each for each in refused if not is_listed(each, listed)]
+    return WaitingView(await store.refused(), await store.proposals(), hosts)
+
+
+async def retry(node: NodeService, names: Sequence[str]) -> RetriedView:
+    """Apply refused messages, in the order of their arrival. Raises if one is not waiting."""
+    found = [each.name for each in await node.practice_store.refused() if each.name in names]
+    if {*found} != {*names}:
+        raise not_waiting()
+    reasons = []
+    for name in found:
+        try:
+            await node.practice_store.retry(name)
+        except LocalFault as fault:
+            reasons.append(str(fault))
+    return RetriedView(len(found) - len(reasons), reasons)
+
+
+async def dismiss(node: NodeService, names: Sequence[str]) -> int:
+    """Delete refused messages or proposals. Raises if one is not waiting."""
+    patients = {each.name: each.patients for each in await node.practice_store.refused()}
+    patients |= {each.name: (each.old,) for each in await node.practice_store.proposals()}
+    if not patients.keys() >= {*names}:
+        raise not_waiting()
+    await node.practice_store.remove(names)
+    for name in {*names}:
+        patient = next((each.patient_id for each in patients[name]), None)
+        detail = "dismissed a message of practice software"
+        node.audit.note(Event.CHANGED, patient=patient, detail=detail)
+    return len({*names})
+
+
+async def problems(node: NodeService) -> list[Problem]:
+    if not (refused := await node.practice_store.refused()):
+        return []
+    problem = Problem(
+        Health.DEGRADED,
+        "Messages of the practice software were refused: {n}.",
+        "See why under Scheduled on the page, or with `meshpacs practice list`.",
+    ).format(n=len(refused))
+    return [problem]

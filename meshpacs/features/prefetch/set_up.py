@@ -1,0 +1,32 @@
+"""Adds the prefetch of priors to a node."""
+
+from functools import partial
+
+from meshpacs.dicom.scp.modality_worklist import Worklist
+from meshpacs.features.migration.migration import Migration
+from meshpacs.features.prefetch.connections import PrefetchLinks
+from meshpacs.features.prefetch.prefetcher import Prefetcher
+from meshpacs.features.prefetch.scheduled_names import ScheduledNames
+from meshpacs.features.prefetch.worklist import appointments
+from meshpacs.node.service import NodeService
+
+
+def set_up(node: NodeService, migration: Migration) -> Prefetcher:
+    prefetcher = Prefetcher(
+        node.context, node.patients, node.recipients, node.erasures.is_restricted, node.fetcher,
+        PrefetchLinks(node.context, node.member_sources, node.codecs), node.audit,
+        ScheduledNames(node.finder, node.naming),
+    )  # fmt: skip
+
+    def note_stored(study_uid: str) -> None:
+        if not migration.brings(study_uid):  # not every PACS names the originator of a C-MOVE
+            prefetcher.note_arrival(study_uid)
+
+    node.context.events.stored.append(note_stored)
+    node.copies.pinned.append(prefetcher.kept)
+    return prefetcher
+
+
+async def run_prefetch(node: NodeService, prefetcher: Prefetcher, worklist: Worklist) -> None:
+    """Prefetch the priors of the worklist's patients and of new studies, until cancelled."""
+    await prefetcher.run(partial(appointments, worklist, node))

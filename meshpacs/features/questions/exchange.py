@@ -1,0 +1,288 @@
+"""`QuestionExchange`: keeps each question equal at its two clinics (PROTOCOL 18).
+
+A node repeats its message until the other one acknowledges it, and acknowledges only what is on its
+disk. A repeated message changes nothing, so a question arrives once. Current questions are also
+repeated every hour and over a new link, as either node may have been restored from a backup.
+"""
+
+from collections import defaultdict
+from collections.abc import Callable
+from functools import partial
+from math import inf
+
+import trio
+
+from meshpacs.common import limits
+from meshpacs.common.errors import PeerFault
+from meshpacs.common.ids import NodeId
+from meshpacs.common.structs import Component, Mutable, field, replace
+from meshpacs.common.workers import Worker
+from meshpacs.features.questions.rules import QuestionRules
+from meshpacs.features.questions.store import QuestionStore, StoredQuestion
+from meshpacs.features.reports.submission import Submissions
+from meshpacs.mesh.protocol.messages import (
+    QuestionAnswer,
+    QuestionNoted,
+    QuestionRefusal,
+    QuestionState,
+    SendQuestion,
+    UpdateQuestion,
+)
+from meshpacs.mesh.signed_notes.study_notes import END_OF_TIME_S
+from meshpacs.mesh.transport.link import Link
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.core.member_requests import NoAnswer, ask_members, request
+from meshpacs.node.readers.grants import GRANT_S
+from meshpacs.node.restrictions.confined import ConfinedStudies
+from meshpacs.query.delivery import is_uid
+
+ID_BYTES = 16
+
+LOOK_S = 2.0
+"""Seconds until a new link to a member is noticed."""
+
+RETRY_S, REPEAT_S = 30.0, 3600.0
+"""Seconds until a message is repeated that was not acknowledged, and one that was."""
+
+CONTACT_S = 60.0
+"""Seconds for one contact. The next one continues where it has ended."""
+
+
+class _Contact(Mutable):
+    """The schedule of the messages to one member."""
+
+    link: Link | None = None
+    due_s: float = -inf
+    repeat_s: float = -inf
+    unrepeated: set[bytes] = field(default_factory=set)
+    is_running: bool = False
+    ended: trio.Event = field(default_factory=trio.Event)
+    """Set at the end of the next contact that begins."""
+
+
+class QuestionExchange(Component):
+    _context: NodeContext
+    _store: QuestionStore
+    _rules: QuestionRules
+    _confined: ConfinedStudies
+    _submissions: Submissions
+    _on_news: Callable[[], None]
+
+    def __post_init__(self) -> None:
+        self.refusals: dict[bytes, QuestionRefusal] = {}
+        """By question, why the other clinic has refused its last message."""
+        self._contacts: defaultdict[NodeId, _Contact] = defaultdict(_Contact)
+        self._receiving = trio.Lock()
+        self.worker = Worker("question_messages", self._contact_due, LOOK_S)
+        self._context.requests.serve(SendQuestion, self._receive)
+        self._context.requests.serve(UpdateQuestion, self._receive_update)
+
+    async def start(self) -> None:
+        """Read the questions. Call it before members are served."""
+        await self._store.load()
+        for each in self._store:
+            self.contact(each.peer)
+            if each.confined and not each.is_sent:  # the table of decisions may have been lost
+                await self._confined.set(each.peer, each.confined, each.confined)
+
+    def is_blocked(self, peer: NodeId) -> bool:
+        return peer in self._context.own_reader_lists()[1]
+
+    def contact(self, peer: NodeId) -> trio.Event:
+        """Send a member what it has not acknowledged. The event is set after that attempt."""
+        self._contacts[peer].due_s = -inf
+        self.worker.wake()
+        return self._contacts[peer].ended
+
+    async def apply_decisions(self, question_id: bytes) -> StoredQuestion:
+        """Remove, withdraw or change a question as the decisions about its studies demand."""
+        while True:
+            old = self._store.by_id[question_id]
+            if (new := await self._context.executor.read(self._rules.applied, old)) is old:
+                return old
+            await self._store.change(question_id, partial(_replaced, old, new))
+            self.contact(old.peer)
+
+    # ------------------------------------------------------------ sending
+
+    async def _contact_due(self) -> None:
+        context = self._context
+        # A restored node does not know yet whom it has restricted since its backup.
+        if not self._contacts or await trio.Path(context.home.restored).exists():
+            return
+        for peer in sorted(self._contacts.keys() & context.other_archives()):
+            contact, link = self._contacts[peer], context.connections.control(peer)
+            if link is not None and link is not contact.link:
+                contact.link, contact.due_s, contact.repeat_s = link, -inf, -inf
+            if contact.due_s <= trio.current_time() and not contact.is_running:
+                contact.due_s, contact.is_running = trio.current_time() + RETRY_S, True
+                self.worker.start_soon(self._contact, peer, contact)
+
+    async def _contact(self, peer: NodeId, contact: _Contact) -> None:
+        ended, contact.ended = contact.ended, trio.Event()
+        questions = [each for each in self._store if each.peer == peer]
+        if contact.repeat_s <= trio.current_time():
+            contact.repeat_s, now_s = trio.current_time() + REPEAT_S, self._context.clock.wall_s()
+            contact.unrepeated = {each.id for each in questions if not each.is_expired(now_s)}
+        due = [each for each in questions if not each.is_told or each.id in contact.unrepeated]
+        due.sort(key=lambda each: (each.is_told, not each.question.is_urgent, each.stored_s))
+
+        async def tell_all(link: Link) -> None:
+            for each in due:
+                if each.is_told and contact.due_s == -inf:  # news must not wait for repetitions
+                    return
+                await self._tell(link, await self.apply_decisions(each.id))
+                contact.unrepeated.discard(each.id)
+
+        try:
+            connections, asked = self._context.connections, [peer] if due else []
+            results = await ask_members(connections, asked, tell_all, CONTACT_S, "question_waits")
+            if results.get(peer) is NoAnswer.UNSUPPORTED:
+                self.refusals |= {each.id: QuestionRefusal.UNSUPPORTED for each in due}
+        finally:
+            contact.is_running = False
+            ended.set()
+            self.worker.wake()
+
+    async def _as_told(self, stored: StoredQuestion) -> StoredQuestion:
+        """A question without its answers while one of their reports is on its way to the owner.
+
+        So the report of an answered question can be read, even if this node is off by then.
+        """
+        reports = {uid for each in stored.answers for uid in each.reports}
+        waiting = await self._submissions.store.signed() if reports and not stored.is_sent else ()
+        if any(each.report.uid in reports and not each.report.refusal for each in waiting):
+            return replace(stored, state=QuestionState.OPENED, answers=())
+        return stored
+
+    async def _tell(self, link: Link, told: StoredQuestion) -> None:
+        if await self._as_told(told) is not told:
+            await self._submissions.worker.catch_up()
+            told = await self._as_told(told)
+        message: SendQuestion | UpdateQuestion = _update_of(told)
+        if told.is_sent and not told.is_ended:
+            is_late = told.is_open and told.is_expired(self._context.clock.wall_s())
+            if (is_late and not told.gives_grant) or self.is_blocked(told.peer):
+                await self._store.change(told.id, StoredQuestion.withdrawn)
+                self.contact(told.peer)
+                return
+            message = SendQuestion(told.question, told.state, told.confined)
+        noted = await request(link, message, QuestionNoted)
+        self.refusals[told.id] = noted.refusal
+        if noted.refusal in (QuestionRefusal.NONE, QuestionRefusal.UNKNOWN):
+            await self._merge(told.id, noted.state, noted.answers)
+            await self._store.change(told.id, partial(_acknowledged, told))
+            self._on_news()
+
+    # ------------------------------------------------------------ receiving
+
+    async def _receive(self, peer: NodeId, message: SendQuestion) -> QuestionNoted:
+        """Store a question, unless it is known. Raises `PeerFault` if it is malformed."""
+        question, now_s = message.question, self._context.clock.wall_s()
+        state = max(message.state, QuestionState.DELIVERED)
+        new = StoredQuestion(question, peer, is_sent=False, stored_s=now_s, state=state)
+        _check_question(new)
+        if new.is_open:
+            new = replace(new, is_alerted=False, unfetched=new.study_uids)
+        async with self._receiving:
+            known = self._store.by_id.get(question.id)
+            if known is not None and (known.peer != peer or known.is_sent):
+                return QuestionNoted(QuestionRefusal.UNKNOWN)
+            if known is None and (refusal := await self._refusal(new)):
+                return QuestionNoted(refusal)
+            uids = (known or new).study_uids
+            confined = tuple(uid for uid in uids if uid in message.confined)
+            await self._confined.set(peer, uids, confined)
+            await self._store.add(replace(new, confined=confined))
+            await self._store.change(new.id, partial(replace, confined=confined))
+        if known is None:
+            self.contact(peer)  # its acknowledgement shows that the grant has begun
+        return await self._merge(question.id, message.state, ())
+
+    async def _refusal(self, new: StoredQuestion) -> QuestionRefusal:
+        if self.is_blocked(new.peer):
+            return QuestionRefusal.BLOCKED
+        received = (each for each in self._store if each.peer == new.peer and not each.is_sent)
+        recent = [each for each in received if new.stored_s - each.stored_s < GRANT_S]
+        is_full = sum(each.is_open for each in recent) >= limits.MAX_OPEN_QUESTIONS
+        if (is_full and new.is_open) or len(recent) >= limits.MAX_QUESTIONS_A_MONTH:
+            return QuestionRefusal.TOO_MANY
+        # Not removed for good: this node may not have heard yet that the decision has ended.
+        is_erased = partial(self._rules.is_erased, new.question, or_restricted=True)
+        if await self._context.executor.read(is_erased):
+            return QuestionRefusal.ERASED
+        return QuestionRefusal.NONE
+
+    async def _receive_update(self, peer: NodeId, message: UpdateQuestion) -> QuestionNoted:
+        async with self._receiving:  # a withdrawal must not overtake its question
+            known = self._store.by_id.get(message.id)
+            await self._confined.set(peer, message.released, ())
+        if known is None or known.peer != peer:
+            return QuestionNoted(QuestionRefusal.UNKNOWN)
+        return await self._merge(message.id, message.state, message.answers)
+
+    async def _merge(
+        self, question_id: bytes, state: QuestionState, answers: tuple[QuestionAnswer, ...]
+    ) -> QuestionNoted:
+        """Store what the other clinic knows of a question, and return what this one knows."""
+        _check_answers(answers)
+        now_s = self._context.clock.wall_s()
+
+        def merged(old: StoredQuestion) -> StoredQuestion:
+            if old.is_ended:
+                return old
+            if state is QuestionState.REMOVED:
+                return replace(old.withdrawn() if old.is_sent else old.removed(), is_told=True)
+            new = old.advanced(state, answers if old.is_sent else (), now_s)
+            new = replace(new, answers=new.answers[: limits.MAX_QUESTION_ANSWERS])
+            has_news = new.answers != old.answers
+            return replace(new, is_seen=False, is_alerted=False) if has_news else new
+
+        update = _update_of(await self._as_told(await self._store.change(question_id, merged)))
+        self._on_news()
+        return QuestionNoted(QuestionRefusal.NONE, update.state, update.answers)
+
+
+def _replaced(old: StoredQuestion, new: StoredQuestion, present: StoredQuestion) -> StoredQuestion:
+    """`new`, unless the question has changed since it was `old`."""
+    return new if present == old else present
+
+
+def _acknowledged(told: StoredQuestion, present: StoredQuestion) -> StoredQuestion:
+    """A question as told, unless this clinic has changed it while `told` was on its way."""
+
+    def news(each: StoredQuestion) -> object:
+        return (each.is_ended, each.confined) if each.is_sent else _update_of(each)
+
+    return replace(present, is_told=True) if news(present) == news(told) else present
+
+
+def _update_of(stored: StoredQuestion) -> UpdateQuestion:
+    state = QuestionState.REMOVED if stored.is_ended else stored.state
+    if not stored.is_sent:
+        return UpdateQuestion(stored.id, state, stored.answers)
+    known = () if stored.state is QuestionState.WAITING else stored.study_uids
+    return UpdateQuestion(stored.id, state, (), tuple(u for u in known if u not in stored.confined))
+
+
+def _fits(text: bytes, user: str, at_s: int, uids: tuple[str, ...]) -> bool:
+    return (
+        len(text.decode(errors="replace")) <= limits.MAX_QUESTION_CHARACTERS
+        and len(user) <= limits.MAX_NAME_CHARACTERS
+        and at_s < END_OF_TIME_S - GRANT_S
+        and len(uids) <= limits.MAX_QUESTION_STUDIES
+        and all(map(is_uid, uids))
+    )
+
+
+def _check_question(new: StoredQuestion) -> None:
+    question = new.question
+    fits = _fits(question.text, question.user, question.sent_s, new.study_uids)
+    if not fits or len(new.id) != ID_BYTES or not new.study_uids or new.is_ended:
+        raise PeerFault("Its question is malformed.")
+
+
+def _check_answers(answers: tuple[QuestionAnswer, ...]) -> None:
+    fit = all(_fits(each.text, each.user, each.at_s, each.reports) for each in answers)
+    if not fit or len(answers) > limits.MAX_QUESTION_ANSWERS:
+        raise PeerFault("Its answers to a question are malformed.")

@@ -1,0 +1,351 @@
+"""`Questions`: what users do with questions: send, list, open, answer, decline and withdraw."""
+
+import hashlib
+import secrets
+import unicodedata
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+
+import trio
+
+from meshpacs.common import limits
+from meshpacs.common.acting_user import acting_user
+from meshpacs.common.errors import LocalFault, Unavailable
+from meshpacs.common.ids import SECOND, NodeId
+from meshpacs.common.phrases import phrase
+from meshpacs.common.structs import Component, replace
+from meshpacs.common.workers import Worker
+from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, stripped_text, tag_of
+from meshpacs.features.questions import views
+from meshpacs.features.questions.arrivals import Arrivals
+from meshpacs.features.questions.exchange import ID_BYTES, QuestionExchange
+from meshpacs.features.questions.rules import QuestionRules
+from meshpacs.features.questions.store import QuestionStore, StoredQuestion
+from meshpacs.features.reports.reports import Reports
+from meshpacs.features.reports.views import ReportSource, ReportView
+from meshpacs.mesh.protocol.messages import Question, QuestionAnswer, QuestionRefusal, QuestionState
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.patients.identity import Patients
+from meshpacs.node.patients.person import study_uid_of
+from meshpacs.node.readers.grants import GRANT_S
+from meshpacs.query.merge import Match
+from meshpacs.query.query import Query
+
+REVIEW_S = 60.0
+"""Seconds until consents and corrections reach the questions. Erasures and restrictions do so at
+once, and the gate does not wait for either."""
+
+ACKNOWLEDGED_S = 2.0
+"""Seconds that a user waits for the other clinic, so that the result has the present state."""
+
+SHORTEST_ID = 6
+PAGE = 50
+
+SHOWN = tuple(
+    map(tag_of, ("PatientName", "PatientBirthDate", "PatientID", "StudyDate", "StudyDescription"))
+)
+
+
+class Questions(Component):
+    """Its methods take a question's id in hexadecimal, or its beginning, and raise `LocalFault`."""
+
+    _context: NodeContext
+    _store: QuestionStore
+    rules: QuestionRules
+    _exchange: QuestionExchange
+    _arrivals: Arrivals
+    _patients: Patients
+    _reports: Reports
+    _find_member: Callable[[str], NodeId]
+
+    def __post_init__(self) -> None:
+        self._review = Worker("questions", self.review, REVIEW_S, on_stop=self._store.file.close)
+        self.workers = self._review, self._exchange.worker, *self._arrivals.workers
+        self._context.events.erased.add(self.review_soon)
+        self._context.events.restricted.add(self.review_soon)
+
+    async def review_soon(self, _event: object = None) -> None:
+        self._review.wake()
+
+    async def review(self) -> None:
+        """Apply the decisions about studies to all questions."""
+        await self._reviewed([*self._store])
+
+    async def _reviewed(self, some: Sequence[StoredQuestion]) -> list[StoredQuestion]:
+        """Apply the decisions to these questions, and return those that remain."""
+
+        def outdated() -> list[bytes]:
+            return [each.id for each in some if self.rules.applied(each) is not each]
+
+        for question_id in await self._context.executor.read(outdated) if some else ():
+            await self._exchange.apply_decisions(question_id)
+        present = (self._store.by_id[each.id] for each in some)
+        return [each for each in present if each.state is not QuestionState.REMOVED]
+
+    # ------------------------------------------------------------ asking
+
+    def clinics(self) -> list[views.ClinicView]:
+        """The other clinics, each with the reason if it cannot receive a question."""
+        context = self._context
+        nodes = sorted(context.other_archives(), key=context.name_of)
+        return [views.ClinicView(each, context.name_of(each), self._unable(each)) for each in nodes]
+
+    def _unable(self, node: NodeId) -> str:
+        member, clinic = self._context.roster.members().get(node), self._context.name_of(node)
+        if member is None or member.retired:
+            return phrase("{clinic} is leaving the mesh, or has left it.", clinic=clinic)
+        if not member.answers:
+            return phrase("{clinic} has no archive.", clinic=clinic)
+        if member.is_before_0_4:
+            return _refusal(QuestionRefusal.UNSUPPORTED, clinic)
+        if self._exchange.is_blocked(node):
+            return phrase("This clinic has blocked {clinic}.", clinic=clinic)
+        return ""
+
+    async def send(
+        self,
+        to: str,
+        studies: tuple[str, ...],
+        text: str,
+        *,
+        urgent: bool = False,
+        consent: bool = False,
+        key: str = "",
+    ) -> views.QuestionView:
+        """Store a question durably, and deliver it. A repetition with its `key` adds none."""
+        context, peer, uids = self._context, self._find_member(to), tuple(dict.fromkeys(studies))
+        if unable := self._unable(peer):
+            raise LocalFault(unable, "Choose another clinic.")
+        if not (content := _checked(text)):
+            raise LocalFault("The question is empty.", "Write what you want to know.")
+        if not 0 < len(uids) <= limits.MAX_QUESTION_STUDIES:
+            raise LocalFault("A question needs 1 to {n} studies.").format(
+                n=limits.MAX_QUESTION_STUDIES
+            )
+        person, *others = [await self._patients.person_of(uid) for uid in uids]
+        if not all(person.has(each.study) for each in others):
+            raise LocalFault(
+                "These are studies of several patients.",
+                "Ask about each separately, or first confirm that they are the same patient.",
+            )
+        unique = context.node, peer, uids, content, urgent, key or secrets.token_hex()
+        question_id = hashlib.sha256(repr(unique).encode()).digest()[:ID_BYTES]
+        now_s, user = context.clock.wall_s(), _user()
+
+        def make() -> StoredQuestion:
+            asked = tuple(self.rules.check_grant(peer, uid) for uid in uids)
+            if (confined := self.rules.without_consent(uids)) and not consent:
+                raise LocalFault(
+                    "The patient's consent is not recorded.",
+                    "Confirm that the patient agrees to this question.",
+                )
+            return StoredQuestion(
+                Question(question_id, asked, content, urgent, user, now_s), peer, is_sent=True,
+                stored_s=now_s, state=QuestionState.WAITING, confined=confined,
+                consent_of=tuple(map(self.rules.patient_id, uids)) if consent else (),
+            )  # fmt: skip
+
+        return await self._told(await self._store.add(await context.executor.read(make)))
+
+    async def withdraw(self, question: str) -> views.QuestionView:
+        """End the grant of a sent question, and have the other clinic remove the question."""
+        if not (stored := await self._find(question)).is_sent:
+            raise LocalFault("Only its sender can withdraw a question.", "Decline it instead.")
+        return await self._told(await self._store.change(stored.id, StoredQuestion.withdrawn))
+
+    async def _told(self, stored: StoredQuestion) -> views.QuestionView:
+        with trio.move_on_after(ACKNOWLEDGED_S):
+            await self._exchange.contact(stored.peer).wait()
+        return await self.view(stored.id.hex())
+
+    # ------------------------------------------------------------ answering
+
+    async def open(self, question: str) -> views.QuestionView:
+        """Show a question to a user. Its sender sees that it was opened."""
+
+        def opened(old: StoredQuestion) -> StoredQuestion:
+            if old.is_sent or not old.is_new:
+                return replace(old, is_seen=True)
+            return replace(old, state=QuestionState.OPENED, is_told=False)
+
+        stored = await self._store.change((await self._find(question)).id, opened)
+        if not stored.is_told:
+            self._exchange.contact(stored.peer)
+        return await self._view(stored)
+
+    async def reports(self, question: str) -> list[ReportView]:
+        """The reports that answer a question, and those with which this clinic can answer it."""
+        stored, found = await self._find(question), list[ReportView]()
+        named = {uid for each in stored.answers for uid in each.reports}
+        for uid in stored.study_uids if named or not stored.is_sent else ():
+            with suppress(Unavailable):  # the study is not here yet, or its grant has ended
+                found += await self._reports.of_study(uid)
+        own = ReportSource.SIGNED, self._context.config.config.name
+        return [
+            each
+            for each in found
+            if each.uid in named or (not stored.is_sent and (each.source, each.clinic) == own)
+        ]
+
+    async def answer(
+        self, question: str, text: str = "", *, report: bool = False
+    ) -> views.QuestionView:
+        """Answer with a text, with the reports that this clinic has signed, or with both."""
+        uids = tuple(each.uid for each in await self.reports(question)) if report else ()
+        if report and not uids:
+            raise LocalFault(
+                "This clinic has signed no report on these studies.", "Write and sign one first."
+            )
+        if not (uids or _checked(text)):
+            raise LocalFault("The answer is empty.", "Write a text, or sign a report.")
+        newest = uids[-limits.MAX_QUESTION_STUDIES :]
+        return await self._reply(question, QuestionState.ANSWERED, text, newest)
+
+    async def decline(self, question: str, text: str = "") -> views.QuestionView:
+        """Decline a question, which ends its grant. `text` may say why."""
+        return await self._reply(question, QuestionState.DECLINED, text, ())
+
+    async def _reply(
+        self, question: str, state: QuestionState, text: str, reports: tuple[str, ...]
+    ) -> views.QuestionView:
+        now_s = self._context.clock.wall_s()
+        answer = QuestionAnswer(_checked(text), _user(), now_s, reports)
+
+        def replied(old: StoredQuestion) -> StoredQuestion:
+            if old.is_sent:
+                raise LocalFault("This clinic has sent the question.", "You can withdraw it.")
+            is_full = len(old.answers) >= limits.MAX_QUESTION_ANSWERS
+            if (
+                old.state is state
+                and old.answers
+                and replace(old.answers[-1], at_s=now_s) == answer
+            ):
+                return old  # a form that was sent twice
+            if is_full or not (old.is_open or old.state is state):
+                raise LocalFault("The question is closed.", "Ask the clinic to send a new one.")
+            return replace(old.advanced(state, (answer,), now_s), is_told=False)
+
+        return await self._told(await self._store.change((await self._find(question)).id, replied))
+
+    # ------------------------------------------------------------ showing
+
+    def are_offered(self) -> bool:
+        """Whether there are questions, or clinics to ask."""
+        return bool(self._store.by_id or self._context.other_archives())
+
+    def count(self) -> int:
+        """The questions that wait for an answer here, and those with an answer that is new."""
+        return sum(map(_needs_attention, self._store))
+
+    async def page(self, offset: int = 0) -> views.QuestionList:
+        """Some questions: first those that need attention, urgent ones ahead; then the newest."""
+
+        def rank(each: StoredQuestion) -> tuple[bool, bool, int]:
+            is_due = _needs_attention(each)
+            return not is_due, not (is_due and each.question.is_urgent), -each.stored_s
+
+        kept = sorted((e for e in self._store if e.state is not QuestionState.REMOVED), key=rank)
+        some = kept[max(offset, 0) :][:PAGE]
+        shown = [await self._view(each) for each in await self._reviewed(some)]
+        return views.QuestionList(tuple(shown), len(kept) - len(some) + len(shown))
+
+    async def view(self, question: str) -> views.QuestionView:
+        """A question, without opening it."""
+        return await self._view(await self._find(question))
+
+    async def _find(self, typed: str) -> StoredQuestion:
+        start = typed.strip().lower()
+        found = [each for each in self._store if each.id.hex().startswith(start)]
+        if len(start) < SHORTEST_ID or len(found := await self._reviewed(found)) != 1:
+            raise LocalFault(
+                "There is no such question.",
+                "It may have been withdrawn, or its study erased or restricted.",
+            )
+        return found[0]
+
+    async def _view(self, stored: StoredQuestion) -> views.QuestionView:
+        question, uids = stored.question, stored.study_uids
+        query = Query(Level.STUDY, ((STUDY_INSTANCE_UID, uids),), tuple(sorted(SHOWN)))
+        here = [*map(_study_view, (await self._patients.search(query, local_only=True)).matches)]
+        absent = (uid for uid in uids if all(each.study_uid != uid for each in here))
+        is_current = stored.is_open and not stored.is_expired(self._context.clock.wall_s())
+        return views.QuestionView(
+            id=stored.id.hex(),
+            direction="sent" if stored.is_sent else "received",
+            node=stored.peer,
+            clinic=self._context.name_of(stored.peer),
+            state="withdrawn" if stored.is_withdrawn else stored.state.name.lower(),
+            urgent=question.is_urgent,
+            text=_plain(question.text.decode(errors="replace")),
+            user=_plain(question.user),
+            sent_us=question.sent_s * SECOND,
+            studies=(*here, *map(views.AskedStudyView, absent)),
+            answers=tuple(map(_answer_view, stored.answers)),
+            is_new=stored.is_new,
+            is_fetching=is_current and bool(stored.unfetched),
+            granted_until_us=(stored.grant.since_s + GRANT_S) * SECOND * stored.gives_grant,
+            problem=self._problem(stored),
+        )
+
+    def _problem(self, stored: StoredQuestion) -> str:
+        clinic, failed = self._context.name_of(stored.peer), self._arrivals.failed
+        if (stored.is_open or not stored.is_told) and (unable := self._unable(stored.peer)):
+            return unable
+        if (refusal := self._exchange.refusals.get(stored.id)) and not stored.is_ended:
+            return _refusal(refusal, clinic)
+        if stored.state is QuestionState.WAITING and stored.is_open:
+            return phrase("It is delivered when both nodes are running.")
+        if not (stored.is_told or stored.is_open):
+            return phrase("{clinic} learns of this when both nodes are running.", clinic=clinic)
+        if stored.is_open and stored.is_expired(self._context.clock.wall_s()):
+            return phrase("The access to its studies has expired.")
+        return next((failed[uid][1] for uid in stored.unfetched if uid in failed), "")
+
+
+def _refusal(refusal: QuestionRefusal, clinic: str) -> str:
+    match refusal:
+        case QuestionRefusal.BLOCKED:
+            return phrase("{clinic} has blocked this clinic.", clinic=clinic)
+        case QuestionRefusal.TOO_MANY:
+            return phrase("{clinic} has too many questions of this clinic.", clinic=clinic)
+        case QuestionRefusal.ERASED:
+            return phrase("At {clinic}, a study counts as erased or restricted.", clinic=clinic)
+        case QuestionRefusal.UNSUPPORTED:
+            return phrase(
+                "{clinic} cannot receive questions until it updates meshpacs.", clinic=clinic
+            )
+        case _:
+            return phrase("{clinic} has lost this question, and gets no answer.", clinic=clinic)
+
+
+def _needs_attention(stored: StoredQuestion) -> bool:
+    return stored.is_new or (stored.is_open and not stored.is_sent)
+
+
+def _study_view(match: Match) -> views.AskedStudyView:
+    name, born, number, date, what = (stripped_text(match.record, tag) for tag in SHOWN)
+    return views.AskedStudyView(study_uid_of(match), name, born, number, date, what, is_here=True)
+
+
+def _answer_view(answer: QuestionAnswer) -> views.AnswerView:
+    text = _plain(answer.text.decode(errors="replace"))
+    return views.AnswerView(text, _plain(answer.user), answer.at_s * SECOND, answer.reports)
+
+
+def _user() -> str:
+    return acting_user().name[: limits.MAX_NAME_CHARACTERS]
+
+
+def _plain(text: str) -> str:
+    """A text with one kind of line end, and no control characters besides tabs."""
+    lines = "\n".join(text.splitlines())
+    kept = (c for c in lines if c in "\n\t" or unicodedata.category(c) not in ("Cc", "Cs"))
+    return "".join(kept).strip()
+
+
+def _checked(text: str) -> bytes:
+    if len(text := _plain(text)) > limits.MAX_QUESTION_CHARACTERS:
+        raise LocalFault("The text has more than {n} characters.", "Shorten it.").format(
+            n=limits.MAX_QUESTION_CHARACTERS
+        )
+    return text.encode()

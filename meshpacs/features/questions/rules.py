@@ -1,0 +1,96 @@
+"""`QuestionRules`: which studies a question may open, and which decisions end it (PROTOCOL 18)."""
+
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import NodeId
+from meshpacs.common.structs import Component, replace
+from meshpacs.features.questions.store import StoredQuestion
+from meshpacs.mesh.protocol.messages import AskedStudy, Question
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.ownership.owners import Ownership
+from meshpacs.node.readers.access import ReadAccess
+from meshpacs.node.restrictions.recipients import No, Recipients
+from meshpacs.node.signed_notes.store import NoteStore
+
+
+class QuestionRules(Component):
+    """Its methods are for worker threads."""
+
+    _context: NodeContext
+    _access: ReadAccess
+    _ownership: Ownership
+    _recipients: Recipients
+    _notes: NoteStore
+
+    def check_study(self, study_uid: str) -> AskedStudy:
+        """A study as a question names it. Raises `LocalFault` if it may go to no clinic."""
+        context, studies = self._context, self._recipients.studies
+        if study_uid in studies(No.RESTRICTED, No.RESTRICTED_ELSEWHERE):
+            raise LocalFault("The patient is restricted.", "A question cannot open these studies.")
+        if study_uid in studies(No.UNRELEASED):
+            raise LocalFault(
+                "The study was migrated from another PACS, and is not released.",
+                "First: `meshpacs migrate --release-study {uid}`.",
+            ).format(uid=study_uid)
+        if study_uid in studies(No.CONFINED):
+            raise self._not_ours(self._access.owners(study_uid) - {context.node})
+        parts = self._ownership.origins(study_uid)
+        is_here = parts and not context.archive.absent_studies([study_uid])
+        if not (is_here and self._access.may_read(context.node, study_uid)):
+            raise LocalFault(
+                "The study {uid} is not in this clinic's archive.", "Open or fetch it first."
+            ).format(uid=study_uid)
+        origin = max(parts, key=lambda each: (self._ownership.is_ours(each), len(parts[each])))
+        erasure = self._notes.erased(study_uid, origin)
+        return AskedStudy(study_uid, origin, erasure.version if erasure else 0)
+
+    def check_grant(self, reader: NodeId, study_uid: str) -> AskedStudy:
+        """Like `check_study`, and also raises if another owner keeps the study from `reader`."""
+        asked = self.check_study(study_uid)
+        if others := self._access.limiting_owners(reader, study_uid) - {self._context.node}:
+            raise self._not_ours(others)
+        return asked
+
+    def _not_ours(self, owners: set[NodeId]) -> LocalFault:
+        return LocalFault(
+            "The study has images of {names}, which this clinic may not pass on.",
+            "Leave it out, or ask that clinic to send it.",
+        ).format(names=", ".join(sorted(map(self._context.name_of, owners))))
+
+    def without_consent(self, study_uids: tuple[str, ...]) -> tuple[str, ...]:
+        return tuple(filter(self._recipients.studies(No.NO_CONSENT).__contains__, study_uids))
+
+    def patient_id(self, study_uid: str) -> str:
+        """The Patient IDs in a study, as one text; empty if the study is not here."""
+        patients = self._context.archive.indexed_patients([study_uid])
+        return "".join(sorted({f"{each.patient_id}\n" for each in patients}))
+
+    def is_erased(self, question: Question, *, or_restricted: bool) -> bool:
+        """Whether the owner of one of its studies has erased that since the question was sent."""
+        for each in question.studies:
+            erasure = self._notes.erased(each.study_uid, each.origin, restricted=or_restricted)
+            if erasure and erasure.withdraws(each.erased_version + 1):
+                return True
+        return False
+
+    def applied(self, stored: StoredQuestion) -> StoredQuestion:
+        """A question as it must be after the present decisions about its studies."""
+        if self.is_erased(stored.question, or_restricted=not stored.is_sent):
+            return stored.removed()
+        if not stored.is_sent or not stored.study_uids:
+            return stored
+        restricted, uids = self._recipients.studies(No.RESTRICTED), stored.study_uids
+        confined = self.without_consent(uids)
+        agreed = dict(zip(uids, stored.consent_of, strict=False))
+        # Opt-in was chosen afterwards, or the study has turned out to be another patient's.
+        lacks_consent = any(self.patient_id(uid) != agreed.get(uid) for uid in confined)
+        if not stored.is_withdrawn and (
+            (lacks_consent and (agreed or stored.is_open))
+            or any(uid in restricted for uid in uids)
+            or self.is_erased(stored.question, or_restricted=True)
+        ):
+            return stored.withdrawn()
+        absent = self._context.archive.absent_studies(stored.confined)  # absence is no consent
+        confined = tuple(uid for uid in uids if uid in confined or uid in absent)
+        if confined != stored.confined:
+            return replace(stored, confined=confined, is_told=False)
+        return stored

@@ -1,0 +1,29 @@
+"""Adds questions to colleagues to a node."""
+
+from meshpacs.features.questions.arrivals import Arrivals
+from meshpacs.features.questions.exchange import QuestionExchange
+from meshpacs.features.questions.questions import Questions
+from meshpacs.features.questions.rules import QuestionRules
+from meshpacs.features.questions.store import QuestionStore
+from meshpacs.features.reports.reports import Reports
+from meshpacs.mesh.signed_notes.study_notes import WITHDRAWALS
+from meshpacs.node.service import NodeService
+
+
+def set_up(node: NodeService, reports: Reports) -> Questions:
+    context = node.context
+    store = QuestionStore(context, node.access.grants, node.audit)
+    rules = QuestionRules(context, node.access, node.ownership, node.recipients, node.stores.notes)
+    arrivals = Arrivals(context, store, node.fetcher, node.audit, node.notifier.send)
+    exchange = QuestionExchange(
+        context, store, rules, node.confined, reports.submissions, arrivals.wake
+    )
+    questions = Questions(
+        context, store, rules, exchange, arrivals, node.patients, reports,
+        node.membership.find_member,
+    )  # fmt: skip
+    node.copies.pinned.append(arrivals.kept)
+    node.note_exchange.on_new(WITHDRAWALS, questions.review_soon)
+    node.before_serving(exchange.start)
+    node.add_workers(*questions.workers)
+    return questions

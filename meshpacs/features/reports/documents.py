@@ -1,0 +1,263 @@
+"""Writes a report as a Basic Text SR (PS3.3 A.35.1) or Encapsulated PDF, and reads reports."""
+
+import re
+import unicodedata
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta, timezone
+from typing import Any
+
+import msgspec
+
+from meshpacs.archive.index.reports import REPORT_TITLES
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import SECOND, Micros
+from meshpacs.common.instances import InstanceEntry
+from meshpacs.common.limits import MAX_KEY_IMAGES, MAX_REPORT_CHARACTERS
+from meshpacs.dataset.dates import DAY_US, parse_dt
+from meshpacs.dataset.person_names import person_name
+from meshpacs.dataset.uids import ENCAPSULATED_PDF, uid_from
+from meshpacs.features.attachments import instances
+from meshpacs.features.reports.views import KeyImages, ReportSource, ReportStatus, ReportView
+from meshpacs.json_xml.json_reader import Json
+from meshpacs.json_xml.keywords import attributes, items_in, text_in
+
+BASIC_TEXT_SR = "1.2.840.10008.5.1.4.1.1.88.11"
+
+TITLE = REPORT_TITLES[0], "LN", "Diagnostic Imaging Report"
+FINDINGS = "121070", "DCM", "Findings"
+ADDENDUM = "121078", "DCM", "Addendum"
+FINDING = "121071", "DCM", "Finding"
+KEY_IMAGES = "121180", "DCM", "Key Images"
+ILLUSTRATION = "121080", "DCM", "Best illustration of finding"
+OBSERVER = "121008", "DCM", "Person Observer Name"
+
+MODELS = {ReportSource.SIGNED: "meshpacs editor", ReportSource.RECEIVED: "meshpacs interface"}
+"""Manufacturer's Model Name, by which a report's source is known."""
+
+DESCRIPTIONS = {
+    ReportStatus.PRELIMINARY: "Preliminary report",
+    ReportStatus.FINAL: "Report",
+    ReportStatus.CORRECTED: "Corrected report",
+}
+
+_NO_TEXT = re.compile("[\0-\x09\x0b-\x1f\x7f-\x9f\ud800-\udfff]")
+
+
+def check_size(text: str, key_images: KeyImages) -> None:
+    """Raise `LocalFault` if a report or draft is beyond the limits."""
+    if len(text) > MAX_REPORT_CHARACTERS or len(key_images) > MAX_KEY_IMAGES:
+        raise LocalFault(
+            "A report can have {characters} characters and {n} key images.",
+            "Shorten it, and put the rest into an addendum.",
+        ).format(characters=MAX_REPORT_CHARACTERS, n=MAX_KEY_IMAGES)
+    if not all(len(uid) <= 64 and 0 <= frame < 2**31 for uid, frame in key_images):
+        raise unknown_key_image()
+
+
+def unknown_key_image() -> LocalFault:
+    return LocalFault("A key image is no image of this study.", "Remove it from the report.")
+
+
+def report_text(typed: str) -> str:
+    """A text with line feeds as its only control characters. Raises `LocalFault` if it is empty."""
+    lines = unicodedata.normalize("NFC", typed).splitlines()
+    if not (text := _NO_TEXT.sub(" ", "\n".join(lines)).strip()):
+        raise LocalFault("The report has no text.")
+    return text
+
+
+# ---------------------------------------------------------------- writing
+
+
+def report_file(
+    report: ReportView, pdf: bytes, study: Json, entries: Mapping[str, InstanceEntry], number: int
+) -> list[bytes]:
+    """The pieces of the file of a study's report with this `number`.
+
+    `study` has the attributes of patient and study, and `entries` its instances. References to
+    others are left out: they were erased after the report was signed.
+    """
+    at = datetime.fromtimestamp(report.signed_us / SECOND, UTC).astimezone()
+    moment, is_final = f"{at:%Y%m%d%H%M%S.%f%z}", report.status is not ReportStatus.PRELIMINARY
+    is_addendum = bool(report.predecessor) and report.source is ReportSource.SIGNED
+    name, content = _person(report.signer), []
+    if name:
+        content.append(_item("PNAME", OBSERVER, "HAS OBS CONTEXT", PersonName=name))
+    own = attributes(
+        SOPInstanceUID=report.uid,
+        SeriesInstanceUID=uid_from(report.uid),
+        InstanceNumber=number,
+        ManufacturerModelName=MODELS[report.source],
+        InstitutionName=instances.plain(report.clinic),
+        ConceptNameCodeSequence=_code(TITLE),
+        VerificationFlag="VERIFIED" if is_final and (name or pdf) else "UNVERIFIED",
+    )
+    if before := entries.get(report.predecessor):
+        own |= attributes(PredecessorDocumentsSequence=_references(report.study_uid, [before]))
+    if pdf:
+        own |= attributes(AcquisitionDateTime=moment)
+    else:
+        text = _item("TEXT", FINDING, TextValue=report.text.replace("\n", "\r\n"))
+        content.append(_section(ADDENDUM if is_addendum else FINDINGS, [text]))
+        own |= _document_state(report, moment, is_final=is_final)
+    if images := [(entries[uid], frame) for uid, frame in report.key_images if uid in entries]:
+        marked = [_item("IMAGE", ILLUSTRATION, ReferencedSOPSequence=_sop(*e)) for e in images]
+        content.append(_section(KEY_IMAGES, marked))
+        evidence = _references(report.study_uid, {entry for entry, _ in images})
+        own |= attributes(CurrentRequestedProcedureEvidenceSequence=evidence)
+    if content:
+        own |= attributes(
+            ValueType="CONTAINER", ContinuityOfContent="SEPARATE", ContentSequence=content
+        )
+    title = "Addendum" if is_addendum else DESCRIPTIONS[report.status]
+    attachment = instances.Attachment(title, study, at, own)
+    if pdf:
+        return instances.pdf_file(attachment, pdf)
+    return instances.structured_file(attachment, BASIC_TEXT_SR)
+
+
+def _document_state(report: ReportView, moment: str, *, is_final: bool) -> dict[str, Any]:
+    state = attributes(
+        ObservationDateTime=moment,
+        PreliminaryFlag="FINAL" if is_final else "PRELIMINARY",
+        CompletionFlag="COMPLETE" if is_final else "PARTIAL",
+        ReferencedPerformedProcedureStepSequence=[],
+        PerformedProcedureCodeSequence=[],
+    )
+    if not (is_final and (name := _person(report.signer))):
+        return state
+    observer = attributes(
+        VerifyingObserverName=name,
+        VerifyingOrganization=instances.plain(report.clinic),
+        VerificationDateTime=moment,
+        VerifyingObserverIdentificationCodeSequence=[],
+    )
+    return state | attributes(VerifyingObserverSequence=observer)
+
+
+def _person(name: str) -> dict[str, str]:
+    """A PN value. A typed name stays one component, as its parts cannot be told apart."""
+    parts = instances.plain(name.replace("=", " ")).split("^")[:5]
+    return {"Alphabetic": "^".join(parts)} if any(parts) else {}
+
+
+def _code(code: tuple[str, str, str]) -> Json:
+    return attributes(CodeValue=code[0], CodingSchemeDesignator=code[1], CodeMeaning=code[2])
+
+
+def _item(kind: str, name: tuple[str, str, str], to: str = "CONTAINS", **values: object) -> Json:
+    return attributes(
+        RelationshipType=to, ValueType=kind, ConceptNameCodeSequence=_code(name), **values
+    )
+
+
+def _section(name: tuple[str, str, str], items: list[Json]) -> Json:
+    return _item("CONTAINER", name, ContinuityOfContent="SEPARATE", ContentSequence=items)
+
+
+def _sop(entry: InstanceEntry, frame: int = 0) -> Json:
+    sop = attributes(ReferencedSOPClassUID=entry.sop_class, ReferencedSOPInstanceUID=entry.sop_uid)
+    return sop | attributes(ReferencedFrameNumber=frame) if frame else sop
+
+
+def _references(study_uid: str, entries: Iterable[InstanceEntry]) -> Json:
+    """A Hierarchical SOP Instance Reference (PS3.3 table C.17-3)."""
+    sops: dict[str, list[Json]] = {}
+    for entry in sorted(entries):
+        sops.setdefault(entry.series_uid, []).append(_sop(entry))
+    series = [attributes(SeriesInstanceUID=uid, ReferencedSOPSequence=sops[uid]) for uid in sops]
+    return attributes(StudyInstanceUID=study_uid, ReferencedSeriesSequence=series)
+
+
+# ---------------------------------------------------------------- reading
+
+
+def read_reports(metadata: Iterable[bytes]) -> list[ReportView]:
+    """The reports among instances in DICOM JSON, in the order in which they were stored.
+
+    Those of other programs come first, by their time.
+    """
+    found = []
+    for document in map(msgspec.json.decode, metadata):
+        if _name(document) in REPORT_TITLES:
+            report = _read(document)
+            is_numbered = report.source is not ReportSource.OTHER
+            number = _number(document, "InstanceNumber") if is_numbered else 0
+            found.append((number, report.signed_us, report.uid, report))
+    return [report for *_, report in sorted(found)]
+
+
+def _read(document: Json) -> ReportView:
+    content = [*_content(document)]
+    names = [
+        text_in(each, "VerifyingObserverName")
+        for each in items_in(document, "VerifyingObserverSequence")
+    ] + [text_in(each, "PersonName") for each in content if _name(each) == OBSERVER[0]]
+    before = items_in(
+        document,
+        "PredecessorDocumentsSequence",
+        "ReferencedSeriesSequence",
+        "ReferencedSOPSequence",
+    )
+    model = text_in(document, "ManufacturerModelName")
+    return ReportView(
+        uid=text_in(document, "SOPInstanceUID"),
+        study_uid=text_in(document, "StudyInstanceUID"),
+        text="\n".join(line for e in content for line in text_in(e, "TextValue").splitlines()),
+        signer=person_name(next(filter(None, names), "")),
+        clinic=text_in(document, "InstitutionName"),
+        signed_us=_signed_us(document),
+        key_images=tuple(
+            (text_in(sop, "ReferencedSOPInstanceUID"), _number(sop, "ReferencedFrameNumber"))
+            for each in content
+            if text_in(each, "ValueType") == "IMAGE"
+            for sop in items_in(each, "ReferencedSOPSequence")
+        ),
+        predecessor=text_in(before[-1], "ReferencedSOPInstanceUID") if before else "",
+        status=_status(document),
+        source=next((each for each in MODELS if MODELS[each] == model), ReportSource.OTHER),
+        is_pdf=text_in(document, "SOPClassUID") == ENCAPSULATED_PDF,
+        series_uid=text_in(document, "SeriesInstanceUID"),
+    )
+
+
+def _status(document: Json) -> ReportStatus:
+    if text_in(document, "Modality") == "SR":
+        is_final = text_in(document, "CompletionFlag") == "COMPLETE"
+    else:
+        is_final = text_in(document, "VerificationFlag") != "UNVERIFIED"
+    if text_in(document, "SeriesDescription") == DESCRIPTIONS[ReportStatus.CORRECTED]:
+        return ReportStatus.CORRECTED
+    return ReportStatus.FINAL if is_final else ReportStatus.PRELIMINARY
+
+
+def _signed_us(document: Json) -> Micros:
+    """A report's time; 0 if it has none. One without an offset is local time."""
+    period = parse_dt(
+        text_in(document, "ObservationDateTime")
+        or text_in(document, "AcquisitionDateTime")
+        or text_in(document, "ContentDate") + text_in(document, "ContentTime")
+    )
+    if period is not None:
+        offset = period.offset_us
+        zone = None if offset is None else timezone(timedelta(microseconds=offset))
+        with suppress(ValueError, OverflowError, OSError):
+            at = datetime(1, 1, 1, tzinfo=zone) + timedelta(microseconds=period.first_us - DAY_US)
+            return max(0, round(at.timestamp() * SECOND))
+    return 0
+
+
+def _content(item: Json) -> Iterator[Json]:
+    for child in items_in(item, "ContentSequence"):
+        yield child
+        yield from _content(child)
+
+
+def _name(item: Json) -> str:
+    return "".join(text_in(e, "CodeValue") for e in items_in(item, "ConceptNameCodeSequence"))
+
+
+def _number(item: Json, keyword: str) -> int:
+    text = text_in(item, keyword)[:12]
+    return int(text) if text.isdecimal() else 0

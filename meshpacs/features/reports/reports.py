@@ -1,0 +1,231 @@
+"""`Reports`: lists, drafts, signs and receives the reports of a study."""
+
+from collections.abc import Sequence
+from datetime import datetime
+from hashlib import sha256
+
+import trio
+
+from meshpacs.archive.index.reports import REPORT_MODALITIES
+from meshpacs.common.acting_user import acting_user
+from meshpacs.common.clock import wall_us
+from meshpacs.common.errors import LocalFault, Unavailable
+from meshpacs.common.ids import SECOND, NodeId
+from meshpacs.common.structs import Component, replace
+from meshpacs.dataset.attributes import (
+    SERIES_INSTANCE_UID,
+    STUDY_INSTANCE_UID,
+    Level,
+    first_text,
+    tag_of,
+)
+from meshpacs.dataset.uids import uid_from
+from meshpacs.features.attachments.attachments import Attachments, is_pdf_file
+from meshpacs.features.reports.documents import (
+    check_size,
+    read_reports,
+    report_text,
+    unknown_key_image,
+)
+from meshpacs.features.reports.store import StudyOrigin
+from meshpacs.features.reports.submission import SIGNED, Submissions
+from meshpacs.features.reports.views import (
+    DraftView,
+    KeyImages,
+    ReportSource,
+    ReportStatus,
+    ReportView,
+)
+from meshpacs.node.audit.audit_log import AuditLog
+from meshpacs.node.audit.messages import Event
+from meshpacs.node.outgoing.gate import Gate, LocalUser, Withheld
+from meshpacs.node.outgoing.retrievals import Retrievals
+from meshpacs.node.ownership.owners import Ownership
+from meshpacs.node.search.finder import Finder
+from meshpacs.query.delivery import is_uid
+from meshpacs.query.query import Query
+
+MODALITY = tag_of("Modality")
+
+NOTES = frozenset({"PR", "KO"})
+"""Modalities of instances that only refer to others."""
+
+NO_IMAGES = NOTES.union(REPORT_MODALITIES)
+
+DELIVERY_S = 3.0
+"""Seconds that a signer waits for the study's owner. Then the report waits by itself."""
+
+
+class Reports(Component):
+    _finder: Finder
+    submissions: Submissions
+    _ownership: Ownership
+    _gate: Gate
+    _retrievals: Retrievals
+    _attachments: Attachments
+    _audit: AuditLog
+
+    def __post_init__(self) -> None:
+        self._context = self._finder.context
+        self.store, self._archived = self.submissions.store, self.submissions.archived
+        self._signing = trio.Lock()
+
+    # ------------------------------------------------------------ reading
+
+    async def stored(self, study_uid: str) -> list[ReportView]:
+        """A study's reports in this archive, the oldest first. Nothing is audited."""
+        return await self._archived.of_study(study_uid)
+
+    async def of_study(self, study_uid: str) -> list[ReportView]:
+        """A study's reports at the clinics that answer, and then the undelivered ones.
+
+        Raises:
+            Withheld: no clinic shows the study, and this one has written nothing about it.
+        """
+        if not is_uid(study_uid):
+            raise LocalFault("This is no Study Instance UID.", "Copy one from a search.")
+        waiting, found = await self.store.signed(study_uid), []
+        has_written = bool(await self.store.origins(study_uid))
+        try:
+            found = await self._in_mesh(study_uid)
+        except Withheld:
+            if not has_written:
+                raise
+        known = {each.uid for each in found}
+        return found + [self.submissions.view(e) for e in waiting if e.report.uid not in known]
+
+    async def _in_mesh(self, study_uid: str) -> list[ReportView]:
+        query = Query(Level.SERIES, ((STUDY_INSTANCE_UID, (study_uid,)),), (MODALITY,))
+        if not (found := (await self._finder.find_quickly(query)).matches):
+            raise Withheld
+        series = [e for e in found if first_text(e.record, MODALITY) in REPORT_MODALITIES]
+        if all(self._context.node in each.holders for each in series):
+            await self._gate.open(LocalUser(), study_uid, Event.OPENED if series else None)
+            return await self.stored(study_uid)
+        uids = frozenset(first_text(each.record, SERIES_INSTANCE_UID) for each in series)
+        metadata = await self._retrievals.find_metadata(study_uid, series=uids)
+        return await trio.to_thread.run_sync(read_reports, metadata.documents())
+
+    # ------------------------------------------------------------ writing
+
+    async def save_draft(self, draft: DraftView) -> DraftView:
+        """Store a draft durably; see `ReportStore.save`. Only a first one needs the study."""
+        check_size(draft.text, draft.key_images)
+        known = await self.store.origins(draft.study_uid)
+        origin = known[0] if known else await self._origin(draft.study_uid)
+        return await self.store.save(draft, origin)
+
+    async def discard(self, study_uid: str, name: str) -> None:
+        """Remove a draft, or a signed report that the study's owner has not accepted."""
+        refused = [e.report.uid for e in await self.store.signed(study_uid) if e.report.refusal]
+        names = [*refused, *(each.id for each in await self.store.drafts(study_uid))]
+        if name not in names or not await self.store.remove(study_uid, name):
+            raise LocalFault("The study has no such draft or refused report.")
+        self._audit.note(Event.CHANGED, study_uid, detail="discarded a draft or refused report")
+
+    async def sign(
+        self,
+        study_uid: str,
+        text: str,
+        *,
+        signer: str,
+        key: str = "",
+        key_images: KeyImages = (),
+        seen: Sequence[str] | None = None,
+    ) -> ReportView:
+        """Sign a report, or an addendum if the study has one. It is durable when this returns.
+
+        The same content, signer and `key` give the same report again. `seen` are the UIDs of the
+        reports that the signer knows.
+
+        Raises:
+            MeshError: nothing was signed.
+        """
+        context, text, key_images = self._context, report_text(text), (*dict.fromkeys(key_images),)
+        check_size(text, key_images)
+        uid = uid_from(ascii((context.node, study_uid, key, signer, text, key_images)))
+        async with self._signing:
+            earlier = {each.uid: each for each in await self.of_study(study_uid)}
+            if uid in earlier:
+                return earlier[uid]
+            if seen is not None and earlier.keys() - {*seen}:
+                raise LocalFault(
+                    "The study has got another report meanwhile.", "Read it, and then sign again."
+                )
+            origin = await self._origin(study_uid)
+            entries = await context.executor.read(self._archived.entries, study_uid)
+            if any(e not in entries or entries[e].modality in NO_IMAGES for e, _ in key_images):
+                raise unknown_key_image()
+            final = [e.uid for e in earlier.values() if e.status is not ReportStatus.PRELIMINARY]
+            report = ReportView(
+                uid, study_uid, text, signer, context.config.config.name, wall_us(), key_images,
+                final[-1] if final else "",
+            )  # fmt: skip
+            if is_ours := self._ownership.is_ours(origin.origin):
+                await self._archived.add(report)
+            elif self._ownership.has_left(self._ownership.owner_of(origin.origin)):
+                raise LocalFault(
+                    "The clinic that owns this study has left the mesh.",
+                    "A clinic must take its studies over first.",
+                )
+            else:
+                await self.store.sign(report, acting_user().name, origin)
+        self._audit.note(Event.IMPORTED, study_uid, detail=SIGNED)
+        return await (self._archived.get(study_uid, uid) if is_ours else self._submitted(report))
+
+    async def _submitted(self, report: ReportView) -> ReportView:
+        with trio.move_on_after(DELIVERY_S):
+            await self.submissions.worker.catch_up()
+        for each in await self.store.signed(report.study_uid):
+            if each.report.uid == report.uid:
+                return self.submissions.view(each)
+        return replace(report, series_uid=uid_from(report.uid))
+
+    async def receive(
+        self,
+        study_uid: str,
+        key: str,
+        content: str | bytes,
+        *,
+        status: ReportStatus = ReportStatus.FINAL,
+        signer: str = "",
+        signed_at: datetime | None = None,
+    ) -> ReportView:
+        """Store a text or PDF document of practice software as a report, durably.
+
+        The same `key`, content and status give the same report again.
+
+        Raises:
+            LocalFault: the content cannot be used, or the study is not this clinic's.
+        """
+        text, pdf = (report_text(content), b"") if isinstance(content, str) else ("", content)
+        check_size(text, ())
+        if not text and not is_pdf_file(pdf):
+            raise LocalFault("The report is no PDF document.")
+        uid = uid_from(ascii((study_uid, key, status.value, text, sha256(pdf).hexdigest())))
+        at_us = round(signed_at.timestamp() * SECOND) if signed_at else wall_us()
+        report = ReportView(
+            uid, study_uid, text, signer, self._context.config.config.name, at_us,
+            status=status, source=ReportSource.RECEIVED,
+        )  # fmt: skip
+        if await self._archived.add(report, pdf):
+            self._audit.note(Event.IMPORTED, study_uid, detail="received a report")
+        return await self._archived.get(study_uid, uid)
+
+    async def _origin(self, study_uid: str) -> StudyOrigin:
+        """The origin with the most images: an attachment or a measurement does not make one."""
+        await self._gate.check_reader(LocalUser(), study_uid)
+        await self._attachments.learn_owners(study_uid)
+        origins = await self._context.executor.read(self._ownership.origins, study_uid)
+        if not origins:
+            raise Unavailable("No clinic that has the study answers.", "Try again later.")
+
+        def rank(node: NodeId) -> tuple[int, bool, NodeId]:
+            images = sum(each.modality not in {*NO_IMAGES, "XC"} for each in origins[node])
+            return images, self._ownership.is_ours(node), node
+
+        origin = max(origins, key=rank)
+        restricting = self._ownership.restricting(study_uid) - {self._ownership.owner_of(origin)}
+        if not rank(origin)[0] and (restricting or {e.modality for e in origins[origin]} <= NOTES):
+            raise Withheld  # the images are erased or restricted, and only additions are left
+        return StudyOrigin(study_uid, origin, self.submissions.erased_version(study_uid, origin))

@@ -1,0 +1,22 @@
+"""The admin API's routes for reports. Signing needs a user, so `web/` has that route."""
+
+from meshpacs.features.reports.reports import Reports
+from meshpacs.node.core.routes import Routes
+
+ROUTES = Routes()
+
+ROUTES.call("POST /v1/reports", "reports", Reports.of_study, "reports")
+
+
+@ROUTES.add("GET /v1/reports/open")
+async def _open_reports(reports: Reports) -> object:
+    """Drafts, and signed reports that the study's owner has not stored."""
+    waiting = [*map(reports.submissions.view, await reports.store.signed())]
+    return {"drafts": await reports.store.drafts(), "undelivered": waiting}
+
+
+@ROUTES.add("POST /v1/reports/discard")
+async def _discard(reports: Reports, *, study_uid: str, text_id: str) -> object:
+    """`text_id` is the `id` of a draft, or the `uid` of a refused report."""
+    await reports.discard(study_uid, text_id)
+    return {"discarded": text_id}

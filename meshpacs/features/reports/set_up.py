@@ -1,0 +1,21 @@
+"""Adds reports to a node."""
+
+from meshpacs.features.attachments.attachments import Attachments
+from meshpacs.features.reports.archived import ArchivedReports
+from meshpacs.features.reports.reports import Reports
+from meshpacs.features.reports.store import ReportStore
+from meshpacs.features.reports.submission import Submissions
+from meshpacs.node.core.checks import Report
+from meshpacs.node.service import NodeService
+
+
+def set_up(node: NodeService, attachments: Attachments) -> Reports:
+    context, ownership, gate, retrievals = node.context, node.ownership, node.gate, node.retrievals
+    archived = ArchivedReports(context, gate, ownership, attachments)
+    submissions = Submissions(
+        context, ReportStore(context.home.reports), archived, node.note_exchange, ownership,
+        node.access, gate, retrievals, node.audit,
+    )  # fmt: skip
+    node.add_workers(submissions.worker)
+    context.checks.add(Report.HEALTH, submissions.problems, before=node.opt_outs.problems)
+    return Reports(node.finder, submissions, ownership, gate, retrievals, attachments, node.audit)

@@ -1,0 +1,144 @@
+"""`Cohorts`: which studies of this clinic may be counted or released, and whose they are."""
+
+import hmac
+from collections.abc import Collection, Iterable, Iterator
+from itertools import islice
+
+from meshpacs.common.ids import NodeId
+from meshpacs.common.patient_id import PatientId
+from meshpacs.common.structs import Component
+from meshpacs.dataset.person_names import fold_name
+from meshpacs.features.research.collections.state import Original
+from meshpacs.features.research.reviews.reviews import Subject
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.ownership.owners import Ownership
+from meshpacs.node.patients.linked_patients import PatientLinks
+from meshpacs.node.patients.person import patient_in
+from meshpacs.node.patients.views import StudyPatient
+from meshpacs.node.restrictions.opt_outs import OptOuts
+from meshpacs.node.restrictions.recipients import Recipients
+from meshpacs.node.signed_notes.store import NoteStore
+
+STUDIES_AT_ONCE = 500
+
+
+def keyed(key: bytes, text: str) -> bytes:
+    return hmac.digest(key, b"meshpacs/original/1\0" + text.encode(), "sha256")[:16]
+
+
+def _identity(patient: StudyPatient, issuer: str) -> PatientId:
+    """Two people can have one Patient ID, so the birth date counts too, or else the name."""
+    if not patient.number:
+        return PatientId(patient.study_uid, "")
+    which = patient.birth_date or fold_name(patient.patient_name)
+    return PatientId(f"{patient.number}|{which}", patient.issuer or issuer)
+
+
+class Cohorts(Component):
+    """Selects the studies of cohorts. Its methods are for worker threads."""
+
+    _context: NodeContext
+    _ownership: Ownership
+    _notes: NoteStore
+    _links: PatientLinks
+    recipients: Recipients
+    opt_outs: OptOuts
+
+    def state(self) -> object:
+        """A value that changes whenever an offer may have to end. For any thread."""
+        return self._context.archive.transactions, len(self._notes.table.notes), self._links.all()
+
+    def eligible(self, study_uids: Iterable[str]) -> dict[str, StudyPatient]:
+        """The given studies that this clinic owns and may release, with their patients."""
+        excluded, notes, owners = self.recipients.kept_from_research(), self._notes, self._ownership
+        found = self._context.archive.study_patients(u for u in study_uids if u not in excluded)
+        return {
+            uid: patient_in(study.records[0])
+            for uid, study in found.items()
+            if len(study.records) == 1  # else it has images of two patients
+            and (study.received or (any(map(owners.is_ours, study.origins)) and owners.owns(uid)))
+            and not (len(notes.table.notes) and notes.table.notes.restrictions(notes.digest(uid)))
+        }
+
+    def owners(self, study_uid: str) -> set[NodeId]:
+        return set(self._ownership.parts(study_uid))
+
+    def matching(self, text: str) -> dict[str, StudyPatient]:
+        """The eligible studies that match."""
+        return self.eligible(sorted(self._context.archive.text.studies(text)))
+
+    def count(self, text: str, words: Collection[str], rare: Collection[str]) -> int:
+        """The number of patients with an eligible study that matches.
+
+        The `rare` words match nowhere, and the other `words` in no study that has them in a
+        person's name. A name must not affect other studies: the count would show that it is here.
+        """
+        return sum(1 for _ in self._patients(self._context.archive.text.studies(text, rare, words)))
+
+    def has_patients(self, word: str, fewest: int) -> bool:
+        """Whether the `count` of a folded word is at least `fewest`."""
+        patients = self._patients(self._context.archive.text.studies(f'"{word}"', (), [word]))
+        return len([*islice(patients, max(fewest, 0))]) >= fewest
+
+    def _patients(self, study_uids: Iterable[str]) -> Iterator[PatientId]:
+        """Each patient of the eligible studies once, also one with linked Patient IDs."""
+        seen, uids = set[PatientId](), iter(sorted(study_uids))
+        while batch := [*islice(uids, STUDIES_AT_ONCE)]:
+            for patient in self.eligible(batch).values():
+                if (identity := self.identity(patient)) not in seen:
+                    seen.update((identity, *self.linked(patient)))
+                    yield identity
+
+    def identity(self, patient: StudyPatient) -> PatientId:
+        """The identity from which a patient's pseudonym and date shift derive."""
+        context = self._context
+        return _identity(patient, context.config.config.issuer or context.node.hex())
+
+    def linked(self, patient: StudyPatient) -> list[PatientId]:
+        """The identities of a patient's linked Patient IDs. Links of 0.2.0 name only the IDs."""
+        issuer = patient.issuer or self._context.config.config.issuer
+        own = StudyPatient(
+            patient.number, issuer, patient.patient_name, patient.birth_date, patient.study_uid
+        )
+        return [
+            self.identity(
+                other
+                if isinstance(other, StudyPatient)
+                else StudyPatient(other.number, other.issuer, own.patient_name, own.birth_date)
+            )
+            for _, other in self._links.links_of(own)
+        ]
+
+    def subjects(self, study_uids: Iterable[str]) -> list[Subject]:
+        """The eligible studies, without series of which another clinic owns a part."""
+        subjects = []
+        for uid, patient in self.eligible(study_uids).items():
+            owned = self._ownership.origins(uid)
+            ours = {
+                e for node, some in owned.items() if self._ownership.is_ours(node) for e in some
+            }
+            here = self._context.archive.study_entries(uid)
+            series = {e.series_uid for e in here} - {e.series_uid for e in here if e not in ours}
+            if series:
+                subjects.append(Subject(uid, self.identity(patient), tuple(sorted(series))))
+        return subjects
+
+    def original(self, study_uid: str, key: bytes) -> Original | None:
+        """A study as it is now; None if it is not here."""
+        study = self._context.archive.study_patients([study_uid]).get(study_uid)
+        if study is None:
+            return None
+        patients = [patient_in(record) for record in study.records]
+        who = keyed(key, "\0".join(sorted(str(_identity(each, "")) for each in patients)))
+        return Original(study_uid, who, keyed(key, patients[0].number), self._erasures(study_uid))
+
+    def has_changed(self, original: Original, key: bytes) -> bool:
+        """Whether any clinic has erased or restricted a part of it, or it has another patient."""
+        if not self._erasures(original.study_uid) <= original.notes:
+            return True
+        now = self.original(original.study_uid, key)
+        return now is not None and now.patient != original.patient
+
+    def _erasures(self, study_uid: str) -> frozenset[bytes]:
+        notes, digest = self._notes.table.notes, self._notes.digest(study_uid)
+        return frozenset(e.digest for e in (*notes.erasures(digest), *notes.restrictions(digest)))

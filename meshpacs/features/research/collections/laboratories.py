@@ -1,0 +1,126 @@
+"""`SentStudies`: which readers of collections have pseudonymised copies of a clinic's studies.
+
+Only the source knows which study went where: a note about single studies would let a clinic that
+reads the collection identify patients. So its note names just the reader, for a successor.
+"""
+
+import hashlib
+from collections.abc import Collection as Some
+from collections.abc import Iterator
+
+from meshpacs.common.ids import Digest, NodeId
+from meshpacs.common.problems import Health, Problem
+from meshpacs.common.structs import Component
+from meshpacs.features.research.collections.cohorts import Cohorts
+from meshpacs.features.research.collections.collection_archive import Collection
+from meshpacs.features.research.collections.registry import Registry
+from meshpacs.features.research.collections.state import Offer
+from meshpacs.mesh.signed_notes.study_notes import Act, SignedNote
+from meshpacs.node.erasure.views import Laboratories
+from meshpacs.node.signed_notes.exchange import NoteExchange
+
+Sent = list[tuple[Offer, NodeId, bool]]
+
+
+class SentStudies(Component):
+    _registry: Registry
+    _cohorts: Cohorts
+    _exchange: NoteExchange
+
+    def __post_init__(self) -> None:
+        self._context, self._store = self._registry.shared.context, self._exchange.store
+
+    async def of(self, collection: Collection) -> Sent:
+        """Each study that a reader has got bytes of, and whether it has confirmed a deletion."""
+        select, state = "SELECT study_uid, reader FROM sent WHERE collection = ?", collection.state
+        rows = await self._registry.store.execute(select, collection.id)
+        return [
+            (offer, reader, 0 < offer.withdrawn <= state.receipts.get(reader.hex(), 0))
+            for uid, reader in rows
+            if (offer := state.offers.get(uid))
+        ]
+
+    async def laboratories(
+        self, study_uids: Some[str], *, is_planned: bool = False
+    ) -> dict[str, Laboratories]:
+        """The readers that must delete each study, or would if its erasure `is_planned`."""
+        sent = {each: await self.of(each) for each in self._registry.all() if study_uids}
+
+        def read() -> dict[str, Laboratories]:
+            owing: dict[str, set[str]] = {uid: set() for uid in study_uids}
+            for collection, rows in sent.items():
+                for offer, reader, is_deleted in rows:
+                    original, key = offer.original, collection.state.key
+                    if is_deleted or original is None or original.study_uid not in owing:
+                        continue
+                    if is_planned or offer.withdrawn or self._cohorts.has_changed(original, key):
+                        name = f"{self._context.name_of(reader)} ({collection.definition.name})"
+                        owing[original.study_uid].add(name)
+            return {
+                uid: Laboratories(tuple(sorted(names)), self.unreachable([uid]))
+                for uid, names in owing.items()
+            }
+
+        return await self._context.executor.read(read)
+
+    async def problems(self) -> list[Problem]:
+        """A notice for each collection whose readers have not confirmed a withdrawal."""
+        return [
+            Problem(
+                Health.FINE,
+                "No confirmation yet from {names} of deletions in the collection {name}.",
+                "That node deletes the studies when it is online. If it stays off, ask there.",
+            ).format(name=each.definition.name, names=", ".join(owing))
+            for each in self._registry.all()
+            if (owing := await self.owing(each))
+        ]
+
+    async def owing(self, collection: Collection) -> tuple[str, ...]:
+        """The readers that have received a withdrawn study, and not confirmed its deletion."""
+        rows = await self.of(collection)
+        return self._names(node for offer, node, is_gone in rows if offer.withdrawn and not is_gone)
+
+    def _names(self, nodes: Iterator[bytes]) -> tuple[str, ...]:
+        return tuple(sorted(map(self._context.name_of, set(nodes))))
+
+    # ------------------------------------------------------------ notes, for a successor
+
+    def _notes(self) -> list[SignedNote]:
+        notes = self._store.table.notes
+        return [each for each in notes.all(Act.RELEASED) if not notes.ends(each)]
+
+    def readers_of(self, source: NodeId) -> tuple[str, ...]:
+        """The readers to which a member has released studies."""
+        return self._names(each.note.about for each in self._notes() if each.note.by == source)
+
+    def unreachable(self, study_uids: Some[str]) -> tuple[str, ...]:
+        """The readers of the former owners of these studies. For worker threads."""
+        former = [each.note for each in self._notes() if self._store.has_left(NodeId(each.note.by))]
+        if not former or not study_uids:
+            return ()
+        origins = {origin for uid in study_uids for origin in self._context.archive.manifests(uid)}
+        owners = {node for each in origins for node in self._store.table.notes.line_of(each)}
+        was_ours = self._cohorts.opt_outs.resolver.is_this_clinic
+        return self._names(each.about for each in former if each.by in owners or was_ours(each.by))
+
+    async def sign(self, collection: Collection, *, is_ended: bool = False) -> None:
+        """Keep an open note for each reader that has, or can get, studies of this source."""
+        node, offers = self._context.node, collection.state.offers.values()
+        if not offers:  # also if they were lost, so no note is ended
+            return
+        readers: set[bytes] = set()
+        if not is_ended:
+            if all(each.withdrawn for each in offers):
+                rows = await self.of(collection)
+                readers.update(each for _, each, is_gone in rows if not is_gone)
+            else:
+                readers.update({*collection.definition.readers} - {node})
+        name = hashlib.sha256(collection.id.encode()).digest()[:8]
+        own = [each for each in self._notes() if (each.note.by, each.note.sealed) == (node, name)]
+        for reader in sorted(readers.difference(each.note.about for each in own)):
+            await self._store.write(Act.RELEASED, Digest(reader), sealed=name)
+            self._exchange.contact()
+        for each in own:
+            if each.note.about not in readers:
+                await self._store.write(Act.END, each.digest)
+                self._exchange.contact()

@@ -1,0 +1,91 @@
+"""Describes the series of a collection, for the gallery and for exports."""
+
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+import msgspec
+
+from meshpacs.common.instances import InstanceEntry, exported_name
+from meshpacs.features.research.datasets.labels import TECHNIQUE, Labels
+from meshpacs.features.research.datasets.studies import CollectionStudies
+from meshpacs.features.research.datasets.views import GalleryView, SeriesView
+from meshpacs.node.outgoing.gate import Withheld
+from meshpacs.query.typed_text import clean_text
+
+PAGE_SERIES = 48
+
+UNLABELLED = "-"
+"""The filter for series without a label."""
+
+SHARED_GROUPS, REFERENCED_SERIES, SERIES_UID = "52009229", "00081115", "0020000E"
+
+
+async def series_of(
+    studies: CollectionStudies, study_uid: str, labels: Labels, only: str = ""
+) -> list[SeriesView]:
+    """The series of a study, or one of them; none if the study is withdrawn meanwhile."""
+    collection = studies.collection
+    try:
+        study = await studies.open(study_uid)
+        source, offered = collection.offered[study_uid]
+    except (Withheld, KeyError):
+        return []
+    clinic = collection.releases[source].release.clinic
+
+    def describe() -> Iterator[SeriesView]:
+        series: dict[str, list[InstanceEntry]] = {}
+        for entry in study.entries():
+            if only in ("", entry.series_uid):
+                series.setdefault(entry.series_uid, []).append(entry)
+        own = () if source == studies.node else collection.archive.own_entries(study_uid)
+        for uid, entries in sorted(series.items()):
+            first = dict(study.instance_metadata(entries[:1]).instances())
+            document = msgspec.json.decode(first.get(entries[0].sop_uid, b"{}"))
+            referenced = (_text(e, SERIES_UID) for e in _values(document, REFERENCED_SERIES))
+            yield SeriesView(
+                study_uid, uid, offered.pseudonym, "" if entries[0] in own else clinic,
+                {name: _text(document, tag) for name, tag in TECHNIQUE.items()},
+                tuple(filter(None, referenced)), labels.get(uid, {}),
+                {exported_name(entry).as_posix(): entry.root.hex() for entry in entries},
+            )  # fmt: skip
+
+    return await collection.executor.read(lambda: list(describe()))
+
+
+def _values(document: Mapping[str, Any], tag: str) -> list[Any]:
+    return [each for each in document.get(tag, {}).get("Value", ()) if each is not None]
+
+
+def _text(document: Mapping[str, Any], tag: str) -> str:
+    """An attribute of DICOM JSON. Enhanced images have their technique in functional groups."""
+    groups = (_values(shared, g) for shared in _values(document, SHARED_GROUPS) for g in shared)
+    items = (document, *(item for group in groups for item in group if isinstance(item, dict)))
+    values = next(filter(None, (_values(item, tag) for item in items)), [])
+    return " ".join(f"{each:.10g}" if isinstance(each, float) else str(each) for each in values)
+
+
+async def gallery(
+    studies: CollectionStudies, labels: Labels, text: str = "", label: str = "", page: int = 1
+) -> GalleryView:
+    """A page of the series that match a text, and have a label such as `side=left`.
+
+    Raises:
+        LocalFault: the text has a syntax error.
+    """
+    collection, archive = studies.collection, studies.collection.archive
+    written = {uid: [*map("=".join, each.items())] for uid, each in labels.items()}
+    found = [
+        (series_uid, study_uid)
+        for series_uid, study_uid in await collection.executor.read(archive.series_uids)
+        if study_uid in collection.offered and label in ("", *written.get(series_uid, [UNLABELLED]))
+    ]
+    if text.strip():
+        await collection.executor.read(archive.text.catch_up)
+        matching = await collection.executor.read(archive.text.series, clean_text(text))
+        found = [each for each in found if each[0] in matching]
+    shown: list[SeriesView] = []
+    for series_uid, study_uid in found[(page - 1) * PAGE_SERIES : page * PAGE_SERIES]:
+        shown += await series_of(studies, study_uid, labels, series_uid)
+    counts = Counter(each for of_series in written.values() for each in of_series)
+    return GalleryView(tuple(shown), len(found), dict(counts.most_common()))

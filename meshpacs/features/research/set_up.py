@@ -1,0 +1,40 @@
+"""Adds reviews, collections, data sets and teaching cases to a node."""
+
+from meshpacs.common.workers import UNTIL_WOKEN, Worker
+from meshpacs.features.research.collections.cohorts import Cohorts
+from meshpacs.features.research.collections.collection_archive import Shared
+from meshpacs.features.research.collections.manager import Collections
+from meshpacs.features.research.datasets.datasets import Datasets
+from meshpacs.features.research.reviews.reviews import Reviews
+from meshpacs.features.research.teaching.case_search import CaseSearch
+from meshpacs.features.research.teaching.publishing import Publishing
+from meshpacs.node.core.checks import Report
+from meshpacs.node.service import NodeService
+
+
+def set_up(node: NodeService) -> tuple[Reviews, Collections, Datasets, CaseSearch, Publishing]:
+    reviews = Reviews(node.context, node.gate, node.audit, lambda: node.network.nursery)
+    node.add_workers(Worker("absent_reviews", reviews.forget_absent, UNTIL_WOKEN))
+    node.at_stop(reviews.close)
+    collections = _set_up_collections(node, reviews)
+    cases = CaseSearch(collections, node.retrievals)
+    return reviews, collections, Datasets(collections), cases, Publishing(collections, reviews)
+
+
+def _set_up_collections(node: NodeService, reviews: Reviews) -> Collections:
+    context = node.context
+    cohorts = Cohorts(
+        context, node.ownership, node.stores.notes, node.patient_links, node.recipients,
+        node.opt_outs,
+    )  # fmt: skip
+    shared = Shared(
+        context, node.gate, node.transcoder, node.audit, node.network.crypto, cohorts.has_changed,
+        node.codecs,
+    )  # fmt: skip
+    collections = Collections(shared, cohorts, reviews, node.note_exchange)
+    collections.notify = node.notifier.send
+    node.erasure_list.released = collections.sent
+    node.add_task(collections.run)
+    context.checks.add(Report.HEALTH, collections.problems, before=node.notifier.problems)
+    context.checks.add(Report.HEALTH, collections.sent.problems)
+    return collections

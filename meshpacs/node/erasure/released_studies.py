@@ -1,0 +1,34 @@
+"""`ReleasedStudies`: how erasures and retirements learn of copies that laboratories have got."""
+
+from collections.abc import Collection, Mapping
+from typing import Protocol
+
+from meshpacs.common.ids import NodeId
+from meshpacs.node.erasure.views import Laboratories
+
+
+class ReleasedStudies(Protocol):
+    """The record of pseudonymised copies that were released. `features/research/` keeps it."""
+
+    async def laboratories(
+        self, study_uids: Collection[str], *, is_planned: bool = False
+    ) -> Mapping[str, Laboratories]:
+        """The readers that must delete each study, or would if its erasure `is_planned`."""
+
+    def readers_of(self, source: NodeId) -> tuple[str, ...]:
+        """The names of the readers to which a member has released studies."""
+
+
+class NothingReleased:
+    """The `ReleasedStudies` of a node without collections."""
+
+    async def laboratories(
+        self,
+        study_uids: Collection[str],
+        *,
+        is_planned: bool = False,  # noqa: ARG002
+    ) -> Mapping[str, Laboratories]:
+        return dict.fromkeys(study_uids, Laboratories())
+
+    def readers_of(self, source: NodeId) -> tuple[str, ...]:  # noqa: ARG002
+        return ()

@@ -1,0 +1,69 @@
+"""ADT changes entries at once, and studies only when staff confirm it."""
+
+import pytest
+
+from meshpacs.common.errors import LocalFault
+from meshpacs.features.practice_software.patient_changes import confirm
+from tests.features.practice_software.hl7.messages import ANNA, message, order
+from tests.web.page.test_patients import BELA, browser
+
+MARRIED = ANNA.replace("Muster", r"<i>von\F\Neu")
+
+
+async def patient(clinic, uid="1.1"):
+    return (await clinic.node.patients.person_of(uid)).patient
+
+
+async def test_a_new_name_reaches_the_studies_of_that_person_when_confirmed(clinic, tmp_path):
+    await clinic.add_study()
+    await clinic.add_study("1.2")
+    await clinic.accept(order(), message("ADT^A08", MARRIED), message("ADT^A31", MARRIED))
+    await clinic.send(order("<i>", pid=MARRIED))
+    assert clinic.entries()[0].patient_name == "<i>von|Neu^Anna"
+    assert (await patient(clinic)).patient_name == "Muster^Anna"
+    (proposal,), (refused,) = await clinic.store.proposals(), await clinic.store.refused()
+    staff = await browser(clinic.node, tmp_path)
+    assert b"2 messages of the practice software" in (await staff.get("/scheduled")).body
+    page = (await staff.get("/practice")).body.decode()
+    assert page.count("&lt;i&gt;") == 3
+    assert "<i>" not in page
+    await staff.post("/practice", {"confirm": proposal.name})
+    await staff.post("/practice", {"dismiss": refused.name})
+    assert {(await patient(clinic, u)).patient_name for u in ("1.1", "1.2")} == {"<i>von|Neu^Anna"}
+    assert await clinic.store.count_waiting() == 0
+
+
+async def test_nothing_is_proposed_for_another_person_or_a_change_that_was_taken_back(clinic):
+    await clinic.add_study()
+    await clinic.add_study("1.2", person=BELA)
+    await clinic.accept(message("ADT^A08", MARRIED), message("ADT^A08", ANNA.upper()))
+    assert await clinic.store.proposals() == []
+
+
+async def test_an_empty_field_stays_and_a_null_deletes(clinic):
+    await clinic.accept(order(), message("ADT^A08", 'PID|||4711|||||""'))
+    assert [(e.birth_date, e.sex, e.issuer) for e in clinic.entries()] == [
+        ("19700101", "", "PRAXIS")
+    ]
+
+
+@pytest.mark.parametrize(("event", "number"), [("A40", "4711"), ("A47", "9")])
+async def test_a_merge_links_and_a_new_id_corrects(clinic, event, number):
+    await clinic.add_study()
+    await clinic.add_study("1.2", "9")
+    new = ANNA.replace("4711", "9")
+    await clinic.accept(order(), message(f"ADT^{event}", new, "MRG|4711^^^PRAXIS"))
+    assert clinic.entries()[0].patient_id == "9"
+    assert (await clinic.node.patients.match("1.1", "1.2")).relation == "possible"
+    await confirm(clinic.node, (await clinic.store.proposals())[0].name)
+    assert (await clinic.node.patients.match("1.1", "1.2")).relation == "same"
+    assert (await patient(clinic)).number == number
+    await clinic.accept(order("CA", pid=new))
+
+
+async def test_the_id_of_another_person_cannot_be_confirmed(clinic):
+    await clinic.add_study()
+    await clinic.add_study("1.2", "9", BELA)
+    await clinic.accept(message("ADT^A47", ANNA.replace("4711", "9"), "MRG|4711^^^PRAXIS"))
+    with pytest.raises(LocalFault, match="belongs to"):
+        await confirm(clinic.node, (await clinic.store.proposals())[0].name)

@@ -1,0 +1,80 @@
+"""A result becomes the report of the study that it names, and of no other patient's."""
+
+from base64 import encodebytes
+
+import pytest
+
+from meshpacs.features.practice_software.hl7.early_reports import EarlyReports
+from tests.features.practice_software.hl7.messages import ANNA, message, order, result, segment
+from tests.web.page.test_patients import BELA
+
+PDF = encodebytes(b"%PDF-1.4\n" + b" " * 2000 + b"\n%%EOF\n").decode()
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_a_text_waits_for_its_images_and_is_stored_once(clinic, nursery, restarts):
+    worker = EarlyReports(clinic.node, clinic.receiver).worker
+    if not restarts:
+        await nursery.start(worker.run)
+        await worker.catch_up()
+    assert await clinic.send(result(obr={18: "A2"})) == "AE OBR-18"
+    lines = r"OBX|1|FT|^Findings||a\F\b <i>\.br\Müller & Co~end", "OBX|2|NM|^Size||4|mm"
+    assert await clinic.send(result(*lines)) == "AE OBR-18"
+    await clinic.add_study()
+    if restarts:
+        await nursery.start(worker.run)
+    await worker.catch_up()
+    assert len(await clinic.node.reports.stored("1.1")) == await clinic.store.count_waiting() == 1
+    await clinic.accept(result(*lines))
+    (report,) = await clinic.node.reports.stored("1.1")
+    assert report.text == "Findings:\na|b <i>\nMüller & Co\nend\n\nSize:\n4 mm"
+    assert "Weber" in report.signer
+
+
+async def test_a_pdf_finds_its_study_by_the_order_number(clinic):
+    await clinic.accept(order())
+    await clinic.add_study(accession=clinic.entries()[0].accession)
+    txa = segment("TXA", {14: "P1", 17: "AU"})
+    whole, cut = (f"OBX|1|ED|||^AP^PDF^Base64^{each}" for each in (PDF, PDF[:76]))
+    assert await clinic.send(message("MDM^T02", ANNA, txa, cut)) == "AE OBX-5"
+    await clinic.accept(message("MDM^T02", ANNA, txa, whole))
+    assert [each.is_pdf for each in await clinic.node.reports.stored("1.1")] == [True]
+
+
+async def test_a_report_never_reaches_the_study_of_another_patient(clinic):
+    await clinic.add_study()
+    await clinic.add_study("1.2", "8", BELA, "A2")
+    await clinic.add_study("1.3", accession="A3")
+    await clinic.add_study("1.4", accession="A3")
+    for sent, field in (
+        (result(obr={18: "A2"}), "PID-3"),
+        (result("OBX|1|ST|113014||1.2", "OBX|2|TX|||Text"), "PID-3"),
+        (result(pid=ANNA.replace("4711", "4712")), "PID-3"),
+        (result(pid=ANNA.replace("Anna", "Berta")), "PID-3"),
+        (result(pid=ANNA.replace("1970", "1971")), "PID-3"),
+        (result(pid="PID|||4711"), "PID-3"),
+        *((result(obr={18: each}), "OBR-18") for each in ("", "A*", "A3")),
+        (result(obr={25: "X"}), "OBR-25"),
+    ):
+        assert await clinic.send(sent) == f"AE {field}"
+    assert [await clinic.node.reports.stored(f"1.{n}") for n in range(1, 5)] == [[]] * 4
+
+
+@pytest.mark.expensive
+async def test_messages_apply_to_no_study_of_another_clinic_and_to_no_erased_one(clinic):
+    await clinic.add_study(at=await clinic.mesh.member("Sued", clinic.local, issuer="PRAXIS"))
+    await clinic.local.fetch("1.1")
+    await clinic.add_study("1.2")
+    await clinic.node.erasures.erase("1.2", "requested", confirmed=True)
+    assert await clinic.send(result()) == "AE OBR-18"
+    await clinic.accept(message("ADT^A08", ANNA.replace("Muster", "Neu")))
+    assert await clinic.store.proposals() == []
+
+
+async def test_a_pdf_may_be_spread_over_several_observations(clinic):
+    await clinic.add_study()
+    padded = [encodebytes(each).decode() for each in (b"%PDF-1.5\n ", b"\n%%EOF\n")]
+    pieces = [f"OBX||ED|||^AP^PDF^Base64^{each}" for each in (PDF[:99], PDF[99:], *padded)]
+    assert await clinic.send(result(*pieces[:3])) == "AE OBX[3]-5"
+    await clinic.accept(result(*pieces))
+    assert [each.is_pdf for each in await clinic.node.reports.stored("1.1")] == [True, True]
