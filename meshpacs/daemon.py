@@ -32,7 +32,7 @@ from meshpacs.common.workers import Worker
 from meshpacs.dicom import tls_key_store
 from meshpacs.dicom.access_control import AccessControl
 from meshpacs.dicom.ae_registry import AeRegistry
-from meshpacs.dicom.association_driver import SEND_S
+from meshpacs.dicom.connection import SEND_S
 from meshpacs.dicom.scp.acceptor import ScpContext
 from meshpacs.dicom.scp.commitment_reporter import CommitmentReporter
 from meshpacs.dicom.scp.modality_worklist import Worklist

@@ -12,7 +12,7 @@ from meshpacs.dataset.character_sets import CODECS, DESIGNATIONS, codec_of
 from meshpacs.dataset.dates import PARSERS
 from meshpacs.dataset.uids import Service
 from meshpacs.deidentification.instance import METHODS
-from meshpacs.dicom import association_driver
+from meshpacs.dicom import connection
 from meshpacs.dicom.protocol import statuses as s
 from meshpacs.dicom.protocol.association import ARTIM_US
 from meshpacs.dicom.protocol.negotiation import IMPLEMENTATION_VERSION
@@ -190,8 +190,8 @@ def _association_parameters() -> Iterator[Row]:
     for what, seconds in (
         ("TLS handshake", limits.TLS_HANDSHAKE_TIMEOUT_S),
         ("ARTIM", ARTIM_US / 1e6),
-        ("silence within a message", association_driver.SILENCE_S),
-        ("silence between messages", association_driver.IDLE_S),
+        ("silence within a message", connection.SILENCE_S),
+        ("silence between messages", connection.IDLE_S),
         ("other clinics' answers to a query", FIND_WAIT_S),
         ("connecting as SCU", requestor.CONNECT_S),
         ("A-ASSOCIATE answer as SCU", requestor.ANSWER_S),

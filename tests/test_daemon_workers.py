@@ -11,7 +11,7 @@ from meshpacs import daemon
 from meshpacs.common import workers
 from meshpacs.common.workers import FAILURES, Bug, Worker
 from meshpacs.node.core.config_file import ConfigFile
-from meshpacs.node.erasure import apply_erasures
+from meshpacs.node.erasure import erased_copies
 from meshpacs.node.replication import copy_maker, offers
 from tests.node.whole_nodes import ANY_PORT, local_mesh, study, uids
 
@@ -41,7 +41,7 @@ def broken(monkeypatch):
 
     monkeypatch.setattr(Worker, "_step_once", breakable)
     for module, name in (
-        (workers, "LEAST_PAUSE_S"), (apply_erasures, "POSTPONED_S"), (offers, "PAUSE_S"),
+        (workers, "LEAST_PAUSE_S"), (erased_copies, "POSTPONED_S"), (offers, "PAUSE_S"),
         (copy_maker, "REPORT_S"),
     ):  # fmt: skip
         monkeypatch.setattr(module, name, 0)

@@ -17,13 +17,18 @@ from typing import BinaryIO, Concatenate, ParamSpec, Self, TypeVar
 from meshpacs.archive import deletion, recovery
 from meshpacs.archive.contents import Contents
 from meshpacs.archive.context import CorrectionPolicy, Decode, Storage
-from meshpacs.archive.erased_instances import HiddenStudies, knows_erasure
+from meshpacs.archive.erased_instances import ErasedInstances, knows_erasure
 from meshpacs.archive.files.blob_store import BlobStore
 from meshpacs.archive.files.folder_id import ArchiveMissing, FolderId
 from meshpacs.archive.files.image_folders import ImageFolders
 from meshpacs.archive.index import reader as index_reader
 from meshpacs.archive.index import reader_filter
-from meshpacs.archive.index.database import Index, IndexTransaction, NewManifest, save_manifest
+from meshpacs.archive.index.database import (
+    IndexDatabase,
+    IndexTransaction,
+    NewManifest,
+    save_manifest,
+)
 from meshpacs.archive.index.patient_studies import (
     patient_names,
     patient_studies,
@@ -46,9 +51,9 @@ from meshpacs.archive.index.stored_corrections import stored_correction
 from meshpacs.archive.key_objects import forget_key_object, new_key_objects
 from meshpacs.archive.owner_record import OwnerRecord
 from meshpacs.archive.recovery import compare_files
-from meshpacs.archive.s3.home_files import S3Files
+from meshpacs.archive.s3.home_files import S3HomeFiles
 from meshpacs.archive.s3.storage import S3Storage
-from meshpacs.archive.scrub_cursor import Rereading
+from meshpacs.archive.scrub_cursor import ScrubCursor
 from meshpacs.archive.text.index import TextIndex
 from meshpacs.archive.unreadable import UnreadableImages
 from meshpacs.archive.unreleased_list import UnreleasedList
@@ -122,7 +127,7 @@ class Archive:
         report: recovery.RepairReport,
         issuer: str,
         issuers: Callable[[], Mapping[NodeId, str]] = dict,
-        s3_files: S3Files | None = None,
+        s3_files: S3HomeFiles | None = None,
     ) -> None:
         """Do not call this constructor directly; use `Archive.open`."""
         self._storage = storage
@@ -135,10 +140,10 @@ class Archive:
         """The parent folder of `blobs/` and the other image folders."""
         self.is_missing = False
         """Whether this object stands in for an archive that was missing at the start."""
-        self.rereading = Rereading(storage)
+        self.rereading = ScrubCursor(storage)
         """The position of the scrub, which verifies all stored images in turn."""
         self.unreadable = storage.unreadable
-        self.hidden = HiddenStudies(storage)
+        self.hidden = ErasedInstances(storage)
         """Erased instances that can be restored."""
         self.unreleased = UnreleasedList(storage.blobs.images.blobs, self.check_folder)
         """Studies that the node must keep inside the clinic."""
@@ -207,7 +212,7 @@ class Archive:
         index = recovery.open_index(folder / INDEX_FILE, blobs, report, check=check)
         index.on_flush = blobs.prepared.refill
         storage = Storage(blobs, index, codec, corrections)
-        s3_files = None if folder_id is None else S3Files(folder_id.home)
+        s3_files = None if folder_id is None else S3HomeFiles(folder_id.home)
         storage.unreadable = UnreadableImages(s3_files.unreadable if s3_files else None)
         archive = cls(storage, report, issuer, issuers, s3_files)
         archive._index_checked = check or not report.unclean
@@ -263,7 +268,7 @@ class Archive:
             raise ArchiveMissing(fault.what, fault.mend)  # each thread its own exception
 
         blobs = BlobStore(folder, create=False)
-        index = Index(Path(":memory:"), blobs.sync_folder)
+        index = IndexDatabase(Path(":memory:"), blobs.sync_folder)
         blobs.check_folder = index.check_folder = check_folder
         archive = cls(Storage(blobs, index, ""), recovery.RepairReport(), "")
         archive.is_missing = True

@@ -14,7 +14,7 @@ from typing import BinaryIO, Protocol
 
 from meshpacs.archive import deletion
 from meshpacs.archive.context import Storage
-from meshpacs.archive.erased_instances import HiddenStudies
+from meshpacs.archive.erased_instances import ErasedInstances
 from meshpacs.archive.files.blob_store import RemoteBlob
 from meshpacs.archive.index.database import IndexTransaction
 from meshpacs.archive.index.reader import StoredContent, find_content, find_contents, is_uploaded
@@ -47,7 +47,7 @@ ReadLeaf = Callable[[InstanceEntry, int, memoryview], None]
 
 class _Archive(Protocol):
     _storage: Storage
-    hidden: HiddenStudies
+    hidden: ErasedInstances
 
 
 class Contents:

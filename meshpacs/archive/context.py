@@ -5,7 +5,7 @@ from enum import StrEnum
 from threading import Lock
 
 from meshpacs.archive.files.blob_store import BlobStore
-from meshpacs.archive.index.database import Index
+from meshpacs.archive.index.database import IndexDatabase
 from meshpacs.archive.unreadable import UnreadableImages
 from meshpacs.common.structs import Mutable, field
 
@@ -30,7 +30,7 @@ class Storage(Mutable):
     """The files and the index of an archive, and its settings."""
 
     blobs: BlobStore
-    index: Index
+    index: IndexDatabase
     codec: str
     """The codec for bytes beyond ASCII whose character set is not declared."""
     corrections: CorrectionPolicy = CorrectionPolicy.NEWER

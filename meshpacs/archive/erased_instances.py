@@ -1,4 +1,4 @@
-"""`HiddenStudies`: erased instances, out of reach and restorable until they are deleted.
+"""`ErasedInstances`: erased instances, out of reach and restorable until they are deleted.
 
 Hiding removes instances from the index, so that nothing finds, sends or counts them. Their files
 stay in the folder `hidden/`, which nothing else reads, with a subfolder for each erased study.
@@ -56,7 +56,7 @@ class _Row(Frozen):
     own: bool
 
 
-class HiddenStudies:
+class ErasedInstances:
     """The folder `hidden/` of an archive. Call all methods in worker threads, one at a time."""
 
     def __init__(self, storage: Storage) -> None:

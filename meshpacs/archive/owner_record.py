@@ -19,7 +19,12 @@ from pathlib import Path
 from threading import RLock
 from typing import Any
 
-from meshpacs.archive.index.database import Index, IndexTransaction, NewManifest, save_manifest
+from meshpacs.archive.index.database import (
+    IndexDatabase,
+    IndexTransaction,
+    NewManifest,
+    save_manifest,
+)
 from meshpacs.common import disk
 from meshpacs.common.errors import MeshError
 from meshpacs.common.logger import log
@@ -99,7 +104,7 @@ AFTER_ALL = b""
 class OwnerRecord:
     """The file `owners.sqlite`, which is created with its first row. For worker threads."""
 
-    def __init__(self, index: Index, path: Path) -> None:
+    def __init__(self, index: IndexDatabase, path: Path) -> None:
         self._index = index
         self._path = path
         self._connection: sqlite3.Connection | None = None

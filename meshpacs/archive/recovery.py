@@ -28,7 +28,7 @@ from typing import BinaryIO
 from meshpacs.archive.context import Storage
 from meshpacs.archive.deletion import remove_lost_content
 from meshpacs.archive.files.blob_store import COPY_BYTES, BlobName, BlobStore
-from meshpacs.archive.index.database import Index, IndexTransaction
+from meshpacs.archive.index.database import IndexDatabase, IndexTransaction
 from meshpacs.archive.index.reader import find_content, is_uploaded
 from meshpacs.archive.index.writer import StoreOutcome, WrittenInstance, add_instance, has_size
 from meshpacs.archive.writers.instance_writer import AnnouncedInstance, scan_file
@@ -85,7 +85,7 @@ class RepairReport(Mutable):
         return tuple(sentence for happened, sentence in facts if happened)
 
 
-def open_index(path: Path, blobs: BlobStore, report: RepairReport, *, check: bool) -> Index:
+def open_index(path: Path, blobs: BlobStore, report: RepairReport, *, check: bool) -> IndexDatabase:
     """Open the index. A damaged one is moved to `damaged/` and replaced by an empty one.
 
     With `check`, all of it is read to find damage, unless it was closed cleanly.
@@ -94,7 +94,7 @@ def open_index(path: Path, blobs: BlobStore, report: RepairReport, *, check: boo
         index = _open_checked(path, blobs, check=check)
     except IndexDamaged:
         set_index_aside(path)
-        index = Index(path, blobs.sync_folder)
+        index = IndexDatabase(path, blobs.sync_folder)
     facts = index.column("SELECT name FROM facts")
     # `made` is written after the first comparison. Without it the index is new, or rebuilding it
     # was interrupted: in both cases it may lack rows of blobs.
@@ -104,8 +104,8 @@ def open_index(path: Path, blobs: BlobStore, report: RepairReport, *, check: boo
     return index
 
 
-def _open_checked(path: Path, blobs: BlobStore, *, check: bool) -> Index:
-    index = Index(path, blobs.sync_folder)
+def _open_checked(path: Path, blobs: BlobStore, *, check: bool) -> IndexDatabase:
+    index = IndexDatabase(path, blobs.sync_folder)
     try:
         facts = index.column("SELECT name FROM facts")
         if "clean" not in facts and (check or "made" not in facts):
@@ -331,7 +331,9 @@ def _list_cached(tx: IndexTransaction, names: Sequence[BlobName]) -> list[BlobNa
     return [name for name in names if name not in cached]
 
 
-def _read_rows(index: Index, subfolder: str, *, fetched: bool) -> Iterator[tuple[BlobName, int]]:
+def _read_rows(
+    index: IndexDatabase, subfolder: str, *, fetched: bool
+) -> Iterator[tuple[BlobName, int]]:
     """Yield each content that should have a file in this subfolder, and that file's size.
 
     The rows are read one by one: with 20 million instances a subfolder has 78,000, which would take

@@ -1,4 +1,4 @@
-"""`Rereading`: scrubs all stored images in turn, and remembers its position.
+"""`ScrubCursor`: scrubs all stored images in turn, and remembers its position.
 
 Disks can corrupt bytes silently. Every read verifies an image, but many images are not read for
 years.
@@ -39,7 +39,7 @@ class NextImage(Frozen):
     """The fraction of all images that comes before this one."""
 
 
-class Rereading:
+class ScrubCursor:
     """The images of one archive, in the order of their arrival. Call it in worker threads."""
 
     def __init__(self, storage: Storage) -> None:

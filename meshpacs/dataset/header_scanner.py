@@ -89,7 +89,7 @@ class _Items(Mutable):
     """Records of the items that were read; None if the sequence was not requested."""
 
 
-class Scanner(Mutable):
+class HeaderScanner(Mutable):
     """Reads the header of one data set."""
 
     window: FileWindow
@@ -432,7 +432,7 @@ class Scanner(Mutable):
             return
         self._check_depth()
         raw = self.window.peek(length)
-        inner = Scanner(
+        inner = HeaderScanner(
             FileWindow(lambda offset, count: raw[offset : offset + count], len(raw)),
             self.default,
             depth=self.depth + len(self.stack) // 2,

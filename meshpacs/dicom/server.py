@@ -19,7 +19,7 @@ from meshpacs.common.limits import (
 )
 from meshpacs.common.logger import log
 from meshpacs.dicom.access_control import RepeatFilter
-from meshpacs.dicom.association_driver import DicomConnection
+from meshpacs.dicom.connection import DicomConnection
 from meshpacs.dicom.local_accounts import Account, account_of
 from meshpacs.dicom.scp.acceptor import ScpContext, serve_association
 from meshpacs.dicom.tcp_transport import TcpTransport

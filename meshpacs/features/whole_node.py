@@ -26,6 +26,6 @@ class WholeNode(NodeService):
         self.attachments = attachments.set_up(self)
         self.reports = reports.set_up(self, self.attachments)
         self.questions = questions.set_up(self, self.reports)
-        self.link_rules, self.viewer_links, self.signed_manifests = sharing.set_up(self)
+        self.share_rules, self.browser_relay, self.signed_manifests = sharing.set_up(self)
         self.practice_software = practice_software.set_up(self, self.reports, self.migration)
         self.results = self.practice_software.results

@@ -24,7 +24,7 @@ from meshpacs.mesh.fetching.manifest_store import ManifestStore
 from meshpacs.mesh.replication.copy_count import DAY_S
 from meshpacs.node.audit.access_changes import AccessChanges
 from meshpacs.node.audit.audit_log import AuditLog
-from meshpacs.node.audit.member_requests import AuditRequests
+from meshpacs.node.audit.audit_requests import AuditRequests
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.audit.syslog import SyslogSender, unsent_entries
 from meshpacs.node.backup.backup import backup_age, image_sources
@@ -35,33 +35,33 @@ from meshpacs.node.backup.schedule import BackupSchedule
 from meshpacs.node.core.checks import Check, Report
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.own_addresses import local_port_worker
+from meshpacs.node.corrections.corrections import Corrections, use_notes
 from meshpacs.node.corrections.moves import SeriesMoves
 from meshpacs.node.corrections.patient_corrections import PatientCorrections
-from meshpacs.node.corrections.study_corrections import Corrections, use_notes
 from meshpacs.node.delivery import DeliveryService
-from meshpacs.node.erasure.apply_erasures import ErasedCopies
+from meshpacs.node.erasure.erased_copies import ErasedCopies
 from meshpacs.node.erasure.erasure_list import ErasureList
-from meshpacs.node.erasure.expired_erasure import ExpiredStudies
+from meshpacs.node.erasure.erasures import Erasures
+from meshpacs.node.erasure.expired_studies import ExpiredStudies
 from meshpacs.node.erasure.instance_erasures import InstanceErasures
 from meshpacs.node.erasure.legal_holds import LegalHolds
-from meshpacs.node.erasure.local_deletion import StudyDeletion
-from meshpacs.node.erasure.mesh_erasure import Erasures
+from meshpacs.node.erasure.local_deletion import LocalDeletion
 from meshpacs.node.erasure.patient_traces import PatientTraces
 from meshpacs.node.erasure.restricted_copies import RestrictedCopies
 from meshpacs.node.erasure.retention import Retention
-from meshpacs.node.health.alerts import Notifier
 from meshpacs.node.health.disks import databases_on_share
-from meshpacs.node.health.health_checks import HealthReporter
+from meshpacs.node.health.health_reporter import HealthReporter
 from meshpacs.node.health.history import MeshHistory
 from meshpacs.node.health.member_monitor import MemberMonitor
+from meshpacs.node.health.notifier import Notifier
 from meshpacs.node.health.only_copies import only_copies
 from meshpacs.node.health.query_path import QueryPath
-from meshpacs.node.health.status_report import StatusReporter
+from meshpacs.node.health.status_reporter import StatusReporter
 from meshpacs.node.incoming.recent_callers import RecentCallers
 from meshpacs.node.membership import last_heard
 from meshpacs.node.membership.founders import Founders
 from meshpacs.node.membership.relay_links import RelayLinks, RelayTimes
-from meshpacs.node.membership.retirement import Departures, retirement_note
+from meshpacs.node.membership.retirement import Retirement, retirement_note
 from meshpacs.node.network import Network
 from meshpacs.node.outgoing.answers import QueryAnswers
 from meshpacs.node.outgoing.gate import Gate, Rules
@@ -69,29 +69,29 @@ from meshpacs.node.outgoing.member_source import MemberSources
 from meshpacs.node.outgoing.metadata_preparation import MetadataPreparation
 from meshpacs.node.outgoing.retrievals import Retrievals
 from meshpacs.node.ownership.handovers import Handovers
-from meshpacs.node.ownership.owners import Ownership
+from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.patients.checks import former_issuer, missing_issuer, shared_issuer
-from meshpacs.node.patients.identity import Patients
-from meshpacs.node.patients.linked_patients import PatientLinks
+from meshpacs.node.patients.patient_links import PatientLinks
+from meshpacs.node.patients.patients import Patients
 from meshpacs.node.readers.access import ReadAccess
 from meshpacs.node.readers.activity import MemberActivity
 from meshpacs.node.readers.grants import Grants
 from meshpacs.node.readers.lists import ReaderLists
-from meshpacs.node.readers.own_queries import PatientNaming
+from meshpacs.node.readers.patient_naming import PatientNaming
 from meshpacs.node.rejections.rejections import Rejections
 from meshpacs.node.repair.archive_check import archive_workers
 from meshpacs.node.repair.image_repair import ImageRepair
-from meshpacs.node.repair.lost_studies import OwnStudies
 from meshpacs.node.repair.manifest_recovery import manifest_worker
-from meshpacs.node.repair.scrubbing import ImageChecks, damaged_images
+from meshpacs.node.repair.own_studies import OwnStudies
+from meshpacs.node.repair.scrubbing import Scrubbing, damaged_images
 from meshpacs.node.replication.checks import older_holders, unknown_members
-from meshpacs.node.replication.intervals import CopyTimes
-from meshpacs.node.replication.replicator import CopyService
+from meshpacs.node.replication.intervals import Intervals
+from meshpacs.node.replication.replicator import Replicator
 from meshpacs.node.replication.study_rules import StudyRules
 from meshpacs.node.restrictions.confined import ConfinedStudies
 from meshpacs.node.restrictions.consents import Consents
 from meshpacs.node.restrictions.copy_search import CopySearch
-from meshpacs.node.restrictions.emergency_access import Emergencies
+from meshpacs.node.restrictions.emergencies import Emergencies
 from meshpacs.node.restrictions.emergency_file import EmergencyFile
 from meshpacs.node.restrictions.list_notes import ListNotes
 from meshpacs.node.restrictions.opt_outs import OptOuts
@@ -106,9 +106,9 @@ from meshpacs.node.search.text_indexing import TextIndexing
 from meshpacs.node.signed_notes.exchange import NoteExchange
 from meshpacs.node.signed_notes.store import NoteStore
 from meshpacs.node.storage_commitment import CommitmentCheck, CommitmentStore
-from meshpacs.node.study_state.losses import LostStudies, still_lost
+from meshpacs.node.study_state.lost_studies import LostStudies, still_lost
 from meshpacs.node.study_state.states import StudyStates
-from meshpacs.node.worklist.mpps_store import PerformedSteps
+from meshpacs.node.worklist.performed_steps import PerformedSteps
 from meshpacs.node.worklist.practice_store import PracticeStore
 from meshpacs.node.worklist.work_items import WorkItems
 from meshpacs.transcoding.worker_pool import DecoderPool, Transcoder
@@ -155,7 +155,7 @@ class NodeParts:
         self,
         network: Network,
         stores: Stores,
-        copy_times: CopyTimes | None,
+        copy_intervals: Intervals | None,
         relay_times: RelayTimes | None,
     ) -> None:
         self.network = network
@@ -166,7 +166,7 @@ class NodeParts:
         self.work_items = stores.work_items
         self._create_basics(context, stores.notes)
         self._create_decisions(context, stores)
-        self._create_replication(context, stores.notes, copy_times)
+        self._create_replication(context, stores.notes, copy_intervals)
         self._create_monitoring(context, relay_times)
         self._create_services(context)
         self._create_administration(context, stores)
@@ -317,7 +317,7 @@ class NodeParts:
         self.moves = SeriesMoves(context, ownership, of_instances, recipients, gate, audit)
 
     def _create_replication(
-        self, context: NodeContext, notes: NoteStore, times: CopyTimes | None
+        self, context: NodeContext, notes: NoteStore, times: Intervals | None
     ) -> None:
         ownership, manifests = self.ownership, self.manifest_store
         rules = StudyRules(
@@ -325,7 +325,7 @@ class NodeParts:
             self.recipients.kept_inside, ownership.is_incomplete,
             partial(still_lost, context, notes), manifests.signed, self._hidden.held_by,
         )  # fmt: skip
-        self.copies = copies = CopyService(
+        self.copies = copies = Replicator(
             context, self.membership, self.fetcher, self._bulk_server, self.member_sources,
             manifests, rules, self.access, times,
         )  # fmt: skip
@@ -372,19 +372,19 @@ class NodeParts:
         self.access_changes = AccessChanges(context, exchange, audit)
         self.audit_requests = AuditRequests(context, audit, self.recipients.withholds, self.access)
         self.founders = Founders(context, self.membership)
-        self.departures = Departures(
+        self.departures = Retirement(
             context,
             self.membership,
             states,
             self.recipients.count_without_notes,
             lambda member: self.erasure_list.released.readers_of(member),  # noqa: PLW0108 - set later
         )
-        self.deletion = StudyDeletion(
+        self.deletion = LocalDeletion(
             context, services, self.fetcher, self.holds, states, self._retention, self._hidden
         )
         self.backups = Backups(context, services, exchange, self._erased, audit)
         self.image_repair = ImageRepair(context, self.fetcher, partial(image_sources, context.home))
-        self.image_checks = ImageChecks(context, self.image_repair)
+        self.scrubbing = Scrubbing(context, self.image_repair)
         self.backup_schedule = BackupSchedule(context.home, context.config)
         self.old_home_import = partial(
             OldHomeImport, context, services, exchange, self.restrictions, self.opt_outs,
@@ -461,7 +461,7 @@ class NodeParts:
             SyslogSender(context.home, lambda: context.config.config), self.emergencies,
             self.corrections, self.handovers, self.rejections,
             MetadataPreparation(context), self._text_indexing, self.performed_steps,
-            self.image_checks, self.image_repair, self.access_changes, self._restored,
+            self.scrubbing, self.image_repair, self.access_changes, self._restored,
             self.backup_schedule, self.activity, self.monitor, self.practice_store,
         ):  # fmt: skip
             yield part.worker

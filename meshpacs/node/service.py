@@ -7,7 +7,7 @@ from typing import Protocol
 
 import trio
 
-from meshpacs.archive.file_import.importer import Import, RunningImport
+from meshpacs.archive.file_import.importer import Importer, RunningImport
 from meshpacs.archive.writers.instance_writer import Admit, AnnouncedInstance
 from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import NodeId
@@ -23,7 +23,7 @@ from meshpacs.node.incoming.receiver import InstanceReceiver, TemporaryFile
 from meshpacs.node.membership.relay_links import RelayTimes
 from meshpacs.node.network import Network
 from meshpacs.node.parts import NodeParts, Stores
-from meshpacs.node.replication.intervals import CopyTimes
+from meshpacs.node.replication.intervals import Intervals
 
 IMPORTS = 2
 """Imports that run at the same time. Each has threads of its own."""
@@ -46,10 +46,10 @@ class NodeService(NodeParts):
         self,
         network: Network,
         stores: Stores,
-        copy_times: CopyTimes | None,
+        copy_intervals: Intervals | None,
         relay_times: RelayTimes | None,
     ) -> None:
-        super().__init__(network, stores, copy_times, relay_times)
+        super().__init__(network, stores, copy_intervals, relay_times)
         self.stopping = trio.Event()
         """Set by `stop`. The caller of `open_node` then leaves its context."""
         self.restarting = False
@@ -136,7 +136,7 @@ class NodeService(NodeParts):
         """
         async with self._imports:
             archive, old_homes = self.context.archive, self.old_home_import()
-            source = Import(archive, paths, issuer=issuer, screen=old_homes.screen)
+            source = Importer(archive, paths, issuer=issuer, screen=old_homes.screen)
             importing = RunningImport(source, lambda: (old_homes.restricted, old_homes.opted_out))
             try:
                 yield importing

@@ -20,7 +20,7 @@ from meshpacs.node.core.sqlite_store import SqliteStore
 from meshpacs.node.membership.relay_links import RelayTimes
 from meshpacs.node.network import Network
 from meshpacs.node.parts import Stores
-from meshpacs.node.replication.intervals import CopyTimes
+from meshpacs.node.replication.intervals import Intervals
 from meshpacs.node.restrictions.emergency_file import EmergencyFile, OpenEmergencies
 from meshpacs.node.restrictions.former_files import move_decisions
 from meshpacs.node.restrictions.table import DecisionTable
@@ -50,7 +50,7 @@ async def open_node(
     *,
     settings: Settings | None = None,
     only_neighbours: tuple[NodeId, ...] = (),
-    copy_times: CopyTimes | None = None,
+    copy_intervals: Intervals | None = None,
     relay_times: RelayTimes | None = None,
     adds_servers: bool = False,
 ) -> AsyncIterator[Node]:
@@ -106,7 +106,7 @@ async def open_node(
                     home, config, stored_identity, executor, await executor.boots(), settings
                 )
                 stores = Stores(commitments, notes, decisions, emergencies, work_items, unreleased)
-                service = kind(network, stores, copy_times, relay_times)
+                service = kind(network, stores, copy_intervals, relay_times)
                 async with service.run():
                     if not adds_servers:
                         service.context.requests.started.set()

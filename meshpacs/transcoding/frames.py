@@ -17,7 +17,7 @@ from meshpacs.dataset import uids
 from meshpacs.dataset.attributes import first_text
 from meshpacs.dataset.byte_stream import FileWindow, Read
 from meshpacs.dataset.encoding import ITEM, SEQUENCE_END, UNDEFINED, element_header, write_element
-from meshpacs.dataset.header_scanner import PIXELS, Scanner, Wanted
+from meshpacs.dataset.header_scanner import PIXELS, HeaderScanner, Wanted
 from meshpacs.transcoding.element_writer import WORDS, in_byte_order, rewrite
 
 EXTENDED_TABLE = 0x7FE00001
@@ -387,7 +387,7 @@ class _Pixels(Frozen):
     order: str
 
 
-class _PixelScanner(Scanner):
+class _PixelScanner(HeaderScanner):
     """Reads the header up to the pixels, and notes where they are."""
 
     default: str = "ascii"

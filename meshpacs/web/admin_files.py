@@ -11,7 +11,7 @@ from starlette.responses import StreamingResponse
 from starlette.types import Message
 
 from meshpacs.common.errors import LocalFault, MeshError
-from meshpacs.dicom.association_driver import SILENCE_S
+from meshpacs.dicom.connection import SILENCE_S
 from meshpacs.dicom.scp.worklist_day import as_study, find_scheduled
 from meshpacs.features.export.packing import Write, add_file, tar_stream
 from meshpacs.features.whole_node import WholeNode

@@ -47,7 +47,7 @@ from meshpacs.mesh.replication import exchange
 from meshpacs.mesh.replication.lease_table import LEASE_S, LeaseTable
 from meshpacs.mesh.replication.placement import Candidate
 from meshpacs.mesh.replication.presence import ALWAYS
-from meshpacs.node.replication.database import CopyStore
+from meshpacs.node.replication.copy_store import CopyStore
 from meshpacs.node.replication.hourly_contacts import COUNTED_AT_ONCE
 from testbed.dicom_clients import NODELAY, missing_tools, store
 from testbed.images import Study

@@ -17,7 +17,7 @@ from benchmarks.measurement import (
 )
 from benchmarks.web_client import FILES, node_server
 from meshpacs.archive.s3.downloads import REQUESTS
-from meshpacs.archive.s3.home_files import S3Files
+from meshpacs.archive.s3.home_files import S3HomeFiles
 from meshpacs.common.limits import GIB
 from testbed.dicom_clients import NODELAY, store
 from testbed.images import Study
@@ -45,7 +45,7 @@ def bench(context: BenchmarkContext) -> list[Figure]:
         except NotHere as error:
             raise Unmeasurable(str(error)) from error
         local, node = (stack.enter_context(single_node(folder / name)) for name in ("a", "b"))
-        url, files, known = server.new_folder(), S3Files(node.home), set[str]()
+        url, files, known = server.new_folder(), S3HomeFiles(node.home), set[str]()
         for each in (local, node):
             each.up()
         files.note_key_saved(files.key(create=True))

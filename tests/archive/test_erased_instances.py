@@ -6,7 +6,7 @@ import pytest
 
 from meshpacs.archive.archive import Archive
 from meshpacs.archive.contents import Contents
-from meshpacs.archive.erased_instances import HiddenStudies
+from meshpacs.archive.erased_instances import ErasedInstances
 from meshpacs.archive.index.writer import StoreOutcome
 from meshpacs.archive.recovery import RepairReport
 from meshpacs.common.errors import Unavailable
@@ -111,7 +111,7 @@ def test_a_damaged_file_is_not_restored(tmp_path: Path) -> None:
         archive.hidden.hide(STUDY, "x", but(()))
         (path,) = archive.hidden.files("x").values()
         path.write_bytes(b"nonsense")
-        assert HiddenStudies(archive._storage).restore("x") == 0
+        assert ErasedInstances(archive._storage).restore("x") == 0
         assert archive.study_entries(STUDY) == ()
         assert archive.hidden.names() == ()
 

@@ -15,7 +15,7 @@ from meshpacs.archive.archive import INDEX_FILE, Archive
 from meshpacs.archive.contents import Contents
 from meshpacs.archive.export import export_study
 from meshpacs.archive.files.blob_store import BlobName
-from meshpacs.archive.index.database import Index
+from meshpacs.archive.index.database import IndexDatabase
 from meshpacs.archive.index.writer import StoreOutcome, WrittenInstance
 from meshpacs.archive.recovery import RepairReport
 from meshpacs.archive.unreadable import FileUnreadable
@@ -308,7 +308,7 @@ def test_an_image_stored_while_files_are_compared_is_not_lost(
         read_rows = recovery._read_rows
 
         def store_after_listing(
-            index: Index, subfolder: str, *, fetched: bool
+            index: IndexDatabase, subfolder: str, *, fetched: bool
         ) -> list[tuple[BlobName, int]]:
             if subfolder == root[:1].hex():
                 take(archive, instance())
@@ -353,7 +353,9 @@ def test_an_image_deleted_while_files_are_compared_does_not_come_back(
     with Archive.open(tmp_path, check=False) as archive:
         read_rows = recovery._read_rows
 
-        def delete(index: Index, subfolder: str, *, fetched: bool) -> list[tuple[BlobName, int]]:
+        def delete(
+            index: IndexDatabase, subfolder: str, *, fetched: bool
+        ) -> list[tuple[BlobName, int]]:
             rows = list(read_rows(index, subfolder, fetched=fetched))
             if rows:
                 archive.remove_study(STUDY, archive.study_entries(STUDY))

@@ -16,7 +16,7 @@ from pathlib import Path
 from time import monotonic, sleep
 
 from meshpacs.archive.archive import Archive
-from meshpacs.archive.s3.home_files import S3Files
+from meshpacs.archive.s3.home_files import S3HomeFiles
 from meshpacs.common.errors import MeshError
 from testbed.nodes import Broken, found_and_join, up_all, wait_complete
 from tests.campaigns.acknowledged import Roots, StudyFiles, write_study
@@ -106,7 +106,7 @@ class LostMachines:
         ]
         sleep(self.draw.uniform(0, LATEST_S))
         before = self._back_up(encrypted=encrypted)
-        paper = S3Files(self.clinic.home).key().text if encrypted else ""
+        paper = S3HomeFiles(self.clinic.home).key().text if encrypted else ""
         for task in tasks:
             self.outcome.check(task.join().error is None, f"beside a backup: {task.error}")
         later = self._write_study()

@@ -8,10 +8,10 @@ from functools import partial
 from meshpacs.cli.main import main
 from meshpacs.mesh.replication import offer_table
 from meshpacs.node.replication import replicator as copy_service
-from meshpacs.node.replication.intervals import CopyTimes
+from meshpacs.node.replication.intervals import Intervals
 
 if __name__ == "__main__":
-    copy_service.CopyTimes = partial(CopyTimes, look_s=0.2, quiet_s=0.5)
+    copy_service.Intervals = partial(Intervals, look_s=0.2, quiet_s=0.5)
     offer_table.RETRY_S = 1
     offer_table.UNREACHED_S = 5
     main()

@@ -10,7 +10,7 @@ from contextlib import suppress
 from pydicom import dcmread
 from pynetdicom import AE
 
-from meshpacs.archive.s3.home_files import S3Files
+from meshpacs.archive.s3.home_files import S3HomeFiles
 from meshpacs.common.errors import MeshError
 from meshpacs.common.limits import GIB
 from testbed.images import Study, slices
@@ -115,7 +115,7 @@ def run(options: argparse.Namespace, context: CampaignContext) -> Outcome:
     outcome, draw = Outcome(), random.Random(context.seed)
     os.environ.update(ENVIRONMENT)
     with seaweedfs(context.folder / "s3") as store, single_node(context.folder) as node:
-        url, files = store.new_folder(), S3Files(node.home)
+        url, files = store.new_folder(), S3HomeFiles(node.home)
         node.up()
         node.run("s3", "move", url)
         files.note_key_saved(files.key())

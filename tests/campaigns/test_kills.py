@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from meshpacs.archive.archive import Archive
-from meshpacs.archive.file_import.importer import Import
+from meshpacs.archive.file_import.importer import Importer
 from meshpacs.common.errors import Unavailable
 from tests.campaigns import kills
 from tests.campaigns.acknowledged import Acknowledged, write_study
@@ -32,7 +32,7 @@ def stored_study(folder: Path) -> tuple[Acknowledged, str, Archive]:
     acknowledged = Acknowledged(sent={study.uid: study.roots})
     acknowledged.add_instances(study.uid, study.roots)
     archive = Archive.open(folder / "archive", sync=lambda _: None)
-    list(Import(archive, [study.folder]))
+    list(Importer(archive, [study.folder]))
     return acknowledged, study.uid, archive
 
 

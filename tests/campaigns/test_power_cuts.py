@@ -15,7 +15,7 @@ import pytest
 from benchmarks.measurement import memory_folder
 from meshpacs.archive.archive import Archive
 from meshpacs.archive.contents import Contents
-from meshpacs.archive.file_import.importer import Import
+from meshpacs.archive.file_import.importer import Importer
 from meshpacs.archive.file_import.views import ImportStatus
 from meshpacs.archive.writers.staging import ReceivedLeaf
 from meshpacs.node.core.config import Config
@@ -114,7 +114,7 @@ def test_acknowledged_instances_survive_every_power_cut(folder: Path) -> None:
         home = work.found()
         work.state.sent[study.uid] = study.roots
         with work.open_archive(home) as archive:
-            for imported in Import(archive, [study.folder]):
+            for imported in Importer(archive, [study.folder]):
                 assert imported.taken is ImportStatus.STORED
                 work.state.add_instances(study.uid, study.instance(Path(imported.name).name))
                 work.acknowledged()
@@ -127,7 +127,7 @@ def test_acknowledged_instances_survive_every_power_cut(folder: Path) -> None:
 def test_a_fetched_study_survives_every_power_cut_and_is_never_shown_in_part(folder: Path) -> None:
     study = write_study(7, folder, {8: 5}, SEED)
     with Archive.open(folder / "holder") as holder:
-        list(Import(holder, [study.folder]))
+        list(Importer(holder, [study.folder]))
         brought = [
             ReceivedLeaf(entry, Contents(holder).read_leaf(entry.root, 0), "Süd")
             for entry in holder.study_entries(study.uid)

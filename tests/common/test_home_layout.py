@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from meshpacs.archive.s3.home_files import S3Files
+from meshpacs.archive.s3.home_files import S3HomeFiles
 from meshpacs.common.errors import MeshError
 from meshpacs.common.home_layout import (
     ANEW,
@@ -195,12 +195,12 @@ FEATURES = {
     H.audit_log: audited,
     H.pending_changes: lambda node: pending_changes(node.home.folder),
     H.archive: lambda node: intact_images(node.context.archive),
-    H.s3_key: lambda node: S3Files(node.home.folder).key(),
-    H.s3_key_saved: lambda node: S3Files(node.home.folder).is_key_saved(),
-    H.s3_key_typed: lambda node: S3Files(node.home.folder).on_paper(),
-    H.s3_writer: lambda node: S3Files(node.home.folder).writer_id,
-    H.s3_credentials: lambda node: S3Files(node.home.folder).credentials(),
-    H.s3_address: lambda n: n.home.s3_address.exists() and S3Files(n.home.folder).address(),
+    H.s3_key: lambda node: S3HomeFiles(node.home.folder).key(),
+    H.s3_key_saved: lambda node: S3HomeFiles(node.home.folder).is_key_saved(),
+    H.s3_key_typed: lambda node: S3HomeFiles(node.home.folder).on_paper(),
+    H.s3_writer: lambda node: S3HomeFiles(node.home.folder).writer_id,
+    H.s3_credentials: lambda node: S3HomeFiles(node.home.folder).credentials(),
+    H.s3_address: lambda n: n.home.s3_address.exists() and S3HomeFiles(n.home.folder).address(),
     H.patient_links_file: lambda node: node.service.patients.decisions.all(),
     H.moves_file: undoable,
     H.scheduled: lambda node: entry_files(node.home),

@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from meshpacs.archive.s3.encryption import BucketKey
-from meshpacs.archive.s3.home_files import S3Files
+from meshpacs.archive.s3.home_files import S3HomeFiles
 from meshpacs.cli.output import ask_secret
 from meshpacs.common.disk import write_secret
 from meshpacs.common.errors import LocalFault
@@ -50,8 +50,8 @@ def test_a_key_file_is_read_in_each_encoding(tmp_path, encoding):
         return file
 
     assert read_key(saved(tmp_path / "key", SECRET.hex("-", 4).replace("-", "–"))) == SECRET
-    saved(S3Files(tmp_path).s3_key, BucketKey(SECRET).text.replace("-", "–"))
-    assert S3Files(tmp_path).key().text == BucketKey(SECRET).text
+    saved(S3HomeFiles(tmp_path).s3_key, BucketKey(SECRET).text.replace("-", "–"))
+    assert S3HomeFiles(tmp_path).key().text == BucketKey(SECRET).text
     saved(Home(tmp_path).token_file, "a-token")
     assert Home(tmp_path).admin_token() == "a-token"
 

@@ -27,7 +27,7 @@ from meshpacs.common.limits import (
 from meshpacs.dataset.attributes import SOP_INSTANCE_UID, Record, Value
 from meshpacs.dataset.byte_stream import FileWindow
 from meshpacs.dataset.encoding import PADDING
-from meshpacs.dataset.header_scanner import Scanner, Wanted
+from meshpacs.dataset.header_scanner import HeaderScanner, Wanted
 from meshpacs.dataset.part10 import read_file_meta
 from tests.dataset.small_files import (
     BIG,
@@ -56,7 +56,7 @@ def reader(data: bytes) -> Callable[[int, int], bytes]:
 
 
 def read(data: bytes, syntax: str = EXPLICIT, wanted: Wanted = WANTED) -> Record:
-    return Scanner(FileWindow(reader(data), len(data)), "latin_1").run(wanted, syntax)
+    return HeaderScanner(FileWindow(reader(data), len(data)), "latin_1").run(wanted, syntax)
 
 
 def refusal(data: bytes, syntax: str = EXPLICIT) -> Reason:

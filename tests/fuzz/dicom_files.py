@@ -18,7 +18,7 @@ from random import Random
 from tempfile import mkdtemp
 
 from meshpacs.archive.archive import INDEX_FILE, Archive
-from meshpacs.archive.file_import.importer import Import
+from meshpacs.archive.file_import.importer import Importer
 from meshpacs.archive.file_import.views import ImportStatus
 from meshpacs.common.errors import Refused
 from meshpacs.dataset.attributes import Level
@@ -52,7 +52,7 @@ class DicomFiles(Target):
         outcomes = []
         self.input = b""
         try:
-            for imported in Import(self._archive, paths, workers=1):
+            for imported in Importer(self._archive, paths, workers=1):
                 path = imported.name.partition("!")[0].partition(": ")[0]
                 data = unreported.pop(path, b"")
                 reason = f" ({imported.reason.value})" if imported.reason else ""

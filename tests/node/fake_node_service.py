@@ -22,30 +22,30 @@ from meshpacs.common.limits import LEAF_BYTES
 from meshpacs.common.structs import replace
 from meshpacs.features.prefetch.prefetcher import Prefetcher
 from meshpacs.node.audit.audit_log import AuditLog
-from meshpacs.node.audit.member_requests import AuditRequests
+from meshpacs.node.audit.audit_requests import AuditRequests
 from meshpacs.node.backup.partial_restore import Backups, RestoredImages
 from meshpacs.node.core.config_file import ConfigView
-from meshpacs.node.corrections.study_corrections import Corrections
+from meshpacs.node.corrections.corrections import Corrections
 from meshpacs.node.delivery import DeliveryService, OrderHandler, SharedDestinationView
 from meshpacs.node.erasure.erasure_list import ErasureList
-from meshpacs.node.erasure.expired_erasure import ExpiredStudies
+from meshpacs.node.erasure.erasures import Erasures
+from meshpacs.node.erasure.expired_studies import ExpiredStudies
 from meshpacs.node.erasure.legal_holds import LegalHolds
-from meshpacs.node.erasure.local_deletion import StudyDeletion
-from meshpacs.node.erasure.mesh_erasure import Erasures
+from meshpacs.node.erasure.local_deletion import LocalDeletion
 from meshpacs.node.erasure.views import ErasedPatient, EraseView, ExpiredErasure
-from meshpacs.node.health.health_checks import HealthReporter
+from meshpacs.node.health.health_reporter import HealthReporter
 from meshpacs.node.health.overlay import overlay_of
-from meshpacs.node.health.status_report import StatusReporter
+from meshpacs.node.health.status_reporter import StatusReporter
 from meshpacs.node.incoming.views import InstanceNotStored, InstanceStored
 from meshpacs.node.membership.membership import Membership
-from meshpacs.node.membership.retirement import Departures
+from meshpacs.node.membership.retirement import Retirement
 from meshpacs.node.membership.views import AwayView, DepartureView, MemberView
 from meshpacs.node.outgoing.data_set import Piece, data_set_of, in_memory, needs_padding
-from meshpacs.node.patients.identity import Patients
-from meshpacs.node.patients.linked_patients import PatientLinks
-from meshpacs.node.repair.lost_studies import OwnStudies, OwnStudiesView
-from meshpacs.node.replication.popular import PopularStudies
-from meshpacs.node.replication.replicator import CopyService
+from meshpacs.node.patients.patient_links import PatientLinks
+from meshpacs.node.patients.patients import Patients
+from meshpacs.node.repair.own_studies import OwnStudies, OwnStudiesView
+from meshpacs.node.replication.popular_studies import PopularStudies
+from meshpacs.node.replication.replicator import Replicator
 from meshpacs.node.replication.views import DiskProgress
 from meshpacs.node.storage_commitment import SCHEMA, CommitmentResult, CommitmentStore
 from meshpacs.node.study_state.states import StudyStates
@@ -385,10 +385,10 @@ class FakeNodeService:
             announce_absence=lambda until_us: AwayView(until_us, told=1),
         )
         self.departures = part(
-            Departures, retire=lambda _who, confirmed: replace(self.departure, retired=confirmed)
+            Retirement, retire=lambda _who, confirmed: replace(self.departure, retired=confirmed)
         )
         self.deletion = part(
-            StudyDeletion, delete=lambda uid, _, done: replace(DELETED, study_uid=uid, deleted=done)
+            LocalDeletion, delete=lambda uid, _, done: replace(DELETED, study_uid=uid, deleted=done)
         )
         self.erasures = part(
             Erasures, erase=erase, stop=(replace(ERASURE, state="stopped"),), approve=(ERASURE,),
@@ -405,7 +405,7 @@ class FakeNodeService:
         self.backups = part(Backups, restore=RestoredImages(studies=1, restored=2, erased=3))
         self.own_studies = part(OwnStudies, lacking=OwnStudiesView((STUDY,), complete=True))
         self.copies = part(
-            CopyService, overview=COPIES, restricted=frozenset(),
+            Replicator, overview=COPIES, restricted=frozenset(),
             export_to_disk=lambda _disk, _who, report, _all: on_disk(report, DISK_EXPORT),
             import_from_disk=lambda _disk, report, _former: on_disk(report, DISK_IMPORT),
         )  # fmt: skip

@@ -12,7 +12,7 @@ import trio
 from meshpacs.archive.files.blob_store import BlobStore
 from meshpacs.archive.s3 import client
 from meshpacs.archive.s3.encryption import ObjectId
-from meshpacs.archive.s3.home_files import S3Files
+from meshpacs.archive.s3.home_files import S3HomeFiles
 from meshpacs.common import disk
 from meshpacs.common.disk import BucketUnavailable
 from meshpacs.common.errors import LocalFault
@@ -27,7 +27,7 @@ from meshpacs.node.health.views import PeerState
 from meshpacs.node.outgoing import metadata_preparation
 from meshpacs.node.outgoing.gate import LinkVisitor
 from meshpacs.node.repair import scrubbing
-from meshpacs.node.replication import disk_export
+from meshpacs.node.replication.disks import disk_export
 from meshpacs.node.s3 import service
 from meshpacs.node.s3.setup import S3Setup
 from meshpacs.node.search import text_indexing
@@ -124,7 +124,7 @@ class Site:
             await settled(self.node, uploaded=len(UIDS))
 
     def key(self, uid):
-        key = S3Files(self.node.home.folder).key(create=True)
+        key = S3HomeFiles(self.node.home.folder).key(create=True)
         return f"{key.fingerprint}/{key.name(ObjectId(root_of(image(uid)), EXPLICIT))}"
 
     def spoil(self):
@@ -175,8 +175,8 @@ async def site(tmp_path, place, monkeypatch):
     monkeypatch.setattr(disk_export, "is_on_own_disk", lambda *_: False)
     monkeypatch.setattr(work, "RETRY_S", (0.02, 0.02))
     monkeypatch.setattr(work, "LOOK_S", 0.02)
-    monkeypatch.setattr(scrubbing.ImageChecks, "check_due", scrubbing.ImageChecks.check_next, False)
-    monkeypatch.setattr(scrubbing.ImageChecks, "check_next", lambda _: trio.sleep_forever())
+    monkeypatch.setattr(scrubbing.Scrubbing, "check_due", scrubbing.Scrubbing.check_next, False)
+    monkeypatch.setattr(scrubbing.Scrubbing, "check_next", lambda _: trio.sleep_forever())
     for reader in (metadata_preparation, text_indexing):  # they would meet the faults first
         monkeypatch.setattr(reader, "LOOK_S", 1e9)
     with faulty_store() as store:
@@ -217,7 +217,7 @@ async def patient_export(site):
 async def periodic_check(site):
     node = await site.start()
     site.spoil()
-    checks, now_us = node.service.image_checks, node.context.clock.wall()
+    checks, now_us = node.service.scrubbing, node.context.clock.wall()
     checks.progress = scrubbing.RereadProgress(now_us - 100 * DAY_US)
     while not checks.progress.completed_us:
         await checks.check_due()

@@ -8,7 +8,7 @@ from meshpacs.archive.file_import.importer import RunningImport
 from meshpacs.mesh.fetching.fetch_manager import FetchHandle
 from meshpacs.mesh.pending_query import PendingQuery
 from meshpacs.node.incoming.receiver import InstanceReceiver
-from meshpacs.node.outgoing.instance_stream import RetrievedInstances
+from meshpacs.node.outgoing.instance_stream import InstanceStream
 from meshpacs.node.outgoing.retrievals import Retrievals
 from meshpacs.node.search.finder import Finder
 from meshpacs.node.search.match_pages import MatchPages
@@ -26,7 +26,7 @@ from tests.node import fake_node_service
         (fake_node_service.FakeFollowing, (FetchHandle,)),
         (fake_node_service.FakeImporting, (RunningImport,)),
         (fake_node_service.FakeInstanceReceiver, (InstanceReceiver,)),
-        (fake_node_service.FakeRetrieving, (RetrievedInstances,)),
+        (fake_node_service.FakeRetrieving, (InstanceStream,)),
         (fake_node_service.FakeCommitmentCheck, (CommitmentCheck,)),
     ],
 )

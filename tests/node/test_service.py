@@ -3,20 +3,20 @@
 import pytest
 
 from meshpacs.dicom.protocol.messages import StoreRequest
-from meshpacs.node.replication.intervals import CopyTimes
+from meshpacs.node.replication.intervals import Intervals
 from meshpacs.node.service import NodeService
 from tests.dataset.small_files import CT, EXPLICIT, dataset
 from tests.dicom.running_server import running_server
 from tests.node.whole_nodes import local_mesh, uids
 from tests.waiting import until
 
-FAST = CopyTimes(look_s=0.1, quiet_s=0.1, growing_s=1.0, offer_s=0.5)
+FAST = Intervals(look_s=0.1, quiet_s=0.1, growing_s=1.0, offer_s=0.5)
 STUDY = "1.2.3"
 
 
 @pytest.mark.journey
 async def test_nodes_without_features_store_search_fetch_replicate_and_erase(tmp_path):
-    core = {"kind": NodeService, "copy_times": FAST, "copies_least": 2}
+    core = {"kind": NodeService, "copy_intervals": FAST, "copies_least": 2}
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder(**core)
         sued = await mesh.member("Sued", nord, **core, copies_space_gib=1)

@@ -1,7 +1,7 @@
 """A home in which every feature was used, by the features' own code."""
 
 from meshpacs.archive.s3.client import Credentials
-from meshpacs.archive.s3.home_files import BucketAddress, S3Files
+from meshpacs.archive.s3.home_files import BucketAddress, S3HomeFiles
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.patient_id import PatientId
 from meshpacs.dicom.ae_registry import AeRegistry, RemoteAe, write_ae_registry
@@ -127,7 +127,7 @@ def _use_commands(home, config, folder):
     create_credentials(home, config, ["localhost"])
     trusted_file(home, "CT1").write_bytes(home.authority.read_bytes())
     add_viewer(home.viewer, npm_package(folder / "viewer.tgz"), untried=True)
-    s3 = S3Files(home.folder)
+    s3 = S3HomeFiles(home.folder)
     s3.enter_key(s3.key(create=True))
     s3.keep_credentials(Credentials("id", "secret"))
     s3.keep_address(BucketAddress())  # as after `s3 move --back`

@@ -21,7 +21,7 @@ from meshpacs.node.core.home import Home
 from meshpacs.node.core.init_join import FoundedMesh, JoinedMesh, found, join
 from meshpacs.node.health.views import PeerState, PeerView
 from meshpacs.node.membership.relay_links import RelayTimes
-from meshpacs.node.replication.intervals import CopyTimes
+from meshpacs.node.replication.intervals import Intervals
 from meshpacs.node.service import NodeService
 from meshpacs.node.startup import open_node
 from meshpacs.query.merge import QueryResult
@@ -46,7 +46,7 @@ class LocalNode:
     name: str
     nursery: trio.Nursery
     flags: dict[str, Any] = field(default_factory=lambda: {"mesh_listen": own_address()})
-    copy_times: CopyTimes | None = None
+    copy_intervals: Intervals | None = None
     relay_times: RelayTimes | None = None
     only_neighbours: tuple[NodeId, ...] = ()
     kind: type[NodeService] = WholeNode
@@ -90,7 +90,7 @@ class LocalNode:
                 self.home,
                 config,
                 only_neighbours=self.only_neighbours,
-                copy_times=self.copy_times,
+                copy_intervals=self.copy_intervals,
                 relay_times=self.relay_times,
             ) as node:
                 task_status.started(node)
@@ -145,7 +145,7 @@ class LocalMesh:
     def new_node(self, name: str, **flags: Any) -> LocalNode:
         """A node that has neither founded nor joined a mesh, and does not run."""
         node = LocalNode(Home(self.folder / name), name, self.nursery)
-        node.copy_times = flags.pop("copy_times", None)
+        node.copy_intervals = flags.pop("copy_intervals", None)
         node.relay_times = flags.pop("relay_times", None)
         node.kind = flags.pop("kind", WholeNode)
         node.flags |= flags

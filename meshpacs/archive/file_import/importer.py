@@ -100,7 +100,7 @@ class ImportCounts(Mutable):
             self.bytes += outcome.size_bytes
 
 
-class Import:
+class Importer:
     """One import of some paths. Iterate once; `close` the iterator to stop between two files."""
 
     def __init__(
@@ -293,7 +293,7 @@ class RunningImport:
     """An import that runs in worker threads, group by group, for a trio task."""
 
     def __init__(
-        self, source: Import, adopted: Callable[[], tuple[int | None, int]] = lambda: (None, 0)
+        self, source: Importer, adopted: Callable[[], tuple[int | None, int]] = lambda: (None, 0)
     ) -> None:
         """The import starts when it is iterated. `adopted` counts restrictions and opt-outs."""
         self._source = source
@@ -309,7 +309,7 @@ class RunningImport:
         return replace(summary, restricted=restricted, opted_out=opted_out)
 
     def __aiter__(self) -> AsyncIterator[Sequence[ImportOutcome]]:
-        """The outcome of each file, in groups; see `Import.groups`."""
+        """The outcome of each file, in groups; see `Importer.groups`."""
         return self
 
     async def __anext__(self) -> Sequence[ImportOutcome]:

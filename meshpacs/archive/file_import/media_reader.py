@@ -25,7 +25,7 @@ from meshpacs.common.disk import unreadable_source
 from meshpacs.common.errors import Reason, Refused
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset.byte_stream import FileWindow, file_reader
-from meshpacs.dataset.header_scanner import Scanner
+from meshpacs.dataset.header_scanner import HeaderScanner
 from meshpacs.dataset.part10 import MEDIA_DIRECTORY, file_meta_of
 
 CHUNK_BYTES = 1024 * 1024
@@ -213,7 +213,7 @@ def read_directory(file: BinaryIO) -> list[tuple[str, ...]]:
         return []
     size = file.seek(0, os.SEEK_END) - preface.offset
     window = FileWindow(file_reader(file, preface.offset, size), size)
-    scanner = Scanner(
+    scanner = HeaderScanner(
         window, "latin_1", items_limit=limits.MAX_ZIP_MEMBERS, kept_limit=limits.MAX_HEADER_BYTES
     )
     record = scanner.run({RECORDS: {FILE_ID: "CS"}}, preface.transfer_syntax)

@@ -16,7 +16,7 @@ from meshpacs.common.disk import unreadable_source
 from meshpacs.common.errors import Reason, Refused
 from meshpacs.common.limits import MAX_COMPRESSION_RATIO, MAX_HEADER_BYTES, MIB
 from meshpacs.dataset.byte_stream import InflatedWindow, file_reader
-from meshpacs.dataset.header_scanner import PIXELS, Scanner
+from meshpacs.dataset.header_scanner import PIXELS, HeaderScanner
 from meshpacs.dataset.part10 import read_file_meta
 from meshpacs.dataset.uids import DEFLATED_SYNTAXES
 
@@ -98,7 +98,7 @@ def _is_only_header(file: BinaryIO, file_size: int) -> bool:
     return BITS_ALLOCATED in record and window.ended()
 
 
-class _ScannerUpToPixels(Scanner):
+class _ScannerUpToPixels(HeaderScanner):
     def _element(self, position, *, top: bool) -> bool:  # type: ignore[no-untyped-def]
         if top:
             group, element = struct.unpack(f"{position.order}HH", self.window.peek(4))

@@ -10,7 +10,7 @@ for the bytes only:
 - A start looks into `received/` for instances that a power cut took from the index or `blobs/`.
 
 The index flushes all of these names and rows together, before it writes anything else. Then their
-names in `received/` are removed, and new files are prepared (`Index.write`, `repeatable`).
+names in `received/` are removed, and new files are prepared (`IndexDatabase.write`, `repeatable`).
 
 On Windows and macOS, on network file systems and on those without hard links, no files are
 prepared, and each instance waits for everything.

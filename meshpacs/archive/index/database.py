@@ -1,8 +1,8 @@
 """The SQLite index: connections for many readers and one writer, and commits that are shared.
 
-Group commit: `Index.write` queues its work and waits for the writer's lock. The thread that gets
-the lock does all the work queued meanwhile in one transaction with one fsync, so that the other
-threads find theirs done. A single writer commits at once.
+Group commit: `IndexDatabase.write` queues its work and waits for the writer's lock. The thread that
+gets the lock does all the work queued meanwhile in one transaction with one fsync, so that the
+other threads find theirs done. A single writer commits at once.
 
 SQLite runs in WAL mode with synchronous=FULL: a commit that returned is on the disk (sqlite.org,
 "PRAGMA synchronous"). Only repeatable writes are flushed later, all together, before anything else
@@ -75,12 +75,12 @@ BEGIN SELECT note_outdated(study) FROM series WHERE series = old.series; END;
 CREATE TEMP TRIGGER version_outdated AFTER UPDATE OF series, content ON instances
 BEGIN SELECT note_outdated(study) FROM series WHERE series IN (old.series, new.series); END;
 """
-"""Temporary triggers that maintain `Index.outdated`. They are not stored in the file, which older
-releases must be able to write."""
+"""Temporary triggers that maintain `IndexDatabase.outdated`. They are not stored in the file, which
+older releases must be able to write."""
 
 
 class IndexTransaction(Mutable):
-    """The transaction of a function given to `Index.write`, valid until it returns."""
+    """The transaction of a function given to `IndexDatabase.write`, valid until it returns."""
 
     con: sqlite3.Connection
     number: int
@@ -103,7 +103,7 @@ class _QueuedWrite(Mutable, Generic[T]):
     done: bool = False
 
 
-class Index:
+class IndexDatabase:
     """One SQLite file and the connections to it. All methods may be called from any thread."""
 
     def __init__(self, path: Path, sync_folder: Callable[[Path], None]) -> None:

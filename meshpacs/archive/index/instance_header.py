@@ -14,7 +14,7 @@ from meshpacs.common.structs import Frozen
 from meshpacs.dataset import attributes
 from meshpacs.dataset.attributes import Level, Record, element, first_text
 from meshpacs.dataset.byte_stream import FileWindow, InflatedWindow, Read, file_reader
-from meshpacs.dataset.header_scanner import Scanner, Wanted
+from meshpacs.dataset.header_scanner import HeaderScanner, Wanted
 from meshpacs.dataset.part10 import FileMeta, check_uid, file_meta_of
 from meshpacs.dataset.uids import DEFLATED_SYNTAXES
 
@@ -100,7 +100,7 @@ def scan(
     """
     window = (InflatedWindow if transfer_syntax in DEFLATED_SYNTAXES else FileWindow)(read, size)
     limit = MAX_SCANNED_BYTES if is_new else math.inf
-    record = Scanner(window, default, scanned_limit=limit).run(WANTED, transfer_syntax)
+    record = HeaderScanner(window, default, scanned_limit=limit).run(WANTED, transfer_syntax)
     for tag, uid in ((SOP_CLASS_UID, sop_class), (attributes.SOP_INSTANCE_UID, sop_uid)):
         if uid and not record.get(tag):
             record[tag] = (uid,)

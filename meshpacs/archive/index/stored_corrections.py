@@ -29,7 +29,7 @@ from meshpacs.dataset.attributes import (
     Value,
 )
 from meshpacs.dataset.byte_stream import FileWindow, memory_reader
-from meshpacs.dataset.header_scanner import Scanner
+from meshpacs.dataset.header_scanner import HeaderScanner
 from meshpacs.dataset.uids import EXPLICIT_LITTLE
 from meshpacs.transcoding import corrections
 from meshpacs.transcoding.value_digest import value_digests
@@ -194,7 +194,7 @@ def unpack_correction(packed: bytes) -> Correction:
 def _read(values: bytes) -> Record:
     """Read the indexed attributes from one of a rule's data sets."""
     window = FileWindow(memory_reader(values), len(values))
-    return Scanner(window, "utf_8").run(WANTED, EXPLICIT_LITTLE)
+    return HeaderScanner(window, "utf_8").run(WANTED, EXPLICIT_LITTLE)
 
 
 def conditions(tags: Collection[int]) -> frozenset[int]:

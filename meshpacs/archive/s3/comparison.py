@@ -14,7 +14,7 @@ from contextlib import closing
 from functools import partial
 
 from meshpacs.archive.context import Storage
-from meshpacs.archive.erased_instances import HiddenStudies
+from meshpacs.archive.erased_instances import ErasedInstances
 from meshpacs.archive.files.blob_store import BlobName, RemoteBlob
 from meshpacs.archive.index.database import IndexTransaction
 from meshpacs.archive.index.reader import find_content
@@ -22,7 +22,7 @@ from meshpacs.archive.index.writer import WrittenInstance, add_content_row, add_
 from meshpacs.archive.recovery import examine_blob
 from meshpacs.archive.s3.bucket import Bucket, ObjectLost
 from meshpacs.archive.s3.encryption import ObjectId
-from meshpacs.archive.s3.threads import Workers
+from meshpacs.archive.s3.threads import S3Threads
 from meshpacs.archive.s3.transfers import UNWANTED, note_unwanted
 from meshpacs.common.disk import ObjectUnavailable, disk_fault
 from meshpacs.common.errors import Refused
@@ -39,8 +39,8 @@ WITHOUT ROWID
 def compare_bucket(
     storage: Storage,
     bucket: Bucket,
-    hidden: HiddenStudies,
-    workers: Workers,
+    hidden: ErasedInstances,
+    workers: S3Threads,
     verify: Callable[[BlobName], None],
     on_found: Callable[[str], None],
 ) -> Iterator[None]:
@@ -94,7 +94,7 @@ def _uploaded(storage: Storage) -> Iterator[list[BlobName]]:
 def _add_objects(
     storage: Storage,
     bucket: Bucket,
-    workers: Workers,
+    workers: S3Threads,
     sizes: dict[ObjectId, int],
     hidden_roots: set[Digest],
     on_found: Callable[[str], None],

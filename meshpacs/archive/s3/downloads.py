@@ -19,7 +19,7 @@ from meshpacs.archive.context import Storage
 from meshpacs.archive.files.blob_store import BlobName
 from meshpacs.archive.s3.bucket import Bucket, ObjectLost, object_file, object_id
 from meshpacs.archive.s3.encryption import SEGMENT_BYTES, Segment, segment_count
-from meshpacs.archive.s3.threads import Workers
+from meshpacs.archive.s3.threads import S3Threads
 from meshpacs.archive.unreadable import is_store_down
 from meshpacs.common.disk import BucketUnavailable, open_private, write_all
 from meshpacs.common.errors import MeshError
@@ -76,7 +76,7 @@ class Downloads:
     def __init__(self, storage: Storage, bucket: Callable[[], Bucket]) -> None:
         self._storage = storage
         self._bucket = bucket
-        self._workers = Workers(REQUESTS)
+        self._workers = S3Threads(REQUESTS)
         self._lock = Lock()
         self._segments: OrderedDict[tuple[BlobName, int], tuple[Future[Segment], int]]
         self._segments = OrderedDict()

@@ -1,4 +1,4 @@
-"""`S3Files`: the folder `s3/` of a home. It outlasts the index, and backups have it.
+"""`S3HomeFiles`: the folder `s3/` of a home. It outlasts the index, and backups have it.
 
 Only one home writes to a bucket's folder: the one whose id is in the folder's marker. No backup has
 that id, so a restored home only reads until a user takes the folder over.
@@ -30,7 +30,7 @@ class BucketAddress(Frozen):
     region: str = ""
 
 
-class S3Files(HomeLayout):
+class S3HomeFiles(HomeLayout):
     """The files in `s3/`. Commands and the running node both use them, so nothing is cached."""
 
     def __init__(self, home: Path) -> None:

@@ -7,7 +7,7 @@ from typing import BinaryIO
 
 from meshpacs.archive.contents import Contents
 from meshpacs.archive.context import Storage
-from meshpacs.archive.erased_instances import HiddenStudies
+from meshpacs.archive.erased_instances import ErasedInstances
 from meshpacs.archive.files.blob_store import BlobName
 from meshpacs.archive.files.folder_id import ArchiveMissing
 from meshpacs.archive.index.database import S3_SCHEMA_VERSION, SCHEMA_VERSION, IndexTransaction
@@ -17,7 +17,7 @@ from meshpacs.archive.s3.bucket import Bucket, ObjectLost, object_id
 from meshpacs.archive.s3.comparison import compare_bucket
 from meshpacs.archive.s3.downloads import Downloads
 from meshpacs.archive.s3.encryption import ObjectId
-from meshpacs.archive.s3.home_files import BucketAddress, S3Files
+from meshpacs.archive.s3.home_files import BucketAddress, S3HomeFiles
 from meshpacs.archive.s3.transfers import Transfers, note_unwanted
 from meshpacs.archive.unreadable import ContentKey, is_store_down
 from meshpacs.common.disk import BucketUnavailable, ObjectUnavailable
@@ -46,7 +46,11 @@ class S3Storage:
     """
 
     def __init__(
-        self, storage: Storage, hidden: HiddenStudies, contents: Contents, files: S3Files | None
+        self,
+        storage: Storage,
+        hidden: ErasedInstances,
+        contents: Contents,
+        files: S3HomeFiles | None,
     ) -> None:
         """Without `files` the archive cannot have a bucket."""
         self._storage = storage
@@ -73,7 +77,7 @@ class S3Storage:
         """Whether images may be in a bucket."""
 
     @property
-    def files(self) -> S3Files:
+    def files(self) -> S3HomeFiles:
         assert self._files is not None
         return self._files
 

@@ -1,4 +1,4 @@
-"""`Workers`: threads for requests. Unlike a `ThreadPoolExecutor` they never delay the exit."""
+"""`S3Threads`: threads for requests. Unlike a `ThreadPoolExecutor` they never delay the exit."""
 
 from collections import deque
 from collections.abc import Callable, Iterable
@@ -14,7 +14,7 @@ IDLE_S = 2.0
 """Seconds that a thread waits for another job: starting one for each file slows a study down."""
 
 
-class Workers:
+class S3Threads:
     """Runs jobs in their order, in threads that end when there is nothing to do."""
 
     def __init__(self, count: int) -> None:

@@ -14,13 +14,13 @@ from pathlib import Path
 from typing import TypeVar
 
 from meshpacs.archive.context import Storage
-from meshpacs.archive.erased_instances import HiddenStudies
+from meshpacs.archive.erased_instances import ErasedInstances
 from meshpacs.archive.files.blob_store import BlobName
 from meshpacs.archive.index.database import IndexTransaction
 from meshpacs.archive.index.reader import StoredContent, find_content, is_uploaded
 from meshpacs.archive.s3.bucket import Bucket, FileDamaged, ObjectLost, object_id
 from meshpacs.archive.s3.encryption import ObjectId
-from meshpacs.archive.s3.threads import Workers
+from meshpacs.archive.s3.threads import S3Threads
 from meshpacs.archive.unreadable import FileUnreadable, file_fault
 from meshpacs.common.disk import ObjectUnavailable, disk_fault, disk_faults, write_all
 from meshpacs.common.errors import MeshError
@@ -76,14 +76,14 @@ class Transfers(Component):
     """Each method runs a batch, returns whether it had work, and raises `MeshError` if it fails."""
 
     _storage: Storage
-    _hidden: HiddenStudies
+    _hidden: ErasedInstances
     _verify: Callable[[BlobName], None]
     """Reads a content, and lists it as lost or unreadable if that fails."""
     _on_upload: Callable[[BlobName], None]
     _may_write: Callable[[Bucket], bool]
 
     def __post_init__(self) -> None:
-        self.workers = Workers(REQUESTS)
+        self.workers = S3Threads(REQUESTS)
         self._moved_back = 0
         """The row of the last content that `move_back` has handled."""
         self.failed, self.failed_deletions = Failures(), Failures()

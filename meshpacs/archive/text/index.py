@@ -1,9 +1,9 @@
 """`TextIndex`: the file `text.sqlite`, which follows the archive's index and can be made anew.
 
 New instances are found by the numbers of the archive's transactions, so storing them costs nothing.
-A study that loses instances or is corrected is in `Index.outdated` before that commit: from then on
-no search sees it, until its documents are replaced. The first use compares all studies, which
-covers crashes and restored backups.
+A study that loses instances or is corrected is in `IndexDatabase.outdated` before that commit: from
+then on no search sees it, until its documents are replaced. The first use compares all studies,
+which covers crashes and restored backups.
 
 Removed words stay in FTS5's segments until these are merged, which `scrub` does.
 """

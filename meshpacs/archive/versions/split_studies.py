@@ -3,12 +3,12 @@
 from functools import partial
 
 from meshpacs.archive.deletion import recount_study
-from meshpacs.archive.index.database import Index, IndexTransaction
+from meshpacs.archive.index.database import IndexDatabase, IndexTransaction
 from meshpacs.archive.index.instance_header import unpack
 from meshpacs.archive.index.writer import complete_study
 
 
-def join_split_studies(index: Index) -> int:
+def join_split_studies(index: IndexDatabase) -> int:
     """Join the rows of each study whose patient may be the same; returns how many were joined."""
     split = index.fetch_all(
         "SELECT DISTINCT a.study_uid"  # noqa: S608

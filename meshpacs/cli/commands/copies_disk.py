@@ -32,7 +32,7 @@ def export_copies(folder: Path, member: str, *, every: bool, home: Home) -> Outp
     read it. After an interruption the same command continues. Exits with 1 if some studies could
     not be read.
     """
-    from meshpacs.node.replication.disk_folder import is_on_own_disk
+    from meshpacs.node.replication.disks.disk_folder import is_on_own_disk
 
     if folder.is_dir() and is_on_own_disk(folder, home):
         yield warning(

@@ -21,7 +21,7 @@ from meshpacs.dataset import encoding
 from meshpacs.dataset.character_sets import default_codec
 from meshpacs.dataset.uids import Service, service_of
 from meshpacs.dicom.ae_registry import AeRegistry
-from meshpacs.dicom.association_driver import DicomConnection, ThreadConnection
+from meshpacs.dicom.connection import DicomConnection, ThreadConnection
 from meshpacs.dicom.protocol.messages import DataSetFragment, ReceivedCommand, Response
 from meshpacs.dicom.protocol.negotiation import Context
 from meshpacs.dicom.protocol.pdu import Pdu, PdvFragment

@@ -25,7 +25,7 @@ from meshpacs.dataset.uids import (
     service_of,
 )
 from meshpacs.dicom.access_control import AccessControl
-from meshpacs.dicom.association_driver import DicomConnection
+from meshpacs.dicom.connection import DicomConnection
 from meshpacs.dicom.local_accounts import Account
 from meshpacs.dicom.protocol import messages
 from meshpacs.dicom.protocol.negotiation import (

@@ -14,7 +14,7 @@ from meshpacs.dataset.attributes import (
 )
 from meshpacs.dataset.encoding import MalformedIdentifier
 from meshpacs.dataset.uids import QUERY_RETRIEVE
-from meshpacs.dicom.association_driver import encode_message
+from meshpacs.dicom.connection import encode_message
 from meshpacs.dicom.protocol import statuses
 from meshpacs.dicom.protocol.identifiers import FindIdentifier, read_find_identifier, write_match
 from meshpacs.dicom.protocol.messages import FindRequest, FindResponse

@@ -47,11 +47,11 @@ from meshpacs.dicom.scp.sub_operations import (
     log_failures,
 )
 from meshpacs.dicom.scu.c_store import SUB_OPERATION_S, Originator, context_for, send_instance
-from meshpacs.dicom.scu.c_store_thread import SentInstance, SeriesThread
+from meshpacs.dicom.scu.c_store_thread import CStoreThread, SentInstance
 from meshpacs.dicom.scu.requestor import endpoint_of
 from meshpacs.node.delivery import DeliveryInterrupted, DeliveryRefused
 from meshpacs.node.outgoing.gate import sending_to
-from meshpacs.node.outgoing.instance_stream import RetrievedInstances
+from meshpacs.node.outgoing.instance_stream import InstanceStream
 from meshpacs.query.delivery import PRIORITIES, DeliveryOrder, SubOperationCounts
 
 PENDING_S = 2.0
@@ -234,7 +234,7 @@ class _Caller(Mutable):
     _unanswered: SentInstance | None = None
     """The last instance that a thread has sent, kept until `store` is called for it."""
 
-    async def continue_in(self, thread: SeriesThread) -> None:
+    async def continue_in(self, thread: CStoreThread) -> None:
         association = self._association
         pause, association.reading_pause = association.reading_pause, None
         if pause is None or self._last is None:
@@ -245,7 +245,7 @@ class _Caller(Mutable):
             pause.set()
         self._unanswered = thread.unanswered
 
-    async def store(self, source: RetrievedInstances, entry: InstanceEntry) -> int:
+    async def store(self, source: InstanceStream, entry: InstanceEntry) -> int:
         """Send one instance and return the status of the response."""
         association = self._association
         context = context_for(

@@ -15,7 +15,7 @@ import trio
 
 from meshpacs.common.logger import log
 from meshpacs.dataset.uids import Service
-from meshpacs.dicom.association_driver import ThreadConnection
+from meshpacs.dicom.connection import ThreadConnection
 from meshpacs.dicom.protocol.messages import DataSetFragment, StoreRequest, StoreResponse
 from meshpacs.dicom.protocol.negotiation import Context
 from meshpacs.dicom.protocol.statuses import SOP_CLASS_NOT_SUPPORTED, STORE_STATUSES, SUCCESS

@@ -20,7 +20,7 @@ from meshpacs.dataset.attributes import STUDY_INSTANCE_UID as STUDY_UID
 from meshpacs.dataset.dates import PARSERS, parse_da
 from meshpacs.dataset.encoding import MalformedIdentifier, OversizedIdentifier, read_data_set, vr_of
 from meshpacs.dataset.uids import PERFORMED_PROCEDURE_STEP, new_uid
-from meshpacs.dicom.association_driver import COMMITMENT_DECODERS
+from meshpacs.dicom.connection import COMMITMENT_DECODERS
 from meshpacs.dicom.protocol import statuses
 from meshpacs.dicom.protocol.messages import CreateRequest, CreateResponse, SetRequest, SetResponse
 from meshpacs.dicom.protocol.negotiation import Context
@@ -28,7 +28,7 @@ from meshpacs.dicom.protocol.storage_commitment import BOUNDS, REFERENCED_INSTAN
 from meshpacs.dicom.scp.accepted_association import AcceptedAssociation, error_comment
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.worklist.mpps_status import Order, PerformedStep, State
-from meshpacs.node.worklist.mpps_store import NoSuchStep, StepExists, TooManySteps
+from meshpacs.node.worklist.performed_steps import NoSuchStep, StepExists, TooManySteps
 from meshpacs.query.delivery import is_uid
 
 ACCESSION, MODALITY, BIRTH_DATE, SEX = 0x0008_0050, 0x0008_0060, 0x0010_0030, 0x0010_0040

@@ -14,7 +14,7 @@ from meshpacs.common.limits import MAX_COMMITMENT_BYTES
 from meshpacs.common.logger import log
 from meshpacs.dataset.encoding import MalformedIdentifier, OversizedIdentifier
 from meshpacs.dataset.uids import STORAGE_COMMITMENT
-from meshpacs.dicom.association_driver import COMMITMENT_DECODERS
+from meshpacs.dicom.connection import COMMITMENT_DECODERS
 from meshpacs.dicom.protocol import storage_commitment
 from meshpacs.dicom.protocol.messages import ActionRequest, ActionResponse, EventReportRequest
 from meshpacs.dicom.protocol.negotiation import Context

@@ -26,11 +26,11 @@ from meshpacs.dicom.protocol import statuses
 from meshpacs.dicom.protocol.statuses import is_warning
 from meshpacs.dicom.scp.accepted_association import Operation, destination_comment, error_comment
 from meshpacs.dicom.scu.c_store import CannotSend, InstanceSender, Originator
-from meshpacs.dicom.scu.c_store_thread import SeriesThread
+from meshpacs.dicom.scu.c_store_thread import CStoreThread
 from meshpacs.dicom.scu.requestor import AeEndpoint, endpoint_of, open_association, verify
 from meshpacs.dicom.tls_key_store import TlsCredentials
 from meshpacs.node.outgoing.gate import Withheld
-from meshpacs.node.outgoing.instance_stream import RetrievedInstances
+from meshpacs.node.outgoing.instance_stream import InstanceStream
 from meshpacs.node.service import NodeService
 from meshpacs.query.delivery import DeliveryOrder, DeliveryResult, SubOperationCounts
 
@@ -47,10 +47,10 @@ LOST = "THE STUDY IS LOST: RESTORE IT FROM A BACKUP"
 class Destination(Protocol):
     """The receiver of the sub-operations."""
 
-    async def store(self, source: RetrievedInstances, entry: InstanceEntry) -> int:
+    async def store(self, source: InstanceStream, entry: InstanceEntry) -> int:
         """Send one instance and return the status of the response. Raises `CannotSend`."""
 
-    async def continue_in(self, thread: SeriesThread) -> None:
+    async def continue_in(self, thread: CStoreThread) -> None:
         """Let a thread send the next instances. Call it whenever `store` has returned.
 
         Then call `store` for the thread's unanswered instance, which is not sent again.
@@ -105,7 +105,7 @@ class SubOperations(Frozen):
         """
         operation = self._operation
         async with AsyncExitStack() as stack:
-            selected: list[tuple[RetrievedInstances, tuple[InstanceEntry, ...]]] = []
+            selected: list[tuple[InstanceStream, tuple[InstanceEntry, ...]]] = []
             with operation.cancellable():
                 for at in range(0, len(studies), STUDIES_AT_ONCE):
                     batch = studies[at : at + STUDIES_AT_ONCE]
@@ -131,7 +131,7 @@ class SubOperations(Frozen):
         series: Sequence[str],
         instances: Sequence[str],
         stack: AsyncExitStack,
-    ) -> list[tuple[RetrievedInstances, tuple[InstanceEntry, ...]]]:
+    ) -> list[tuple[InstanceStream, tuple[InstanceEntry, ...]]]:
         """Start the retrieval of all these studies, then wait for the entries of each."""
         retrieve = partial(
             self._node_service.retrievals.retrieve,
@@ -148,7 +148,7 @@ class SubOperations(Frozen):
             raise RetrievalFailed(statuses.CANNOT_COUNT_MATCHES, comment) from fault
 
     async def _send_study(
-        self, source: RetrievedInstances, entries: Sequence[InstanceEntry], to: Destination
+        self, source: InstanceStream, entries: Sequence[InstanceEntry], to: Destination
     ) -> None:
         operation, tally = self._operation, self._tally
         missing = {entry.sop_uid: None for entry in entries}
@@ -166,7 +166,7 @@ class SubOperations(Frozen):
                 except CannotSend as fault:
                     tally.fail(entry.sop_uid, str(fault))
                     break
-                thread = SeriesThread(source, lambda: operation.cancelled)
+                thread = CStoreThread(source, lambda: operation.cancelled)
                 await to.continue_in(thread)
                 for answered, status in thread.answered:
                     missing.pop(answered.sop_uid, None)
@@ -185,7 +185,7 @@ class SubOperations(Frozen):
             self._tally.fail(entry.sop_uid, f"The receiver answered {status:04X}.")
 
 
-async def _entries(source: RetrievedInstances) -> tuple[InstanceEntry, ...]:
+async def _entries(source: InstanceStream) -> tuple[InstanceEntry, ...]:
     try:
         return await source.entries()
     except StudyLost as fault:

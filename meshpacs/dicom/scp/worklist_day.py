@@ -19,7 +19,7 @@ from meshpacs.node.patients.timeline import Timeline, find_timelines, has_only_a
 from meshpacs.node.patients.views import Relation
 from meshpacs.node.service import NodeService
 from meshpacs.node.worklist.mpps_status import PerformedStep, Progress
-from meshpacs.node.worklist.mpps_store import PerformedSteps
+from meshpacs.node.worklist.performed_steps import PerformedSteps
 from meshpacs.query.merge import Match
 
 PAGE_ROWS = 100

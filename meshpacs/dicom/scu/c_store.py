@@ -18,17 +18,17 @@ from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import MAX_PRESENTATION_CONTEXTS
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset import uids
-from meshpacs.dicom.association_driver import DicomConnection
+from meshpacs.dicom.connection import DicomConnection
 from meshpacs.dicom.protocol import messages
 from meshpacs.dicom.protocol.negotiation import Agreement, Context
 from meshpacs.dicom.protocol.statuses import MalformedMessage
-from meshpacs.dicom.scu.c_store_thread import SentInstance, SeriesThread
+from meshpacs.dicom.scu.c_store_thread import CStoreThread, SentInstance
 from meshpacs.dicom.scu.requestor import AeEndpoint, Pair, Requestor, open_association
 
 if TYPE_CHECKING:
     from meshpacs.node.outgoing.data_set import Piece
-    from meshpacs.node.outgoing.instance_stream import RetrievedInstances
-    from meshpacs.node.outgoing.instances_from_files import FileInstances
+    from meshpacs.node.outgoing.instance_stream import InstanceStream
+    from meshpacs.node.outgoing.instances_from_files import InstancesFromFiles
 
 
 SUB_OPERATION_S = 120.0
@@ -42,7 +42,7 @@ FAILED_ASSOCIATIONS = 4
 """Associations in a row that fail before an instance is answered, until the receiver is given up:
 two instances."""
 
-InstanceSource: TypeAlias = "RetrievedInstances | FileInstances"
+InstanceSource: TypeAlias = "InstanceStream | InstancesFromFiles"
 
 
 class CannotSend(Exception):
@@ -134,7 +134,7 @@ class InstanceSender:
                 return status
         raise CannotSend(reason)
 
-    async def continue_in(self, thread: SeriesThread) -> None:
+    async def continue_in(self, thread: CStoreThread) -> None:
         """Let a thread go on after `store` has returned. Call `store` for its unanswered one."""
         assert self._last is not None
         requestor, last = self._last

@@ -11,13 +11,13 @@ from typing import TYPE_CHECKING
 from meshpacs.common.errors import Unavailable
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.structs import Frozen, Mutable, field, replace
-from meshpacs.dicom.association_driver import DicomConnection, ThreadConnection
+from meshpacs.dicom.connection import DicomConnection, ThreadConnection
 from meshpacs.dicom.protocol import messages
 from meshpacs.dicom.protocol.negotiation import Context
 from meshpacs.dicom.protocol.statuses import MalformedMessage
 
 if TYPE_CHECKING:
-    from meshpacs.node.outgoing.instance_stream import RetrievedInstances
+    from meshpacs.node.outgoing.instance_stream import InstanceStream
 
 THREAD_S = 0.5
 """Seconds until the thread gives the association back, so that pending responses can be sent."""
@@ -34,10 +34,10 @@ class SentInstance(Frozen):
     request: messages.StoreRequest
 
 
-class SeriesThread(Mutable):
+class CStoreThread(Mutable):
     """One turn of a thread, and its result."""
 
-    _source: "RetrievedInstances"
+    _source: "InstanceStream"
     _is_cancelled: Callable[[], bool]
     answered: list[tuple[InstanceEntry, int]] = field(default_factory=list)
     """The instances that were sent, with the status of their responses."""

@@ -19,7 +19,7 @@ from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Frozen, Mutable
 from meshpacs.dataset.uids import IMPLEMENTATION_CLASS, LITTLE_ENDIAN_SYNTAXES, VERIFICATION
 from meshpacs.dicom.ae_registry import RemoteAe
-from meshpacs.dicom.association_driver import DicomConnection
+from meshpacs.dicom.connection import DicomConnection
 from meshpacs.dicom.protocol import messages, negotiation, pdu
 from meshpacs.dicom.protocol.statuses import SUCCESS, MalformedMessage, UnexpectedTls
 from meshpacs.dicom.tcp_transport import TcpTransport

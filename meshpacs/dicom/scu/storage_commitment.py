@@ -18,7 +18,7 @@ from meshpacs.common.logger import log
 from meshpacs.common.structs import Mutable, field
 from meshpacs.dataset.encoding import MalformedIdentifier
 from meshpacs.dataset.uids import STORAGE_COMMITMENT, new_uid
-from meshpacs.dicom.association_driver import COMMITMENT_DECODERS
+from meshpacs.dicom.connection import COMMITMENT_DECODERS
 from meshpacs.dicom.protocol import storage_commitment
 from meshpacs.dicom.protocol.messages import EventReportRequest, EventReportResponse, Response
 from meshpacs.dicom.protocol.negotiation import Context

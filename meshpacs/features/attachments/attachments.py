@@ -27,8 +27,8 @@ from meshpacs.node.incoming.receiver import InstanceReceiver
 from meshpacs.node.incoming.views import InstanceStored
 from meshpacs.node.outgoing.gate import Gate, LinkVisitor
 from meshpacs.node.ownership.holder_manifests import ask_manifests
-from meshpacs.node.ownership.owners import Ownership
-from meshpacs.node.patients.identity import Patients, parse_patient_id
+from meshpacs.node.ownership.ownership import Ownership
+from meshpacs.node.patients.patients import Patients, parse_patient_id
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.search.finder import Finder
 from meshpacs.query.merge import Match

@@ -34,10 +34,10 @@ from meshpacs.features.export.study_files import state_of, write_study
 from meshpacs.features.export.views import ArchiveExportView, Omission, OmissionKind
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.erasure.erasures import Erasures
 from meshpacs.node.erasure.legal_holds import LegalHolds
-from meshpacs.node.erasure.mesh_erasure import Erasures
 from meshpacs.node.outgoing.gate import Gate, LocalUser, Withheld, noted_as
-from meshpacs.node.ownership.owners import Ownership
+from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.restrictions.recipients import Recipients
 from meshpacs.node.search.finder import Finder
 from meshpacs.query.matching import Matcher, universal

@@ -21,8 +21,8 @@ from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.erasure.legal_holds import LegalHolds
-from meshpacs.node.ownership.owners import Ownership
-from meshpacs.node.patients.identity import Patients
+from meshpacs.node.ownership.ownership import Ownership
+from meshpacs.node.patients.patients import Patients
 from meshpacs.node.patients.person import are_same_at_one_issuer, patient_in
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.restrictions.consents import Consents

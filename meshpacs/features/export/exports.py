@@ -25,7 +25,7 @@ from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.outgoing.gate import Gate, LinkVisitor, LocalUser, Recipient, noted_as
 from meshpacs.node.outgoing.retrievals import Retrievals
-from meshpacs.node.patients.identity import Patients, parse_patient_id
+from meshpacs.node.patients.patients import Patients, parse_patient_id
 from meshpacs.node.restrictions.recipients import Recipients
 from meshpacs.query.query import Query, Status
 from meshpacs.transcoding.worker_pool import Transcoder

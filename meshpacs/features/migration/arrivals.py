@@ -20,7 +20,7 @@ from meshpacs.mesh.signed_notes.study_notes import ERASURES, StudyNote, part_nam
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.corrections.moves import SeriesMoves
 from meshpacs.node.incoming.recent_callers import RecentCallers
-from meshpacs.node.ownership.owners import Ownership
+from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.restrictions.unreleased import UnreleasedStudies, Wait
 from meshpacs.node.signed_notes.store import NoteStore
 from meshpacs.query.delivery import is_uid

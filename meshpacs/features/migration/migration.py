@@ -42,7 +42,7 @@ from meshpacs.node.core.study_events import RemovedStudy
 from meshpacs.node.corrections.moves import SeriesMoves
 from meshpacs.node.corrections.patient_corrections import PatientCorrections
 from meshpacs.node.incoming.recent_callers import RecentCallers
-from meshpacs.node.ownership.owners import Ownership
+from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.restrictions.unreleased import UnreleasedStudies, Wait
 from meshpacs.node.signed_notes.store import NoteStore
 

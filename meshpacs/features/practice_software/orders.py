@@ -11,7 +11,7 @@ from meshpacs.common.structs import Frozen, field, replace
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID
 from meshpacs.dicom.scp.worklist_entries import Entry, Identifiers, InvalidValue, save_ordered
 from meshpacs.features.practice_software.studies import studies_with
-from meshpacs.node.patients.identity import may_be
+from meshpacs.node.patients.patients import may_be
 from meshpacs.node.patients.person import are_same_at_one_issuer, patient_in
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.service import NodeService

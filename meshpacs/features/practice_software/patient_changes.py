@@ -17,7 +17,7 @@ from meshpacs.dataset.attributes import (
 )
 from meshpacs.dicom.scp.worklist_entries import Entry, update_entry
 from meshpacs.features.practice_software.studies import SEX, own_studies_with, studies_with
-from meshpacs.node.patients.identity import may_be
+from meshpacs.node.patients.patients import may_be
 from meshpacs.node.patients.person import (
     BIRTH_DATE,
     are_same_at_one_issuer,

@@ -10,7 +10,7 @@ from meshpacs.common.structs import Frozen, Mutable, field
 from meshpacs.dataset.attributes import PATIENT_ID, STUDY_INSTANCE_UID, Level, stripped_text
 from meshpacs.dicom.scp.worklist_day import BODY_PART, DESCRIBING
 from meshpacs.mesh.replication.priors import Prior, choose_priors, regions_in
-from meshpacs.node.patients.identity import Patients
+from meshpacs.node.patients.patients import Patients
 from meshpacs.node.patients.person import PERSON_TAGS, Person, study_uid_of
 from meshpacs.node.patients.timeline import find_timelines, has_only_attachments
 from meshpacs.node.patients.views import Relation

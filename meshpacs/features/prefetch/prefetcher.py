@@ -30,7 +30,7 @@ from meshpacs.features.prefetch.appointments import (
     own_studies,
     select_priors,
 )
-from meshpacs.features.prefetch.connections import PrefetchLinks
+from meshpacs.features.prefetch.prefetch_links import PrefetchLinks
 from meshpacs.features.prefetch.scheduled_names import ScheduledNames
 from meshpacs.features.prefetch.views import PriorsView
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
@@ -41,7 +41,7 @@ from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import PREFETCH, PREFETCHED_FROM, Event
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.study_events import RemovedStudy
-from meshpacs.node.patients.identity import Patients
+from meshpacs.node.patients.patients import Patients
 from meshpacs.node.patients.person import patient_id_in, study_uid_of
 from meshpacs.node.restrictions.recipients import No, Recipients
 from meshpacs.query.merge import Match

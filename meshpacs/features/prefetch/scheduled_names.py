@@ -16,7 +16,7 @@ from meshpacs.features.prefetch.appointments import Scheduled
 from meshpacs.mesh.replication.copy_count import DAY_S
 from meshpacs.node.patients.person import patient_in
 from meshpacs.node.patients.views import StudyPatient
-from meshpacs.node.readers.own_queries import PatientNaming
+from meshpacs.node.readers.patient_naming import PatientNaming
 from meshpacs.node.search.finder import Finder
 from meshpacs.query.query import NO_STUDY, Query, Status
 

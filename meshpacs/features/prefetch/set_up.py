@@ -4,7 +4,7 @@ from functools import partial
 
 from meshpacs.dicom.scp.modality_worklist import Worklist
 from meshpacs.features.migration.migration import Migration
-from meshpacs.features.prefetch.connections import PrefetchLinks
+from meshpacs.features.prefetch.prefetch_links import PrefetchLinks
 from meshpacs.features.prefetch.prefetcher import Prefetcher
 from meshpacs.features.prefetch.scheduled_names import ScheduledNames
 from meshpacs.features.prefetch.worklist import appointments

@@ -19,7 +19,7 @@ from meshpacs.common.structs import Component, Mutable, field, replace
 from meshpacs.common.workers import Worker
 from meshpacs.features.questions.rules import QuestionRules
 from meshpacs.features.questions.store import QuestionStore, StoredQuestion
-from meshpacs.features.reports.submission import Submissions
+from meshpacs.features.reports.submissions import Submissions
 from meshpacs.mesh.protocol.messages import (
     QuestionAnswer,
     QuestionNoted,

@@ -25,7 +25,7 @@ from meshpacs.features.reports.reports import Reports
 from meshpacs.features.reports.views import ReportSource, ReportView
 from meshpacs.mesh.protocol.messages import Question, QuestionAnswer, QuestionRefusal, QuestionState
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.patients.identity import Patients
+from meshpacs.node.patients.patients import Patients
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.readers.grants import GRANT_S
 from meshpacs.query.merge import Match

@@ -6,7 +6,7 @@ from meshpacs.common.structs import Component, replace
 from meshpacs.features.questions.store import StoredQuestion
 from meshpacs.mesh.protocol.messages import AskedStudy, Question
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.ownership.owners import Ownership
+from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.readers.access import ReadAccess
 from meshpacs.node.restrictions.recipients import No, Recipients
 from meshpacs.node.signed_notes.store import NoteStore

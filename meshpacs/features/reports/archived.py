@@ -11,7 +11,7 @@ from meshpacs.features.reports.documents import read_reports, report_file
 from meshpacs.features.reports.views import ReportSource, ReportView
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.outgoing.gate import Gate, LocalUser
-from meshpacs.node.ownership.owners import Ownership
+from meshpacs.node.ownership.ownership import Ownership
 
 
 class ArchivedReports(Component):

@@ -28,7 +28,7 @@ from meshpacs.features.reports.documents import (
     unknown_key_image,
 )
 from meshpacs.features.reports.store import StudyOrigin
-from meshpacs.features.reports.submission import SIGNED, Submissions
+from meshpacs.features.reports.submissions import SIGNED, Submissions
 from meshpacs.features.reports.views import (
     DraftView,
     KeyImages,
@@ -40,7 +40,7 @@ from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.outgoing.gate import Gate, LocalUser, Withheld
 from meshpacs.node.outgoing.retrievals import Retrievals
-from meshpacs.node.ownership.owners import Ownership
+from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.search.finder import Finder
 from meshpacs.query.delivery import is_uid
 from meshpacs.query.query import Query

@@ -4,7 +4,7 @@ from meshpacs.features.attachments.attachments import Attachments
 from meshpacs.features.reports.archived import ArchivedReports
 from meshpacs.features.reports.reports import Reports
 from meshpacs.features.reports.store import ReportStore
-from meshpacs.features.reports.submission import Submissions
+from meshpacs.features.reports.submissions import Submissions
 from meshpacs.node.core.checks import Report
 from meshpacs.node.service import NodeService
 

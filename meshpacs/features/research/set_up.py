@@ -3,7 +3,7 @@
 from meshpacs.common.workers import UNTIL_WOKEN, Worker
 from meshpacs.features.research.collections.cohorts import Cohorts
 from meshpacs.features.research.collections.collection_archive import Shared
-from meshpacs.features.research.collections.manager import Collections
+from meshpacs.features.research.collections.collections import Collections
 from meshpacs.features.research.datasets.datasets import Datasets
 from meshpacs.features.research.reviews.reviews import Reviews
 from meshpacs.features.research.teaching.case_search import CaseSearch

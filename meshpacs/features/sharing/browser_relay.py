@@ -1,4 +1,4 @@
-"""`ViewerLinks`: passes on the messages between a browser and the clinic whose link it has opened.
+"""`BrowserRelay`: passes on the messages between a browser and the clinic whose link it has opened.
 
 A clinic behind a router cannot be reached by browsers. Another member, the meeting place, connects
 them over a link of the mesh (PROTOCOL 15.2). It cannot read the messages.
@@ -95,7 +95,7 @@ def _local_sides() -> tuple[_LocalSide, _LocalSide]:
     return _LocalSide(to_clinic, browser_reads), _LocalSide(to_browser, clinic_reads)
 
 
-class ViewerLinks:
+class BrowserRelay:
     """Connects browsers with clinics, as the meeting place and as the clinic."""
 
     def __init__(self, context: NodeContext) -> None:

@@ -1,4 +1,4 @@
-"""`LinkRules`: the decisions about a study that end its links.
+"""`ShareRules`: the decisions about a study that end its links.
 
 A link remembers the decisions that were known when it was made, and ends with any further one.
 Notes are never removed, so it stays ended after a crash, and when the decision is withdrawn.
@@ -17,7 +17,7 @@ NAME_BYTES = 8
 """The length of the digest prefix by which a share link names a note."""
 
 
-class LinkRules:
+class ShareRules:
     """Tells whether decisions about a shared study have ended its share links."""
 
     def __init__(self, context: NodeContext, notes: NoteStore) -> None:

@@ -27,7 +27,7 @@ from meshpacs.mesh.fetching.chunk_decoder import ChunkDecoder, LeafKey
 from meshpacs.mesh.fetching.fetch_plan import Bad, FetchPlan, LeafAccepted
 from meshpacs.mesh.fetching.manifest import StudyManifests
 from meshpacs.mesh.fetching.manifest_store import VerifiedManifests
-from meshpacs.mesh.fetching.parallel_links import LinkWindow, until_slow
+from meshpacs.mesh.fetching.parallel_links import ParallelLinks, until_slow
 from meshpacs.mesh.fetching.stage_writer import StageWriter
 from meshpacs.mesh.protocol import messages
 from meshpacs.mesh.transport.dialer import RelayBusy
@@ -59,7 +59,7 @@ class _HolderLink(Mutable):
 
     holder: NodeId
     client: BulkClient
-    window: LinkWindow | None
+    window: ParallelLinks | None
     """None if the holder accepts no parallel links: then only the plan's window applies."""
     dictionaries: DictionaryTable[ReceivedDictionary] = field(default_factory=DictionaryTable)
 
@@ -245,7 +245,7 @@ class HolderSessions:
                 await self._use_link(transfer, holder, client)
 
     async def _use_link(self, transfer: StudyTransfer, holder: NodeId, client: BulkClient) -> None:
-        link = _HolderLink(holder, client, LinkWindow() if client.more_links else None)
+        link = _HolderLink(holder, client, ParallelLinks() if client.more_links else None)
         with ungrouped():
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._send_requests, transfer, link)

@@ -33,7 +33,7 @@ async def until_slow(client: BulkClient) -> None:
             return
 
 
-class LinkWindow:
+class ParallelLinks:
     """Limits the uncompressed bytes that one link requests ahead to those of the last period."""
 
     def __init__(self) -> None:

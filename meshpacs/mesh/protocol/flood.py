@@ -25,7 +25,7 @@ from meshpacs.mesh.protocol.effects import Effect, Send
 from meshpacs.mesh.protocol.messages import Ask, Cancel, Closed, Got, Part, Receipts
 from meshpacs.mesh.protocol.neighbours import FailureDetector, Neighbour, Neighbours
 from meshpacs.mesh.protocol.pruning import Pruning
-from meshpacs.mesh.protocol.query_traces import Pass, Trails
+from meshpacs.mesh.protocol.query_traces import AcceptedCopy, QueryTraces
 from meshpacs.mesh.protocol.receipts import RECEIPT_BYTES
 from meshpacs.mesh.protocol.settings import Settings
 from meshpacs.mesh.protocol.timers import Timers
@@ -95,7 +95,7 @@ class Flood:
         self.pruning = Pruning(neighbours)
         self.ended: deque[Wave] = deque()
         """Closed waves of this node's own queries, until the engine takes them out."""
-        self.trails = Trails()
+        self.trails = QueryTraces()
 
     def __len__(self) -> int:
         return len(self._waves)
@@ -154,7 +154,7 @@ class Flood:
                 elif neighbour.awaits_roster:
                     self._add_unreached(wave, neighbour.node)
         children, left_out = tuple(wave.children.values()), len(pruned) - (parent in pruned)
-        step = Pass(parent, ask.hops, ask.ttl, children, wave.unreached, left_out)
+        step = AcceptedCopy(parent, ask.hops, ask.ttl, children, wave.unreached, left_out)
         self.trails.add(query_id, body.origin, step, now, ball=ball)
         return number, effects + self._end_if_done(number, wave)
 

@@ -10,7 +10,7 @@ from meshpacs.common.limits import MAX_TRAILS
 from meshpacs.common.structs import Frozen, Mutable, field
 
 
-class Pass(Frozen):
+class AcceptedCopy(Frozen):
     """One accepted copy in a query trace."""
 
     parent: NodeId | None
@@ -28,7 +28,7 @@ class Pass(Frozen):
     """Neighbours that were left out, because they get this origin's queries elsewhere."""
 
 
-class Trail(Mutable):
+class QueryTrace(Mutable):
     """All accepted copies of one query."""
 
     query_id: QueryId
@@ -36,28 +36,28 @@ class Trail(Mutable):
     ball: bool
     heard_us: Micros
     """When the first copy arrived."""
-    passes: list[Pass] = field(default_factory=list)
+    passes: list[AcceptedCopy] = field(default_factory=list)
     """The accepted copies, in order of arrival. Each copy of a flood has a larger TTL than the one
     before, so there are at most `HOPS` + 1."""
     duplicates: dict[NodeId, None] = field(default_factory=dict)
     """The neighbours whose copies were dropped as duplicates."""
 
 
-class Trails:
+class QueryTraces:
     """The traces of the last queries."""
 
     def __init__(self, limit: int = MAX_TRAILS) -> None:
         """Keep at most `limit` traces; the oldest is forgotten first."""
-        self._trails: OrderedDict[QueryId, Trail] = OrderedDict()
+        self._trails: OrderedDict[QueryId, QueryTrace] = OrderedDict()
         self._limit = limit
 
     def add(
-        self, query_id: QueryId, origin: NodeId, step: Pass, now: Micros, *, ball: bool
+        self, query_id: QueryId, origin: NodeId, step: AcceptedCopy, now: Micros, *, ball: bool
     ) -> None:
         """Add an accepted copy to its query's trace."""
         trail = self._trails.get(query_id)
         if trail is None:
-            trail = self._trails[query_id] = Trail(query_id, origin, ball, now)
+            trail = self._trails[query_id] = QueryTrace(query_id, origin, ball, now)
             if len(self._trails) > self._limit:
                 self._trails.popitem(last=False)
         trail.passes.append(step)
@@ -67,6 +67,6 @@ class Trails:
         if trail := self._trails.get(query_id):
             trail.duplicates[peer] = None
 
-    def all(self) -> list[Trail]:
+    def all(self) -> list[QueryTrace]:
         """Return every trace, the oldest first."""
         return list(self._trails.values())

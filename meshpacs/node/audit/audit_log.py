@@ -44,7 +44,7 @@ from meshpacs.node.audit.browsing import AuditFilter, Position
 from meshpacs.node.audit.messages import Entry, Event, access_view, audit_message, listing_of
 from meshpacs.node.audit.views import AccessCheckView, AccessView
 from meshpacs.node.core.study_events import RemovedStudy
-from meshpacs.node.patients.identity import may_be, parse_patient_id
+from meshpacs.node.patients.patients import may_be, parse_patient_id
 from meshpacs.node.patients.person import patient_id_in
 from meshpacs.node.signed_notes.store import NoteStore
 from meshpacs.query.query import Query

@@ -1,10 +1,10 @@
 """Routes of the admin API for the audit log."""
 
 from meshpacs.node.audit.audit_log import AuditLog
-from meshpacs.node.audit.member_requests import AuditRequests
+from meshpacs.node.audit.audit_requests import AuditRequests
 from meshpacs.node.audit.views import AuditEntriesView
 from meshpacs.node.core.routes import Routes
-from meshpacs.node.patients.identity import Patients
+from meshpacs.node.patients.patients import Patients
 
 ROUTES = Routes()
 ROUTES.call("GET /v1/access/check", "audit", AuditLog.check)

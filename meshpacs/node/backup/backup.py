@@ -20,7 +20,7 @@ from meshpacs.archive.files.blob_store import BlobName, BlobStore
 from meshpacs.archive.index.reader import losses, not_done
 from meshpacs.archive.s3.bucket import Bucket, object_id
 from meshpacs.archive.s3.encryption import BucketKey
-from meshpacs.archive.s3.home_files import S3Files
+from meshpacs.archive.s3.home_files import S3HomeFiles
 from meshpacs.archive.unreadable import ContentKey, UnreadableImages
 from meshpacs.archive.writers.restoring import ImageSource
 from meshpacs.common import disk, quoting
@@ -190,14 +190,14 @@ def note_coding(home: Home, backup: BackupFolder) -> None:
 
 def without_paper(home: Home) -> dict[str, str]:
     """Those `encrypted_backups` that do not count: their key would be lost with the host."""
-    typed = S3Files(home.folder).on_paper()
+    typed = S3HomeFiles(home.folder).on_paper()
     return {folder: key for folder, key in encrypted_backups(home).items() if key not in typed}
 
 
 def lacks_paper(home: Home) -> bool:
     """Whether a backup waits for the home's present key to be typed back."""
     with suppress(LocalFault):
-        return S3Files(home.folder).key().fingerprint in without_paper(home).values()
+        return S3HomeFiles(home.folder).key().fingerprint in without_paper(home).values()
     return False
 
 
@@ -232,7 +232,7 @@ def _prepare(home: Home, folder: Path, *, new: bool, encrypt: bool) -> BackupFol
                 "{folder} has other files, but no {record}.", "Choose an empty folder."
             ).format(folder=folder, record=RECORD)
         if encrypt or _is_set_to_encrypt(home):
-            target = BackupFolder(folder, Encrypted(S3Files(home.folder).key(create=True)))
+            target = BackupFolder(folder, Encrypted(S3HomeFiles(home.folder).key(create=True)))
         disk.make_folder(folder)
         target.write_record(BackupRecord(node))
     elif label.node != node:
@@ -271,7 +271,7 @@ class _Backup(Component):
         self._folder_id = self._home.folder_id()
         self._archive = BlobStore(self._home.archive, create=False, images=self._folder_id.images)
         self._images = self._target.images(create=True)
-        self._s3 = S3Files(self._home.folder)
+        self._s3 = S3HomeFiles(self._home.folder)
         self._without_s3 = False
         with suppress(LocalFault):  # a mistake in config.toml
             self._without_s3 = not load_config(self._home.config, {}).s3_backup

@@ -38,7 +38,7 @@ from meshpacs.archive.index.database import S3_SCHEMA_VERSION
 from meshpacs.archive.index.reader import image_of, is_uploaded
 from meshpacs.archive.s3.bucket import ObjectLost, object_id
 from meshpacs.archive.s3.encryption import OVERHEAD, BucketKey, ObjectId, Segment, file_size
-from meshpacs.archive.s3.home_files import S3Files
+from meshpacs.archive.s3.home_files import S3HomeFiles
 from meshpacs.archive.unreadable import file_fault
 from meshpacs.common import disk
 from meshpacs.common.disk import sync_file, sync_folder, write_all, write_durably
@@ -133,7 +133,7 @@ class KeyNeeded(LocalFault):
 def key_for(folder: Path, label: Label, home: Home | None) -> BucketKey:
     """The home's key, if it is that of the backup. Raises `KeyNeeded` otherwise."""
     with suppress(LocalFault):
-        if home and (key := S3Files(home.folder).key()).fingerprint == label.fingerprint:
+        if home and (key := S3HomeFiles(home.folder).key()).fingerprint == label.fingerprint:
             return key
     raise KeyNeeded(
         "The backup in {folder} is encrypted with a key that this node lacks.",

@@ -41,7 +41,7 @@ from meshpacs.node.backup.catalog import (
 )
 from meshpacs.node.backup.folder import BackupFolder, make_durable, write_file
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.erasure.apply_erasures import ErasedCopies
+from meshpacs.node.erasure.erased_copies import ErasedCopies
 from meshpacs.node.signed_notes.exchange import NoteExchange
 
 DAMAGED = "Missing or damaged in the backup."

@@ -15,7 +15,7 @@ from meshpacs.archive.files.folder_id import FolderId
 from meshpacs.archive.index.reader import not_done
 from meshpacs.archive.s3.bucket import object_id
 from meshpacs.archive.s3.encryption import BucketKey
-from meshpacs.archive.s3.home_files import S3Files
+from meshpacs.archive.s3.home_files import S3HomeFiles
 from meshpacs.common import disk, quoting
 from meshpacs.common.errors import Damaged, LocalFault, MeshError
 from meshpacs.common.home_layout import IfDamaged, home_file
@@ -168,7 +168,7 @@ def restore(
         found,
         damaged_images=found.damaged_images + retained.damaged_images,
         damaged_studies=tuple(sorted({*found.damaged_studies, *retained.damaged_studies})),
-        bucket=S3Files(home.folder).address().url,
+        bucket=S3HomeFiles(home.folder).address().url,
     )
 
 
@@ -214,7 +214,7 @@ def _place(home: Home, saved: str, chosen: str | None) -> FolderId:
 
 def _restore_retained(backup: BackupFolder, home: Home, record: BackupRecord) -> RestoredImages:
     """Add the images that the archive had hidden or lost, and prepare it for its bucket."""
-    s3_files = S3Files(home.folder)
+    s3_files = S3HomeFiles(home.folder)
     if home.s3_key.exists():
         s3_files.note_restored()
     if has_bucket := bool(s3_files.address().url):
@@ -245,7 +245,7 @@ class _Unfinished(Home):
 def _finish(backup: BackupFolder, home: Home, record: BackupRecord) -> None:
     made = {"folder": str(backup.folder), "made_us": record.made_us}
     if backup.coding.key is not None:
-        S3Files(home.folder).note_on_paper(backup.coding.key)
+        S3HomeFiles(home.folder).note_on_paper(backup.coding.key)
     note_coding(home, backup)
     note_made(home, backup.folder, record.made_us)
     with suppress(LocalFault):  # a mistake in config.toml

@@ -26,7 +26,7 @@ from meshpacs.node.corrections.patient_corrections import StudyPart, are_two, de
 from meshpacs.node.corrections.views import MoveView
 from meshpacs.node.erasure.instance_erasures import InstanceErasures
 from meshpacs.node.outgoing.gate import Gate, LocalUser, OpenStudy
-from meshpacs.node.ownership.owners import Ownership
+from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.patients.person import PERSON_TAGS
 from meshpacs.node.restrictions.recipients import No, Recipients
 from meshpacs.query.delivery import is_uid

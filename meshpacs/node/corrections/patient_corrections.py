@@ -1,6 +1,6 @@
 """`PatientCorrections`: corrects a patient's name, Patient ID, birth date and sex by hand.
 
-`archive/versions/corrected_version.py` applies a correction; `study_corrections.py` publishes it.
+`archive/versions/corrected_version.py` applies a correction; `corrections.py` publishes it.
 """
 
 from collections.abc import Collection, Mapping
@@ -22,13 +22,19 @@ from meshpacs.dataset.person_names import readable_names
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.corrections.study_corrections import Corrections, difference_views
+from meshpacs.node.corrections.corrections import Corrections, difference_views
 from meshpacs.node.corrections.views import (
     CorrectedStudyView,
     PatientCorrectionView,
     UncorrectableView,
 )
-from meshpacs.node.patients import identity
+from meshpacs.node.patients.patients import (
+    Patients,
+    Search,
+    has_same_name,
+    may_be,
+    parse_patient_id,
+)
 from meshpacs.node.patients.person import BIRTH_DATE, PERSON_TAGS, patient_id_in
 from meshpacs.node.restrictions.opt_outs import OptOuts
 from meshpacs.node.restrictions.restrictions import Restrictions
@@ -84,8 +90,8 @@ class PatientCorrections(Component):
     _context: NodeContext
     _corrections: Corrections
     _audit: AuditLog
-    _search: identity.Search
-    _patients: identity.Patients
+    _search: Search
+    _patients: Patients
     _restrictions: Restrictions
     _opt_outs: OptOuts
 
@@ -108,9 +114,7 @@ class PatientCorrections(Component):
             LocalFault: there is no such study, only others can correct it, two people would be
                 shown as one, or others would get a restricted patient's study.
         """
-        patient_id = (
-            identity.parse_patient_id(patient, self._patients.own_issuer) if patient else None
-        )
+        patient_id = parse_patient_id(patient, self._patients.own_issuer) if patient else None
         if study_uid:
             one_patient = values is not None and not is_listed
             found = await self._studies_here(study_uid, patient_id, part, one_patient=one_patient)
@@ -210,7 +214,7 @@ class PatientCorrections(Component):
         matches = tuple(
             match
             for match in in_study
-            if patient_id is None or identity.may_be(patient_id_in(match.record), patient_id)
+            if patient_id is None or may_be(patient_id_in(match.record), patient_id)
         )
         if not matches or (one_patient and len(matches) > 1):
             patients = "; ".join(describe_patient(match.record) for match in found.matches)
@@ -306,7 +310,7 @@ class PatientCorrections(Component):
                 uid = first_text(other.record, attributes.STUDY_INSTANCE_UID)
                 if uid in studies or patient_id_in(other.record) != patient_id:
                     continue
-                same = identity.has_same_name(other.record, after) and not _differ(
+                same = has_same_name(other.record, after) and not _differ(
                     BIRTH_DATE, other.record, after
                 )
                 if not same and (patient_id != before or are_two(other.record, after)):
@@ -345,7 +349,7 @@ def typed_values(
     if name is not None:
         values[attributes.PATIENT_NAME] = typed_patient.read_name(name)
     if patient_id is not None:
-        typed = identity.parse_patient_id(patient_id)
+        typed = parse_patient_id(patient_id)
         values[attributes.PATIENT_ID] = typed_patient.check_characters(typed.number)
         if typed.issuer:
             values[attributes.ISSUER_OF_PATIENT_ID] = typed_patient.check_characters(typed.issuer)
@@ -377,9 +381,7 @@ def _is_selected(patient_id: PatientId | None, part: StudyPart, record: Record) 
         first_text(record, attributes.SERIES_INSTANCE_UID),
         first_text(record, attributes.SOP_INSTANCE_UID),
     )
-    return part.has(*uids) and (
-        not patient_id or identity.may_be(patient_id_in(record), patient_id)
-    )
+    return part.has(*uids) and (not patient_id or may_be(patient_id_in(record), patient_id))
 
 
 def _differ(tag: int, one: Record, other: Record) -> bool:
@@ -393,7 +395,7 @@ def are_two(one: Record, other: Record) -> bool:
 
     A wrong letter in the name, or a wrong birth date, can be a typing error.
     """
-    return not identity.has_same_name(one, other) and _differ(BIRTH_DATE, one, other)
+    return not has_same_name(one, other) and _differ(BIRTH_DATE, one, other)
 
 
 def _person(record: Record) -> str:

@@ -3,13 +3,13 @@
 from typing import Literal
 
 from meshpacs.node.core.routes import Routes
+from meshpacs.node.corrections.corrections import Corrections
 from meshpacs.node.corrections.moves import SeriesMoves
 from meshpacs.node.corrections.patient_corrections import (
     PatientCorrections,
     StudyPart,
     typed_values,
 )
-from meshpacs.node.corrections.study_corrections import Corrections
 
 ROUTES = Routes()
 

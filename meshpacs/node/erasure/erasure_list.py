@@ -22,7 +22,7 @@ from meshpacs.mesh.signed_notes.study_notes import (
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.erasure.released_studies import NothingReleased, ReleasedStudies
 from meshpacs.node.erasure.views import ErasedStudy, ErasureView
-from meshpacs.node.ownership.owners import Ownership
+from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.signed_notes.exchange import NoteExchange
 from meshpacs.node.study_state.receipts import Receipts
 

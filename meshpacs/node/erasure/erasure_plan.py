@@ -15,7 +15,7 @@ from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.mesh.signed_notes.study_notes import part_name
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.erasure.views import ErasedPatient
-from meshpacs.node.ownership.owners import Ownership
+from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.search.finder import ask_everyone
 from meshpacs.query.query import Query
 

@@ -5,7 +5,7 @@ from collections.abc import Collection
 from meshpacs.common.ids import Digest
 from meshpacs.mesh.signed_notes.study_notes import ERASURES
 from meshpacs.node.erasure.erasure_list import ID_CHARACTERS
-from meshpacs.node.erasure.mesh_erasure import Erasures
+from meshpacs.node.erasure.erasures import Erasures
 from meshpacs.node.signed_notes.store import NoteStore
 
 

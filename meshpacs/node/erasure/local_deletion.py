@@ -1,4 +1,4 @@
-"""`StudyDeletion` deletes a study from this node's archive, the last known copy only on request.
+"""`LocalDeletion` deletes a study from this node's archive, the last known copy only on request.
 
 No other member is told to delete anything (PROTOCOL 11).
 """
@@ -32,7 +32,7 @@ class LastCopy(LocalFault):
     """No other archive is known to have some instances of a study."""
 
 
-class StudyDeletion(Component):
+class LocalDeletion(Component):
     _context: NodeContext
     _fetch_services: FetchServices
     _fetcher: FetchManager

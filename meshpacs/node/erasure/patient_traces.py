@@ -15,14 +15,14 @@ from meshpacs.common.structs import Component, Frozen
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.erasure.erasure_plan import ErasurePlan
 from meshpacs.node.erasure.views import TracesView
-from meshpacs.node.ownership.owners import Ownership
-from meshpacs.node.patients.identity import Patients
+from meshpacs.node.ownership.ownership import Ownership
+from meshpacs.node.patients.patients import Patients
 from meshpacs.node.patients.person import are_same_at_one_issuer
 from meshpacs.node.patients.views import PatientLink
 from meshpacs.node.signed_notes.store import NoteStore
 from meshpacs.node.worklist.entry_files import EntryFile, entry_files, remove_entry
 from meshpacs.node.worklist.mpps_status import PerformedStep
-from meshpacs.node.worklist.mpps_store import PerformedSteps
+from meshpacs.node.worklist.performed_steps import PerformedSteps
 from meshpacs.node.worklist.practice_store import PracticeStore
 
 

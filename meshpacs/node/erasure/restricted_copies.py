@@ -30,7 +30,7 @@ from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.member_requests import NoAnswer, ask_members, request
 from meshpacs.node.outgoing.gate import CopyHolder, Gate
 from meshpacs.node.ownership.holder_manifests import MANIFESTS_S
-from meshpacs.node.ownership.owners import Ownership
+from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.signed_notes.exchange import NoteExchange
 
 ROOTS = 32

@@ -9,7 +9,7 @@ from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, Record, tag_o
 from meshpacs.dataset.attributes import first_text as text_of
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.erasure.views import ExpiredView
-from meshpacs.node.ownership.owners import Ownership
+from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.search.finder import ask_everyone
 from meshpacs.query.query import Query, Row
 

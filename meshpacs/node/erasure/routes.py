@@ -3,15 +3,15 @@
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.routes import Routes, SendEvents
 from meshpacs.node.core.view_json import Json, counts_json, member_json, to_json
+from meshpacs.node.erasure.copies_removal import CopiesRemoval
 from meshpacs.node.erasure.erasure_list import ErasureList
-from meshpacs.node.erasure.expired_erasure import ExpiredStudies
-from meshpacs.node.erasure.leave_mesh import CopiesRemoval
+from meshpacs.node.erasure.erasures import Erasures
+from meshpacs.node.erasure.expired_studies import ExpiredStudies
 from meshpacs.node.erasure.legal_holds import LegalHolds
-from meshpacs.node.erasure.local_deletion import StudyDeletion
-from meshpacs.node.erasure.mesh_erasure import Erasures
+from meshpacs.node.erasure.local_deletion import LocalDeletion
 from meshpacs.node.erasure.reasons import EraseReason, HoldReason
 from meshpacs.node.erasure.views import DeleteView, EraseView
-from meshpacs.node.ownership.owners import Ownership
+from meshpacs.node.ownership.ownership import Ownership
 
 ROUTES = Routes()
 ROUTES.call("POST /v1/erasures/stop", "erasures", Erasures.stop, "erasures")
@@ -27,7 +27,7 @@ async def _erasures(erasure_list: ErasureList, *, study_uid: str = "") -> object
 
 @ROUTES.add("POST /v1/delete")
 async def _delete(
-    deletion: StudyDeletion, *, study_uid: str, confirmed: bool = False, even_if_last: bool = False
+    deletion: LocalDeletion, *, study_uid: str, confirmed: bool = False, even_if_last: bool = False
 ) -> object:
     view = await deletion.delete(study_uid, even_if_last=even_if_last, confirmed=confirmed)
     return delete_json(view)
@@ -37,7 +37,7 @@ async def _delete(
 async def _remove_copies(
     context: NodeContext,
     ownership: Ownership,
-    deletion: StudyDeletion,
+    deletion: LocalDeletion,
     send: SendEvents,
     *,
     confirmed: bool = False,
@@ -49,7 +49,7 @@ async def _remove_copies(
 
 
 @ROUTES.add("GET /v1/expired")
-async def _expired(deletion: StudyDeletion) -> object:
+async def _expired(deletion: LocalDeletion) -> object:
     return {"studies": await deletion.retention.expired()}
 
 

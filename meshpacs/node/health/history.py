@@ -20,9 +20,9 @@ from meshpacs.common.workers import Worker, logged
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.recent_events import SHOWN, recent_events
 from meshpacs.node.health import history_views
-from meshpacs.node.health.status_report import StatusReporter
+from meshpacs.node.health.status_reporter import StatusReporter
 from meshpacs.node.health.views import PeerState, PeerView, StatusView, Verdict
-from meshpacs.node.replication.replicator import CopyService
+from meshpacs.node.replication.replicator import Replicator
 from meshpacs.node.replication.views import CopiesView
 
 T = TypeVar("T")
@@ -55,7 +55,7 @@ class _History(Mutable):
 
 
 class MeshHistory:
-    def __init__(self, context: NodeContext, status: StatusReporter, copies: CopyService) -> None:
+    def __init__(self, context: NodeContext, status: StatusReporter, copies: Replicator) -> None:
         self._context = context
         self._status = status
         self._copies = copies

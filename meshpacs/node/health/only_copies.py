@@ -7,7 +7,7 @@ from meshpacs.common.problems import Health, Problem
 from meshpacs.node.backup.backup import backups_made
 from meshpacs.node.backup.schedule import scheduled
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.ownership.owners import Ownership
+from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.restrictions.recipients import No, Recipients
 
 REMEDY = "Make a backup on another disk with `meshpacs backup FOLDER`, or schedule it in [backup]."

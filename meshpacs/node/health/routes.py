@@ -5,11 +5,11 @@ from collections.abc import Mapping
 from meshpacs.common.ids import NodeId
 from meshpacs.node.core.routes import Routes
 from meshpacs.node.core.view_json import Json, Names, member_json, to_json
-from meshpacs.node.health.alerts import Notifier
-from meshpacs.node.health.health_checks import HealthReporter
+from meshpacs.node.health.health_reporter import HealthReporter
 from meshpacs.node.health.history import MeshHistory
+from meshpacs.node.health.notifier import Notifier
 from meshpacs.node.health.query_path import QueryPath
-from meshpacs.node.health.status_report import StatusReporter
+from meshpacs.node.health.status_reporter import StatusReporter
 from meshpacs.node.health.views import QueryTraceView
 
 ROUTES = Routes()

@@ -11,7 +11,7 @@ from meshpacs.archive.archive import Archive
 from meshpacs.archive.contents import Contents
 from meshpacs.archive.executor import ArchiveExecutor
 from meshpacs.archive.export import export_study
-from meshpacs.archive.file_import.importer import Handling, Import, outcome_of, summary_of
+from meshpacs.archive.file_import.importer import Handling, Importer, outcome_of, summary_of
 from meshpacs.archive.file_import.other_archives import TEMPORARY as TEMPORARY  # noqa: PLC0414 - for `dicom get`
 from meshpacs.archive.file_import.other_archives import ArchiveFiles
 from meshpacs.archive.file_import.views import ImportOutcome, ImportSummary
@@ -268,7 +268,7 @@ class OfflineImport:
     """An import without a running node. Iterating yields one outcome for each file."""
 
     def __init__(self, archive: Archive, paths: Sequence[Path], issuer: str, home: Home) -> None:
-        self._import = Import(archive, paths, issuer=issuer, screen=self._screen)
+        self._import = Importer(archive, paths, issuer=issuer, screen=self._screen)
         self._files = ArchiveFiles(home.folder)
         self._fix = f"Start this node, and repeat the import: `{home.start_command}`."
         self._finished = False

@@ -1,4 +1,4 @@
-"""`Departures`: retires a member, so that no study is lost when it leaves.
+"""`Retirement`: retires a member, so that no study is lost when it leaves.
 
 Its copies no longer count, and the others replace them (PROTOCOL 10.2). Then it can be revoked.
 """
@@ -33,7 +33,7 @@ class MemberStudies(Protocol):
     def restricted_by(self, node: NodeId) -> int: ...
 
 
-class Departures:
+class Retirement:
     """Retires members, and finds the studies that only they have."""
 
     def __init__(

@@ -4,7 +4,7 @@ from meshpacs.common.members import Role
 from meshpacs.node.core.routes import Routes
 from meshpacs.node.membership.founders import Founders
 from meshpacs.node.membership.membership import Membership
-from meshpacs.node.membership.retirement import Departures
+from meshpacs.node.membership.retirement import Retirement
 
 ROUTES = Routes()
 ROUTES.call("GET /v1/founders", "founders", Founders.all, "founders")
@@ -35,7 +35,7 @@ async def _withdraw_invite(founders: Founders, *, invite: str) -> object:
 
 
 @ROUTES.add("POST /v1/retire")
-async def _retire(departures: Departures, *, who: str, confirmed: bool = False) -> object:
+async def _retire(departures: Retirement, *, who: str, confirmed: bool = False) -> object:
     return await departures.retire(who, confirmed=confirmed)
 
 

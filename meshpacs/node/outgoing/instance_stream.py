@@ -59,10 +59,10 @@ class HeldInstances:
         self.ended.set()
 
 
-class RetrievedInstances:
+class InstanceStream:
     """The instances that a fetch brings, for C-GET, C-MOVE or WADO-RS. Iterate over it once.
 
-    `FileInstances` has the same methods for files.
+    `InstancesFromFiles` has the same methods for files.
     """
 
     def __init__(

@@ -1,4 +1,4 @@
-"""`FileInstances`: the instances in files, folders and zip files, to be sent without the archive.
+"""`InstancesFromFiles`: instances in files, folders and zip files, sent without the archive.
 
 Each file is read twice: for the negotiation of SOP class and transfer syntax, and to send it.
 Members of zip files can be read only once, so they are unpacked into a temporary folder.
@@ -41,7 +41,7 @@ class _Location(Frozen):
     """Shown to the user; `file.zip!member` for a member of a zip file."""
 
 
-class FileInstances:
+class InstancesFromFiles:
     """The instances of some files. `instance_stream.py` has the same methods for the mesh."""
 
     def __init__(

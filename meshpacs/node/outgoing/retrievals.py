@@ -15,7 +15,7 @@ from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.outgoing.entry_cache import EntryCache
 from meshpacs.node.outgoing.gate import Gate, OpenStudy, Withheld, recipient
-from meshpacs.node.outgoing.instance_stream import HeldInstances, RetrievedInstances
+from meshpacs.node.outgoing.instance_stream import HeldInstances, InstanceStream
 from meshpacs.node.outgoing.metadata import MetadataFinder, StudyMetadata
 from meshpacs.node.search.finder import Finder
 from meshpacs.query.merge import QueryResult
@@ -108,7 +108,7 @@ class Retrievals:
         instances: frozenset[str] = frozenset(),
         viewing: bool = False,
         export: bool = False,
-    ) -> AsyncIterator[RetrievedInstances]:
+    ) -> AsyncIterator[InstanceStream]:
         """Give the instances of a study, or of some of its series, one by one, from any holder.
 
         Leaving the context stops the transfer. Single `instances` that are here are given at once,
@@ -131,7 +131,7 @@ class Retrievals:
             held = await self._entry_cache.entries(selection)
             if len(held) == len(instances) and held == selection.of(held):
                 with reading:
-                    yield RetrievedInstances(HeldInstances(selection, held), executor, open_study)
+                    yield InstanceStream(HeldInstances(selection, held), executor, open_study)
                 return
         whole = self._fetched_for_viewer(selection) if viewing else selection
         with reading, self._context.connections.pacer.slowed(), ExitStack() as waiting:
@@ -143,7 +143,7 @@ class Retrievals:
                     for sop_uid in sorted(instances):
                         waiting.enter_context(fetch.viewed(sop_uid, order))
                 part = selection if whole != selection else None
-                yield RetrievedInstances(fetch, executor, open_study, part)
+                yield InstanceStream(fetch, executor, open_study, part)
                 if viewing and fetch.stored:  # its metadata is requested next
                     fetch.runs_to_end = True
 

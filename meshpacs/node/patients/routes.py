@@ -5,7 +5,7 @@ from typing import Literal
 from meshpacs.common.ids import short
 from meshpacs.node.core.routes import Routes
 from meshpacs.node.core.view_json import Names
-from meshpacs.node.patients.identity import InUse, Patients, parse_patient_id
+from meshpacs.node.patients.patients import InUse, Patients, parse_patient_id
 from meshpacs.node.patients.timeline import find_timeline
 from meshpacs.node.patients.views import StudyPatient
 

@@ -12,7 +12,7 @@ from meshpacs.common.limits import MAX_NAMED_PATIENTS, MAX_VALUE_CHARACTERS, MAX
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset import attributes
 from meshpacs.dataset.attributes import Level, stripped_text, tag_of
-from meshpacs.node.patients.identity import Patients
+from meshpacs.node.patients.patients import Patients
 from meshpacs.node.patients.person import BIRTH_DATE, Person, patient_in, study_uid_of
 from meshpacs.node.patients.views import PriorView, Relation, StudyPatient
 from meshpacs.query.merge import Match, QueryResult

@@ -20,7 +20,7 @@ from meshpacs.dataset.person_names import fold_name
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import NAMED, Event
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.ownership.owners import Ownership
+from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.readers.grants import Grants, Reason, Subject
 from meshpacs.node.readers.lists import Limits, ReaderLists
 from meshpacs.query.delivery import is_uid

@@ -21,7 +21,7 @@ from meshpacs.mesh.fetching.manifest import StudyManifests
 from meshpacs.mesh.transport.link import Link
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.member_requests import NoAnswer, ask_members
-from meshpacs.node.erasure.mesh_erasure import Erasures
+from meshpacs.node.erasure.erasures import Erasures
 from meshpacs.node.signed_notes.exchange import NoteExchange
 
 BATCH = 32

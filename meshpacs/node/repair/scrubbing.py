@@ -1,4 +1,4 @@
-"""`ImageChecks`: reads all stored images again, and has bad ones repaired.
+"""`Scrubbing`: reads all stored images again, and has bad ones repaired.
 
 It reads one image at a time, spread over `archive.check_days`, at low priority. After a long
 downtime it catches up, with at most a quarter of the disk's time.
@@ -39,7 +39,7 @@ DAMAGE_SHOWN_US = 14 * DAY_US
 """How long a damaged image is reported."""
 
 
-class ImageChecks:
+class Scrubbing:
     def __init__(self, context: NodeContext, repair: ImageRepair) -> None:
         self._context = context
         self._executor = context.executor

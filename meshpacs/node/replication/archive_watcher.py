@@ -15,8 +15,8 @@ from meshpacs.common.structs import Frozen, Mutable, replace
 from meshpacs.mesh.protocol.messages import LeasedStudy
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.study_changes import Changed, StudyChanges
-from meshpacs.node.replication.database import CopyStore
-from meshpacs.node.replication.intervals import CopyTimes
+from meshpacs.node.replication.copy_store import CopyStore
+from meshpacs.node.replication.intervals import Intervals
 from meshpacs.node.replication.study_rules import StudyRules
 
 CHANGING = 4_096
@@ -60,7 +60,7 @@ class ArchiveWatcher:
         self,
         context: NodeContext,
         store: CopyStore,
-        times: CopyTimes,
+        times: Intervals,
         on_change: Callable[[], None],
         on_lost: Callable[[NodeId], None],
         rules: StudyRules,

@@ -8,7 +8,7 @@ from meshpacs.common.problems import Health, Problem
 from meshpacs.mesh.replication.lease_schema import owned_by
 from meshpacs.node.core.checks import day_of
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.replication.database import CopyStore
+from meshpacs.node.replication.copy_store import CopyStore
 from meshpacs.node.replication.views import CopiesView, CopyMemberView
 
 UNCONFIRMED_US = 7 * 86_400 * SECOND

@@ -31,9 +31,9 @@ from meshpacs.mesh.replication.exchange import report_copies
 from meshpacs.mesh.replication.lease_table import StudyHolders
 from meshpacs.mesh.replication.offer_table import AcceptedStudy
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.replication.database import CopyStore
-from meshpacs.node.replication.link_pool import CopyLinks
-from meshpacs.node.replication.pending_writes import PendingNotes
+from meshpacs.node.replication.copy_store import CopyStore
+from meshpacs.node.replication.link_pool import LinkPool
+from meshpacs.node.replication.pending_writes import PendingWrites
 
 COPIES_AT_ONCE = 4
 """Studies that are copied at the same time, so that small ones do not wait for round trips."""
@@ -53,8 +53,8 @@ class CopyMaker(Component):
     _context: NodeContext
     _store: CopyStore
     _fetcher: FetchManager
-    _links: CopyLinks
-    _used: PendingNotes[str]
+    _links: LinkPool
+    _used: PendingWrites[str]
     """Collects the studies that local users have used."""
     _kept_inside: Callable[[], Collection[str]]
 

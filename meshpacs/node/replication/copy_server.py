@@ -33,12 +33,12 @@ from meshpacs.mesh.replication import exchange
 from meshpacs.mesh.transport.link import Link
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.replication.copy_maker import CopyMaker
-from meshpacs.node.replication.database import CopyStore
-from meshpacs.node.replication.hourly_contacts import CopyContacts
-from meshpacs.node.replication.storage_proofs import CopyProofs
+from meshpacs.node.replication.copy_store import CopyStore
+from meshpacs.node.replication.hourly_contacts import HourlyContacts
+from meshpacs.node.replication.storage_proofs import StorageProofs
 from meshpacs.node.replication.study_rules import StudyRules
-from meshpacs.node.replication.takeover import StudyTakeover
-from meshpacs.node.replication.usage_reports import CopyDemand
+from meshpacs.node.replication.takeover import Takeover
+from meshpacs.node.replication.usage_reports import UsageReports
 
 IDLE_S = 120.0
 """Seconds without a request after which a link is closed."""
@@ -48,14 +48,14 @@ class CopyServer(Component):
     _context: NodeContext
     _store: CopyStore
     _maker: CopyMaker
-    _contacts: CopyContacts
-    _proofs: CopyProofs
+    _contacts: HourlyContacts
+    _proofs: StorageProofs
     _bulk_server: BulkServer
     _on_copied: Callable[[int], None]
     """Called when a member has copied studies, with their size."""
     _rules: StudyRules
-    _takeover: StudyTakeover
-    _demand: CopyDemand
+    _takeover: Takeover
+    _demand: UsageReports
 
     async def serve(self, link: Link) -> None:
         """Answer one member until its link ends. Nothing that a member does raises an error."""

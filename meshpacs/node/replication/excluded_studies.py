@@ -15,7 +15,7 @@ from meshpacs.common.ids import NodeId
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.study_changes import Changed, StudyChanges
 from meshpacs.node.outgoing.gate import CopyHolder, OtherMember, Recipient
-from meshpacs.node.replication.database import CopyStore
+from meshpacs.node.replication.copy_store import CopyStore
 from meshpacs.node.replication.study_rules import StudyRules
 from meshpacs.node.study_state.allowed_holders import allowed_holders
 

@@ -1,4 +1,4 @@
-"""`CopyCache`: keeps the studies that users here have fetched within `copies.cache_gib`.
+"""`FetchedCache`: keeps the studies that users here have fetched within `copies.cache_gib`.
 
 A cached copy is dropped only if its coordinators confirm that enough members keep a state with all
 of its instances (PROTOCOL 10.11). `mesh/replication/lru.py` chooses which ones go.
@@ -24,10 +24,10 @@ from meshpacs.mesh.replication.policy import POLICY
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.study_changes import Changed, StudyChanges
 from meshpacs.node.replication.archive_watcher import ArchiveWatcher
-from meshpacs.node.replication.database import CopyStore
-from meshpacs.node.replication.hourly_contacts import CopyContacts
-from meshpacs.node.replication.intervals import CopyTimes
-from meshpacs.node.replication.link_pool import CopyLinks
+from meshpacs.node.replication.copy_store import CopyStore
+from meshpacs.node.replication.hourly_contacts import HourlyContacts
+from meshpacs.node.replication.intervals import Intervals
+from meshpacs.node.replication.link_pool import LinkPool
 from meshpacs.node.replication.study_rules import StudyRules
 from meshpacs.node.replication.views import CacheView
 
@@ -62,12 +62,12 @@ class _Study(Frozen):
     owners: list[NodeId]
 
 
-class CopyCache(Component):
+class FetchedCache(Component):
     _context: NodeContext
     _store: CopyStore
     _fetcher: FetchManager
-    _links: CopyLinks
-    _contacts: CopyContacts
+    _links: LinkPool
+    _contacts: HourlyContacts
     _watcher: ArchiveWatcher
     _rules: StudyRules
     _is_needed: Callable[[str], bool]
@@ -101,7 +101,7 @@ class CopyCache(Component):
         )
         return count, int(size)
 
-    async def keep_up(self, times: CopyTimes) -> None:
+    async def keep_up(self, times: Intervals) -> None:
         """Follow the archive, and drop copies."""
         await self._watcher.wait_compared()
         if trio.current_time() >= self._compare_s:  # for ended leases, and new owners

@@ -1,4 +1,4 @@
-"""`CopyContacts`: the hourly contact with the members that copies are shared with (PROTOCOL 10.2).
+"""`HourlyContacts`: contacts the members that share copies with this node (PROTOCOL 10.2).
 
 It finds who is online, how much space each offers and whose copies count as lost, and renews
 leases. Due work is also done right after a start, as some nodes run only a few hours a day.
@@ -26,9 +26,9 @@ from meshpacs.mesh.replication.policy import POLICY
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.view_json import to_json
 from meshpacs.node.membership.membership import Membership
-from meshpacs.node.replication.database import CopyStore
-from meshpacs.node.replication.intervals import CopyTimes
-from meshpacs.node.replication.link_pool import CopyLinks, Requests
+from meshpacs.node.replication.copy_store import CopyStore
+from meshpacs.node.replication.intervals import Intervals
+from meshpacs.node.replication.link_pool import LinkPool, Requests
 from meshpacs.node.study_state.allowed_holders import allowed_holders
 
 CONTACTS = 20
@@ -64,7 +64,7 @@ class _Memory(Mutable):
     """Unix time of the last answer, by the member's id."""
 
 
-class CopyContacts:
+class HourlyContacts:
     """The state of the other members that take part in replication."""
 
     def __init__(
@@ -72,8 +72,8 @@ class CopyContacts:
         context: NodeContext,
         membership: Membership,
         store: CopyStore,
-        links: CopyLinks,
-        times: CopyTimes,
+        links: LinkPool,
+        times: Intervals,
         hourly: Sequence[Callable[[], Awaitable[None]]],
         asks: Sequence[Callable[[NodeId, Requests], Awaitable[None]]],
         on_change: Callable[[], None],

@@ -1,9 +1,9 @@
-"""`CopyTimes`: the intervals of replication. Tests of whole nodes use shorter ones."""
+"""`Intervals`: the intervals of replication. Tests of whole nodes use shorter ones."""
 
 from meshpacs.common.structs import Frozen
 
 
-class CopyTimes(Frozen):
+class Intervals(Frozen):
     """The intervals of replication, in seconds."""
 
     look_s: float = 2.0

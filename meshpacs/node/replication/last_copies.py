@@ -13,7 +13,7 @@ from meshpacs.common.logger import log
 from meshpacs.common.structs import Component
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
 from meshpacs.mesh.fetching.selection import Selection
-from meshpacs.node.replication.intervals import CopyTimes
+from meshpacs.node.replication.intervals import Intervals
 
 LONGEST_PAUSE_HOURS = 5
 """Less than a working day, and no divisor of 24, so that each clinic is asked while it is open."""
@@ -21,7 +21,7 @@ LONGEST_PAUSE_HOURS = 5
 
 class LastCopies(Component):
     _fetcher: FetchManager
-    _times: CopyTimes
+    _times: Intervals
     _lost: Callable[[], Awaitable[Collection[str]]]
     """Returns the lost studies that other members may be asked for."""
     _on_fetched: Callable[[str], Awaitable[None]]

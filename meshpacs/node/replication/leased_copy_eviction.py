@@ -1,4 +1,4 @@
-"""`CopySpace`: evicts leased copies when space is short (PROTOCOL 10.5).
+"""`LeasedCopyEviction`: evicts leased copies when space is short (PROTOCOL 10.5).
 
 A copy is deleted only after its lease has expired and the study's coordinator has agreed.
 """
@@ -12,12 +12,12 @@ from meshpacs.common.structs import Component
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
 from meshpacs.mesh.replication.exchange import ask_release
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.replication.database import CopyStore
+from meshpacs.node.replication.copy_store import CopyStore
 from meshpacs.node.replication.link_pool import Requests
 from meshpacs.node.replication.study_rules import StudyRules
 
 
-class CopySpace(Component):
+class LeasedCopyEviction(Component):
     _context: NodeContext
     _store: CopyStore
     _fetcher: FetchManager

@@ -1,4 +1,4 @@
-"""`CopyLinks`: links for copies, each used for many studies one after another."""
+"""`LinkPool`: links for copies, each used for many studies one after another."""
 
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
@@ -24,7 +24,7 @@ from meshpacs.mesh.protocol.messages import (
 from meshpacs.mesh.replication.exchange import Conversation as Exchange
 from meshpacs.mesh.replication.lease_table import LeaseTable
 from meshpacs.mesh.transport.link import Link, MessageChannel
-from meshpacs.node.replication.database import CopyStore
+from meshpacs.node.replication.copy_store import CopyStore
 
 IDLE_S = 30.0
 """Seconds after which an unused link is closed. The other side waits longer."""
@@ -87,7 +87,7 @@ class _OpenLink(Mutable):
                 return replace(message, request=message.request - self._before)
 
 
-class CopyLinks:
+class LinkPool:
     """The links that this node has dialled for copies."""
 
     def __init__(self, dial: Dial) -> None:

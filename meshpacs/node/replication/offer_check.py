@@ -13,7 +13,7 @@ from meshpacs.mesh.protocol.messages import AskOffered, Offered
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.member_requests import NoAnswer, ask_members, request
 from meshpacs.node.readers.access import ReadAccess
-from meshpacs.node.replication.database import CopyStore
+from meshpacs.node.replication.copy_store import CopyStore
 
 ANSWER_S = 5.0
 

@@ -1,4 +1,4 @@
-"""`CopyOffers`: offers the studies that lack copies to other members."""
+"""`Offers`: offers the studies that lack copies to other members."""
 
 from collections import deque
 from collections.abc import Sequence
@@ -14,10 +14,10 @@ from meshpacs.mesh.protocol.messages import OfferAnswer, OfferAnswers, OfferCopi
 from meshpacs.mesh.replication.lease_table import StudyHolders
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.replication.copy_maker import CopyMaker
-from meshpacs.node.replication.database import CopyStore
-from meshpacs.node.replication.hourly_contacts import CopyContacts
-from meshpacs.node.replication.intervals import CopyTimes
-from meshpacs.node.replication.link_pool import CopyLinks
+from meshpacs.node.replication.copy_store import CopyStore
+from meshpacs.node.replication.hourly_contacts import HourlyContacts
+from meshpacs.node.replication.intervals import Intervals
+from meshpacs.node.replication.link_pool import LinkPool
 
 SPEED_S = 3 * 3600.0
 """Seconds in which the speed of copies is measured."""
@@ -32,20 +32,20 @@ PAUSE_S = 0.5
 """Shortest time in seconds between two rounds, as leases arrive one after another."""
 
 
-class CopyOffers(Component):
+class Offers(Component):
     """Chooses who shall hold a study, and offers it."""
 
     _context: NodeContext
     _store: CopyStore
-    _links: CopyLinks
+    _links: LinkPool
     _maker: CopyMaker
-    _times: CopyTimes
+    _times: Intervals
 
     def __post_init__(self) -> None:
         self._clock = self._context.clock
         self._copied: deque[tuple[float, int]] = deque(maxlen=REPORTS_KEPT)
         """Time and size of the copies that other members have made."""
-        self.contacts: CopyContacts
+        self.contacts: HourlyContacts
         """Set before the worker runs; the contacts wake it."""
         self.worker = Worker("offers", self._offer_owed, self._times.offer_s, prepare=self._prepare)
 

@@ -1,4 +1,4 @@
-"""`PendingNotes`: notes in memory that wait to be stored, and stay if that fails."""
+"""`PendingWrites`: notes in memory that wait to be stored, and stay if that fails."""
 
 from collections.abc import Awaitable, Callable
 from typing import Generic, TypeVar
@@ -9,7 +9,7 @@ MOST_NOTES = 10_000
 """Maximum pending notes, about 2 MB. Further ones are dropped."""
 
 
-class PendingNotes(Generic[Note]):
+class PendingWrites(Generic[Note]):
     """Notes that nobody waits for. Equal ones are kept once."""
 
     def __init__(self) -> None:

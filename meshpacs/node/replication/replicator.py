@@ -1,4 +1,4 @@
-"""`CopyService`: keeps each study at as many clinics as configured (PROTOCOL 10).
+"""`Replicator`: keeps each study at as many clinics as configured (PROTOCOL 10).
 
 It runs the other modules of this folder while `copies.least` is not 0. The decisions are in
 `mesh/replication/`.
@@ -32,26 +32,26 @@ from meshpacs.node.readers.access import ReadAccess
 from meshpacs.node.replication.archive_watcher import ArchiveWatcher
 from meshpacs.node.replication.checks import missing_studies
 from meshpacs.node.replication.copy_maker import CopyMaker
+from meshpacs.node.replication.copy_report import CopyReport
 from meshpacs.node.replication.copy_server import CopyServer
-from meshpacs.node.replication.database import CopyStore
-from meshpacs.node.replication.disk_export import DiskExport
-from meshpacs.node.replication.disk_import import DiskImport
+from meshpacs.node.replication.copy_store import CopyStore
+from meshpacs.node.replication.disks.disk_export import DiskExport
+from meshpacs.node.replication.disks.disk_import import DiskImport
 from meshpacs.node.replication.excluded_studies import ExcludedStudies
-from meshpacs.node.replication.fetched_cache import CopyCache
-from meshpacs.node.replication.hourly_contacts import CopyContacts
-from meshpacs.node.replication.intervals import CopyTimes
+from meshpacs.node.replication.fetched_cache import FetchedCache
+from meshpacs.node.replication.hourly_contacts import HourlyContacts
+from meshpacs.node.replication.intervals import Intervals
 from meshpacs.node.replication.last_copies import LastCopies
-from meshpacs.node.replication.leased_copy_eviction import CopySpace
-from meshpacs.node.replication.link_pool import CopyLinks
+from meshpacs.node.replication.leased_copy_eviction import LeasedCopyEviction
+from meshpacs.node.replication.link_pool import LinkPool
 from meshpacs.node.replication.offer_check import OfferCheck
-from meshpacs.node.replication.offers import CopyOffers
-from meshpacs.node.replication.pending_writes import PendingNotes
-from meshpacs.node.replication.popular import PopularStudies
-from meshpacs.node.replication.report import CopyReport
-from meshpacs.node.replication.storage_proofs import CopyProofs
+from meshpacs.node.replication.offers import Offers
+from meshpacs.node.replication.pending_writes import PendingWrites
+from meshpacs.node.replication.popular_studies import PopularStudies
+from meshpacs.node.replication.storage_proofs import StorageProofs
 from meshpacs.node.replication.study_rules import StudyRules
-from meshpacs.node.replication.takeover import StudyTakeover
-from meshpacs.node.replication.usage_reports import CopyDemand, PendingUses
+from meshpacs.node.replication.takeover import Takeover
+from meshpacs.node.replication.usage_reports import PendingUses, UsageReports
 from meshpacs.node.replication.views import CopiesView, DiskExportView, DiskImportView, DiskProgress
 from meshpacs.node.study_state.views import Leases
 
@@ -77,18 +77,18 @@ class _Parts(Frozen):
 
     store: CopyStore
     watcher: ArchiveWatcher
-    offers: CopyOffers
+    offers: Offers
     maker: CopyMaker
-    contacts: CopyContacts
-    demand: CopyDemand
-    proofs: CopyProofs
+    contacts: HourlyContacts
+    demand: UsageReports
+    proofs: StorageProofs
     server: CopyServer
     report: CopyReport
-    takeover: StudyTakeover
-    cache: CopyCache
+    takeover: Takeover
+    cache: FetchedCache
 
 
-class CopyService:
+class Replicator:
     """Gives copies to other members, and keeps theirs."""
 
     def __init__(
@@ -101,7 +101,7 @@ class CopyService:
         manifests: ManifestStore,
         rules: StudyRules,
         access: ReadAccess,
-        times: CopyTimes | None = None,
+        times: Intervals | None = None,
     ) -> None:
         self._context = context
         self._membership = membership
@@ -110,14 +110,14 @@ class CopyService:
         self._sources = sources
         self._manifests = manifests
         self._rules = rules
-        self._times = times or CopyTimes()
+        self._times = times or Intervals()
         self.lost: Mapping[str, bool] = {}
         """A recent result of `LeaseTable.lost`, for searches."""
         self._parts: _Parts | None = None
         """None while replication is off, or the disk has failed."""
         self.started = trio.Event()
         """Set once the parts work for the first time, or are known to be off or failing."""
-        self._used = PendingNotes[str]()
+        self._used = PendingWrites[str]()
         """Studies that users here have used."""
         self._uses = PendingUses()
         self.pinned: list[Callable[[], Collection[str]]] = []
@@ -199,7 +199,7 @@ class CopyService:
         started_s = context.clock.wall_s()
         store = await CopyStore.open(context.home.copies, context.node, least, started_s)
         try:
-            links = CopyLinks(context.connections.copies)
+            links = LinkPool(context.connections.copies)
             parts = self._create_parts(store, links)
             await parts.demand.update_wanted()  # before the holders renew their leases
             await parts.contacts.load()
@@ -243,21 +243,21 @@ class CopyService:
             Worker("last_copies", last_copies.fetch_next, times.quiet_s, prepare=ready),
         )
 
-    def _create_parts(self, store: CopyStore, links: CopyLinks) -> _Parts:
+    def _create_parts(self, store: CopyStore, links: LinkPool) -> _Parts:
         context, times = self._context, self._times
         maker = CopyMaker(context, store, self._fetcher, links, self._used, self._rules.restricted)
-        offers = CopyOffers(context, store, links, maker, times)
-        space = CopySpace(context, store, self._fetcher, self._rules)
-        proofs = CopyProofs(context, store, times)
+        offers = Offers(context, store, links, maker, times)
+        space = LeasedCopyEviction(context, store, self._fetcher, self._rules)
+        proofs = StorageProofs(context, store, times)
 
         def renew_now(coordinator: NodeId) -> None:
             contacts.renew_now(coordinator)
 
         watcher = ArchiveWatcher(context, store, times, offers.worker.wake, renew_now, self._rules)
-        demand = CopyDemand(
+        demand = UsageReports(
             context, store, self._fetcher, watcher, self._rules, self._uses, offers.worker.wake
         )
-        contacts = CopyContacts(
+        contacts = HourlyContacts(
             context,
             self._membership,
             store,
@@ -270,7 +270,7 @@ class CopyService:
         )
         offers.contacts = contacts
         report = CopyReport(context, store, contacts)
-        cache = CopyCache(
+        cache = FetchedCache(
             context, store, self._fetcher, links, contacts, watcher, self._rules, self._is_needed
         )
 
@@ -280,7 +280,7 @@ class CopyService:
             for owner in await store.call(store.partners):  # it may be a new coordinator
                 contacts.renew_now(owner)
 
-        takeover = StudyTakeover(context, store, self._rules, recount)
+        takeover = Takeover(context, store, self._rules, recount)
         server = CopyServer(
             context, store, maker, contacts, proofs, self._bulk_server, offers.note_copied,
             self._rules, takeover, demand,

@@ -4,7 +4,7 @@ from functools import partial
 
 from meshpacs.node.core.routes import Routes, SendEvents, absolute_path
 from meshpacs.node.core.view_json import to_json
-from meshpacs.node.replication.replicator import CopyService
+from meshpacs.node.replication.replicator import Replicator
 from meshpacs.node.replication.views import DiskProgress
 from meshpacs.node.study_state.states import StudyStates
 
@@ -12,18 +12,18 @@ ROUTES = Routes()
 
 
 @ROUTES.add("GET /v1/copies")
-async def _copies(copies: CopyService, study_states: StudyStates, *, study: str = "") -> object:
+async def _copies(copies: Replicator, study_states: StudyStates, *, study: str = "") -> object:
     return await (study_states.of(study) if study else copies.overview())
 
 
 @ROUTES.add("GET /v1/copies/popular")
-async def _popular(copies: CopyService) -> object:
+async def _popular(copies: Replicator) -> object:
     return await copies.popular.of_mesh()
 
 
 @ROUTES.add("POST /v1/copies/export", last_event="exported")
 async def _export_copies(
-    copies: CopyService,
+    copies: Replicator,
     send: SendEvents,
     *,
     folder: str,
@@ -36,7 +36,7 @@ async def _export_copies(
 
 @ROUTES.add("POST /v1/copies/import", last_event="imported")
 async def _import_copies(
-    copies: CopyService, send: SendEvents, *, folder: str, from_former_member: bool = False
+    copies: Replicator, send: SendEvents, *, folder: str, from_former_member: bool = False
 ) -> object:
     disk, report = absolute_path(folder), partial(_send_progress, send)
     return await copies.import_from_disk(disk, report, from_former=from_former_member)

@@ -1,4 +1,4 @@
-"""`CopyProofs`: checks that copies are still there and can be read (PROTOCOL 10.6).
+"""`StorageProofs`: checks that copies are still there and can be read (PROTOCOL 10.6).
 
 A study's coordinator asks each holder once a week for a keyed hash of a random part, which nobody
 can answer without the data. A holder reads each copy whole within 90 days.
@@ -23,8 +23,8 @@ from meshpacs.common.limits import MAX_PROOFS
 from meshpacs.common.logger import log
 from meshpacs.mesh.protocol.messages import Proofs, ProveCopies
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.replication.database import CopyStore
-from meshpacs.node.replication.intervals import CopyTimes
+from meshpacs.node.replication.copy_store import CopyStore
+from meshpacs.node.replication.intervals import Intervals
 from meshpacs.node.replication.link_pool import Requests
 
 AT_ONCE = 1_024
@@ -37,10 +37,10 @@ PAUSE = 4.0
 """The pause after reading a study, as a multiple of the time that reading took."""
 
 
-class CopyProofs:
+class StorageProofs:
     """Asks for proofs, gives them, and reads this node's copies."""
 
-    def __init__(self, context: NodeContext, store: CopyStore, times: CopyTimes) -> None:
+    def __init__(self, context: NodeContext, store: CopyStore, times: Intervals) -> None:
         self._context = context
         self._store = store
         self._times = times

@@ -1,4 +1,4 @@
-"""`StudyTakeover`: keeps the lease table in step with the owners of studies.
+"""`Takeover`: keeps the lease table in step with the owners of studies.
 
 It notes their successors and allowed holders. A fetched study whose owners have left may exist only
 here, without a lease: so each clinic that has fetched it grants one, and coordinates its copies.
@@ -12,7 +12,7 @@ from meshpacs.common.logger import log
 from meshpacs.common.structs import Component
 from meshpacs.mesh.protocol.messages import LeasedStudy
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.replication.database import CopyStore
+from meshpacs.node.replication.copy_store import CopyStore
 from meshpacs.node.replication.study_rules import StudyRules
 from meshpacs.node.study_state.allowed_holders import allowed_holders
 
@@ -23,7 +23,7 @@ MEMBERS = "members"
 """Key in the store for the last known members, to notice departures during a downtime."""
 
 
-class StudyTakeover(Component):
+class Takeover(Component):
     """Watches the roster and the handovers."""
 
     _context: NodeContext

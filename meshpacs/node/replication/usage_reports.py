@@ -1,4 +1,4 @@
-"""`CopyDemand`: notes which studies are used, and tells their coordinators (PROTOCOL 10.10).
+"""`UsageReports`: notes which studies are used, and tells their coordinators (PROTOCOL 10.10).
 
 A clinic reports its own uses. For a clinic that cannot, the holders that it fetches from report
 them. Copies and proofs do not count.
@@ -25,18 +25,18 @@ from meshpacs.mesh.replication.copy_count import DAY_S, KEPT_DAYS, DailyLimit
 from meshpacs.mesh.transport.link import Link
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.replication.archive_watcher import ArchiveWatcher
-from meshpacs.node.replication.database import CopyStore
-from meshpacs.node.replication.hourly_contacts import CopyContacts
-from meshpacs.node.replication.intervals import CopyTimes
+from meshpacs.node.replication.copy_store import CopyStore
+from meshpacs.node.replication.hourly_contacts import HourlyContacts
+from meshpacs.node.replication.intervals import Intervals
 from meshpacs.node.replication.link_pool import Requests
-from meshpacs.node.replication.pending_writes import PendingNotes
+from meshpacs.node.replication.pending_writes import PendingWrites
 from meshpacs.node.replication.study_rules import StudyRules
 
-PendingUses = PendingNotes[tuple[str, NodeId]]
+PendingUses = PendingWrites[tuple[str, NodeId]]
 """Studies that were used in the last seconds, each with the clinic."""
 
 
-class CopyDemand(Component):
+class UsageReports(Component):
     """Collects uses, and lets the `DemandTable` decide how many copies each study shall have."""
 
     _context: NodeContext
@@ -58,7 +58,7 @@ class CopyDemand(Component):
     def _day(self) -> int:
         return self._context.clock.wall_s() // DAY_S
 
-    async def keep_up(self, contacts: CopyContacts, times: CopyTimes) -> None:
+    async def keep_up(self, contacts: HourlyContacts, times: Intervals) -> None:
         """Store and report uses. Members that were off get them within an hour."""
         await self.update_wanted()
         # After its fetch, so that the coordinator hears of the cached copy.
@@ -111,7 +111,9 @@ class CopyDemand(Component):
         if self._limit.take(clinic, self._day()):
             self._pending.add((study_uid, clinic))
 
-    async def _store_uses(self, uses: Sequence[tuple[str, NodeId]], contacts: CopyContacts) -> None:
+    async def _store_uses(
+        self, uses: Sequence[tuple[str, NodeId]], contacts: HourlyContacts
+    ) -> None:
         context, store, archive = self._context, self._store, self._context.archive
         node, now_s, most = context.node, context.clock.wall_s(), context.config.config.copies_most
         uids, day = {uid: None for uid, _ in uses}, now_s // DAY_S
@@ -203,7 +205,7 @@ class ObservedLink:
     compare what the holders have.
     """
 
-    def __init__(self, link: Link, demand: CopyDemand) -> None:
+    def __init__(self, link: Link, demand: UsageReports) -> None:
         self.peer = link.peer
         self.purpose = link.purpose
         self.has_bbr = link.has_bbr

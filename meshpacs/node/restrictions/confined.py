@@ -12,7 +12,7 @@ import trio
 from meshpacs.common.ids import NodeId
 from meshpacs.common.structs import Component
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.ownership.owners import Ownership
+from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.restrictions.patient_studies import StudiesWhere
 from meshpacs.node.restrictions.table import CONFINED, DecisionTable
 

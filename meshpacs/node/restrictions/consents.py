@@ -28,8 +28,8 @@ from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.config_change import change_settings
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.patients.identity import parse_patient_id
-from meshpacs.node.patients.linked_patients import PatientLinks
+from meshpacs.node.patients.patient_links import PatientLinks
+from meshpacs.node.patients.patients import parse_patient_id
 from meshpacs.node.patients.views import PatientLink
 from meshpacs.node.restrictions.patient_studies import StudiesWhere
 from meshpacs.node.restrictions.restrictions import Restrictions

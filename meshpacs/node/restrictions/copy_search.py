@@ -19,7 +19,7 @@ from meshpacs.mesh.fetching.manifest_store import ManifestStore
 from meshpacs.mesh.transport.link import Link
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.member_requests import ask_members
-from meshpacs.node.ownership.owners import Ownership
+from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.patients.person import patient_id_in
 from meshpacs.node.search.finder import ask_everyone
 from meshpacs.query.query import Query, Status

@@ -14,7 +14,7 @@ from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Component, replace
 from meshpacs.mesh.signed_notes.study_notes import Act, SignedNote
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.ownership.owners import Ownership
+from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.restrictions.patient_studies import Coverage, NotedStudy, PatientStudies
 from meshpacs.node.restrictions.table import (
     DecisionTable,

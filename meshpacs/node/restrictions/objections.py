@@ -21,7 +21,7 @@ from meshpacs.mesh.signed_notes.study_notes import Act
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.ownership.owners import Ownership
+from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.restrictions.copy_search import CopySearch, FoundCopies
 from meshpacs.node.restrictions.covered_studies import RELEASED, CoveredStudies
 from meshpacs.node.restrictions.patient_notes import PatientNotes

@@ -20,8 +20,8 @@ from meshpacs.common.structs import Component, Frozen, Mutable, field, replace
 from meshpacs.mesh.signed_notes.study_notes import Act, SignedNote
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.init_join import is_default_issuer
-from meshpacs.node.ownership.owners import Ownership
-from meshpacs.node.patients.linked_patients import PatientLinks
+from meshpacs.node.ownership.ownership import Ownership
+from meshpacs.node.patients.patient_links import PatientLinks
 from meshpacs.node.patients.person import patient_in
 from meshpacs.node.restrictions.table import ISSUERS, PRACTICE_ISSUERS, DecisionTable
 from meshpacs.node.signed_notes.store import NoteStore

@@ -13,7 +13,7 @@ from meshpacs.common.structs import Component
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.outgoing import gate
 from meshpacs.node.outgoing.gate import AnyOf, OtherMember, Recipient
-from meshpacs.node.patients.identity import may_be, parse_patient_id
+from meshpacs.node.patients.patients import may_be, parse_patient_id
 from meshpacs.node.readers.grants import Grants
 from meshpacs.node.restrictions.confined import ConfinedStudies
 from meshpacs.node.restrictions.consents import Consents

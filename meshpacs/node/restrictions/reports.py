@@ -10,9 +10,9 @@ from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Component, replace
 from meshpacs.node.audit.audit_log import patient_of
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.erasure.mesh_erasure import Erasures
+from meshpacs.node.erasure.erasures import Erasures
 from meshpacs.node.erasure.views import Laboratories
-from meshpacs.node.ownership.owners import Ownership
+from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.restrictions.patient_studies import Coverage
 from meshpacs.node.restrictions.table import Objection
 from meshpacs.node.restrictions.views import MovedStudy, RestrictionView

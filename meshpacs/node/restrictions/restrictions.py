@@ -16,9 +16,9 @@ from meshpacs.common.problems import Problem
 from meshpacs.common.structs import replace
 from meshpacs.mesh.signed_notes.study_notes import ALL_VERSIONS, Act, Erasure, ErasureState
 from meshpacs.node.audit.messages import Event
-from meshpacs.node.erasure.mesh_erasure import Erasures
+from meshpacs.node.erasure.erasures import Erasures
 from meshpacs.node.outgoing.gate import Gate, LinkVisitor
-from meshpacs.node.patients.identity import may_be, parse_patient_id
+from meshpacs.node.patients.patients import may_be, parse_patient_id
 from meshpacs.node.restrictions.emergency_file import (
     BorrowedStudy,
     EmergencyFile,

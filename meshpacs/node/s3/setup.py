@@ -2,7 +2,7 @@
 
 from meshpacs.archive.s3.client import Credentials
 from meshpacs.archive.s3.encryption import BucketKey
-from meshpacs.archive.s3.home_files import BucketAddress, S3Files
+from meshpacs.archive.s3.home_files import BucketAddress, S3HomeFiles
 from meshpacs.archive.s3.location import Location
 from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.config_change import change_settings
@@ -15,7 +15,7 @@ class S3Setup:
 
     def __init__(self, home: Home) -> None:
         self._home = home
-        self._files = S3Files(home.folder)
+        self._files = S3HomeFiles(home.folder)
 
     @property
     def has_credentials(self) -> bool:

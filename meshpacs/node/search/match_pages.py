@@ -20,7 +20,7 @@ from meshpacs.mesh.pending_query import AskHolders, PendingQuery, merge_answers,
 from meshpacs.mesh.transport.link import MessageChannel
 from meshpacs.node.core.context import NodeContext
 from meshpacs.query.merge import QueryResult
-from meshpacs.query.merge_pages import PagedRows
+from meshpacs.query.paged_rows import PagedRows
 from meshpacs.query.query import CompletenessReport, Query, Row, Status
 
 

@@ -17,7 +17,7 @@ from meshpacs.mesh.fetching.fetch_services import FetchServices
 from meshpacs.mesh.signed_notes import study_notes
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.ownership.holder_manifests import ask_manifests
-from meshpacs.node.ownership.owners import Ownership
+from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.search.all_studies import Ask, Rows, Statuses, ask_for_all_studies
 from meshpacs.node.signed_notes.exchange import NoteExchange
 from meshpacs.node.study_state.allowed_holders import allowed_holders

@@ -30,7 +30,7 @@ from meshpacs.web.dicomweb.operations import (
     Parameter,
 )
 from meshpacs.web.dicomweb.patient_root import patient_operations
-from meshpacs.web.dicomweb.qido.page_cache import KeptSearches
+from meshpacs.web.dicomweb.qido.page_cache import PageCache
 from meshpacs.web.dicomweb.qido.service import search
 from meshpacs.web.dicomweb.stow.service import STORED_TYPES, store_instances
 from meshpacs.web.dicomweb.ups_rs import EVENTS, send_events, ups_operations
@@ -60,7 +60,7 @@ def dicomweb_app(node: WholeNode, callers: Callers) -> ASGIApp:
     ]
     events = WebSocketRoute(ROOT + EVENTS, partial(send_events, node))
     app = Starlette(routes=[*routes, events], exception_handlers={HTTPException: _no_such_route})
-    app.state.kept_searches = KeptSearches()
+    app.state.kept_searches = PageCache()
     protected = CallerMiddleware(app, callers)
 
     async def answer(scope: Scope, receive: Receive, send: Send) -> None:

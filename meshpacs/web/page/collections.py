@@ -46,7 +46,7 @@ class CollectionViews(Views):
 
     @get("/collections")
     async def overview(self, request: Request) -> Response:
-        report = partial(self._node.collections.reports.collection, matches=False)
+        report = partial(self._node.collections.status.collection, matches=False)
         views = [await report(each) for each in self._node.datasets.all()]
         return self._writer.page(request, "collections.html", views=views)
 
@@ -69,7 +69,7 @@ class CollectionViews(Views):
         filters = {*list(found.labels)[:FILTERED_LABELS], asked["label"]} - {"", UNLABELLED}
         return self._writer.page(
             request, "gallery.html", error=error,
-            view=await self._node.collections.reports.collection(studies.collection, matches=False),
+            view=await self._node.collections.status.collection(studies.collection, matches=False),
             found=found, asked=asked, query=urlencode(asked), keys=keys, page=page,
             pages=-(-found.total // PAGE_SERIES), unlabelled=UNLABELLED,
             filters=sorted(filters),

@@ -39,7 +39,7 @@ class PrivacyViews(Views):
             request,
             "settings_privacy.html",
             restrictions=restricted,
-            opt_outs=await node.collections.reports.opt_outs(),
+            opt_outs=await node.collections.status.opt_outs(),
             holds=await node.holds.holds(),
             # Restrictions that apply have a list of their own, or are another clinic's matter.
             erasures=[
@@ -80,7 +80,7 @@ class PrivacyViews(Views):
             studies=sorted(studies.items(), key=lambda each: each[1]["StudyDate"], reverse=True),
             patient_id=str(own) if own else "",
             restrictions=restrictions,
-            opt_outs=await node.collections.reports.opt_outs(person.numbers),
+            opt_outs=await node.collections.status.opt_outs(person.numbers),
         )
 
     @post("/privacy/restrict", UserRole.ADMINISTRATOR)

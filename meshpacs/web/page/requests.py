@@ -7,7 +7,7 @@ from starlette.responses import Response
 
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.features.research.collections.collection_archive import Collection
-from meshpacs.node.patients.identity import parse_patient_id
+from meshpacs.node.patients.patients import parse_patient_id
 from meshpacs.web.page.review import table_download
 from meshpacs.web.page.view_base import Views, get, post, read_form, redirect
 from meshpacs.web.users import UserRole
@@ -19,7 +19,7 @@ class RequestViews(Views):
     @get("/requests", UserRole.ADMINISTRATOR)
     async def list(self, request: Request) -> Response:
         collections = self._node.collections
-        views = [await collections.reports.collection(e) for e in collections.all() if e.is_source]
+        views = [await collections.status.collection(e) for e in collections.all() if e.is_source]
         return self._writer.page(request, "requests.html", requests=views)
 
     def _collection(self, request: Request) -> Collection:
@@ -32,7 +32,7 @@ class RequestViews(Views):
     async def show(self, request: Request, error: MeshError | None = None) -> Response:
         collection = self._collection(request)
         is_busy = collection.state.work in ("preparing", "releasing")
-        view = await self._node.collections.reports.collection(collection, matches=not is_busy)
+        view = await self._node.collections.status.collection(collection, matches=not is_busy)
         assert view.own is not None
         is_shown = view.own.work == "reviewing"
         return self._writer.page(

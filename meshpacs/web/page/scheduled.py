@@ -28,13 +28,13 @@ from meshpacs.dicom.scp.worklist_entries import (
 from meshpacs.features.practice_software.results.views import ResultState
 from meshpacs.features.prefetch.views import PriorsView
 from meshpacs.features.prefetch.worklist import prefetched_priors
-from meshpacs.node.patients.identity import InUse
+from meshpacs.node.patients.patients import InUse
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.patients.timeline import Timeline
 from meshpacs.node.patients.views import Relation
 from meshpacs.node.restrictions.views import ConsentView
 from meshpacs.node.worklist.mpps_status import State
-from meshpacs.node.worklist.mpps_store import PerformedView
+from meshpacs.node.worklist.performed_steps import PerformedView
 from meshpacs.typed.modalities import MODALITIES, codes_of, unusual_modality
 from meshpacs.web.page.study_filters import day_in
 from meshpacs.web.page.study_rows import StudyRow, study_row

@@ -15,7 +15,7 @@ from meshpacs.common.ids import NodeId, short
 from meshpacs.common.limits import MAX_VALUE_CHARACTERS
 from meshpacs.common.structs import replace
 from meshpacs.dicom.scp.study_sender import Destination, read_destinations
-from meshpacs.features.reports.study_list import ReportStates
+from meshpacs.features.reports.report_states import ReportStates
 from meshpacs.node.core.routes import SendEvents
 from meshpacs.node.outgoing.gate import LinkVisitor
 from meshpacs.node.patients.person import study_uid_of

@@ -19,7 +19,7 @@ from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.character_sets import default_codec
 from meshpacs.dataset.person_names import readable_names
 from meshpacs.node.incoming.views import InstanceNotStored
-from meshpacs.node.patients.identity import parse_patient_id
+from meshpacs.node.patients.patients import parse_patient_id
 from meshpacs.transcoding.patient_issuer import (
     FilePatient,
     PatientHead,

@@ -20,7 +20,7 @@ from meshpacs.common.errors import LocalFault, MeshError, only_fault
 from meshpacs.common.logger import log
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset.person_names import person_name
-from meshpacs.dicom.association_driver import SILENCE_S
+from meshpacs.dicom.connection import SILENCE_S
 from meshpacs.features.migration.findings import migration_findings
 from meshpacs.features.research.collections.findings import opt_out_findings, request_findings
 from meshpacs.features.whole_node import WholeNode

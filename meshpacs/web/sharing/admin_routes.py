@@ -57,7 +57,7 @@ class ShareRequests:
         if not is_uid(study) or not any(map(str.isdigit, study)):
             raise LocalFault(f"{study!r} is no Study Instance UID.", "`meshpacs find` shows them.")
         # First, so that a decision which comes during the checks ends the link.
-        decisions = frozenset(self._node.link_rules.decisions(study))
+        decisions = frozenset(self._node.share_rules.decisions(study))
         held = await executor.read(
             lambda: {entry.series_uid for entry in executor.archive.study_entries(study)}
         )
@@ -95,7 +95,7 @@ class ShareRequests:
         new = NewShare(
             study, body.for_s, body.by or acting_user().name, address.url,
             body.series, body.uses, body.code, body.marks, decisions,
-            await self._node.link_rules.patients(study), body.download, address.local,
+            await self._node.share_rules.patients(study), body.download, address.local,
         )  # fmt: skip
         share = await self._shares.add(new)
         self._node.audit.note(Event.CHANGED, study, detail=f"shared by link {share.id}")

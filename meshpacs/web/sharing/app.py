@@ -30,4 +30,4 @@ class Sharing:
         self.app = Starlette(routes=[*place.routes(), *views.routes()])
         """Serves the page that opens links, and the view that makes them."""
         study = SharedStudy(node, shares, images)
-        node.viewer_links.serve_viewer = Viewers(node, shares, study.app).serve
+        node.browser_relay.serve_viewer = Viewers(node, shares, study.app).serve

@@ -101,7 +101,7 @@ class MeetingPlace:
         with suppress(ValueError):
             beginning = bytes.fromhex(socket.path_params["clinic"])
             if len(beginning) == NODE_BYTES:
-                clinic = self._node.viewer_links.find(beginning)
+                clinic = self._node.browser_relay.find(beginning)
         if clinic is None or not self._connects(clinic):
             return "unknown"
         if (
@@ -112,7 +112,7 @@ class MeetingPlace:
         self._browsers[address] = self._browsers.get(address, 0) + 1
         try:
             ice = ice_servers(self._config, time.time)
-            async with self._node.viewer_links.connect(clinic, address, ice) as connection:
+            async with self._node.browser_relay.connect(clinic, address, ice) as connection:
                 if on_token := socket.scope.get("state", {}).get(ON_TOKEN):
                     on_token()
                 log.info("browser_connected", clinic=short(clinic))

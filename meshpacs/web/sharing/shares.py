@@ -82,9 +82,9 @@ class Share(Frozen):
     marks: bool = False
     """Whether its visitors may store annotations on the images in the archive."""
     decisions: frozenset[str] | None = None
-    """`LinkRules.decisions` at creation. Release 0.2.0 recorded neither this nor `patients`."""
+    """`ShareRules.decisions` at creation. Release 0.2.0 recorded neither this nor `patients`."""
     patients: frozenset[str] | None = None
-    """`LinkRules.patients` when the link was made."""
+    """`ShareRules.patients` when the link was made."""
     download: bool = False
     """Whether its visitors may download, save and print the images."""
     local: bool = False

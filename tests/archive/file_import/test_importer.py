@@ -20,7 +20,7 @@ from hypothesis import strategies as st
 
 from meshpacs.archive.archive import Archive
 from meshpacs.archive.contents import Contents
-from meshpacs.archive.file_import.importer import GROUP_FILES, Import, ImportCounts, ImportedFile
+from meshpacs.archive.file_import.importer import GROUP_FILES, ImportCounts, ImportedFile, Importer
 from meshpacs.archive.file_import.media_reader import (
     FILE_ID,
     RECORDS,
@@ -59,7 +59,7 @@ def archive(tmp_path: Path) -> Iterator[Archive]:
 
 
 def run(archive: Archive, *paths: Path) -> tuple[dict[str, ImportedFile], ImportCounts]:
-    importing = Import(archive, paths)
+    importing = Importer(archive, paths)
     outcomes = {outcome.name: outcome for outcome in importing}
     return outcomes, importing.tally
 
@@ -384,7 +384,7 @@ def test_a_zip_is_closed_when_its_files_are_read(
     zipped(tmp_path / "empty.zip")
     monkeypatch.setattr(zipfile.ZipFile, "__init__", remember)
     most = 0
-    for _ in Import(archive, sorted(tmp_path.glob("*.zip")), workers=1):
+    for _ in Importer(archive, sorted(tmp_path.glob("*.zip")), workers=1):
         most = max(most, sum(box.fp is not None for box in opened))
     assert len(opened) == 31
     assert most <= 5
@@ -488,7 +488,7 @@ def test_a_dicomdir_cannot_point_outside_its_medium(archive: Archive, tmp_path: 
 
 def test_a_malformed_dicomdir_is_refused(archive: Archive, tmp_path: Path) -> None:
     (tmp_path / "DICOMDIR").write_bytes(directory("A", "B")[:-4])
-    reported = list(Import(archive, [tmp_path / "DICOMDIR"]))
+    reported = list(Importer(archive, [tmp_path / "DICOMDIR"]))
     assert {o.reason for o in reported} == {Reason.TRUNCATED, Reason.DICOMDIR}
 
 
@@ -507,7 +507,7 @@ def test_files_reported_before_a_stop_are_stored(archive: Archive, tmp_path: Pat
     folder.mkdir()
     for i in range(60):
         (folder / f"{i:03}").write_bytes(instance(f"1.1.{i}"))
-    importing = Import(archive, [folder], workers=2)
+    importing = Importer(archive, [folder], workers=2)
     outcomes = iter(importing)
     reported = [next(outcomes) for _ in range(5)]
     outcomes.close()  # type: ignore[attr-defined]
@@ -580,7 +580,7 @@ def test_a_file_that_replaces_a_lost_blob_is_kept_if_another_one_of_its_group_fa
         return place(those, temporary, name)
 
     monkeypatch.setattr(BlobStore, "add", full_at_the_second)
-    reported = list(Import(archive, [folder], workers=1))
+    reported = list(Importer(archive, [folder], workers=1))
     assert [outcome.taken for outcome in reported] == [ImportStatus.UNCHANGED, ImportStatus.STORED]
     for entry in archive.study_entries("1.2.3.1"):
         assert Contents(archive).read_leaf(entry.root, 0) == dataset(entry.sop_uid)
@@ -602,7 +602,7 @@ def test_a_full_disk_refuses_single_files(
             raise OSError(errno.ENOSPC, "No space left on device")
 
     monkeypatch.setattr(archive._storage.blobs.sync_times, "_sync", sync)
-    reported = list(Import(archive, [folder], workers=1))
+    reported = list(Importer(archive, [folder], workers=1))
     monkeypatch.undo()
     kept = {o.result.entry.sop_uid for o in reported if o.result}
     assert len(kept) == GROUP_FILES
@@ -611,7 +611,7 @@ def test_a_full_disk_refuses_single_files(
     assert {Path(o.name).name for o in refused} == {f"{i:03}" for i in range(len(kept), 30)}
     assert all(o.reason is Reason.NO_ROOM and "Make room" in o.mend for o in refused)
     assert list((archive.folder / "arriving").iterdir()) == []
-    again = Import(archive, [folder])
+    again = Importer(archive, [folder])
     list(again)
     assert (again.tally.stored, again.tally.unchanged) == (len(refused), len(kept))
 
@@ -626,7 +626,7 @@ def test_a_failing_disk_refuses_files_and_a_damaged_index_ends_the_import(
 
     with monkeypatch.context() as patch:
         patch.setattr(archive._storage.blobs.sync_times, "_sync", failing)
-        (outcome,) = Import(archive, [tmp_path / "one"])
+        (outcome,) = Importer(archive, [tmp_path / "one"])
     assert (outcome.taken, outcome.reason) == (ImportStatus.REFUSED, Reason.DISK)
     assert "Input/output error" in outcome.what
 
@@ -635,7 +635,7 @@ def test_a_failing_disk_refuses_files_and_a_damaged_index_ends_the_import(
 
     monkeypatch.setattr(archive._storage.index, "write", damaged)
     with pytest.raises(IndexDamaged):
-        list(Import(archive, [tmp_path / "one"]))
+        list(Importer(archive, [tmp_path / "one"]))
 
 
 @settings(max_examples=60, deadline=None)

@@ -6,7 +6,7 @@ import zlib
 import pytest
 
 from meshpacs.archive.archive import Archive
-from meshpacs.archive.file_import.importer import Import
+from meshpacs.archive.file_import.importer import Importer
 from meshpacs.archive.file_import.orthanc_storage import read_compressed
 from meshpacs.common.limits import MIB
 from testbed.images import SMALL_SIDE, Study, slices
@@ -25,7 +25,7 @@ def outcomes(folder, *files):
     for number, content in enumerate(files):
         (folder / "in" / str(number)).write_bytes(content)
     with Archive.open(folder / "archive") as archive:
-        return [each.taken.value for each in Import(archive, [folder / "in"])]
+        return [each.taken.value for each in Importer(archive, [folder / "in"])]
 
 
 def test_an_image_is_stored_and_neither_its_header_nor_json(tmp_path):

@@ -11,7 +11,7 @@ import pytest
 
 from meshpacs.archive.archive import Archive
 from meshpacs.archive.contents import Contents
-from meshpacs.archive.file_import.importer import Import
+from meshpacs.archive.file_import.importer import Importer
 from meshpacs.archive.file_import.views import ImportStatus
 from meshpacs.archive.files.disk_space import (
     SYNC_AGE_S,
@@ -166,12 +166,12 @@ def test_an_import_refuses_each_file_until_there_is_space(
         (tmp_path / f"{number}.dcm").write_bytes(instance(f"1.{number}"))
     paths = sorted(tmp_path.glob("*.dcm"))
     disk.free = 0
-    outcomes = list(Import(archive, paths))
+    outcomes = list(Importer(archive, paths))
     assert {outcome.name for outcome in outcomes} == {str(path) for path in paths}
     assert {outcome.taken for outcome in outcomes} == {ImportStatus.REFUSED}
     assert {outcome.reason for outcome in outcomes} == {"no-room"}
     disk.free = 10**12
-    assert {outcome.taken for outcome in Import(archive, paths)} == {ImportStatus.STORED}
+    assert {outcome.taken for outcome in Importer(archive, paths)} == {ImportStatus.STORED}
 
 
 def test_the_reserve_is_created_once_and_only_if_there_is_space(

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from meshpacs.archive.archive import INDEX_FILE, Archive
-from meshpacs.archive.index.database import IDLE_READERS, Index, IndexTransaction
+from meshpacs.archive.index.database import IDLE_READERS, IndexDatabase, IndexTransaction
 from meshpacs.archive.index.reader import WEEK_US
 from meshpacs.common.disk import IndexDamaged
 from meshpacs.common.errors import LocalFault, Unavailable
@@ -22,8 +22,8 @@ from tests.dataset.small_files import instance, take
 
 
 @pytest.fixture
-def index(tmp_path: Path) -> Iterator[Index]:
-    opened = Index(tmp_path / INDEX_FILE, lambda _: None)
+def index(tmp_path: Path) -> Iterator[IndexDatabase]:
+    opened = IndexDatabase(tmp_path / INDEX_FILE, lambda _: None)
     yield opened
     opened.close()
 
@@ -36,12 +36,12 @@ def note(name: str) -> Callable[[IndexTransaction], int]:
     return work
 
 
-def notes(index: Index) -> list[str]:
+def notes(index: IndexDatabase) -> list[str]:
     with index.reading() as con:
         return [name for (name,) in con.execute("SELECT name FROM facts ORDER BY name")]
 
 
-def test_writes_that_wait_together_share_a_commit(index: Index) -> None:
+def test_writes_that_wait_together_share_a_commit(index: IndexDatabase) -> None:
     inside, go_on = threading.Event(), threading.Event()
 
     def slow(tx: IndexTransaction) -> int:
@@ -72,7 +72,7 @@ def test_folders_of_one_commit_are_made_durable_in_parallel(
         both.wait()
         synced.append(folder.name)
 
-    index = Index(tmp_path / INDEX_FILE, sync)
+    index = IndexDatabase(tmp_path / INDEX_FILE, sync)
 
     def work(tx: IndexTransaction) -> None:
         tx.folders.update({Path("a"): None, Path("b"): None})
@@ -92,7 +92,7 @@ def test_nothing_is_committed_before_the_last_folder_is_durable(tmp_path: Path) 
             gate.wait(20)
         synced.append(folder.name)
 
-    index = Index(tmp_path / INDEX_FILE, sync)
+    index = IndexDatabase(tmp_path / INDEX_FILE, sync)
 
     def work(tx: IndexTransaction) -> None:
         note("kept")(tx)
@@ -114,7 +114,7 @@ def test_a_folder_that_cannot_be_made_durable_fails_the_commit(tmp_path: Path, b
         if folder.name == bad:
             raise OSError(errno.EIO, "Input/output error")
 
-    index = Index(tmp_path / INDEX_FILE, sync)
+    index = IndexDatabase(tmp_path / INDEX_FILE, sync)
 
     def work(tx: IndexTransaction) -> None:
         note("kept")(tx)
@@ -126,7 +126,7 @@ def test_a_folder_that_cannot_be_made_durable_fails_the_commit(tmp_path: Path, b
     index.close()
 
 
-def test_a_failing_write_does_not_affect_others_in_its_commit(index: Index) -> None:
+def test_a_failing_write_does_not_affect_others_in_its_commit(index: IndexDatabase) -> None:
     inside, go_on = threading.Event(), threading.Event()
     undone = []
 
@@ -154,7 +154,7 @@ def test_a_failing_write_does_not_affect_others_in_its_commit(index: Index) -> N
     assert undone == [1]
 
 
-def test_on_commit_is_not_called_for_a_failed_write(index: Index) -> None:
+def test_on_commit_is_not_called_for_a_failed_write(index: IndexDatabase) -> None:
     # Otherwise the files of an instance that could not be stored would be removed.
     done: list[str] = []
 
@@ -169,7 +169,7 @@ def test_on_commit_is_not_called_for_a_failed_write(index: Index) -> None:
 
 
 def test_many_waiting_writes_are_committed_in_batches(
-    index: Index, monkeypatch: pytest.MonkeyPatch
+    index: IndexDatabase, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("meshpacs.archive.index.database.BATCH_WRITES", 2)
     inside, go_on = threading.Event(), threading.Event()
@@ -189,7 +189,7 @@ def test_many_waiting_writes_are_committed_in_batches(
     assert len(notes(index)) == 7
 
 
-def test_an_unexpected_error_is_raised_and_rolled_back(index: Index) -> None:
+def test_an_unexpected_error_is_raised_and_rolled_back(index: IndexDatabase) -> None:
     def mistaken(tx: IndexTransaction) -> None:
         tx.con.execute("INSERT INTO facts VALUES ('half', x'')")
         raise ZeroDivisionError
@@ -201,7 +201,7 @@ def test_an_unexpected_error_is_raised_and_rolled_back(index: Index) -> None:
     assert notes(index) == ["next"]
 
 
-def test_errors_of_on_commit_and_on_rollback_are_ignored(index: Index) -> None:
+def test_errors_of_on_commit_and_on_rollback_are_ignored(index: IndexDatabase) -> None:
     def fails() -> None:
         raise OSError(errno.EBUSY, "busy")
 
@@ -218,7 +218,7 @@ def test_errors_of_on_commit_and_on_rollback_are_ignored(index: Index) -> None:
         index.write(undoes)
 
 
-def test_idle_read_connections_are_limited(index: Index) -> None:
+def test_idle_read_connections_are_limited(index: IndexDatabase) -> None:
     readers = [index.reading() for _ in range(IDLE_READERS + 2)]
     for reader in readers:
         reader.__enter__()
@@ -227,7 +227,7 @@ def test_idle_read_connections_are_limited(index: Index) -> None:
     assert len(index._idle) == IDLE_READERS
 
 
-def test_a_reader_sees_one_state_of_the_index(index: Index) -> None:
+def test_a_reader_sees_one_state_of_the_index(index: IndexDatabase) -> None:
     with index.reading() as con:
         assert con.execute("SELECT count(*) FROM facts").fetchone() == (0,)
         index.write(note("later"))
@@ -236,7 +236,7 @@ def test_a_reader_sees_one_state_of_the_index(index: Index) -> None:
 
 
 def test_the_index_can_be_closed_while_it_is_read(tmp_path: Path) -> None:
-    index = Index(tmp_path / INDEX_FILE, lambda _: None)
+    index = IndexDatabase(tmp_path / INDEX_FILE, lambda _: None)
     with index.reading() as con:
         con.execute("SELECT 1").fetchone()
         index.close()
@@ -260,7 +260,7 @@ def test_the_check_finds_damage_in_every_used_page(tmp_path: Path, at: int, torn
         torn[start : start + len(torn_by)] = torn_by
         path.write_bytes(torn)
         try:
-            index = Index(path, lambda _: None)
+            index = IndexDatabase(path, lambda _: None)
         except IndexDamaged:
             found += 1
             continue
@@ -273,7 +273,7 @@ def test_the_check_finds_damage_in_every_used_page(tmp_path: Path, at: int, torn
     assert found == len(used)
 
 
-def test_sqlite_errors_become_mesh_errors(index: Index) -> None:
+def test_sqlite_errors_become_mesh_errors(index: IndexDatabase) -> None:
     with pytest.raises(Unavailable, match="no such table"), index.reading() as con:
         con.execute("SELECT * FROM nowhere")
 
@@ -333,14 +333,14 @@ def test_opening_takes_as_many_steps_with_few_instances_as_with_many(
 ) -> None:
     write_index(tmp_path / "few", 2, 2)
     write_index(tmp_path / "many", 10, 300)
-    connect, steps = Index._connect, []
+    connect, steps = IndexDatabase._connect, []
 
-    def counting(index: Index) -> sqlite3.Connection:
+    def counting(index: IndexDatabase) -> sqlite3.Connection:
         con = connect(index)
         con.set_progress_handler(lambda: steps.append(con), 100)
         return con
 
-    monkeypatch.setattr(Index, "_connect", counting)
+    monkeypatch.setattr(IndexDatabase, "_connect", counting)
     counts = []
     for folder in ("few", "many"):
         steps.clear()

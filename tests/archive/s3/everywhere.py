@@ -14,7 +14,7 @@ import pytest
 from meshpacs.archive.archive import Archive
 from meshpacs.archive.s3.client import Credentials
 from meshpacs.archive.s3.downloads import Downloads
-from meshpacs.archive.s3.home_files import BucketAddress, S3Files
+from meshpacs.archive.s3.home_files import BucketAddress, S3HomeFiles
 from meshpacs.common.errors import MeshError
 from testbed.seaweedfs import ACCESS_KEY, SECRET_KEY
 
@@ -54,7 +54,7 @@ def _with_bucket(s3_store, monkeypatch, tmp_path_factory):
     def init_with_files(archive, storage, report, issuer, issuers=dict, _files=None):
         folder = storage.blobs.index_folder
         if folder not in homes:
-            files = S3Files(tmp_path_factory.mktemp("home"))
+            files = S3HomeFiles(tmp_path_factory.mktemp("home"))
             files.keep_credentials(Credentials(ACCESS_KEY, SECRET_KEY))
             files.note_key_saved(files.key(create=True))
             homes[folder] = files, BucketAddress(s3_store.new_folder())

@@ -13,7 +13,7 @@ from meshpacs.archive.files.folder_id import ArchiveMissing, FolderId
 from meshpacs.archive.index.writer import StoreOutcome
 from meshpacs.archive.s3 import downloads
 from meshpacs.archive.s3.client import Credentials, S3Client
-from meshpacs.archive.s3.home_files import BucketAddress, S3Files
+from meshpacs.archive.s3.home_files import BucketAddress, S3HomeFiles
 from meshpacs.common.disk import BucketUnavailable, DiskReserveReached
 from meshpacs.common.errors import Damaged, LocalFault, Unavailable
 from meshpacs.node.replication.storage_proofs import prove
@@ -34,7 +34,7 @@ class Site:
     """A home with an open archive, and a folder in the bucket."""
 
     def __init__(self, home, store):
-        self.home, self.store, self.files = home, store, S3Files(home)
+        self.home, self.store, self.files = home, store, S3HomeFiles(home)
         self.address = BucketAddress(store.new_folder())
         self.files.keep_credentials(Credentials(ACCESS_KEY, SECRET_KEY))
         self.files.note_key_saved(self.files.key(create=True))
@@ -436,7 +436,7 @@ def test_a_lost_key_is_never_replaced_by_another_one(site):
     with pytest.raises(Unavailable, match="s3 key --enter"):
         site.move()
     with pytest.raises(LocalFault, match="another key"):
-        site.files.enter_key(S3Files(site.home / "other").key(create=True))
+        site.files.enter_key(S3HomeFiles(site.home / "other").key(create=True))
     site.files.enter_key(paper)
     assert site.read(root) == image(1)
 

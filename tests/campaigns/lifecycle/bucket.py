@@ -1,7 +1,7 @@
 """A clinic's folder in a real object store. Its cache has space for one image."""
 
 from meshpacs.archive.s3.client import Credentials
-from meshpacs.archive.s3.home_files import BucketAddress, S3Files
+from meshpacs.archive.s3.home_files import BucketAddress, S3HomeFiles
 from meshpacs.common.limits import GIB
 from meshpacs.node.core.config_change import change_settings
 from meshpacs.node.core.home import Home
@@ -21,7 +21,7 @@ class ClinicBucket:
     def connect(self, home: Home) -> None:
         """Set a home up, before its first start. A restored one takes the folder over."""
         if self._bucket is None:
-            files = S3Files(home.folder)
+            files = S3HomeFiles(home.folder)
             files.keep_credentials(Credentials(ACCESS_KEY, SECRET_KEY))
             files.note_key_saved(files.key(create=True))
             settings = {"archive.s3": self._url, "archive.s3_cache_gib": CACHE_BYTES / GIB}

@@ -121,7 +121,9 @@ class Simulation(trio.abc.Instrument):
             "trio.from_thread.run": lambda *call: _call_loop.get()(partial(*call)),
             "trio.from_thread.check_cancelled": lambda: None,
             "concurrent.futures.ThreadPoolExecutor.submit": _submit,
-            "meshpacs.archive.s3.threads.Workers.submit": lambda pool, job, **_: _submit(pool, job),
+            "meshpacs.archive.s3.threads.S3Threads.submit": lambda pool, job, **_: _submit(
+                pool, job
+            ),
             # Every study gets a result.
             "meshpacs.features.practice_software.results.watcher.RECENT_S": EPOCH_S,
             # As trio's own plug-in for Hypothesis does.

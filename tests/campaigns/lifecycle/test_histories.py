@@ -11,7 +11,7 @@ from meshpacs.node.core.context import NodeContext
 from meshpacs.node.outgoing.gate import Gate
 from meshpacs.node.readers.grants import Grants
 from meshpacs.node.readers.lists import ReaderLists
-from meshpacs.node.replication.fetched_cache import CopyCache
+from meshpacs.node.replication.fetched_cache import FetchedCache
 from meshpacs.node.replication.last_copies import LastCopies
 from meshpacs.node.replication.offer_check import OfferCheck
 from meshpacs.node.restrictions.covered_studies import CoveredStudies
@@ -59,8 +59,8 @@ def test_a_cache_that_drops_without_asking_is_found(
     steps = read_steps("allow_only South North; switch_off North; receive South 1 A1")
     steps += read_steps("fetch East 1; delete South 1; fill_cache East 1")
     assert Runner(tmp_path).replay(1, steps).violation is None
-    monkeypatch.setattr(CopyCache, "_confirmed", all_confirmed)
-    monkeypatch.setattr(CopyCache, "_is_undamaged", AsyncMock(return_value=True))
+    monkeypatch.setattr(FetchedCache, "_confirmed", all_confirmed)
+    monkeypatch.setattr(FetchedCache, "_is_undamaged", AsyncMock(return_value=True))
     assert Runner(tmp_path).replay(1, steps).violation.rule is Rule.NOT_LOST
 
 

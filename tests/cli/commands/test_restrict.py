@@ -7,7 +7,7 @@ import pytest
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.structs import replace
-from meshpacs.node.restrictions.emergency_access import EmergencyView
+from meshpacs.node.restrictions.emergencies import EmergencyView
 from meshpacs.node.restrictions.views import MovedStudy, RestrictionView
 from tests.cli.served_node import served
 from tests.node.fake_node_service import FakeNodeService

@@ -11,7 +11,7 @@ import trio
 
 from meshpacs.common.errors import Unavailable
 from meshpacs.dataset.uids import VERIFICATION
-from meshpacs.dicom.association_driver import DicomConnection, ThreadConnection
+from meshpacs.dicom.connection import DicomConnection, ThreadConnection
 from meshpacs.dicom.protocol.association import Association, State
 from meshpacs.dicom.protocol.messages import (
     EchoRequest,

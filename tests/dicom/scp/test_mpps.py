@@ -25,7 +25,7 @@ from meshpacs.dicom.protocol.storage_commitment import PUSH_MODEL_INSTANCE
 from meshpacs.dicom.scp import storage_commitment
 from meshpacs.dicom.scp.modality_worklist import Worklist
 from meshpacs.features.prefetch.worklist import day_json
-from meshpacs.node.worklist import mpps_store as performed_steps
+from meshpacs.node.worklist import performed_steps
 from tests.dicom.running_server import running_server
 from tests.node.rejections.test_rejections import (
     CT,

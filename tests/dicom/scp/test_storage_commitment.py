@@ -22,7 +22,7 @@ from meshpacs.common.structs import replace
 from meshpacs.dataset.encoding import DataSetLimits
 from meshpacs.dataset.uids import STORAGE_COMMITMENT
 from meshpacs.dicom.ae_registry import RemoteAe
-from meshpacs.dicom.association_driver import COMMITMENT_DECODERS, encode_message
+from meshpacs.dicom.connection import COMMITMENT_DECODERS, encode_message
 from meshpacs.dicom.protocol import storage_commitment as protocol
 from meshpacs.dicom.protocol.messages import (
     ActionResponse,

@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 from meshpacs.dicom.ae_registry import RemoteAe
-from meshpacs.dicom.association_driver import ThreadConnection
+from meshpacs.dicom.connection import ThreadConnection
 from meshpacs.dicom.protocol import statuses
 from meshpacs.dicom.protocol.messages import StoreRequest
 from meshpacs.dicom.scu import c_store_thread

@@ -23,13 +23,13 @@ from meshpacs.features.migration.listing import (
     SOP_CLASS_UID,
 )
 from meshpacs.features.migration.source import Answer, Keys, Part
-from meshpacs.node.replication.intervals import CopyTimes
+from meshpacs.node.replication.intervals import Intervals
 from meshpacs.query.order import STUDY_DATE, STUDY_TIME
 from tests.dataset.small_files import CT, instance
 from tests.waiting import HANG_S, until
 
-FAST = CopyTimes(look_s=0.1, quiet_s=0.1, growing_s=1.0, offer_s=0.5)
-COPYING = {"copies_least": 2, "copies_space_gib": 1, "copy_times": FAST}
+FAST = Intervals(look_s=0.1, quiet_s=0.1, growing_s=1.0, offer_s=0.5)
+COPYING = {"copies_least": 2, "copies_space_gib": 1, "copy_intervals": FAST}
 
 
 def _recent_without_keys(keys):

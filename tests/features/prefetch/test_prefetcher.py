@@ -76,8 +76,8 @@ class Clinics:
 async def clinics(tmp_path, monkeypatch):
     monkeypatch.setattr(prefetcher, "LOW_DISK_BYTES", 0)
     async with local_mesh(tmp_path) as mesh:
-        nord = await mesh.founder(issuer="NORD", copy_times=FAST)
-        sued = await mesh.member("Sued", nord, issuer="SUED", copy_times=FAST)
+        nord = await mesh.founder(issuer="NORD", copy_intervals=FAST)
+        sued = await mesh.member("Sued", nord, issuer="SUED", copy_intervals=FAST)
         files = {
             "1": file("1.1", "4711", HERS | {"BodyPartExamined": "KNEE"}, "20150101"),
             "2": file("1.2", "4711", HERS, "20200101"),

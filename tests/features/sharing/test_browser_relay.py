@@ -21,8 +21,8 @@ async def test_a_browser_and_a_clinic_hear_each_other_until_one_leaves(tmp_path)
         nord = await mesh.founder()
         place = await mesh.member("Sued", nord)
         for clinic in (nord, place):
-            node, links = clinic.service.node, place.service.viewer_links
-            clinic.service.viewer_links.serve_viewer = serve
+            node, links = clinic.service.node, place.service.browser_relay
+            clinic.service.browser_relay.serve_viewer = serve
             assert links.find(node[:8]) == node
             async with links.connect(node, BROWSER, ICE) as connection:
                 await connection.send(b"hello")
@@ -37,7 +37,7 @@ async def test_a_clinic_that_is_away_or_unknown_is_not_connected(tmp_path) -> No
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
         place = await mesh.member("Sued", nord)
-        links, node = place.service.viewer_links, nord.service.node
+        links, node = place.service.browser_relay, nord.service.node
         await nord.stop()
         with pytest.raises(Unavailable):
             async with links.connect(node, BROWSER, ()):

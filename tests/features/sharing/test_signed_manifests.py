@@ -8,7 +8,7 @@ from meshpacs.common.ids import short
 from meshpacs.mesh.fetching.manifest import read_body, read_signed
 from meshpacs.mesh.membership.keys import read_chain
 from tests.mesh.fetching.fetch_nodes import instance
-from tests.node.corrections.test_study_corrections import send
+from tests.node.corrections.test_corrections import send
 from tests.node.whole_nodes import local_mesh, study
 
 STUDY = "1.2.826.0.1.1"

@@ -8,8 +8,9 @@ from meshpacs.common.limits import MAX_TRAILS, MAX_TTL
 from meshpacs.common.members import Member, Role
 from meshpacs.common.structs import replace
 from meshpacs.mesh.protocol.effects import KeepBoot, SearchLocal, Send
-from meshpacs.mesh.protocol.flood import RELAY_CREDIT_BYTES, Pass, Trails
+from meshpacs.mesh.protocol.flood import RELAY_CREDIT_BYTES
 from meshpacs.mesh.protocol.messages import Ask, Cancel, Closed, Got, Part, Ping, Pong
+from meshpacs.mesh.protocol.query_traces import AcceptedCopy, QueryTraces
 from meshpacs.query.query import Ball, Everyone
 from tests.mesh.protocol.engine_harness import (
     ANNA,
@@ -395,7 +396,7 @@ def test_a_trail_has_the_first_copy_of_a_query_and_no_repeats() -> None:
     (trail,) = harness.engine.trails.all()
     assert (trail.query_id, trail.origin, trail.ball) == (id_of(ask), DORA, False)
     assert trail.heard_us == NOW + 3
-    assert trail.passes == [Pass(ANNA, 2, 0, (BERT, CARL))]
+    assert trail.passes == [AcceptedCopy(ANNA, 2, 0, (BERT, CARL))]
 
 
 def test_the_trail_of_a_ttl_flood_has_every_copy_with_a_larger_ttl() -> None:
@@ -405,7 +406,7 @@ def test_the_trail_of_a_ttl_flood_has_every_copy_with_a_larger_ttl() -> None:
         harness.engine.receive(peer, ask, NOW)
     (trail,) = harness.engine.trails.all()
     assert trail.ball
-    assert trail.passes == [Pass(ANNA, 3, 0, ()), Pass(BERT, 2, 1, (ANNA,))]
+    assert trail.passes == [AcceptedCopy(ANNA, 3, 0, ()), AcceptedCopy(BERT, 2, 1, (ANNA,))]
 
 
 def test_the_length_of_a_trail_is_limited_by_the_hops() -> None:
@@ -427,8 +428,8 @@ def test_the_trail_of_an_own_query_has_no_parent() -> None:
         (near, ME, True),
     ]
     assert [t.passes for t in trails] == [
-        [Pass(None, 0, 0, (ANNA, BERT))],
-        [Pass(None, 0, 2, (ANNA, BERT))],
+        [AcceptedCopy(None, 0, 0, (ANNA, BERT))],
+        [AcceptedCopy(None, 0, 2, (ANNA, BERT))],
     ]
 
 
@@ -441,9 +442,9 @@ def test_a_query_that_is_forged_or_not_forwarded_has_no_trail() -> None:
 
 
 def test_the_oldest_trail_is_forgotten_first() -> None:
-    trails = Trails()
+    trails = QueryTraces()
     for number in range(MAX_TRAILS + 2):
-        step = Pass(ANNA, 1, 0, ())
+        step = AcceptedCopy(ANNA, 1, 0, ())
         trails.add(QueryId(number.to_bytes(16, "big")), DORA, step, NOW, ball=False)
     kept = [int.from_bytes(trail.query_id, "big") for trail in trails.all()]
     assert kept == list(range(2, MAX_TRAILS + 2))

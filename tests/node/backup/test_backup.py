@@ -20,12 +20,12 @@ from meshpacs.node.backup.folder import INDEX
 from meshpacs.node.backup.restore import check, restore
 from meshpacs.node.core.home import Home
 from meshpacs.node.health.views import PeerState
-from meshpacs.node.replication.intervals import CopyTimes
+from meshpacs.node.replication.intervals import Intervals
 from tests.mesh.fetching.fetch_nodes import instance
 from tests.node.whole_nodes import LocalNode, local_mesh, study, uids, wait_for_state
 from tests.waiting import until
 
-QUICK = CopyTimes(look_s=0.1, quiet_s=0.1, growing_s=1.0, offer_s=0.5)
+QUICK = Intervals(look_s=0.1, quiet_s=0.1, growing_s=1.0, offer_s=0.5)
 
 
 def quiet(_done: int, _total: int) -> None:
@@ -80,7 +80,7 @@ async def test_a_restored_node_has_all_that_was_acknowledged_before_its_backup(t
 @pytest.mark.journey
 async def test_what_came_in_after_the_backup_is_fetched_from_other_clinics(tmp_path):
     async with local_mesh(tmp_path) as mesh:
-        copies = {"copies_least": 2, "copies_space_gib": 1, "copy_times": QUICK}
+        copies = {"copies_least": 2, "copies_space_gib": 1, "copy_intervals": QUICK}
         nord = await mesh.founder(**copies)
         sued = await mesh.member("Sued", nord, **copies)
         await nord.take_in(tmp_path / "first", {"a": study(1), "b": study(2)})

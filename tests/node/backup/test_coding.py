@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from meshpacs.archive.s3.encryption import SEALED_BYTES, SEGMENT_BYTES, BucketKey
-from meshpacs.archive.s3.home_files import S3Files
+from meshpacs.archive.s3.home_files import S3HomeFiles
 from meshpacs.common.errors import Damaged, LocalFault
 from meshpacs.common.problems import Health
 from meshpacs.node.backup.backup import backup_age, only_backup
@@ -61,7 +61,7 @@ async def nord(tmp_path):
         await nord.take_in(tmp_path / "in", {"a": study(1), "b": study(2)})
         nord.disk = tmp_path / "disk"
         await save(nord, nord.disk, encrypt=True)
-        nord.paper = S3Files(nord.home.folder).key()
+        nord.paper = S3HomeFiles(nord.home.folder).key()
         yield nord
 
 
@@ -93,7 +93,7 @@ async def test_the_disk_shows_nothing_and_is_restored_with_the_paper_alone(nord)
 async def test_it_counts_only_after_the_key_was_typed_back(nord, tmp_path):
     (problem,) = backup_age(nord.context)
     assert (problem.level, "does not count" in problem.what) == (Health.DEGRADED, True)
-    assert not S3Files(nord.home.folder).is_key_saved()
+    assert not S3HomeFiles(nord.home.folder).is_key_saved()
     await save(nord, tmp_path / "plain")  # which has the key, but is no paper
     with pytest.raises(LocalFault):
         S3Setup(nord.home).confirm_key(OTHER.text)

@@ -6,7 +6,7 @@ import shutil
 import pytest
 from click.testing import CliRunner
 
-from meshpacs.archive.s3.home_files import S3Files
+from meshpacs.archive.s3.home_files import S3HomeFiles
 from meshpacs.cli.main import meshpacs
 from meshpacs.common.errors import Damaged
 from meshpacs.node.backup.restore import restore
@@ -19,7 +19,7 @@ from tests.node.whole_nodes import local_mesh, study, uids
 async def nord(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         node = await mesh.founder()
-        S3Files(node.home.folder).key(create=True)
+        S3HomeFiles(node.home.folder).key(create=True)
         yield node
 
 
@@ -61,7 +61,7 @@ async def test_a_new_key_does_not_displace_the_former_one(nord, backup):
     key = nord.home.s3_key.read_bytes()
     await save(nord, backup)
     nord.home.s3_key.unlink()
-    new = S3Files(nord.home.folder).key(create=True).text
+    new = S3HomeFiles(nord.home.folder).key(create=True).text
     for _ in range(2):
         (former,) = (await save(nord, backup)).kept
         assert (former.state, former.is_problem) == ("replaced", False)

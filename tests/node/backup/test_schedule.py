@@ -6,7 +6,7 @@ from datetime import datetime
 
 import pytest
 
-from meshpacs.archive.s3.home_files import S3Files
+from meshpacs.archive.s3.home_files import S3HomeFiles
 from meshpacs.node.backup import schedule as module
 from meshpacs.node.backup.restore import check
 from meshpacs.node.backup.schedule import scheduled
@@ -85,7 +85,7 @@ async def test_health_names_a_damaged_file_whose_good_copy_a_backup_has_kept(tmp
     async with local_mesh(tmp_path) as mesh:
         north = await mesh.founder()
         await north.service.change_settings({"backup.folder": str(tmp_path / "disk")})
-        S3Files(north.home.folder).key(create=True)
+        S3HomeFiles(north.home.folder).key(create=True)
         await save(north, tmp_path / "disk")
         north.home.s3_key.write_text("garbage")
         north.service.backup_schedule.start()

@@ -6,11 +6,11 @@ import trio.testing
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID, PATIENT_ID, PATIENT_NAME
-from meshpacs.node.corrections import study_corrections as corrections
+from meshpacs.node.corrections import corrections
 from meshpacs.node.corrections.patient_corrections import typed_values
 from meshpacs.node.corrections.views import PatientCorrectionView
 from tests.dataset.small_files import dataset, store
-from tests.node.corrections.test_study_corrections import shown
+from tests.node.corrections.test_corrections import shown
 from tests.node.whole_nodes import LocalNode, local_mesh
 
 EVA = {"PatientName": "Mutser^Eva", "PatientID": "7", "PatientBirthDate": "19640228"}

@@ -7,7 +7,7 @@ import trio
 
 from meshpacs.archive.contents import Contents
 from meshpacs.common.errors import LocalFault
-from meshpacs.node.erasure.local_deletion import StudyDeletion
+from meshpacs.node.erasure.local_deletion import LocalDeletion
 from meshpacs.node.health.views import PeerState
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.whole_nodes import local_mesh, wait_for_state
@@ -131,7 +131,7 @@ async def test_a_fetch_that_starts_while_members_are_asked_prevents_the_deletion
         await nord.take_in(tmp_path / "in", FILES)
         await sued.take_in(tmp_path / "one", {"0": instance(0)})
         staged, go_on = trio.Event(), trio.Event()
-        archive, look = sued.context.archive, StudyDeletion._look
+        archive, look = sued.context.archive, LocalDeletion._look
         adopt, remove_study = archive.adopt, archive.remove_study
         done = []
 
@@ -150,7 +150,7 @@ async def test_a_fetch_that_starts_while_members_are_asked_prevents_the_deletion
             return adopt(selection, partial=partial)
 
         with monkeypatch.context() as patch:
-            patch.setattr(StudyDeletion, "_look", looking)
+            patch.setattr(LocalDeletion, "_look", looking)
             patch.setattr(archive, "adopt", adopting)
             async with trio.open_nursery() as nursery:
                 with pytest.raises(LocalFault, match="being fetched"):

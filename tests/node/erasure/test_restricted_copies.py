@@ -5,7 +5,7 @@ import pytest
 from meshpacs.mesh.protocol.messages import ConfirmHeld, ReadHidden
 from tests.mesh.fetching.fetch_nodes import STUDY
 from tests.node.erasure.test_erasure_plan import hidden
-from tests.node.erasure.test_mesh_erasure import FILES, held, pass_a_week
+from tests.node.erasure.test_erasures import FILES, held, pass_a_week
 from tests.node.whole_nodes import local_mesh
 from tests.waiting import until
 

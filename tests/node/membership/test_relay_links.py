@@ -12,7 +12,7 @@ from meshpacs.common.structs import replace
 from meshpacs.mesh.protocol.received_queries import ReceivedQueries
 from meshpacs.mesh.transport import calls, dialer
 from meshpacs.mesh.transport.relay import Relay
-from meshpacs.node.health import status_report as status
+from meshpacs.node.health import status_reporter as status
 from meshpacs.node.health.views import PeerState
 from meshpacs.node.membership.relay_links import RelayLinks, RelayTimes
 from meshpacs.node.membership.views import ReachView

@@ -26,7 +26,7 @@ from meshpacs.mesh.fetching.metadata_client import request_metadata
 from meshpacs.mesh.protocol.messages import Chunk, WantChunks
 from meshpacs.mesh.signed_notes.study_notes import Act
 from meshpacs.node.corrections.patient_corrections import typed_values
-from meshpacs.node.replication.disk_export import DiskExport
+from meshpacs.node.replication.disks.disk_export import DiskExport
 from meshpacs.query.delivery import DeliveryOrder, DeliveryResult, SubOperationCounts
 from meshpacs.web.admin_api import admin_app
 from meshpacs.web.sharing.shares import NewShare
@@ -50,7 +50,7 @@ ACCESSED, TRANSFERRED, EXPORT = "DICOM Instances Accessed", "DICOM Instances Tra
 
 @pytest.fixture(autouse=True)
 def _quick(monkeypatch):
-    monkeypatch.setattr("meshpacs.node.corrections.study_corrections.LOOK_S", 0.05)
+    monkeypatch.setattr("meshpacs.node.corrections.corrections.LOOK_S", 0.05)
 
 
 async def ignore(*_):
@@ -146,7 +146,7 @@ class Clinics:
     async def _by_link(self, path):
         async with trio.open_nursery() as nursery:
             clinic = Clinic(self.nord.service, Path(mkdtemp(dir=self.folder)), nursery)
-            decisions = frozenset(self.nord.service.link_rules.decisions(STUDY))
+            decisions = frozenset(self.nord.service.share_rules.decisions(STUDY))
             new = NewShare(STUDY, 3600, "staff", "https://x", decisions=decisions, download=True)
             share = await clinic.shares.add(new)
             viewer = await clinic.viewer(share)

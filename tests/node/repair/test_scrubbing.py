@@ -4,7 +4,7 @@ import pytest
 import trio
 
 from meshpacs.dataset.dates import DAY_US
-from meshpacs.node.repair.scrubbing import ImageChecks
+from meshpacs.node.repair.scrubbing import Scrubbing
 from tests.node.whole_nodes import LocalNode, local_mesh, study, uids
 
 
@@ -32,7 +32,7 @@ async def test_images_are_read_one_by_one_over_the_whole_time(tmp_path, days):
         await nord.take_in(tmp_path / "in", {str(n): study(n) for n in range(9)})
         await checked(nord)
         checks, images = (
-            ImageChecks(nord.context, nord.service.image_repair),
+            Scrubbing(nord.context, nord.service.image_repair),
             nord.context.archive,
         )
         read = []
@@ -55,7 +55,7 @@ async def test_a_damaged_image_is_fetched_from_another_clinic_and_reported(tmp_p
         (image,) = nord.home.archive.glob("blobs/*/*.dcm")
         whole = image.read_bytes()
         image.write_bytes(whole[:-1] + b"?")
-        await ImageChecks(nord.context, nord.service.image_repair).check_next()
+        await Scrubbing(nord.context, nord.service.image_repair).check_next()
         assert uids(await nord.find(local_only=True)) == ["1.2.826.0.1.1"]
         (again,) = nord.home.archive.glob("*/??/*.dcm")
         assert again.read_bytes()[-1000:] == whole[-1000:]

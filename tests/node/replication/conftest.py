@@ -5,13 +5,13 @@ import trio
 
 from meshpacs.common.structs import replace
 from meshpacs.node.replication import copy_maker as maker
-from meshpacs.node.replication.intervals import CopyTimes
+from meshpacs.node.replication.intervals import Intervals
 from tests.mesh.membership.sample_mesh import mesh_of
 from tests.node.replication.copying_nodes import CopyingNode, CopyingNodes, eventually
 
 NAMES = ("anna", "bert", "carl", "dora")
 
-TIMES = CopyTimes(look_s=10)
+TIMES = Intervals(look_s=10)
 
 
 async def run_in_task(work, *args, **_):

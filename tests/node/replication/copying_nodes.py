@@ -19,7 +19,7 @@ from meshpacs.mesh.replication.presence import ALWAYS, pack_hours
 from meshpacs.node.core.member_requests import MemberRequests
 from meshpacs.node.core.study_events import StudyEvents
 from meshpacs.node.readers.access import ReadAccess
-from meshpacs.node.replication.replicator import CopyService
+from meshpacs.node.replication.replicator import Replicator
 from meshpacs.node.replication.study_rules import StudyRules
 from tests.mesh.fetching.fetch_nodes import STUDY, FetchNode, FetchNodes
 from tests.mesh.fetching.memory_link import pipe
@@ -27,7 +27,7 @@ from tests.mesh.replication.mesh_of_tables import NOW
 
 
 class CopyingNode(FetchNode):
-    """A node with a `CopyService`."""
+    """A node with a `Replicator`."""
 
     def __init__(self, name, folder, mesh, nodes, times):
         super().__init__(name, folder, mesh, nodes)
@@ -79,7 +79,7 @@ class CopyingNode(FetchNode):
             workers=Workers(),
         )
         self.context.requests.started.set()
-        self.copying = CopyService(
+        self.copying = Replicator(
             self.context,
             membership=self,
             fetcher=self.fetcher,

@@ -9,7 +9,7 @@ import trio
 from meshpacs.common.errors import Unavailable
 from meshpacs.common.ids import Digest, NodeId
 from meshpacs.mesh.protocol.messages import Leaves, WantLeaves
-from meshpacs.node.replication.link_pool import IDLE_S, CopyLinks
+from meshpacs.node.replication.link_pool import IDLE_S, LinkPool
 
 PEER = NodeId(b"p" * 32)
 ROOT = Digest(b"r" * 32)
@@ -44,7 +44,7 @@ class Dialled:
 @pytest.fixture
 async def links(nursery):
     dialled = Dialled()
-    links = CopyLinks(dialled)
+    links = LinkPool(dialled)
     links.dialled = dialled
     await nursery.start(links.worker.run)
     return links
@@ -82,7 +82,7 @@ async def test_a_member_that_cannot_be_reached_is_an_error_of_the_caller_alone(l
 
 async def test_who_still_uses_links_when_copies_are_switched_off_gets_an_error():
     dialled = Dialled()
-    links = CopyLinks(dialled)
+    links = LinkPool(dialled)
     async with trio.open_nursery() as nursery:
         await nursery.start(links.worker.run)
         nursery.cancel_scope.cancel()

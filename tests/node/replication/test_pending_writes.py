@@ -4,12 +4,12 @@ import pytest
 
 from meshpacs.common.errors import Unavailable
 from meshpacs.node.replication import pending_writes as pending_notes
-from meshpacs.node.replication.pending_writes import PendingNotes
+from meshpacs.node.replication.pending_writes import PendingWrites
 
 
 async def test_notes_are_kept_until_they_are_stored_but_not_too_many(monkeypatch):
     monkeypatch.setattr(pending_notes, "MOST_NOTES", 2)
-    notes, written = PendingNotes(), []
+    notes, written = PendingWrites(), []
 
     async def fail(_):
         raise Unavailable("The disk is failing.")

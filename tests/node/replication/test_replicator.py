@@ -15,7 +15,7 @@ from meshpacs.mesh.replication import (
 from meshpacs.node.core.study_events import RemovedStudy
 from meshpacs.node.health.views import PeerState
 from meshpacs.node.replication.copy_server import CopyServer
-from meshpacs.node.replication.intervals import CopyTimes
+from meshpacs.node.replication.intervals import Intervals
 from meshpacs.query.query import Ball, Status
 from tests.dataset.small_files import stored_file
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
@@ -23,8 +23,8 @@ from tests.node.replication.copying_nodes import eventually
 from tests.node.whole_nodes import ALL_STUDIES, local_mesh, study, wait_for_state
 from tests.waiting import until
 
-FAST = CopyTimes(look_s=0.1, quiet_s=0.1, growing_s=1.0, offer_s=0.5)
-COPYING = {"copies_least": 2, "copies_space_gib": 1, "copy_times": FAST}
+FAST = Intervals(look_s=0.1, quiet_s=0.1, growing_s=1.0, offer_s=0.5)
+COPYING = {"copies_least": 2, "copies_space_gib": 1, "copy_intervals": FAST}
 
 STUDIES = [f"1.2.826.0.1.{number}" for number in range(12)]
 
@@ -135,7 +135,7 @@ async def test_a_clinic_that_is_off_is_neither_online_nor_beyond_the_ttl(tmp_pat
 async def test_a_clinic_gives_and_takes_no_copies_until_they_are_switched_on(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder(**COPYING)
-        off = await mesh.member("Sued", nord, copy_times=FAST)
+        off = await mesh.member("Sued", nord, copy_intervals=FAST)
         west = await mesh.member("West", nord, **COPYING)
         await off.take_in(tmp_path / "off", {"1": study(1)})
         await nord.take_in(tmp_path / "nord", {"2": study(2)})

@@ -33,10 +33,10 @@ async def test_an_opt_out_passes_to_a_corrected_patient_id(nord):
 async def test_an_opt_out_names_absent_and_older_clinics(nord, monkeypatch):
     await (await nord.mesh.member("Sued", nord)).stop()
     await nord.service.opt_outs.add([SEVEN])
-    (view,) = await nord.service.collections.reports.opt_outs()
+    (view,) = await nord.service.collections.status.opt_outs()
     assert (view.waiting, view.unsupporting) == (("Sued",), ())
     monkeypatch.setattr("meshpacs.common.members.Member.is_before_0_4", True)
-    (view,) = await nord.service.collections.reports.opt_outs()
+    (view,) = await nord.service.collections.status.opt_outs()
     assert (view.waiting, view.unsupporting) == ((), ("Sued",))
 
 

@@ -278,7 +278,7 @@ async def test_a_study_that_is_restricted_no_longer_is_shared_again_after_an_eme
 
 
 async def test_an_emergency_that_fits_many_patients_opens_none(tmp_path, monkeypatch):
-    monkeypatch.setattr("meshpacs.node.restrictions.emergency_access.MOST_PATIENTS", 0)
+    monkeypatch.setattr("meshpacs.node.restrictions.emergencies.MOST_PATIENTS", 0)
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
         sued = await mesh.member("Sued", nord)

@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from meshpacs.archive.s3 import client
-from meshpacs.archive.s3.home_files import S3Files
+from meshpacs.archive.s3.home_files import S3HomeFiles
 from meshpacs.common.disk import ObjectLocked
 from meshpacs.common.errors import MeshError
 from meshpacs.node.core.config_change import change_settings
@@ -69,7 +69,7 @@ async def test_one_setting_adds_a_private_authority_and_needs_no_restart(nord, s
     shutil.copy(store.authority, tmp_path / "ca.pem")
     await connect(nord, url)
     await settled(nord)
-    assert client.default_authorities() in S3Files(nord.home.folder).trusted.read_text()
+    assert client.default_authorities() in S3HomeFiles(nord.home.folder).trusted.read_text()
 
     await trust(nord, "")
     await nord.take_in(tmp_path / "1", {"1": study(1)})
@@ -126,7 +126,7 @@ async def test_a_locked_object_is_a_fault_of_that_object(nord, store, tmp_path):
     await settled(nord)
     for each in store.client.list_objects_v2(Bucket=name)["Contents"]:
         store.client.put_object_legal_hold(Bucket=name, Key=each["Key"], LegalHold={"Status": "ON"})
-    files = S3Files(nord.home.folder)
+    files = S3HomeFiles(nord.home.folder)
     bucket = files.bucket(files.address())
     ((content, *_),) = await trio.to_thread.run_sync(list, bucket.listing())
     with pytest.raises(ObjectLocked):

@@ -9,7 +9,7 @@ from unittest.mock import patch
 import pytest
 import trio
 
-from meshpacs.archive.s3.home_files import BucketAddress, S3Files
+from meshpacs.archive.s3.home_files import BucketAddress, S3HomeFiles
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.node.backup.backup import back_up
 from meshpacs.node.backup.folder import INDEX
@@ -268,7 +268,7 @@ async def test_the_paper_key_gives_a_new_node_the_images(mesh, s3_store, tmp_pat
         closing(OldHome(nord.home.folder)) as old,
     ):
         old.check_complete(new.home)
-    S3Setup(new.home).enter_key(S3Files(nord.home.folder).key().text)
+    S3Setup(new.home).enter_key(S3HomeFiles(nord.home.folder).key().text)
     await connect(new, url, save_key=False)
     await settled(new, uploaded=1, problem="")
     assert uids(await new.find()) == [uid(1)]

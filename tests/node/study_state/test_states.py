@@ -5,7 +5,7 @@ import pytest
 from meshpacs.common.errors import Damaged, LocalFault
 from meshpacs.common.fetch_results import StudyLost
 from meshpacs.dataset.attributes import PATIENT_ID, Level, first_text
-from meshpacs.node.replication.intervals import CopyTimes
+from meshpacs.node.replication.intervals import Intervals
 from meshpacs.query.query import Query
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.backup.test_backup import lose_and_restore, replace_archive_disk, save
@@ -86,7 +86,7 @@ async def test_reports_do_not_wait_until_replication_has_noted_a_change(tmp_path
         await nord.take_in(tmp_path / "1", {"1": instance(1)})
         await until(lambda: nord.service.copies.store and kept(nord))
         await save(nord, folder)
-        nord.copy_times = CopyTimes(look_s=0.05, quiet_s=3600)
+        nord.copy_intervals = Intervals(look_s=0.05, quiet_s=3600)
         for sent_again in (False, True):
             await replace_archive_disk(nord)
             await until(lambda: nord.service.copies.lost)

@@ -7,7 +7,7 @@ import pytest
 
 from meshpacs.dicom.ae_registry import read_ae_registry
 from meshpacs.mesh.protocol.messages import CopyReason
-from meshpacs.node.replication.popular import PopularStudies
+from meshpacs.node.replication.popular_studies import PopularStudies
 from meshpacs.web.page.texts import languages, texts_in
 from meshpacs.web.tokens import TokenRole, add_token, read_tokens
 from meshpacs.web.users import UserRole, change_user, read_users

@@ -12,7 +12,7 @@ from meshpacs.dicom.protocol.pdu import APPLICATION_CONTEXT
 from meshpacs.dicom.tls_key_store import read_credentials
 from meshpacs.node.core.config import SETTINGS
 from meshpacs.node.core.config_file import load_config
-from meshpacs.node.health import alerts
+from meshpacs.node.health import notifier
 from meshpacs.web.page import settings_forms
 from meshpacs.web.page.texts import texts_in
 from meshpacs.web.users import UserRole, change_user
@@ -139,7 +139,7 @@ async def test_opening_the_page_makes_a_certificate_and_nobody_locks_themselves_
 
 async def test_the_mail_password_is_never_shown_nor_sent_to_another_server(browser, monkeypatch):
     sent = []
-    monkeypatch.setattr(alerts, "send_mail", lambda config, *_: sent.append(config.notify_smtp))
+    monkeypatch.setattr(notifier, "send_mail", lambda config, *_: sent.append(config.notify_smtp))
     account = {"recipients": "a@example.org; b@example.org", "server": "mail.example.org"}
     await save(browser, "mail", account | {"user": "e@x", "password": "s:ecret/", "port": ""})
     assert b"ecret" not in (await browser.get("/settings/mail")).body
@@ -155,7 +155,7 @@ async def test_the_mail_password_is_never_shown_nor_sent_to_another_server(brows
 
 async def test_a_webhook_is_tested_in_the_chosen_format_which_then_stays(browser, monkeypatch):
     sent = []
-    monkeypatch.setattr(alerts, "post_webhook", lambda c, *_: sent.append(c.notify_format))
+    monkeypatch.setattr(notifier, "post_webhook", lambda c, *_: sent.append(c.notify_format))
     own_server = {"webhook": "https://ntfy.example.org/pacs", "notify.format": "ntfy"}
     await save(browser, "mail", own_server | {"test": "on"})
     await save(browser, "mail", {"test": "on"})

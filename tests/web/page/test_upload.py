@@ -6,7 +6,7 @@ import re
 import pydicom
 import pytest
 
-from meshpacs.node.patients.identity import parse_patient_id
+from meshpacs.node.patients.patients import parse_patient_id
 from meshpacs.web.users import UserRole
 from tests.mesh.fetching.fetch_nodes import instance
 from tests.node.whole_nodes import local_mesh

@@ -19,7 +19,7 @@ from meshpacs.node.core.home import Home
 
 if TYPE_CHECKING:
     from meshpacs.dicom.scu.requestor import AeEndpoint
-    from meshpacs.node.outgoing.instances_from_files import FileInstances
+    from meshpacs.node.outgoing.instances_from_files import InstancesFromFiles
     from meshpacs.transcoding.worker_pool import DecoderPool
 
 
@@ -62,7 +62,7 @@ def store(ae: TypedAe, paths: tuple[Path, ...], home: Home) -> Output:
     import trio
 
     from meshpacs.node.core.config_file import load_config
-    from meshpacs.node.outgoing.instances_from_files import FileInstances
+    from meshpacs.node.outgoing.instances_from_files import InstancesFromFiles
     from meshpacs.transcoding.worker_pool import DecoderPool, Transcoder
 
     remote = find_remote_ae(ae, home)
@@ -74,7 +74,7 @@ def store(ae: TypedAe, paths: tuple[Path, ...], home: Home) -> Output:
         progress_text("") as show_progress,
     ):
         decoders = DecoderPool()
-        files = FileInstances(paths, Path(name), charset, Transcoder(decoders))
+        files = InstancesFromFiles(paths, Path(name), charset, Transcoder(decoders))
         try:
             for count in files.find_instances():
                 show_progress(f"{count} instances found")
@@ -100,7 +100,7 @@ def store(ae: TypedAe, paths: tuple[Path, ...], home: Home) -> Output:
 
 async def _send(
     remote: "AeEndpoint",
-    files: "FileInstances",
+    files: "InstancesFromFiles",
     decoders: "DecoderPool",
     result: _Result,
     show_progress: Callable[[str], None],

@@ -25,7 +25,7 @@ from meshpacs.node.core.study_changes import LOOK_S, Changed, StudyChanges
 from meshpacs.node.patients.person import are_same_at_one_issuer, patient_in
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.worklist.mpps_status import PerformedStep
-from meshpacs.node.worklist.mpps_store import PerformedSteps
+from meshpacs.node.worklist.performed_steps import PerformedSteps
 from meshpacs.node.worklist.practice_store import PracticeStore
 from meshpacs.query.order import moment_of
 

@@ -11,8 +11,8 @@ from meshpacs.dataset.person_names import fold_name
 from meshpacs.features.research.collections.state import Original
 from meshpacs.features.research.reviews.reviews import Subject
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.ownership.owners import Ownership
-from meshpacs.node.patients.linked_patients import PatientLinks
+from meshpacs.node.ownership.ownership import Ownership
+from meshpacs.node.patients.patient_links import PatientLinks
 from meshpacs.node.patients.person import patient_in
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.restrictions.opt_outs import OptOuts

@@ -31,7 +31,7 @@ class StoredCount(NamedTuple):
     """0 or 1 for each word of the query, in sorted order."""
 
 
-class Budget(Frozen):
+class CountBudget(Frozen):
     """One asker's budget in one month. The methods run in a transaction."""
 
     asker: NodeId

@@ -15,7 +15,11 @@ from meshpacs.common.members import Role
 from meshpacs.common.phrases import phrase
 from meshpacs.dataset.attributes import tag_of
 from meshpacs.features.research.collections.cohorts import Cohorts
-from meshpacs.features.research.collections.count_budget import EPSILON_UNITS, Budget, StoredCount
+from meshpacs.features.research.collections.count_budget import (
+    EPSILON_UNITS,
+    CountBudget,
+    StoredCount,
+)
 from meshpacs.features.research.collections.private_count import FEWEST, private_count
 from meshpacs.features.research.collections.registry import Registry
 from meshpacs.features.research.collections.views import CountView
@@ -164,7 +168,7 @@ class Counts:
         ):
             raise LocalFault("Its administrator has not named this node in research.count_for.")
         words, query = sorted(check_terms(text)), parse_text(text)
-        budget = Budget(
+        budget = CountBudget(
             asker,
             f"{datetime.fromtimestamp(context.clock.wall_s(), UTC):%Y-%m}",
             round(config.research_count_budget * EPSILON_UNITS),

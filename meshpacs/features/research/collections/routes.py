@@ -2,9 +2,9 @@
 
 from typing import Literal
 
-from meshpacs.features.research.collections.manager import Collections
+from meshpacs.features.research.collections.collections import Collections
 from meshpacs.node.core.routes import Routes
-from meshpacs.node.patients.identity import parse_patient_id
+from meshpacs.node.patients.patients import parse_patient_id
 
 ROUTES = Routes()
 
@@ -20,7 +20,7 @@ async def _count(collections: Collections, *, query: str) -> object:
 
 @ROUTES.add("GET /v1/collections")
 async def _list(collections: Collections) -> object:
-    report = collections.reports.collection
+    report = collections.status.collection
     return {"collections": [await report(each, matches=False) for each in collections.all()]}
 
 
@@ -39,7 +39,7 @@ async def _new(
     collection = await collections.create(
         name, clinics, community=community, query=query, purpose=purpose, permit=permit, until=until
     )
-    return await collections.reports.collection(collection)
+    return await collections.status.collection(collection)
 
 
 @ROUTES.add("POST /v1/collections/one")
@@ -49,7 +49,7 @@ async def _one(
     """`name` can also be an id. `ask` first asks the sources; `progress` seeks no new matches."""
     collection = collections.get(name)
     await collections.act(collection, action, reason)
-    return await collections.reports.collection(collection, matches=action != "progress")
+    return await collections.status.collection(collection, matches=action != "progress")
 
 
 @ROUTES.add("POST /v1/collections/pseudonyms")
@@ -76,4 +76,4 @@ async def _opt_out(collections: Collections, *, patient: str, off: bool = False)
 
 @ROUTES.add("GET /v1/patients/opt-outs")
 async def _opt_outs(collections: Collections) -> object:
-    return {"patients": await collections.reports.opt_outs()}
+    return {"patients": await collections.status.opt_outs()}

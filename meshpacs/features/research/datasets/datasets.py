@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import MAX_LABEL_KEYS
 from meshpacs.features.research.collections.collection_archive import Collection
-from meshpacs.features.research.collections.manager import Collections
+from meshpacs.features.research.collections.collections import Collections
 from meshpacs.features.research.datasets.labels import Labels, checked_key, checked_value
 from meshpacs.features.research.datasets.studies import CollectionStudies
 from meshpacs.node.audit.messages import Event

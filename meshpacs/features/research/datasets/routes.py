@@ -4,7 +4,7 @@ from contextlib import suppress
 
 from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.features.research.collections.collection_archive import Collection
-from meshpacs.features.research.collections.manager import Collections
+from meshpacs.features.research.collections.collections import Collections
 from meshpacs.features.research.datasets.datasets import Datasets
 from meshpacs.features.research.datasets.labels import Labels
 from meshpacs.features.research.datasets.series import series_of

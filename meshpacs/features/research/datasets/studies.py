@@ -17,12 +17,12 @@ from meshpacs.common.instances import InstanceEntry
 from meshpacs.dataset import attributes
 from meshpacs.dataset.attributes import Level, first_text, stripped_text, tag_of
 from meshpacs.features.research.collections.collection_archive import Collection
-from meshpacs.features.research.collections.manager import Collections
+from meshpacs.features.research.collections.collections import Collections
 from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.incoming.receiver import InstanceReceiver, TemporaryFile
 from meshpacs.node.outgoing.gate import LocalUser, OpenStudy
-from meshpacs.node.outgoing.instance_stream import HeldInstances, RetrievedInstances
+from meshpacs.node.outgoing.instance_stream import HeldInstances, InstanceStream
 from meshpacs.node.outgoing.metadata import StudyMetadata
 from meshpacs.query.merge import Match, QueryResult
 from meshpacs.query.query import Query
@@ -111,7 +111,7 @@ class CollectionStudies:
         instances: frozenset[str] = frozenset(),
         viewing: bool = False,
         export: bool = False,
-    ) -> AsyncIterator[RetrievedInstances]:
+    ) -> AsyncIterator[InstanceStream]:
         """Like `Retrievals.retrieve`, within the collection."""
         del viewing
         selection = Selection(study_uid, series, instances)
@@ -122,7 +122,7 @@ class CollectionStudies:
         async def opened() -> OpenStudy:
             return study
 
-        yield RetrievedInstances(HeldInstances(selection, entries), self._executor, opened)
+        yield InstanceStream(HeldInstances(selection, entries), self._executor, opened)
 
     async def find_metadata(
         self,

@@ -18,7 +18,7 @@ from meshpacs.common.limits import (
 )
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.features.research.collections.collection_archive import Collection
-from meshpacs.features.research.collections.manager import Collections
+from meshpacs.features.research.collections.collections import Collections
 from meshpacs.features.research.teaching.case import (
     describing,
     is_descriptor,

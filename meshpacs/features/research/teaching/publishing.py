@@ -24,7 +24,7 @@ from meshpacs.deidentification.free_text import WordFilter
 from meshpacs.deidentification.pseudonyms import Pseudonyms
 from meshpacs.deidentification.views import ReviewView
 from meshpacs.features.research.collections.collection_archive import Collection
-from meshpacs.features.research.collections.manager import Collections
+from meshpacs.features.research.collections.collections import Collections
 from meshpacs.features.research.reviews.reviews import (
     CASE_REVIEW,
     INTERRUPTED,

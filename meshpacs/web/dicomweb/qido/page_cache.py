@@ -51,7 +51,7 @@ class _KeptSearch(Frozen):
     used_at: float
 
 
-class KeptSearches:
+class PageCache:
     """A cache of the answers to recent searches, by a key that identifies the search."""
 
     def __init__(self) -> None:

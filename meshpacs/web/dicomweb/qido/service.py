@@ -16,7 +16,7 @@ from meshpacs.web.callers import CALLER
 from meshpacs.web.dicomweb.http import data_sets, responses
 from meshpacs.web.dicomweb.patient_root import person_in
 from meshpacs.web.dicomweb.qido.mesh_search import continued, search_all, search_newest
-from meshpacs.web.dicomweb.qido.page_cache import KeptSearches, SearchAnswer, unpack_match
+from meshpacs.web.dicomweb.qido.page_cache import PageCache, SearchAnswer, unpack_match
 from meshpacs.web.dicomweb.qido.parameters import SearchRequest, read_search, write_match
 from meshpacs.web.dicomweb.served import Served
 
@@ -63,7 +63,7 @@ async def _find_page(node: Served, request: Request, asked: SearchRequest) -> Se
 
     Pages after the first come from the cached answer, if it has them.
     """
-    kept: KeptSearches = request.app.state.kept_searches
+    kept: PageCache = request.app.state.kept_searches
     first, last = asked.offset, asked.offset + asked.limit
     options = frozenset(
         (name, value)

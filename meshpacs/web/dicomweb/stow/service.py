@@ -11,7 +11,7 @@ from meshpacs.common.errors import LocalFault, Refused
 from meshpacs.common.limits import MAX_STORED_PARTS
 from meshpacs.common.logger import log
 from meshpacs.dataset.part10 import read_file_meta
-from meshpacs.dicom.association_driver import SILENCE_S
+from meshpacs.dicom.connection import SILENCE_S
 from meshpacs.dicom.protocol.statuses import STORE_CANNOT_UNDERSTAND, STORE_STATUSES
 from meshpacs.dicom.scp.accepted_association import refusal_comment
 from meshpacs.node.incoming.receiver import DISCARD_S, InstanceReceiver

@@ -9,7 +9,7 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.dataset.uids import UNCOMPRESSED_SYNTAXES, VIDEOS, syntax_keyword
 from meshpacs.node.outgoing.frames import InstanceFrames
-from meshpacs.node.outgoing.instance_stream import RetrievedInstances
+from meshpacs.node.outgoing.instance_stream import InstanceStream
 from meshpacs.web.dicomweb.http.media_types import accepted_media
 from meshpacs.web.dicomweb.http.responses import not_acceptable
 from meshpacs.web.dicomweb.served import Served
@@ -43,7 +43,7 @@ async def retrieve_bulk_data(node: Served, request: Request) -> ASGIApp:
         return not_acceptable(f"Accept {OCTETS}.")
 
     async def answer(
-        source: RetrievedInstances, entries: tuple[InstanceEntry, ...], reply: Reply
+        source: InstanceStream, entries: tuple[InstanceEntry, ...], reply: Reply
     ) -> ASGIApp | None:
         entry = await anext(aiter(source), None)
         if entry is None:

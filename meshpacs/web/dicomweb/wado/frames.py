@@ -13,7 +13,7 @@ from meshpacs.common.structs import Frozen
 from meshpacs.dataset import uids
 from meshpacs.dataset.uids import syntax_keyword
 from meshpacs.node.outgoing.frames import InstanceFrames
-from meshpacs.node.outgoing.instance_stream import RetrievedInstances
+from meshpacs.node.outgoing.instance_stream import InstanceStream
 from meshpacs.web.content_encoding import compressed_on_request
 from meshpacs.web.dicomweb.http.media_types import MediaRange, accepted_media
 from meshpacs.web.dicomweb.http.multipart import MultipartWriter
@@ -119,7 +119,7 @@ async def retrieve_frames(node: Served, request: Request) -> ASGIApp:
     media = accepted_media(request)
 
     async def answer(
-        source: RetrievedInstances, entries: tuple[InstanceEntry, ...], reply: Reply
+        source: InstanceStream, entries: tuple[InstanceEntry, ...], reply: Reply
     ) -> ASGIApp | None:
         numbers = read_frame_list(request.path_params["frames"])
         entry = await anext(aiter(source), None)

@@ -10,7 +10,7 @@ from meshpacs.common.errors import LocalFault, MeshError, Unavailable, only_faul
 from meshpacs.common.fetch_results import NoHolderFound
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.logger import log
-from meshpacs.node.outgoing.instance_stream import RetrievedInstances
+from meshpacs.node.outgoing.instance_stream import InstanceStream
 from meshpacs.query.delivery import is_uid
 from meshpacs.web.admin_json import cancel_on_disconnect
 from meshpacs.web.callers import CALLER
@@ -57,7 +57,7 @@ class Reply:
         await self._send({"type": "http.response.body", "body": data})
 
 
-Answer = Callable[[RetrievedInstances, tuple[InstanceEntry, ...], Reply], Awaitable[ASGIApp | None]]
+Answer = Callable[[InstanceStream, tuple[InstanceEntry, ...], Reply], Awaitable[ASGIApp | None]]
 """Sends the reply for these instances, or returns a refusal. Raises `MeshError` if it cannot."""
 
 

@@ -12,7 +12,7 @@ from meshpacs.common.limits import LEAF_BYTES
 from meshpacs.common.logger import log
 from meshpacs.dataset.part10 import make_file_meta
 from meshpacs.node.outgoing.data_set import Piece, data_set_of, piece_size
-from meshpacs.node.outgoing.instance_stream import RetrievedInstances
+from meshpacs.node.outgoing.instance_stream import InstanceStream
 from meshpacs.web.dicomweb.http.multipart import MultipartWriter
 from meshpacs.web.dicomweb.http.responses import instance_path, root_address, warning_header
 from meshpacs.web.dicomweb.operations import DICOM
@@ -34,7 +34,7 @@ class InstanceSender:
 
     def __init__(
         self,
-        source: RetrievedInstances,
+        source: InstanceStream,
         request: Request,
         reply: Reply,
         *,

@@ -12,7 +12,7 @@ from meshpacs.common.limits import MAX_CONVERTED_BYTES
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset.uids import EXPLICIT_LITTLE, syntax_keyword
 from meshpacs.dicom.scu.c_store import syntaxes_for
-from meshpacs.node.outgoing.instance_stream import RetrievedInstances
+from meshpacs.node.outgoing.instance_stream import InstanceStream
 from meshpacs.web.callers import CALLER
 from meshpacs.web.dicomweb.http.media_types import MediaRange, accepted_media
 from meshpacs.web.dicomweb.http.responses import missing_members, not_acceptable
@@ -96,7 +96,7 @@ async def retrieve_instances(node: Served, request: Request) -> ASGIApp:
         return not_acceptable(f'Accept multipart/related; type="{DICOM}"; transfer-syntax=*.')
 
     async def answer(
-        source: RetrievedInstances, entries: tuple[InstanceEntry, ...], reply: Reply
+        source: InstanceStream, entries: tuple[InstanceEntry, ...], reply: Reply
     ) -> ASGIApp | None:
         chosen: dict[InstanceEntry, str] = {}
         for entry in entries:

@@ -13,7 +13,7 @@ from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.uids import VIDEOS, syntax_keyword
 from meshpacs.features.research.datasets.studies import CollectionStudies
 from meshpacs.node.outgoing.frames import InstanceFrames
-from meshpacs.node.outgoing.instance_stream import RetrievedInstances
+from meshpacs.node.outgoing.instance_stream import InstanceStream
 from meshpacs.transcoding.jobs import PICTURE_FORMATS, Rendering
 from meshpacs.web.dicomweb.http.media_types import MediaRange, accepted_media
 from meshpacs.web.dicomweb.http.multipart import MultipartWriter
@@ -101,7 +101,7 @@ async def retrieve_thumbnail(node: Served, request: Request) -> ASGIApp:
         )
 
     async def answer(
-        source: RetrievedInstances, entries: tuple[InstanceEntry, ...], reply: Reply
+        source: InstanceStream, entries: tuple[InstanceEntry, ...], reply: Reply
     ) -> ASGIApp | None:
         del source, reply
         chosen = representative(entries)
@@ -182,7 +182,7 @@ class _Pictures:
         self._headers = warning_header(*warnings)
 
     async def send_one(
-        self, source: RetrievedInstances, entries: tuple[InstanceEntry, ...], reply: Reply
+        self, source: InstanceStream, entries: tuple[InstanceEntry, ...], reply: Reply
     ) -> ASGIApp | None:
         """Send the pictures of one instance, or its document, report or video."""
         entry = await anext(aiter(source), None)
@@ -232,7 +232,7 @@ class _Pictures:
         await reply.end(bytes(picture[-LEAF_BYTES:]))
 
     async def send_all(
-        self, source: RetrievedInstances, entries: tuple[InstanceEntry, ...], reply: Reply
+        self, source: InstanceStream, entries: tuple[InstanceEntry, ...], reply: Reply
     ) -> ASGIApp | None:
         """Send the pictures of all instances that have any."""
         images = {entry for entry in entries if entry.modality not in WITHOUT_PICTURE}

@@ -7,14 +7,14 @@ from starlette.types import ASGIApp
 
 from meshpacs.common.instances import InstanceEntry, exported_name
 from meshpacs.features.export.packing import zip_stream
-from meshpacs.node.outgoing.instance_stream import RetrievedInstances
+from meshpacs.node.outgoing.instance_stream import InstanceStream
 from meshpacs.web.dicomweb.wado.instance_lookup import Reply, missing_instances
 
 ZIP = "application/zip"
 
 
 async def send_zip(
-    source: RetrievedInstances, entries: tuple[InstanceEntry, ...], reply: Reply
+    source: InstanceStream, entries: tuple[InstanceEntry, ...], reply: Reply
 ) -> ASGIApp | None:
     """Send all instances as they are stored, each series in a folder of its own.
 

@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 
 from meshpacs.common.errors import LocalFault
-from meshpacs.features.research.collections.count_budget import Budget, StoredCount, query_key
+from meshpacs.features.research.collections.count_budget import CountBudget, StoredCount, query_key
 from meshpacs.features.research.collections.state import SCHEMA
 from meshpacs.query.text import parse_text
 
@@ -31,7 +31,7 @@ def test_spellings_of_one_query_share_a_key_and_other_queries_do_not():
 def test_a_budget_is_for_one_asker_and_month_also_if_the_clock_jumps():
     def spend(text, patients, asker=b"lab", month="2027-01", epsilon=500):
         count = StoredCount(epsilon, patients, 12, b"\0")
-        return Budget(asker, month, 1200, epsilon).spend(parse_text(text), count, con).patients
+        return CountBudget(asker, month, 1200, epsilon).spend(parse_text(text), count, con).patients
 
     with closing(sqlite3.connect(":memory:")) as con:
         con.executescript(SCHEMA)

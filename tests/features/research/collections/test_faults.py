@@ -10,7 +10,7 @@ from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import replace
 from meshpacs.features.research.collections.state import State
 from meshpacs.mesh.protocol.messages import WantManifests
-from tests.features.research.collections.test_manager import STUDY, asked, held, released  # noqa: F401
+from tests.features.research.collections.test_collections import STUDY, asked, held, released  # noqa: F401
 from tests.waiting import until
 
 pytestmark = pytest.mark.expensive

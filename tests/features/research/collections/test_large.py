@@ -20,7 +20,7 @@ from meshpacs.mesh.protocol.codec import unpack
 from meshpacs.mesh.protocol.messages import CollectionState, OpenCollection
 from meshpacs.node.core.member_requests import request
 from tests.features.research.collections.lab import ct, store
-from tests.features.research.collections.test_manager import STUDY, asked, held, released  # noqa: F401
+from tests.features.research.collections.test_collections import STUDY, asked, held, released  # noqa: F401
 from tests.waiting import until
 
 pytestmark = pytest.mark.expensive

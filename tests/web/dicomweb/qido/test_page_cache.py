@@ -6,7 +6,7 @@ import trio
 from meshpacs.common.limits import KEPT_SEARCH_S, MAX_KEPT_SEARCHES
 from meshpacs.web.dicomweb.qido import page_cache as kept_searches
 from meshpacs.web.dicomweb.qido.page_cache import (
-    KeptSearches,
+    PageCache,
     SearchAnswer,
     pack_match,
     unpack_match,
@@ -36,7 +36,7 @@ def test_a_match_has_the_same_values_when_it_is_unpacked():
     ("first", "last"), [(0, 0), (0, 1), (99, 101), (100, 200), (249, 250), (240, 999), (300, 400)]
 )
 async def test_any_part_of_an_answer_can_be_read(first, last):
-    searches = KeptSearches()
+    searches = PageCache()
     await searches.keep("s", answer(250))
     page = searches.page("s", first, last)
     assert dates(page) == [*range(250)][first:last]
@@ -44,7 +44,7 @@ async def test_any_part_of_an_answer_can_be_read(first, last):
 
 
 async def test_a_part_that_is_not_kept_is_no_empty_page():
-    searches = KeptSearches()
+    searches = PageCache()
     await searches.keep("s", answer(250, total=1000))
     assert searches.page("s", 200, 250)
     assert searches.page("s", 200, 251) is None
@@ -52,7 +52,7 @@ async def test_a_part_that_is_not_kept_is_no_empty_page():
 
 
 async def test_old_answers_are_dropped_and_used_ones_stay(autojump_clock):
-    searches = KeptSearches()
+    searches = PageCache()
     for n in range(MAX_KEPT_SEARCHES):
         await searches.keep(n, answer(1))
     assert searches.page(0, 0, 1)
@@ -68,7 +68,7 @@ async def test_old_answers_are_dropped_and_used_ones_stay(autojump_clock):
 
 async def test_the_memory_for_all_answers_is_bounded(monkeypatch):
     monkeypatch.setattr(kept_searches, "MAX_KEPT_SEARCH_BYTES", 1200)
-    searches = KeptSearches()
+    searches = PageCache()
     for n in range(9):
         await searches.keep(n % 3, answer(200))
     kept = [n for n in range(3) if searches.page(n, 0, 1)]

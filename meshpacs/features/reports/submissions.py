@@ -1,0 +1,161 @@
+"""`Submissions`: takes reports about other clinics' studies to their owners (PROTOCOL 9.10).
+
+The owner makes the instance. So it stays the study's only owner, and its corrections, restrictions
+and erasures apply to the report as they do to the images.
+"""
+
+from collections.abc import Iterable
+from contextlib import suppress
+from functools import partial
+
+import trio
+
+from meshpacs.common.acting_user import ActingUser
+from meshpacs.common.clock import wall_us
+from meshpacs.common.errors import LocalFault, MeshError
+from meshpacs.common.ids import NodeId
+from meshpacs.common.limits import MAX_NAME_CHARACTERS
+from meshpacs.common.problems import Health, Problem
+from meshpacs.common.structs import Component, replace
+from meshpacs.common.workers import RETRY, Worker
+from meshpacs.features.reports.archived import ArchivedReports
+from meshpacs.features.reports.documents import check_size, report_text
+from meshpacs.features.reports.store import ReportStore, SignedReport
+from meshpacs.features.reports.views import ReportView
+from meshpacs.mesh.protocol.messages import ReportAnswer, SubmitReport
+from meshpacs.mesh.signed_notes.study_notes import Act
+from meshpacs.node.audit.audit_log import AuditLog
+from meshpacs.node.audit.messages import Event
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.core.member_requests import NoAnswer, ask_members, request
+from meshpacs.node.outgoing.gate import Gate, OtherMember, Withheld
+from meshpacs.node.outgoing.retrievals import Retrievals
+from meshpacs.node.ownership.ownership import Ownership
+from meshpacs.node.readers.access import ReadAccess
+from meshpacs.node.signed_notes.exchange import NoteExchange
+from meshpacs.query.delivery import is_uid
+
+ANSWER_S = 30.0
+
+REFUSED_S = 600.0
+"""Seconds after which refused reports are submitted again: a restriction can end."""
+
+SIGNED = "signed a report"
+"""The detail in the audit log."""
+
+
+class Submissions(Component):
+    _context: NodeContext
+    store: ReportStore
+    archived: ArchivedReports
+    _exchange: NoteExchange
+    _ownership: Ownership
+    _access: ReadAccess
+    _gate: Gate
+    _retrievals: Retrievals
+    _audit: AuditLog
+
+    def __post_init__(self) -> None:
+        self.worker = Worker("reports", self._submit_all, REFUSED_S, on_stop=self.store.close)
+        self._context.requests.serve(SubmitReport, self._answer)
+        self._context.events.erased.add(lambda _: self.forget_erased())
+        self._exchange.on_new((Act.ERASE,), self.forget_erased)
+
+    def erased_version(self, study_uid: str, origin: NodeId) -> int:
+        """A number that grows when an origin's whole part of a study is erased."""
+        erasure = self._exchange.store.erased(study_uid, origin, restricted=False)
+        return 0 if erasure is None else erasure.version + erasure.whole
+
+    async def forget_erased(self) -> None:
+        """Remove the drafts and undelivered reports of erased studies."""
+        for study_uid, origin, erased in await self.store.origins():
+            if self.erased_version(study_uid, origin) > erased:
+                await self.store.remove(study_uid)
+
+    def view(self, signed: SignedReport) -> ReportView:
+        owner = self._ownership.owner_of(signed.origin)
+        return replace(signed.report, waits_for=self._context.name_of(owner))
+
+    async def problems(self) -> Iterable[Problem]:
+        refused = {self.view(e).waits_for for e in await self.store.signed() if e.report.refusal}
+        return [
+            Problem(
+                Health.DEGRADED,
+                "{clinic} has not accepted a signed report.",
+                "Print it, and send it another way. `meshpacs report list` names the study.",
+            ).format(clinic=clinic)
+            for clinic in sorted(refused)
+        ]
+
+    # ------------------------------------------------------------ at the signer's clinic
+
+    async def _submit_all(self) -> object:
+        await self.forget_erased()
+        silent, delayed = set[NodeId](), set[str]()
+        for signed in await self.store.signed():
+            report, owner = signed.report, self._ownership.owner_of(signed.origin)
+            if owner in silent or report.study_uid in delayed:  # an addendum follows its report
+                continue
+            has_left = self._ownership.has_left(owner)
+            match ReportAnswer(refused=True) if has_left else await self._submit(signed, owner):
+                case ReportAnswer(stored=True):
+                    await self._fetch(report)
+                    await self.store.remove(report.study_uid, report.uid)
+                case ReportAnswer(refused=True):
+                    await self._note_refusal(report, "left" if has_left else "refused")
+                case NoAnswer.UNSUPPORTED:
+                    await self._note_refusal(report, "old_release")
+                case ReportAnswer():
+                    delayed.add(report.study_uid)
+                case _:
+                    silent.add(owner)
+        return RETRY if silent or delayed else None
+
+    async def _note_refusal(self, report: ReportView, refusal: str) -> None:
+        if report.refusal != refusal:
+            await self.store.update(replace(report, refusal=refusal))
+
+    async def _submit(self, signed: SignedReport, owner: NodeId) -> ReportAnswer | NoAnswer:
+        report, context = signed.report, self._context
+        message = SubmitReport(
+            report.study_uid, report.uid, report.text.encode(), report.signer, signed.user,
+            report.signed_us, report.key_images, report.predecessor,
+        )  # fmt: skip
+        if owner == context.node:  # it has taken the study over
+            return await self._answer(owner, message)
+        ask = partial(request, message=message, answer_type=ReportAnswer)
+        answers = await ask_members(context.connections, [owner], ask, ANSWER_S, "holder_silent")
+        return answers[owner]
+
+    async def _fetch(self, report: ReportView) -> None:
+        """Fetch the stored report, so that it can be read here while its owner is off."""
+        with trio.move_on_after(ANSWER_S), suppress(MeshError):
+            wanted = frozenset({report.uid})
+            async with self._retrievals.retrieve(report.study_uid, instances=wanted) as instances:
+                async for _ in instances:
+                    pass
+
+    # ------------------------------------------------------------ at the owner
+
+    async def _answer(self, peer: NodeId, sent: SubmitReport) -> ReportAnswer:
+        """Store a report from a clinic that may read the study. A refusal gives no reason."""
+        study_uid, clinic = sent.study_uid, self._context.name_of(peer)
+        if not (is_uid(study_uid) and is_uid(sent.uid)):
+            return ReportAnswer(refused=True)
+        try:
+            if peer != self._context.node:
+                await self._gate.open(OtherMember(peer), study_uid, None)
+            if await self._access.unreadable(peer, [study_uid], also_absent=True):
+                return ReportAnswer(refused=True)
+            text = report_text(sent.text.decode(errors="replace"))
+            check_size(text, sent.key_images)
+            report = ReportView(
+                sent.uid, study_uid, text, sent.signer, clinic,
+                min(max(sent.signed_us, 0), wall_us()), sent.key_images, sent.predecessor,
+            )  # fmt: skip
+            if await self.archived.add(report):
+                user = ActingUser(sent.user[:MAX_NAME_CHARACTERS] or clinic)
+                self._audit.note(Event.IMPORTED, study_uid, clinic=clinic, user=user, detail=SIGNED)
+        except MeshError as fault:
+            return ReportAnswer(refused=isinstance(fault, Withheld | LocalFault))
+        return ReportAnswer(stored=True)

@@ -1,0 +1,152 @@
+"""`CollectionStatusReporter`: reports the state of collections and opt-outs.
+
+The state follows from the recorded transfers and from the readers' receipts.
+"""
+
+from collections import Counter, defaultdict
+from collections.abc import Collection as Some
+from collections.abc import Mapping, Sequence
+from itertools import chain
+
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import NodeId
+from meshpacs.common.patient_id import PatientId
+from meshpacs.features.research.collections.collection_archive import Collection
+from meshpacs.features.research.collections.counts import check_terms
+from meshpacs.features.research.collections.registry import Registry
+from meshpacs.features.research.collections.sent_studies import Sent, SentStudies
+from meshpacs.features.research.collections.sources import Sources, review_name
+from meshpacs.features.research.collections.state import Answer
+from meshpacs.features.research.collections.views import (
+    CollectionView,
+    OptOutView,
+    OwnPartView,
+    Receipt,
+    SourceView,
+)
+from meshpacs.node.restrictions.patient_studies import Coverage
+from meshpacs.node.restrictions.table import Objection
+
+
+class CollectionStatusReporter:
+    def __init__(self, registry: Registry, sources: Sources, sent: SentStudies) -> None:
+        self._sent = sent
+        self._registry = registry
+        self._sources = sources
+        self._context = registry.shared.context
+
+    async def collection(self, collection: Collection, *, matches: bool = True) -> CollectionView:
+        """The view of a collection. Only with `matches` does a source search its archive."""
+        context, definition = self._context, collection.definition
+        others = [n for n in definition.sources if n != context.node and collection.is_reader]
+        own, failure = None, collection.failure
+        if collection.is_source:
+            found: tuple[int, int, tuple[str, ...], bool] = 0, 0, (), False
+            if matches and not definition.community:
+                try:
+                    found = await context.executor.read(self._matches, collection)
+                except LocalFault as fault:  # the text index is off
+                    failure = str(fault)
+            own = await self._own_part(collection, *found[:3], is_partial=found[3])
+        return CollectionView(
+            collection.id, definition.name, definition.community,
+            context.name_of(definition.creator), definition.creator == context.node,
+            definition.created_us, definition.purpose, definition.permit, definition.query,
+            definition.until, tuple(map(context.name_of, definition.sources)),
+            tuple(self._source(collection, node) for node in others), own, failure,
+        )  # fmt: skip
+
+    def _source(self, collection: Collection, node: NodeId) -> SourceView:
+        answer = collection.state.answers.get(node.hex(), Answer("unasked"))
+        signed = collection.releases.get(node)
+        taken = [study for source, study in collection.offered.values() if source == node]
+        return SourceView(
+            clinic=self._context.name_of(node),
+            status=answer.status if node in self._context.roster.members() else "left",
+            reason=answer.reason,
+            is_silent=node in collection.silent,
+            release=signed.release.number if signed else 0,
+            studies=len(taken),
+            fetched=sum(collection.complete.get(each.study_uid) == each.root for each in taken),
+            withdrawn=len(signed.release.withdrawn) if signed else 0,
+        )
+
+    def _matches(self, collection: Collection) -> tuple[int, int, tuple[str, ...], bool]:
+        found, index = self._sources.new_matches(collection), self._context.archive.text
+        patients = set(map(self._sources.cohorts.identity, found.values()))
+        words = check_terms(collection.definition.query)
+        rare = tuple(sorted(words - index.frequent(words)))
+        return len(patients), len(found), rare, index.pending() > 0
+
+    async def _own_part(
+        self,
+        collection: Collection,
+        patients: int,
+        studies: int,
+        rare: tuple[str, ...],
+        *,
+        is_partial: bool,
+    ) -> OwnPartView:
+        state = collection.state
+        withdrawn = sum(bool(each.withdrawn) for each in state.offers.values())
+        return OwnPartView(
+            state.decision, state.reason, state.work, *await self._sources.progress(collection),
+            review_name(collection), max(state.issued.values(), default=0),
+            len(state.offers) - withdrawn, withdrawn, len(state.left_out),
+            await self._sent.owing(collection), patients, studies, rare, is_partial,
+        )  # fmt: skip
+
+    async def opt_outs(self, of: Sequence[PatientId] | None = None) -> list[OptOutView]:
+        """All opt-outs, the newest first, or those of some Patient IDs."""
+        opt_outs = self._sources.cohorts.opt_outs
+        found = await self._context.executor.read(opt_outs.read)
+        wanted = {patient for each in of or () for patient in (each, *found.covering(each))}
+        chosen = [e for e in reversed(opt_outs.entries()) if of is None or e.patient in wanted]
+        sent = {each: await self._sent.of(each) for each in self._registry.all()} if chosen else {}
+
+        def read() -> list[OptOutView]:
+            studies, numbers = defaultdict(set), defaultdict(set)
+            for uid, patients in (*found.patients.items(), *found.foreign.items()):
+                for patient in patients:
+                    studies[patient].add(uid)
+            for each, patient in chain.from_iterable(found.ids.values()):
+                numbers[patient].add(each.number)
+            uids = set[str]().union(*studies.values())
+            rows = {each: self._rows_of(each, sent[each], uids, found.ids) for each in sent}
+            return [
+                self._opt_out(each, numbers[each.patient], studies[each.patient], found, rows)
+                for each in chosen
+            ]
+
+        return await self._context.executor.read(read)
+
+    def _rows_of(
+        self, collection: Collection, rows: Sent, studies: Some[str], numbers: Some[str]
+    ) -> Sent:
+        """The rows about these originals, and about absent ones with these Patient IDs."""
+        absent = self._sources.absent_of(collection, (offer for offer, _, _ in rows), numbers)
+        uids = absent.union(studies)
+        return [row for row in rows if row[0].original and row[0].original.study_uid in uids]
+
+    def _opt_out(
+        self,
+        entry: Objection,
+        numbers: set[str],
+        studies: set[str],
+        found: Coverage,
+        sent: Mapping[Collection, Sent],
+    ) -> OptOutView:
+        context, own = self._context, [uid for uid in studies if uid in found.studies]
+        owners = [self._sources.cohorts.owners(uid) for uid in studies]
+        received, deleted = Counter[tuple[str, str]](), Counter[tuple[str, str]]()
+        for collection, rows in sent.items():
+            for _, reader, is_deleted in self._rows_of(collection, rows, studies, numbers):
+                key = collection.definition.name, context.name_of(reader)
+                received[key] += 1
+                deleted[key] += is_deleted
+        return OptOutView(
+            entry.patient, entry.by, entry.at_us, context.archive.patient_names(own), len(own),
+            tuple(sorted({context.name_of(n) for each in owners for n in each - {context.node}})),
+            tuple(Receipt(*key, n, deleted[key]) for key, n in received.items()),
+            *self._sources.cohorts.opt_outs.unbound(own), self._sent.unreachable(own),
+        )  # fmt: skip

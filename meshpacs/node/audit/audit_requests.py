@@ -1,0 +1,265 @@
+"""Asks other members who has opened a patient's studies there, and answers them (PROTOCOL 9.6)."""
+
+from collections import deque
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from functools import partial
+from typing import Protocol
+
+import msgspec
+import trio
+
+from meshpacs.common.acting_user import ActingUser, acting_user
+from meshpacs.common.errors import LocalFault, PeerFault
+from meshpacs.common.ids import SECOND, NodeId, short
+from meshpacs.common.limits import MAX_NAME_CHARACTERS, MAX_WANTS_PER_REQUEST
+from meshpacs.common.patient_id import PatientId
+from meshpacs.common.structs import Component, replace
+from meshpacs.mesh.fetching.bulk_server import MAX_PACKED_ROWS_BYTES
+from meshpacs.mesh.protocol.messages import FoundAccesses, WantAccesses
+from meshpacs.mesh.signed_notes.study_notes import END_OF_TIME_S
+from meshpacs.mesh.transport.link import Link
+from meshpacs.node.audit.audit_log import AuditLog, patients_of
+from meshpacs.node.audit.messages import Event
+from meshpacs.node.audit.views import AccessClinicView, AccessState, AccessView, AuditEntriesView
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.core.member_requests import AT_ONCE, NoAnswer, ask_members, request
+from meshpacs.node.patients.patients import Patients, parse_patient_id
+from meshpacs.query.delivery import is_uid
+
+ANSWER_S = 60.0
+"""Seconds that a member has to read its audit log, which can have gigabytes."""
+
+Withholds = Callable[[NodeId, Collection[str], str], Awaitable[bool]]
+"""Whether a member must hear nothing of one of these studies, or of this patient."""
+
+
+class Readers(Protocol):
+    """The owners and readers of studies; see `readers/access.py`. For worker threads."""
+
+    def owners(self, study_uid: str) -> set[NodeId]: ...
+
+    def may_read(self, reader: NodeId, study_uid: str, *, also_absent: bool) -> bool: ...
+
+
+class AuditRequests(Component):
+    _context: NodeContext
+    _record: AuditLog
+    _withholds: Withholds
+    _readers: Readers
+
+    def __post_init__(self) -> None:
+        self._reading = trio.CapacityLimiter(1)
+        self._context.requests.serve(WantAccesses, self.answer)
+
+    # ------------------------------------------------------------ answers
+
+    async def answer(self, peer: NodeId, wanted: WantAccesses) -> FoundAccesses:
+        """Answer about a member's own studies, and about others if `access.share` allows that.
+
+        Raises:
+            PeerFault: it does not say about which study or patient.
+        """
+        if wanted.listings:
+            async with self._reading:
+                entries, truncated = _packed(await self._record.listings(peer))
+            return FoundAccesses(wanted.request, shared=True, entries=entries, truncated=truncated)
+        patient_id = _asked_patient_id(wanted)
+        allowed = self._context.config.config.access_share
+        shared = "*" in allowed or self._context.is_listed(peer, allowed)
+        found: tuple[AccessView, ...] = ()
+        read = self._context.executor.read
+        is_open = shared and not await self._withholds(peer, wanted.studies, wanted.patient)
+        told = partial(self._told, peer, shared=is_open)
+        if (studies := await read(told, wanted.studies)) or (is_open and patient_id):
+            async with self._reading:
+                found = await self._record.about(studies, patient_id if is_open else None)
+            shown = await read(told, {each.study_uid for each in found} - {""})
+            shown = {uid for uid in shown if not await self._is_secret(peer, uid)} | {""}
+            found = tuple(each for each in found if each.study_uid in shown)
+        clinic = self._context.names().get(peer, short(peer))
+        self._record.note(
+            Event.ASKED,
+            next(iter(wanted.studies), ""),
+            clinic=clinic,
+            user=ActingUser(wanted.user[:MAX_NAME_CHARACTERS] or clinic),
+            patient=patient_id,
+            failed=not (shared or studies),
+        )
+        entries, truncated = _packed(found)
+        return FoundAccesses(wanted.request, shared, entries, truncated)
+
+    async def _is_secret(self, peer: NodeId, study_uid: str) -> bool:
+        """Whether a restriction hides a study's entries from a member: not from its owner."""
+        owners = await self._context.executor.read(self._readers.owners, study_uid)
+        return owners != {peer} and await self._withholds(peer, [study_uid], "")
+
+    def _told(self, peer: NodeId, study_uids: Collection[str], *, shared: bool = False) -> set[str]:
+        """The given studies whose entries a member gets. For worker threads."""
+        readers = self._readers
+        return {
+            uid
+            for uid in study_uids
+            if (shared or peer in readers.owners(uid))
+            and readers.may_read(peer, uid, also_absent=True)
+        }
+
+    # ------------------------------------------------------------ requests
+
+    async def ask(self, patients: Patients, patient_id: str, study_uid: str) -> AuditEntriesView:
+        """Who has opened a study, or the studies of a patient, at this clinic and all others.
+
+        Raises:
+            LocalFault: neither is given, or several people have the Patient ID.
+        """
+        if not (patient_id or study_uid):
+            raise LocalFault(
+                "Other clinics are asked only about one patient or study.",
+                "Add --patient or --study.",
+            )
+        issued: PatientId | None = None
+        studies: tuple[str, ...] = (study_uid,)
+        if not study_uid:
+            issued, studies = await _studies_of(patients, parse_patient_id(patient_id))
+        wanted = WantAccesses(0, studies, "" if issued is None else str(issued), acting_user().name)
+        return await self._ask_all(wanted, await self._record.who(patient_id, study_uid))
+
+    @property
+    def asks_holders(self) -> bool:
+        """Whether `ask_holders` is the default: this clinic limits its readers."""
+        return self._context.config.config.limits_readers
+
+    async def ask_holders(self, patient_id: str, study_uid: str) -> AuditEntriesView:
+        """This node's entries, and those of all clinics about the studies that this one owns.
+
+        Without a patient or study, the other clinics say who has listed these studies. They get no
+        Patient ID, and no UID of a study without a manifest, which has never left.
+        """
+        own = await self._record.who(patient_id, study_uid)
+        if not (patient_id or study_uid):
+            return await self._ask_all(WantAccesses(0, (), listings=True), own, as_owner=True)
+        read = self._context.executor.read
+        uids = {study_uid, *(each.study_uid for each in own)} - {""}
+        if not study_uid:
+            uids |= await read(self._record.studies_of, parse_patient_id(patient_id))
+        return await self._ask_as_owner(uids, own)
+
+    async def about_studies(self, study_uids: Collection[str]) -> AuditEntriesView:
+        """All clinics' entries about these studies, as far as this clinic owns them."""
+        own = await self._record.about(study_uids, None) if study_uids else ()
+        return await self._ask_as_owner(study_uids, own)
+
+    async def _ask_as_owner(
+        self, uids: Collection[str], own: tuple[AccessView, ...]
+    ) -> AuditEntriesView:
+        read, node = self._context.executor.read, self._context.node
+        signed = await read(lambda: [u for u in uids if self._context.archive.manifests(u)])
+        studies = tuple(sorted(await read(self._told, node, signed)))
+        if not studies:
+            return AuditEntriesView(own)
+        wanted = WantAccesses(0, studies[:MAX_WANTS_PER_REQUEST], user=acting_user().name)
+        view = await self._ask_all(wanted, own, as_owner=True)
+        if wanted.studies == studies:
+            return view
+        return replace(view, clinics=tuple(replace(each, truncated=True) for each in view.clinics))
+
+    async def _ask_all(
+        self, wanted: WantAccesses, own: Sequence[AccessView], *, as_owner: bool = False
+    ) -> AuditEntriesView:
+        context, members = self._context, self._context.roster.members()
+
+        async def ask(link: Link) -> tuple[AccessState, bool, tuple[AccessView, ...]]:
+            is_old = members[link.peer].is_before_0_4
+            if wanted.listings and is_old:
+                return AccessState.UNSUPPORTED, False, ()
+            answer = await request(link, wanted, FoundAccesses)
+            is_whole = answer.shared or (as_owner and not is_old)
+            state = AccessState.ANSWERED if is_whole else AccessState.NOT_SHARED
+            return state, answer.truncated, _read(answer) if answer.entries else ()
+
+        nodes = context.other_archives()
+        within_s = ANSWER_S * (1 + len(nodes) // AT_ONCE)
+        found = await ask_members(
+            context.connections, nodes, ask, within_s, "accesses_not_received"
+        )
+        accesses, clinics = [*own], []
+        for node, result in found.items():
+            name = context.name_of(node)
+            failed = (
+                AccessState.UNSUPPORTED if result is NoAnswer.UNSUPPORTED else AccessState.SILENT
+            )
+            state, truncated, entries = (
+                (failed, False, ()) if isinstance(result, NoAnswer) else result
+            )
+            clinics.append(AccessClinicView(node, name, state, truncated=truncated))
+            accesses += (replace(each, record_of=name) for each in entries)
+        # A holder does not record the patient of a study that it may not read.
+        owned = await context.executor.read(self._told, context.node, wanted.studies)
+        patients = await context.executor.read(patients_of, context.archive, owned)
+        for at, each in enumerate(accesses):
+            if not each.patient_id and (patient := patients.get(each.study_uid)):
+                accesses[at] = replace(each, patient_id=patient.number, issuer=patient.issuer)
+        accesses.sort(key=lambda access: access.at_us)
+        return AuditEntriesView(tuple(accesses), tuple(sorted(clinics, key=lambda each: each.name)))
+
+
+async def _studies_of(
+    patients: Patients, patient_id: PatientId
+) -> tuple[PatientId | None, tuple[str, ...]]:
+    """A patient's studies, and the Patient ID if it has an issuer: else it is ambiguous.
+
+    Raises:
+        LocalFault: neither is known, or several people have the ID.
+    """
+    patient_id = replace(patient_id, issuer=patient_id.issuer or patients.own_issuer)
+    try:
+        studies = await patients.study_uids(patient_id)
+    except LocalFault:
+        if not patient_id.issuer:
+            raise
+        studies = ()  # perhaps all were deleted
+    if not (studies or patient_id.issuer):
+        raise LocalFault(
+            "Clinics describe the patient with this Patient ID differently.",
+            "After a correction ask again in a minute, or use --study.",
+        )
+    return (patient_id if patient_id.issuer else None), studies[:MAX_WANTS_PER_REQUEST]
+
+
+def _asked_patient_id(wanted: WantAccesses) -> PatientId | None:
+    """Check a request; return its Patient ID, if any."""
+    if len(wanted.studies) > MAX_WANTS_PER_REQUEST or not all(map(is_uid, wanted.studies)):
+        raise PeerFault("It asks about invalid studies.")
+    if not wanted.patient:
+        if not wanted.studies:
+            raise PeerFault("It asks for accesses without a study.")
+        return None
+    try:
+        patient_id = parse_patient_id(wanted.patient)
+    except LocalFault as fault:
+        raise PeerFault("It asks about an invalid Patient ID.") from fault
+    if not patient_id.issuer:
+        raise PeerFault("It asks about a Patient ID without an issuer.")
+    return patient_id
+
+
+def _packed(entries: Sequence[AccessView]) -> tuple[bytes, bool]:
+    """The newest entries that fit into one message, and whether there are more."""
+    packed: deque[bytes] = deque()
+    free = MAX_PACKED_ROWS_BYTES - 2
+    for entry in reversed(entries):
+        data = msgspec.json.encode(entry)
+        free -= len(data) + 1
+        if free < 0:
+            break
+        packed.appendleft(data)
+    return b"[" + b",".join(packed) + b"]", len(packed) < len(entries)
+
+
+def _read(answer: FoundAccesses) -> tuple[AccessView, ...]:
+    try:
+        found = msgspec.json.decode(answer.entries, type=tuple[AccessView, ...])
+    except msgspec.MsgspecError as error:
+        raise PeerFault("Its list of accesses is malformed.") from error
+    if not all(0 <= entry.at_us < END_OF_TIME_S * SECOND for entry in found):
+        raise PeerFault("Its list of accesses has an impossible time.")
+    return found

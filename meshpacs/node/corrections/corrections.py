@@ -1,0 +1,322 @@
+"""`Corrections`: settles conflicts, and keeps corrections equal at all members (PROTOCOL 11.7).
+
+The archive uses a correction at once. This module publishes it as signed notes, and applies those
+of others.
+"""
+
+import math
+from collections.abc import Callable, Collection, Iterable, Mapping
+from functools import partial
+
+import trio
+
+from meshpacs.archive.archive import Archive
+from meshpacs.archive.index.reader import StoredConflict
+from meshpacs.archive.index.stored_corrections import MOST_RULES, Rule, read_rule, write_rule
+from meshpacs.archive.versions.active_version import Difference, StudyVersions
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import Digest, NodeId
+from meshpacs.common.logger import log
+from meshpacs.common.phrases import phrase
+from meshpacs.common.workers import Worker
+from meshpacs.dataset.attributes import Value, attribute_by_tag
+from meshpacs.mesh.signed_notes.study_notes import SIGNER_BYTES, Act, SignedNote
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.core.study_changes import Changed, StudyChanges
+from meshpacs.node.corrections.views import ConflictView, DifferenceView, VersionsView
+from meshpacs.node.erasure.legal_holds import LegalHolds
+from meshpacs.node.ownership.ownership import Ownership
+from meshpacs.node.readers.access import ReadAccess
+from meshpacs.node.signed_notes.exchange import NoteExchange
+from meshpacs.node.signed_notes.store import NoteStore
+
+LOOK_S = 2.0
+"""Poll interval in seconds for new corrections."""
+
+
+HOUR_S = 3600.0
+
+MOST_RULE_BYTES = 1500
+"""Maximum bytes of the old and new values in one note; see `MOST_NOTE_BYTES`."""
+
+NO_DIGEST = Digest(bytes(32))
+
+
+class Corrections:
+    """Conflicts and corrections, as the command `conflicts` uses them."""
+
+    def __init__(
+        self,
+        context: NodeContext,
+        exchange: NoteExchange,
+        holds: LegalHolds,
+        ownership: Ownership,
+        access: ReadAccess,
+    ) -> None:
+        self._access = access
+        self.ownership = ownership
+        self._changes = StudyChanges(context.executor, self._apply_to)
+        self._without_manifests: set[str] = set()
+        """Corrected studies whose owners are not known yet, as after the loss of the index."""
+        self._context = context
+        self._store = exchange.store
+        self._exchange = exchange
+        self._holds = holds
+        self._publishing = trio.Lock()
+        self._due_s = -math.inf
+        """When the notes are applied next; also hourly, as a new manifest can make one valid."""
+        exchange.on_new((Act.CORRECT, Act.END, Act.HANDOVER, Act.ACCEPT), self._use_soon)
+        self.worker = Worker("corrections", self._keep_up, LOOK_S)
+
+    async def _use_soon(self) -> None:
+        self._due_s = -math.inf
+
+    async def _keep_up(self) -> None:
+        """Use the corrections of others, and publish this clinic's."""
+        if self.worker.fault or trio.current_time() > self._due_s:
+            self._due_s = trio.current_time() + HOUR_S
+            await self._context.executor.write(self._use_notes)
+        await self.apply_to_new()
+        await self.publish()
+
+    async def apply_to_new(self) -> None:
+        """Apply the notes to studies that have arrived: they may have been corrected earlier."""
+        await self._changes.poll()
+
+    async def _apply_to(self, study_uids: Changed) -> None:
+        archive, executor, store = self._context.archive, self._context.executor, self._store
+        for study_uid in sorted(study_uids):
+            if store.table.notes.about(store.digest(study_uid), Act.CORRECT):
+                await executor.write(self._use_notes_about, study_uid)
+        if waiting := tuple(self._without_manifests):
+            for study_uid in await executor.read(lambda: list(filter(archive.manifests, waiting))):
+                await executor.write(self._use_notes_about, study_uid)
+
+    async def publish(self) -> None:
+        """Sign notes for the corrections that were made here."""
+        async with self._publishing:
+            await self._publish_all()
+
+    async def _publish_all(self) -> None:
+        executor, archive = self._context.executor, self._context.archive
+        while await executor.write(archive.correct_resent_studies):
+            pass
+        for study_uid, at_us in await executor.read(archive.unpublished_corrections):
+            whole = await self._publish(study_uid)
+            await executor.write(partial(archive.set_published, study_uid, at_us, whole=whole))
+            await self._use_soon()
+
+    async def _publish(self, study_uid: str) -> bool:
+        """Sign notes for the correction in the archive, and end others.
+
+        Returns False if a part of it is too long for a note.
+        """
+        archive, store = self._context.archive, self._store
+        digest, whole = store.digest(study_uid), True
+        correction = await self._context.executor.read(archive.correction, study_uid)
+        owners = await self._context.executor.read(lambda: self.ownership.parts(study_uid).keys())
+        signed = {rule: note for note, rule in _rules(store, study_uid, owners)}
+        latest_s = max((note.note.at_s for note in signed.values()), default=0)
+        own = await self._context.executor.read(self.ownership.owns, study_uid)
+        as_founder = not own and self._context.is_founder
+        for number, rule in enumerate(reversed(correction)):  # the newest is the first
+            content = write_rule(rule)
+            if len(content) > MOST_RULE_BYTES:
+                log.warning("correction_not_published", study=study_uid, bytes=len(content))
+                whole = False
+            elif rule not in signed:
+                sealed = store.seal(study_uid, content)
+                await store.write(
+                    Act.CORRECT,
+                    digest,
+                    number=number,
+                    after_s=latest_s,  # supersedes the earlier notes, whatever the clocks say
+                    sealed=sealed,
+                    as_founder=as_founder,
+                )
+        for rule, note in signed.items():
+            by_node = self._is_ours(note)
+            if rule not in correction and (by_node or self._context.is_founder):
+                await store.write(Act.END, note.digest, as_founder=not by_node)
+            elif own and all(rule.old != each.old for each in correction):
+                await store.write(Act.END, note.digest)
+        self._exchange.contact()
+        return whole
+
+    def _use_notes(self) -> None:
+        """Apply the correction notes of all studies in the archive. Runs in a worker thread."""
+        archive, store = self._context.archive, self._store
+        corrected = {signed.note.about for signed in store.table.notes.all(Act.CORRECT)}
+        for study_uid in archive.study_uids() if corrected else ():
+            if store.digest(study_uid) in corrected:
+                self._use_notes_about(study_uid)
+
+    def _use_notes_about(self, study_uid: str) -> None:
+        archive, node = self._context.archive, self._context.node
+        origins = [NodeId(origin) for origin in archive.manifests(study_uid)]
+        if origins:
+            self._without_manifests.discard(study_uid)
+        else:
+            self._without_manifests.add(study_uid)
+        use_notes(archive, self._store, node, self.ownership.owner_of, study_uid, origins)
+
+    def _is_ours(self, signed: SignedNote) -> bool:
+        """Whether this node or a predecessor has signed a note."""
+        by = NodeId(signed.note.by)
+        return self._context.node in (by, self.ownership.owner_of(by))
+
+    async def conflicts(self) -> tuple[ConflictView, ...]:
+        """Instances that arrived with two different contents and wait for a decision."""
+        conflicts = await self._context.executor.read(self._context.archive.conflicts)
+        return tuple(_conflict_view(c) for c in conflicts if not (c.equal or c.settled))
+
+    async def studies(self) -> tuple[VersionsView, ...]:
+        """Studies whose images have several versions, or whose description was corrected."""
+        found = await self._context.executor.read(self._context.archive.versions)
+        names = self._context.names()
+        uids = [study.study_uid for study in found]
+        unreadable = await self._access.unreadable(self._context.node, uids, also_absent=True)
+        return tuple(_view(study, names) for study in found if study.study_uid not in unreadable)
+
+    async def use(self, study_uid: str, *, newer: bool) -> int:
+        """Use the newest or the first versions of a study's images; returns how many have several.
+
+        Raises:
+            LocalFault: there is only one version, or another clinic has corrected the study.
+        """
+        archive = self._context.archive
+        if not newer:
+            self.check_can_withdraw(study_uid)
+        return await self._context.executor.write(
+            lambda: archive.use_versions(study_uid, newer=newer)
+        )
+
+    def check_can_withdraw(self, study_uid: str) -> None:
+        """Check that no other clinic has corrected a study, unless this one is a founder.
+
+        Raises:
+            LocalFault: another one has.
+        """
+        for signed, _ in _rules(self._store, study_uid, [self._context.node]):
+            if not (self._is_ours(signed) or self._context.is_founder):
+                name = self._context.names().get(
+                    NodeId(signed.note.by), phrase("The founding clinic")
+                )
+                raise LocalFault(
+                    "{name} has corrected the study {uid}.",
+                    "That clinic or the founding one can withdraw this.",
+                ).format(name=name, uid=study_uid)
+
+    async def remove(self, study_uid: str) -> int:
+        """Remove the versions of a study's images that are not used; returns their number.
+
+        Raises:
+            LocalFault: some images wait for a decision, or the study has a legal hold.
+        """
+        self._holds.check_not_held(study_uid)
+        archive = self._context.archive
+        return await self._context.executor.write(archive.remove_versions, study_uid)
+
+
+def use_notes(
+    archive: Archive,
+    store: NoteStore,
+    node: NodeId,
+    owner_of: Callable[[NodeId], NodeId],
+    study_uid: str,
+    origins: Collection[NodeId],
+) -> None:
+    """Apply the corrections of this node and of the study's owners. For worker threads.
+
+    Those of their predecessors count, too: a successor may have imported the files anew.
+    """
+    notes, digest = store.table.notes, store.digest(study_uid)
+    if not notes.about(digest, Act.CORRECT):
+        return
+    owners = {owner_of(each) for each in (node, *origins)}
+    # Until a rebuilt index has its manifests again, a copy must not show the wrong patient.
+    unknown = not origins and archive.lacks_manifests() and not archive.own_entries(study_uid)
+    valid = [
+        (signed.note.at_s, signed.note.number, signed.digest, signed.note.by.hex(), rule)
+        for signed, rule in _rules(store, study_uid, owners)
+        if unknown or signed.by_founder or owner_of(NodeId(signed.note.by)) in owners
+    ]
+    correction: dict[bytes, Rule] = {}
+    valid.sort(reverse=True, key=lambda each: each[:3])  # the newest first
+    for *_, rule in valid:
+        correction.setdefault(rule.old, rule)
+    came_from = valid[0][3] if valid else ""
+    if archive.use_correction(study_uid, tuple(correction.values())[:MOST_RULES], came_from):
+        log.info("study_corrected", study=study_uid, source="notes")
+
+
+def _rules(
+    store: NoteStore, study_uid: str, owners: Collection[NodeId]
+) -> list[tuple[SignedNote, Rule]]:
+    """A study's corrections that were not ended, also by one of its owners, with their rules."""
+    found, notes = [], store.table.notes
+    for signed in notes.about(store.digest(study_uid), Act.CORRECT):
+        content = store.unseal(study_uid, signed.note.sealed)
+        rule = None if content is None else read_rule(content)
+        enders = {notes.line_of(end.note.by)[-1] for end in notes.about(signed.digest, Act.END)}
+        if rule is not None and not notes.ends(signed) and enders.isdisjoint(owners):
+            found.append((signed, rule))
+    return found
+
+
+def _view(study: StudyVersions, names: Mapping[NodeId, str]) -> VersionsView:
+    members = {node.hex(): name for node, name in names.items()}
+    return VersionsView(
+        study_uid=study.study_uid,
+        undecided=study.undecided,
+        kept=study.kept,
+        corrected=study.corrected,
+        same_image=study.same_image,
+        differences=difference_views(study.differences),
+        arrived_us=study.arrived_us,
+        origin=_sent_by(study.came_from and _origin(study.came_from, members)),
+    )
+
+
+def _sent_by(sender: str) -> str:
+    return phrase("from {sender}", sender=sender) if sender else phrase("unknown")
+
+
+def _origin(came_from: str, members: Mapping[str, str]) -> str:
+    """A member's name, or an AE title. Only members sign notes, and founders with their own key."""
+    is_key = len(came_from) == 2 * SIGNER_BYTES
+    return members.get(came_from, phrase("the founding clinic") if is_key else came_from)
+
+
+def difference_views(differences: Iterable[Difference]) -> tuple[DifferenceView, ...]:
+    """Differences with the names of their attributes."""
+    views = []
+    for each in differences:
+        known = attribute_by_tag(each.tag)
+        assert known is not None, "only attributes of the index are compared"
+        views.append(DifferenceView(known.keyword, _text(each.used), _text(each.other)))
+    return tuple(views)
+
+
+def _text(value: Value) -> str:
+    """An attribute's value; of a sequence the values of its items."""
+    return "\\".join(
+        each if isinstance(each, str) else ", ".join(map(_text, each.values())) for each in value
+    )
+
+
+def _conflict_view(conflict: StoredConflict) -> ConflictView:
+    kept, aside = conflict.kept, conflict.aside
+    return ConflictView(
+        study_uid=conflict.study_uid,
+        series_uid=conflict.series_uid,
+        sop_uid=conflict.sop_uid,
+        kept_root=kept.root if kept else NO_DIGEST,
+        kept_transfer_syntax=kept.transfer_syntax if kept else "",
+        kept_bytes=kept.size_bytes if kept else 0,
+        aside_root=aside.root,
+        aside_transfer_syntax=aside.transfer_syntax,
+        aside_bytes=aside.size_bytes,
+        arrived_us=conflict.arrived_us,
+        origin=_sent_by(conflict.came_from),
+    )

@@ -1,0 +1,424 @@
+"""`ErasedCopies`: applies erasures to this archive (PROTOCOL 11).
+
+Erased instances are hidden at once and deleted after seven days. The node signs both receipts.
+"""
+
+import re
+from collections.abc import Collection
+from contextlib import suppress
+from functools import partial
+from itertools import chain
+
+import trio
+
+from meshpacs.common.disk import disk_faults, remove_file
+from meshpacs.common.errors import LocalFault, MeshError, PeerFault
+from meshpacs.common.ids import SECOND, Digest, Micros, NodeId
+from meshpacs.common.instances import InstanceEntry
+from meshpacs.common.logger import log
+from meshpacs.common.patient_id import PatientId
+from meshpacs.common.phrases import counted
+from meshpacs.common.structs import Component
+from meshpacs.common.workers import UNTIL_WOKEN, Worker, logged
+from meshpacs.mesh.fetching.fetch_manager import FetchManager
+from meshpacs.mesh.fetching.fetch_services import FetchServices
+from meshpacs.mesh.protocol.effects import Effect
+from meshpacs.mesh.protocol.engine import Engine
+from meshpacs.mesh.signed_notes import batches, erasure_steps
+from meshpacs.mesh.signed_notes.study_notes import (
+    ALL_VERSIONS,
+    AUTOMATIC,
+    STOPPABLE_S,
+    WITHDRAWALS,
+    Act,
+    Erasure,
+    origin_of,
+    parts_of,
+)
+from meshpacs.node.audit.audit_log import patient_of
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.core.study_changes import LOOK_S, Changed, StudyChanges
+from meshpacs.node.core.study_events import RemovedStudy
+from meshpacs.node.erasure.restricted_copies import RestrictedCopies
+from meshpacs.node.outgoing.gate import Gate
+from meshpacs.node.ownership.holder_manifests import ask_manifests
+from meshpacs.node.ownership.ownership import Ownership
+from meshpacs.node.signed_notes.exchange import NoteExchange
+
+HOUR_S = 3600.0
+
+CLOCK_S = 10.0
+"""Poll interval in seconds for a clock that was set back."""
+
+POSTPONED_S = 5.0
+"""Seconds until hiding is retried for a study that is being fetched."""
+
+WAITING_AT_ONCE = 100
+"""Hidden studies of batches that are looked at in one pass before their deletion is due."""
+
+
+class ErasedCopies(Component):
+    """Hides, restores and deletes the instances of erased and restricted studies."""
+
+    _context: NodeContext
+    _exchange: NoteExchange
+    _services: FetchServices
+    _fetcher: FetchManager
+    _ownership: Ownership
+    _hidden_copies: RestrictedCopies
+    _gate: Gate
+
+    def __post_init__(self) -> None:
+        self._store = self._exchange.store
+        self._changes = StudyChanges(self._context.executor, self._hide_arrived)
+        self._applying = trio.Lock()
+        self._last_in_turn = b""
+        self._applier = Worker("erasures", self._apply_soon, UNTIL_WOKEN, delay_s=UNTIL_WOKEN)
+        self._arrivals = Worker("erased_arrivals", self._changes.poll, LOOK_S)
+        self.workers = (
+            self._applier,
+            self._arrivals,
+            Worker("erasure_hours", self._count_hour, HOUR_S, delay_s=HOUR_S),
+            Worker("erasure_clock", self._correct_times, CLOCK_S),
+        )
+        self._exchange.on_new(
+            {*Act} - {*AUTOMATIC, Act.CORRECT, Act.PATIENT, Act.REMOVE}, self.apply
+        )
+        self._gate.pending.append(self._wait_hidden)
+
+    async def _apply_soon(self) -> None:
+        await trio.sleep(POSTPONED_S)
+        await self._apply()
+
+    async def _count_hour(self) -> None:
+        """Count an hour for the hidden studies, and have the notes applied again."""
+        if hidden := await self._context.executor.read(self._hidden_studies):
+            await self._store.call(self._store.table.count_hour, hidden)
+        self._applier.wake()
+
+    async def _correct_times(self) -> None:
+        """After the clock was ahead, begin the week anew once neighbours confirm the time."""
+        store = self._store
+        if store.table.last_learnt_s > store.now_s + HOUR_S:
+            offsets = await self._offsets()
+            if offsets and erasure_steps.is_clock_right(offsets, erasure_steps.ERASE_OFFSET_S):
+                await store.do(lambda _: store.table.correct_times(store.now_s))
+
+    async def _hide_arrived(self, study_uids: Changed) -> None:
+        """Hide single instances that arrive after their erasure."""
+        if any(map(self._has_erased_parts, study_uids)):
+            await self.apply()
+
+    async def _wait_hidden(self, study_uid: str) -> None:
+        if self._changes.are_pending and self._has_erased_parts(study_uid):
+            await self._arrivals.catch_up()
+
+    def _has_erased_parts(self, study_uid: str) -> bool:
+        return bool(self._store.table.notes.about(self._store.digest(study_uid), Act.WITHDRAW))
+
+    async def apply(self) -> None:
+        """Apply the notes to this archive: hide, then restore or delete, then sign receipts.
+
+        Receipts come last, so that they report only what has happened. Each step follows from the
+        notes and the archive, so a crash only delays it. After an error, the worker tries again.
+        """
+        try:
+            await self._apply()
+        except MeshError:
+            self._applier.wake()
+
+    async def _apply(self) -> None:
+        try:
+            async with self._applying:
+                postponed = await self._hide_erased()
+                hidden = await self._context.executor.read(self._hidden_in_turn)
+                table = self._store.table
+                uids = await self._store.call(table.study_uids, hidden) if hidden else {}
+                for study in hidden:
+                    with logged("erasures_not_applied"):
+                        await self._finish(study, uids.get(study, ""))
+                await self._context.executor.write(self._delete_damaged_databases)
+                await self._sign_receipts(postponed)
+        except trio.Cancelled:  # the link that brought the notes has closed
+            self._applier.wake()
+            raise
+
+    def _hidden_in_turn(self) -> list[Digest]:
+        """The hidden studies to look at now. Runs in a worker thread.
+
+        A year's expired studies are hidden for a week, in which nearly all only wait. They take
+        turns, so that they delay neither a start nor another erasure.
+        """
+        hidden = self._hidden_studies()
+        waiting = erasure_steps.not_due_yet(self._store.table, hidden, self._store.now_s)
+        in_turn = sorted(waiting, key=lambda study: study <= self._last_in_turn)[:WAITING_AT_ONCE]
+        self._last_in_turn = in_turn[-1] if in_turn else b""
+        skipped = {*waiting} - {*in_turn}
+        return [study for study in hidden if study not in skipped]
+
+    def _hidden_studies(self) -> list[Digest]:
+        names = self._context.archive.hidden.names()
+        return [Digest(bytes.fromhex(name)) for name in names if re.fullmatch("[0-9a-f]{64}", name)]
+
+    def _hidden(self) -> dict[Digest, int]:
+        """The number of hidden instances of each study. Runs in a worker thread."""
+        count = self._context.archive.hidden.count
+        return {study: count(study.hex()) for study in self._hidden_studies()}
+
+    def _find_erased(self) -> dict[str, Digest]:
+        """The erased studies that are here or were fetched in part. Runs in a worker thread."""
+        archive, notes, digest = self._context.archive, self._store.table.notes, self._store.digest
+        if not self._store.table.count((*WITHDRAWALS, Act.BATCH)):
+            return {}
+        uids = [*archive.study_uids(), *(uid for _, uid, _ in archive.hidden.stages())]
+        uids += {loss.study_uid for loss in archive.losses()}
+        named = ((uid, digest(uid)) for uid in uids)
+        return {uid: study for uid, study in named if notes.erasures(study)}
+
+    async def _hide_erased(self) -> list[Digest]:
+        """Hide erased instances; return the studies for which this must be tried again."""
+        postponed = []
+        for study_uid, study in (await self._context.executor.read(self._find_erased)).items():
+            done = False
+            with logged("erasures_not_applied"):
+                done = await self._hide_study(study_uid, study)
+            if not done:
+                postponed.append(study)
+        return postponed
+
+    async def _has_manifests(self, study_uid: str) -> bool:
+        """Whether a study's owners are known. After a rebuild of the index, asks the holders."""
+        archive = self._context.archive
+
+        def is_known() -> bool:
+            is_own = archive.own_entries(study_uid) and not archive.lacks_manifests()
+            return bool(is_own or archive.manifests(study_uid))
+
+        if await self._context.executor.read(is_known):
+            return True
+        located = await self._services.locate(study_uid)
+        await ask_manifests(
+            self._context, self._services.manifest_store, study_uid, located.holders
+        )
+        return not located.unheard or await self._context.executor.read(is_known)
+
+    async def _hide_study(self, study_uid: str, study: Digest) -> bool:
+        """Hide a study's erased instances; return False if some may still be visible.
+
+        While its owners are unknown, all instances but this clinic's own are hidden; see `_finish`.
+        """
+        own: list[InstanceEntry] = []
+        if not await self._has_manifests(study_uid):
+            log.info("owners_unknown", study=study_uid, reason="not all clinics answer")
+            own_entries = self._context.archive.own_entries
+            own += await self._context.executor.read(own_entries, study_uid)
+        await self._store.name_study(study_uid)
+        is_shown = await self._context.executor.read(self._shows_unlisted, study_uid)
+        with trio.CancelScope(shield=True):  # so that listeners hear of all that is hidden
+            try:
+                if is_shown:  # or successive retrievals could keep it visible
+                    await self._fetcher.stop_fetches(study_uid)
+                with self._fetcher.block_fetches(study_uid):
+                    patient, count = await self._context.executor.write(
+                        self._hide, study_uid, study.hex(), own
+                    )
+            except LocalFault:  # it is being fetched
+                self._applier.wake()
+                return False
+            if count:
+                log.info("study_hidden", study=study_uid, instances=count)
+                self._exchange.applied_studies += 1
+                await self._store.call(self._store.table.reset_hours, study)
+                acts = {each.note.act for each in self._store.table.notes.erasures(study)}
+                reason = "erased at all clinics"
+                if Act.RESTRICT in acts:
+                    reason = "restricted to another clinic"
+                elif all(parts_of(each.note) for each in self._store.table.notes.erasures(study)):
+                    reason = f"{counted(count, 'instance', 'instances')} erased at all clinics"
+                await self._context.events.erased.tell(RemovedStudy(study_uid, patient, reason))
+        return not own
+
+    def _shows_unlisted(self, study_uid: str) -> bool:
+        return not {*self._context.archive.study_entries(study_uid)} <= {*self._listed(study_uid)}
+
+    def _hide(
+        self, study_uid: str, name: str, spared: Collection[InstanceEntry]
+    ) -> tuple[PatientId | None, int]:
+        """Hide the instances that no manifest lists any more. Runs in a worker thread."""
+        archive, digest = self._context.archive, Digest(bytes.fromhex(name))
+        erasures = self._store.table.notes.erasures(digest)
+        erased_us = SECOND * max((each.note.at_s for each in erasures), default=0)
+        for stage, staged_uid, opened_us in archive.hidden.stages():
+            if staged_uid == study_uid and opened_us < erased_us:
+                archive.discard(stage)
+        own = self._store.table.notes.erased(digest, self._context.node) or Erasure()
+        if own.version:  # the index may be older than the erasure
+            archive.hidden.note_erasure(study_uid, own.version, own.at_s * SECOND)
+        kept = {(entry.sop_uid, entry.root) for entry in (*self._listed(study_uid), *spared)}
+        whole = any(not parts_of(each.note) for each in erasures)
+        parts = Erasure(parts=frozenset(part for each in erasures for part in parts_of(each.note)))
+        # After a restore the owner may not know of all versions that others have.
+        stored = (
+            e for each in self._services.manifest_store.stored(study_uid) for e in each.entries
+        )
+        named = {entry.sop_uid for entry in stored if parts.covers(entry.sop_uid, entry.root)}
+        named -= {sop_uid for sop_uid, _ in kept}
+
+        def is_erased(sop_uid: str, root: Digest) -> bool:
+            is_named = whole or sop_uid in named or parts.covers(sop_uid, root)
+            return is_named and (sop_uid, root) not in kept
+
+        patient = patient_of(archive, study_uid)
+        count = archive.hidden.hide(study_uid, name, is_erased, own.at_s * SECOND)
+        if own.parts:  # also inactive versions that came later
+            count += archive.hidden.hide(
+                study_uid, name, lambda *one: is_erased(*one) and own.covers(*one)
+            )
+        return patient, count
+
+    def _listed(self, study_uid: str) -> list[InstanceEntry]:
+        """The instances that valid manifests list. Runs in a worker thread."""
+        manifests = self._services.manifest_store.kept(study_uid)
+        return [entry for manifest in manifests for entry in manifest.entries]
+
+    async def _finish(self, study: Digest, study_uid: str) -> None:
+        """Restore a study's hidden instances if their erasure was stopped; delete them when due.
+
+        Invariant: no instance is deleted that a valid manifest lists or a legal hold protects, and
+        no restricted one that its owner has not confirmed. Hence the order: learn the manifests,
+        restore the instances that they list, check the clock, ask the owners, and delete. Legal
+        holds are checked again last, because one can arrive while other members are asked.
+        """
+        hidden, name = self._context.archive.hidden, study.hex()
+        is_current = self._exchange.is_current
+        step = erasure_steps.hidden_step(
+            self._store.table, study, self._store.now_s, is_current=is_current
+        )
+        if (
+            study_uid
+            and step is not erasure_steps.HiddenStep.RESTORE
+            and not await self._context.executor.read(hidden.manifests, name)
+            and not await self._has_manifests(study_uid)
+        ):
+            return  # hidden while its owners were unknown: some instances may not be erased
+
+        def restore() -> int:
+            if study_uid and not self._context.archive.manifests(study_uid):  # the index is new
+                with suppress(PeerFault):  # the file is damaged
+                    store = self._services.manifest_store
+                    store.keep(study_uid, [hidden.manifests(name)], withdrawn=True)
+            if step is erasure_steps.HiddenStep.RESTORE:
+                return hidden.restore(name)
+            # Only some of the erasures may be stopped, or another clinic owns the instances, too.
+            listed = {entry.root for entry in self._listed(study_uid)} if study_uid else set()
+            if not (roots := listed & hidden.files(name).keys()):
+                return 0
+            own = {e.root for e in self._ownership.origins(study_uid).get(self._context.node, ())}
+            return hidden.restore(name, {root: root in own for root in roots})
+
+        if count := await self._context.executor.write(restore):
+            log.info("study_restored", erasure=name[:8], instances=count)
+            if study_uid:
+                await self._context.events.restored.tell(study_uid)
+        if step is erasure_steps.HiddenStep.DELETE and await self._has_waited(study):
+            spared = await self._unconfirmed(study, study_uid)
+            if not self._store.table.notes.holds(study):  # a legal hold may have arrived
+                delete = partial(self._delete, study, study_uid, spared)
+                if count := await self._context.executor.write(delete):
+                    log.info("study_erased", erasure=name[:8], instances=count)
+
+    async def _has_waited(self, study: Digest) -> bool:
+        """Whether the neighbours' clocks, or else this node's uptime, confirm the week is over."""
+        if await self._offsets():
+            return await self.is_clock_right(erasure_steps.DELETE_OFFSET_S)
+        hours = await self._store.call(self._store.table.hidden_hours, study)
+        return hours >= erasure_steps.UNCONFIRMED_HOURS
+
+    async def _unconfirmed(self, study: Digest, study_uid: str) -> set[Digest]:
+        """The hidden contents that are only restricted, and that no owner confirms having."""
+        erasures = self._store.table.notes.erasures(study)
+        restrictions = [each.note for each in erasures if each.note.act == Act.RESTRICT]
+        if not restrictions:
+            return set()
+
+        def restricted() -> set[Digest]:
+            roots = {*self._context.archive.hidden.files(study.hex())}
+            if len(restrictions) < len(erasures):
+                listed = self._ownership.origins(study_uid).values()
+                roots &= {entry.root for entries in listed for entry in entries}
+            return roots
+
+        roots = await self._context.executor.read(restricted)
+        for owner in {self._ownership.owner_of(note.by) for note in restrictions}:
+            roots -= await self._hidden_copies.held_by(owner, study_uid, roots) or set()
+        return roots
+
+    async def _offsets(self) -> list[Micros]:
+        def offsets(engine: Engine, _now: Micros) -> tuple[list[Micros], list[Effect]]:
+            return [peer.offset_us for peer in engine.peers.all() if peer.rtt_us], []
+
+        return await self._context.engine_driver.call(offsets)
+
+    async def is_clock_right(self, within_s: int) -> bool:
+        """Whether this node's clock agrees with those of its neighbours, if it has any."""
+        found = await self._offsets()
+        if erasure_steps.is_clock_right(found, within_s):
+            return True
+        log.warning("clock_differs", neighbours=len(found))
+        return False
+
+    def _delete(self, study: Digest, study_uid: str, spared: Collection[Digest]) -> int:
+        """Delete hidden instances, and the manifests that list them. Runs in a worker thread."""
+        archive, store, name = self._context.archive, self._services.manifest_store, study.hex()
+        stored = [entry for manifest in store.stored(study_uid) for entry in manifest.entries]
+        roots = {*archive.hidden.files(name), *(entry.root for entry in stored)}
+        roots -= {*spared, *(entry.root for entry in self._listed(study_uid))}
+        count = archive.hidden.delete_contents(name, roots)
+        if spared:
+            return count
+        node = self._context.node
+        for note in (erasure.note for erasure in self._store.table.notes.erasures(study)):
+            if origin_of(note) != node and not parts_of(note):
+                version = note.number if note.act == Act.ERASE else ALL_VERSIONS
+                archive.remove_manifests(study_uid, origin_of(note), version)
+        archive.forget_correction(study_uid)
+        return count + archive.hidden.delete(name)
+
+    def _delete_damaged_databases(self) -> None:
+        """Delete a damaged database once an erasure is due whose patient it may name.
+
+        It cannot be edited, and nothing reads it. Runs in a worker thread.
+        """
+        table, home, now_s = self._store.table, self._context.home, self._store.now_s
+        for path in (*self._context.archive.hidden.damaged_index(), *home.damaged_with_patients()):
+            with disk_faults(path):
+                written_s = path.stat().st_mtime
+                whole = table.disk.batches(since_s=int(written_s) - STOPPABLE_S)
+                erasures = chain(*map(table.notes.all, WITHDRAWALS), whole)
+                if any(
+                    written_s < erasure_steps.delete_s(table, [each], now_s) <= now_s
+                    for each in erasures
+                    if table.notes.hides(each) and not table.notes.holds(each.note.about)
+                ):
+                    remove_file(path)
+
+    async def _sign_receipts(self, postponed: Collection[Digest]) -> None:
+        """Sign receipts for the copies here, and send them to the erasing members."""
+        node = self._context.node
+        table, read = self._store.table, self._context.executor.read
+        hidden = await read(self._hidden)
+        due = await read(erasure_steps.due_receipts, table.notes, node, postponed, hidden)
+        for each in due:
+            last = self._store.table.notes.receipt(each.erasure, node)
+            after_s = 0 if last is None else last.note.at_s
+            about = each.erasure.digest
+            await self._store.write(each.act, about, number=each.number, after_s=after_s)
+        signers = {NodeId(each.erasure.note.by): None for each in due}
+        for batch, progress in await read(
+            erasure_steps.due_batch_receipts, table, node, {*postponed}, hidden
+        ):
+            last = table.disk.batch_receipt(batch.digest, node)
+            after_s, sealed = 0 if last is None else last.note.at_s, batches.pack_progress(progress)
+            await self._store.write(Act.BATCH_RECEIPT, batch.digest, sealed=sealed, after_s=after_s)
+            signers[NodeId(batch.note.by)] = None
+        self._exchange.contact(signers)

@@ -1,0 +1,311 @@
+"""`Erasures`: signs, approves and stops erasures (PROTOCOL 11); see also `erased_copies.py`."""
+
+import re
+from calendar import timegm
+from collections.abc import Collection
+from datetime import date
+from functools import partial
+
+import trio
+
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import SECOND
+from meshpacs.common.logger import log
+from meshpacs.common.structs import Component, replace
+from meshpacs.mesh.fetching.fetch_services import FetchServices
+from meshpacs.mesh.fetching.selection import Selection
+from meshpacs.mesh.signed_notes.batches import PREFIX_BYTES, erasures_in
+from meshpacs.mesh.signed_notes.erasure_steps import ERASE_OFFSET_S
+from meshpacs.mesh.signed_notes.study_notes import (
+    END_OF_TIME_S,
+    MOST_PARTS,
+    STOPPABLE_S,
+    WITHDRAWALS,
+    Act,
+    ErasureState,
+    SignedNote,
+    erasure_scope,
+)
+from meshpacs.node.audit.audit_log import AuditLog
+from meshpacs.node.audit.messages import Event
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.erasure.erased_copies import ErasedCopies
+from meshpacs.node.erasure.erasure_list import ID_CHARACTERS, ErasureList, erasure_id
+from meshpacs.node.erasure.erasure_plan import ErasurePlan, patients_of, plan_erasure
+from meshpacs.node.erasure.legal_holds import LegalHolds
+from meshpacs.node.erasure.patient_traces import PatientTraces
+from meshpacs.node.erasure.reasons import EraseReason
+from meshpacs.node.erasure.restricted_copies import RestrictedCopies
+from meshpacs.node.erasure.retention import Retention
+from meshpacs.node.erasure.views import EraseView, ErasureView
+from meshpacs.node.ownership.holder_manifests import ask_manifests
+from meshpacs.node.ownership.ownership import Ownership
+from meshpacs.node.signed_notes.exchange import NoteExchange
+
+MANIFESTS_AHEAD = 8
+"""Further manifest versions that an erasure covers, as some may be signed while it is written. The
+next version has a higher number."""
+
+
+class Erasures(Component):
+    _context: NodeContext
+    _exchange: NoteExchange
+    _services: FetchServices
+    erased_copies: ErasedCopies
+    _hidden: RestrictedCopies
+    _holds: LegalHolds
+    _retention: Retention
+    _ownership: Ownership
+    _audit: AuditLog
+    _traces: PatientTraces
+    listing: ErasureList
+
+    def __post_init__(self) -> None:
+        self._store = self._exchange.store
+
+    async def erase(
+        self,
+        study_uid: str,
+        reason: str,
+        *,
+        series: Collection[str] = (),
+        instances: Collection[str] = (),
+        rejected: bool = False,
+        confirmed: bool = False,
+    ) -> EraseView:
+        """Erase this clinic's part of a study, or some of it, at all members.
+
+        Unless `confirmed`, a dry run. A founder also decides for owners that have left. `rejected`
+        instances are erased whatever their content, also if they come later; a legal hold or the
+        retention period only delays their deletion.
+
+        Raises:
+            LocalFault: nothing of it is this clinic's, it must be kept, or has a legal hold; or
+                the clock is wrong.
+            Unavailable: the mesh could not be asked, or the disk is failing.
+        """
+        if not rejected:
+            self._holds.check_not_held(study_uid)
+        located = await self._services.locate(study_uid)
+        answers = await ask_manifests(
+            self._context, self._services.manifest_store, study_uid, located.holders
+        )
+        copies = {holder: len(each.held) for holder, each in answers.items()}
+        seen = [manifest for each in answers.values() for manifest in each.manifests]
+        if not rejected:
+            if series or instances:
+                seen += await self._hidden.holders_manifests(study_uid)
+            await self._retention.check(study_uid)
+        selection = Selection(study_uid, frozenset(series), frozenset(instances))
+        plan = await self._context.executor.read(
+            lambda: plan_erasure(self._context, self._ownership, selection, seen, rejected=rejected)
+        )
+        old = {*self._exchange.unsupporting, *self._exchange.overfull(self._context.node)}
+        if not plan.is_known_to_all(self._context.node):
+            old |= self._context.outdated_members()
+        name_of, traces = self._context.name_of, await self._traces.find(plan)
+        # A founder can erase a former member's study without being one of its readers.
+        released = await self.listing.released.laboratories([study_uid], is_planned=True)
+        may_name = await self._context.executor.read(self._audit.may_name, study_uid)
+        view = EraseView(
+            study_uid=study_uid,
+            erased=False,
+            waiting=False,
+            instances=len(plan.covered),
+            bytes=sum(entry.size_bytes for entry in plan.covered),
+            others=plan.others,
+            copies=copies,
+            unheard=tuple(sorted({*located.unheard, *located.holders} - copies.keys())),
+            unsupporting=tuple(sorted(copies.keys() & old)),
+            patients=await patients_of(self._context, plan) if may_name else (),
+            owners=tuple(map(name_of, plan.owners)),
+            former_owners=tuple(map(name_of, filter(self._ownership.has_left, plan.owners))),
+            laboratories=released[study_uid],
+            traces=traces.view,
+            names=self._context.names(),
+        )
+        if not confirmed:
+            return view
+        kept_s = 0
+        if not rejected:
+            await self.check_clock()
+            self._holds.check_not_held(study_uid)  # again: a hold may have come meanwhile
+        elif until := await self._retention.kept_until(study_uid):
+            kept_s = timegm(date.fromisoformat(until).timetuple()) + 2 * 24 * 3600  # in any zone
+        if series or instances:
+            await self._context.events.parts_erased.tell(plan.covered)
+        notes = await self.sign(plan, reason, max(0, min(kept_s, END_OF_TIME_S)))
+        waiting = any(self._state(each) is ErasureState.WAITING for each in notes)
+        log.info("erasure_signed", study=study_uid, reason=reason, waiting=waiting)
+        if waiting or not plan.covered:  # else it is audited when its images are hidden
+            self._audit.note(Event.CHANGED, study_uid, detail=f"erasure signed: {reason}")
+        await self.erased_copies.apply()
+        self._exchange.contact()
+        await self._traces.remove(traces)
+        ids = tuple(map(erasure_id, notes))
+        return replace(view, erased=not waiting, waiting=waiting, ids=ids)
+
+    def _state(self, erasure: SignedNote) -> ErasureState:
+        return self._store.table.notes.state(erasure)
+
+    async def check_clock(self) -> None:
+        """Check the clock before an erasure, and wait for the next second."""
+        if not await self.erased_copies.is_clock_right(ERASE_OFFSET_S):
+            raise LocalFault(
+                "This node's clock differs from those of other clinics by more than 5 minutes.",
+                "Set the clocks of all hosts by NTP; then try again.",
+            )
+        # The present instances must be older than the note's time, which has whole seconds.
+        await trio.sleep(1 - self._context.clock.wall() % SECOND / SECOND)
+
+    async def sign(self, plan: ErasurePlan, reason: str, kept_s: int) -> list[SignedNote]:
+        """Sign the notes of an erasure. A founder approves them at once.
+
+        For a whole study, the archive records the last erased manifest version before the note is
+        signed, so that instances that arrive in between count as new.
+        """
+        store, study_uid, node = self._store, plan.study_uid, self._context.node
+        digest, notes = store.digest(study_uid), []
+        await store.name_study(study_uid)
+        # Notes with equal times form one erasure, so this time must differ from earlier ones.
+        earlier = store.table.notes.about(digest, Act.WITHDRAW)
+        at_s = store.now_s
+        while any(each.note.at_s == at_s for each in earlier):
+            at_s += 1
+        for origin, names in plan.names.items():
+            if origin == node and not names:
+                version = await self._context.executor.write(self.end_manifests, [study_uid])
+                write = partial(store.write, Act.ERASE, number=version)
+            else:
+                as_founder = not self._ownership.is_ours(origin)
+                write = partial(store.write, Act.WITHDRAW, number=kept_s, as_founder=as_founder)
+            for at in range(0, len(names) or 1, MOST_PARTS):
+                scope = erasure_scope(origin, names[at : at + MOST_PARTS])
+                notes.append(await write(digest, reason=reason, sealed=scope, at_s=at_s))
+        for each in notes if self._context.is_founder else ():
+            if self._state(each) is ErasureState.WAITING:
+                await store.write(Act.APPROVE, each.digest, as_founder=True)
+        return notes
+
+    def end_manifests(self, study_uids: Collection[str]) -> int:
+        """Record and return the last own manifest version that is erased. For worker threads.
+
+        It exceeds those of stopped erasures. An index that is restored from a backup would else
+        take this erasure for one that it has applied, and the study's instances for new ones.
+        """
+        archive, store, version = self._context.archive, self._store, 0
+        for uid in study_uids:
+            self._services.manifest_store.signed(uid)
+            version = max(version, archive.manifests(uid)[self._context.node][0] + MANIFESTS_AHEAD)
+            for each in store.table.notes.about(store.digest(uid), Act.ERASE):
+                if each.note.by == self._context.node:
+                    version = max(version, each.note.number + 1)
+        for uid in study_uids:
+            archive.hidden.note_erasure(uid, version)
+        return version
+
+    async def stop(self, which: str) -> tuple[ErasureView, ...]:
+        """Stop the erasures of a study, or one by its id: hidden copies are shown again.
+
+        Raises:
+            LocalFault: there is none, or only its member or a founder can stop it.
+        """
+        found = await self._find(which, ErasureState.APPLIES, ErasureState.WAITING)
+        for erasure in found:
+            if erasure.note.act == Act.RESTRICT and self._is_ours(erasure):
+                raise LocalFault(
+                    "The study's patient is restricted to this clinic.",
+                    "`meshpacs restrict PATIENT --off` ends that.",
+                )
+            if not self._is_ours(erasure) and not self._context.is_founder:
+                raise LocalFault(
+                    "Only the clinic that has erased the study, or the founding clinic, can stop "
+                    "this.",
+                    "Ask {name}.",
+                ).format(name=self._context.name_of(erasure.note.by))
+        for erasure in found:
+            await self._store.write(Act.END, erasure.digest, as_founder=not self._is_ours(erasure))
+        return await self._decided(found, "erasure stopped")
+
+    async def _decided(self, found: Collection[SignedNote], how: str) -> tuple[ErasureView, ...]:
+        """Apply, publish and audit a decision about erasures."""
+        await self.erased_copies.apply()
+        self._exchange.contact()
+        views = await self.listing.views(found)
+        for study_uid in dict.fromkeys(view.study_uid for view in views if view.studies == 1):
+            self._audit.note(Event.CHANGED, study_uid, detail=how)
+        for batch in (view for view in views if view.studies > 1):
+            self._audit.note(Event.CHANGED, "", detail=f"{how}: {batch.studies} expired studies")
+        return views
+
+    def _is_ours(self, erasure: SignedNote) -> bool:
+        return self._ownership.is_ours(erasure.note.by)
+
+    async def approve(self, which: str) -> tuple[ErasureView, ...]:
+        """Approve erasures that wait for a founder.
+
+        Raises:
+            LocalFault: there is none, or this node has no founder's key.
+        """
+        found = await self._find(which, ErasureState.WAITING)
+        if not self._context.is_founder:
+            raise LocalFault(
+                "There is no valid founder's key in this home.",
+                "Only the node that founded the mesh can do this; ask its operator.",
+            )
+        for erasure in found:
+            act = Act.BATCH_APPROVE if erasure.note.act == Act.BATCH else Act.APPROVE
+            await self._store.write(act, erasure.digest, as_founder=True)
+        return await self._decided(found, "erasure approved")
+
+    async def _find(self, which: str, *states: ErasureState) -> list[SignedNote]:
+        """The erasures in these states of a study, given by its UID or by an erasure's id.
+
+        "expired" stands for all with that reason.
+        """
+        digest, table = self._store.digest(which), self._store.table
+
+        def search() -> list[SignedNote]:
+            single = self.listing.withdrawals()
+            if which == EraseReason.EXPIRED:  # of the batches only those that can still matter
+                recent = table.disk.batches(since_s=self._store.now_s - STOPPABLE_S)
+                whole = dict.fromkeys((*table.disk.unfinished(), *recent))
+                return [each for each in (*single, *whole) if each.note.reason == which]
+            named = {(e.note.about, e.note.at_s) for e in single if erasure_id(e) == which}
+            same = (
+                each
+                for each in single
+                if erasure_id(each) == which
+                or (each.note.act == Act.WITHDRAW and (each.note.about, each.note.at_s) in named)
+            )
+            return [*table.notes.about(digest, *WITHDRAWALS), *same, *self._in_batches(which)]
+
+        found = await trio.to_thread.run_sync(
+            lambda: [each for each in search() if table.notes.state(each) in states]
+        )
+        # A study that is erased and restricted stays restricted.
+        found = [each for each in found if each.note.act != Act.RESTRICT] or found
+        if not found:
+            raise LocalFault(
+                "There is no such erasure of {which}.", "`meshpacs erase --list` shows all."
+            ).format(which=which)
+        if digest == found[0].note.about:
+            await self._store.name_study(which)
+        return found
+
+    def _in_batches(self, which: str) -> list[SignedNote]:
+        """The batch with this id, or the erasure of one of its studies."""
+        if not re.fullmatch("[0-9a-f]" * ID_CHARACTERS, which):
+            return []
+        found = self._store.table.disk.batches_beginning(bytes.fromhex(which)[:PREFIX_BYTES])
+        found += [each for batch in found for each in erasures_in(batch)]
+        return [each for each in found if erasure_id(each) == which]
+
+    def is_restricted(self, study_uid: str) -> bool:
+        """Whether another clinic has restricted the study to itself."""
+        erasures = self._store.table.notes.erasures(self._store.digest(study_uid))
+        return any(erasure.note.act == Act.RESTRICT for erasure in erasures)
+
+    def is_erased(self, study_uid: str) -> bool:
+        """Whether the study was erased. It may have been stored again."""
+        return bool(self._store.table.notes.erasures(self._store.digest(study_uid)))

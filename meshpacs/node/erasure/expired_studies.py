@@ -1,0 +1,130 @@
+"""`ExpiredStudies`: erases the studies whose retention period has ended, many by one note."""
+
+from collections.abc import Collection, Sequence
+
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import NodeId
+from meshpacs.common.limits import MAX_NOTES_PER_MEMBER
+from meshpacs.common.structs import Component
+from meshpacs.mesh.fetching.selection import Selection
+from meshpacs.mesh.signed_notes.batches import ASKS_APPROVAL, MOST_STUDIES, batch_scope
+from meshpacs.mesh.signed_notes.study_notes import ERASURES, Act, ErasureState
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.erasure.erasure_plan import ErasurePlan, plan_erasure
+from meshpacs.node.erasure.erasures import Erasures
+from meshpacs.node.erasure.legal_holds import LegalHolds
+from meshpacs.node.erasure.patient_traces import PatientTraces
+from meshpacs.node.erasure.reasons import EraseReason
+from meshpacs.node.erasure.retention import Retention
+from meshpacs.node.erasure.views import ExpiredErasure
+from meshpacs.node.ownership.ownership import Ownership
+from meshpacs.node.signed_notes.exchange import NoteExchange
+
+SINGLE_NOTES = MAX_NOTES_PER_MEMBER // 2
+"""Releases before 0.4.0 know no batches. While a member has one, each study gets a note of its
+own, until the signer has this many notes. The rest is left for decisions that cannot wait."""
+
+
+class ExpiredStudies(Component):
+    _context: NodeContext
+    _exchange: NoteExchange
+    _erasures: Erasures
+    _holds: LegalHolds
+    _retention: Retention
+    _ownership: Ownership
+    _traces: PatientTraces
+
+    def __post_init__(self) -> None:
+        self._store = self._exchange.store
+
+    async def erase(self, study_uids: Collection[str]) -> ExpiredErasure:
+        """Erase those of the given studies whose retention period has ended.
+
+        Raises:
+            LocalFault: no retention period is configured, or the clock is wrong.
+        """
+        context, notes = self._context, self._store.table.notes
+        found = await self._retention.expired(study_uids)
+        expired = sorted({each.study_uid for each in found}.intersection(study_uids))
+        await self._erasures.check_clock()
+        left = dict.fromkeys({*study_uids} - {*expired}, "Its retention period has not ended.")
+        members = context.roster.members()
+        older = [node for node in context.other_archives() if members[node].is_before_0_4]
+        batched = False
+        for at in range(0, len(expired), MOST_STUDIES):
+            uids = expired[at : at + MOST_STUDIES]
+            is_single = bool(older) and self._most_signed() + len(uids) <= SINGLE_NOTES
+            await self._erase_some(uids, left, is_single=is_single)
+            batched |= not is_single
+        await self._erasures.erased_copies.apply()
+        self._exchange.contact()
+
+        def waits(study_uid: str) -> bool:
+            erasures = notes.about(self._store.digest(study_uid), *ERASURES)
+            return ErasureState.WAITING in map(notes.state, erasures)
+
+        waiting = await context.executor.read(lambda: [*filter(waits, expired)])
+        erased = sorted({*expired} - {*waiting, *left})
+        names = sorted(map(context.name_of, older)) if batched else ()
+        return ExpiredErasure(tuple(erased), tuple(waiting), left, tuple(names))
+
+    def _most_signed(self) -> int:
+        """The notes of this node or of a founder, who needs as many to approve them."""
+        signers = self._context.node, *self._context.roster.state.founders
+        return max(map(self._store.table.signed_by, signers))
+
+    async def _erase_some(
+        self, study_uids: Sequence[str], left: dict[str, str], *, is_single: bool
+    ) -> None:
+        """Sign the erasure of up to `MOST_STUDIES`, and add those that stay to `left`."""
+        context, plans, traces = self._context, list[ErasurePlan](), {}
+        for uid in study_uids:
+            try:
+                await self._retention.check(uid)  # checks each patient in the study
+                plan = await context.executor.read(
+                    plan_erasure, context, self._ownership, Selection(uid)
+                )
+                traces[uid] = await self._traces.find(plan, plans)
+                self._holds.check_not_held(uid)
+                if is_single:
+                    await self._erasures.sign(plan, EraseReason.EXPIRED, 0)
+            except LocalFault as fault:
+                left[uid] = fault.what
+                continue
+            plans.append(plan)
+            if plan.owners:
+                owners = ", ".join(map(context.name_of, plan.owners))
+                left[uid] = f"It stays until it is also erased by {owners}."
+        if not is_single:
+            await self._sign_batches(plans)
+        for plan in plans:
+            await self._traces.remove(traces[plan.study_uid])
+
+    async def _sign_batches(self, plans: Sequence[ErasurePlan]) -> None:
+        """Sign a batch for each origin, split where the hourly limit is reached."""
+        store = self._store
+        await store.name_study(*(plan.study_uid for plan in plans))
+        for origin in dict.fromkeys(origin for plan in plans for origin in plan.names):
+            uids = [plan.study_uid for plan in plans if origin in plan.names]
+            signer = store.signer(as_founder=not self._ownership.is_ours(origin))
+            free = await store.call(store.table.allowance, signer, store.now_s)
+            await self._sign_batch(origin, uids[:free], is_over=False)
+            await self._sign_batch(origin, uids[free:], is_over=True)
+
+    async def _sign_batch(self, origin: NodeId, uids: Sequence[str], *, is_over: bool) -> None:
+        if not uids:
+            return
+        store, version = self._store, 0
+        if origin == self._context.node:
+            version = await self._context.executor.write(self._erasures.end_manifests, uids)
+        batch = await store.write(
+            Act.BATCH,
+            ASKS_APPROVAL if is_over else store.digest(""),
+            number=version,
+            reason=EraseReason.EXPIRED,
+            sealed=batch_scope(origin, map(store.digest, uids)),
+            as_founder=not self._ownership.is_ours(origin),
+        )
+        (stored,) = store.table.disk.batches_beginning(batch.digest)
+        if self._context.is_founder and store.table.notes.state(stored) is ErasureState.WAITING:
+            await store.write(Act.BATCH_APPROVE, batch.digest, as_founder=True)

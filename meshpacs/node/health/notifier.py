@@ -1,0 +1,184 @@
+"""Sends problems as alerts by mail or to a webhook, once each."""
+
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+import trio
+
+from meshpacs.common.errors import LocalFault, Unavailable
+from meshpacs.common.ids import SECOND
+from meshpacs.common.json_file import JsonFile
+from meshpacs.common.logger import log
+from meshpacs.common.problems import Health, Problem
+from meshpacs.common.workers import Worker, logged
+from meshpacs.node.core.config import Config
+from meshpacs.node.health.channels import PartlyDelivered, post_webhook, send_mail
+from meshpacs.node.health.health_reporter import SETTLED_US
+from meshpacs.node.health.views import HealthView
+
+CHECK_S = 60.0
+"""Seconds between two checks for problems."""
+
+SETTLE_S = 600.0
+"""A problem must last, or be gone, this long before an alert: flapping sends nothing."""
+
+OWED = 50
+"""Maximum problems that wait for a failing channel while another one works."""
+
+
+Channel = Callable[[Config, Sequence[Problem], Sequence[Problem]], None]
+Alert = tuple[tuple[Problem, ...], tuple[Problem, ...]]
+"""New problems, and those that are over."""
+
+
+class SentProblem(Problem):
+    """A problem in the file of sent alerts."""
+
+    key: str = ""
+    """Its identity. Releases up to 0.3.0 stored none: such an entry counts only if a present
+    problem has its text, as nothing else tells whether it is over."""
+
+
+class Notifier:
+    """Watches the problems that `health` reports."""
+
+    def __init__(
+        self, config: Callable[[], Config], health: Callable[[], Awaitable[HealthView]], file: Path
+    ) -> None:
+        """`file` keeps the sent problems over restarts."""
+        self._file = JsonFile(file, tuple[SentProblem, ...])
+        self._config = config
+        self._health = health
+        self._since_s: dict[str, float] = {}
+        """Since when each problem has been there without a pause."""
+        self._sent: dict[str, tuple[Problem, float]] | None = None
+        """Problems that were sent, and when each was seen last. None until the file is read."""
+        self._owed: dict[Channel, Alert] = {}
+        """By channel, the alert that it has refused and another channel has delivered."""
+        self._faults: dict[Channel, tuple[object, Unavailable]] = {}
+        """The error of each channel's last alert, with the settings that have caused it."""
+        self.worker = Worker("alerts", self._send_due, CHECK_S, delay_s=CHECK_S)
+
+    def problems(self) -> Iterator[Problem]:
+        """Report the channels whose last alert was not delivered, until their settings change."""
+        settings = _channels(self._config())
+        for channel, (used, fault) in self._faults.items():
+            if settings.get(channel) == used:
+                yield Problem(
+                    Health.DEGRADED, "An alert was not delivered. {cause}", fault.mend
+                ).format(cause=fault.what)
+
+    async def _send_due(self) -> None:
+        if _channels(self._config()):
+            with suppress(Unavailable):  # `problems` and the log have it
+                await self.look(trio.current_time())
+
+    async def look(self, now_s: float) -> None:
+        """Send alerts for the problems that are new or over.
+
+        Raises:
+            Unavailable: the mail server or webhook has refused.
+        """
+        problems = {problem.identity: problem for problem in (await self._health()).troubles}
+        if self._sent is None:
+            # `health` reports some problems late, so their absence proves nothing yet.
+            seen_s = now_s + SETTLED_US / SECOND
+            keys = {problem.what: key for key, problem in problems.items()}
+            self._sent = {
+                key: (Problem(old.level, old.what, old.mend), seen_s)
+                for old in self._file.read()
+                if (key := old.key or keys.get(old.what))
+            }
+        self._since_s = {key: self._since_s.get(key, now_s) for key in problems}
+        for key in problems.keys() & self._sent.keys():
+            self._sent[key] = (problems[key], now_s)
+        new = {
+            key: problem
+            for key, problem in problems.items()
+            if key not in self._sent and now_s - self._since_s[key] >= SETTLE_S
+        }
+        over = {
+            key: problem
+            for key, (problem, seen_s) in self._sent.items()
+            if key not in problems and now_s - seen_s >= SETTLE_S
+        }
+        await self._deliver(tuple(new.values()), tuple(over.values()))
+        if new or over:
+            self._sent |= {key: (problem, now_s) for key, problem in new.items()}
+            for key in over:
+                del self._sent[key]
+            await self._write_sent()
+
+    async def _deliver(self, new: tuple[Problem, ...], over: tuple[Problem, ...]) -> None:
+        """Send an alert, and to each channel what it has missed. Raises if nobody gets it."""
+        channels, failed = _channels(self._config()), {}
+        self._owed = {each: alert for each, alert in self._owed.items() if each in channels}
+        for channel in channels:
+            missed_new, missed_over = self._owed.get(channel, ((), ()))
+            alert = (*missed_new[-OWED:], *new), (*missed_over[-OWED:], *over)
+            fault = await self._try(channel, alert) if any(alert) else None
+            if fault is None or isinstance(fault, PartlyDelivered):
+                self._owed.pop(channel, None)
+            else:
+                failed[channel] = alert, fault
+        if (new or over) and failed and len(failed) == len(channels):
+            raise next(fault for _, fault in failed.values())
+        self._owed |= {channel: alert for channel, (alert, _) in failed.items()}
+
+    async def _try(self, channel: Channel, alert: Alert) -> Unavailable | None:
+        """Send on one channel; returns its error, which is logged if it is new."""
+        config, before = self._config(), self._faults.get(channel)
+        try:
+            await trio.to_thread.run_sync(channel, config, *alert, abandon_on_cancel=True)
+        except Unavailable as fault:
+            if before is None or before[1].what != fault.what:
+                log.warning("notification_failed", what=fault.what, mend=fault.mend)
+            self._faults[channel] = _channels(config).get(channel), fault
+            return fault
+        self._faults.pop(channel, None)
+        return None
+
+    async def _write_sent(self) -> None:
+        """Write the sent problems. Errors are only logged: the disk may be the problem."""
+        sent = [
+            SentProblem(problem.level, problem.what, problem.mend, key)
+            for key, (problem, _) in (self._sent or {}).items()
+        ]
+        with logged("notifications_not_written"):
+            await trio.to_thread.run_sync(self._file.write, tuple(sent))
+
+    async def send(self, new: Iterable[Problem]) -> None:
+        """Send these problems on all configured channels.
+
+        Raises:
+            LocalFault: none is configured.
+            Unavailable: the mail server or webhook has refused.
+        """
+        alert = tuple(new), ()
+        faults = [await self._try(channel, alert) for channel in _channels(self._config())]
+        if not faults:
+            raise LocalFault(
+                "Nobody is notified.", "Set mail or webhook under [notify] in config.toml."
+            )
+        for fault in filter(None, faults):
+            raise fault
+
+    async def send_test(self) -> None:
+        """Send a test message; raises as `send` does."""
+        await self.send([Problem(Health.FINE, "This is a test.", "Do nothing.")])
+
+
+def _channels(config: Config) -> dict[Channel, object]:
+    """The configured channels, each with its settings."""
+    channels: dict[Channel, object] = {}
+    if config.notify_mail:
+        channels[send_mail] = (
+            config.notify_mail,
+            config.notify_smtp,
+            config.notify_from,
+            config.notify_ca,
+        )
+    if config.notify_webhook:
+        channels[post_webhook] = config.notify_webhook, config.notify_format, config.notify_ca
+    return channels

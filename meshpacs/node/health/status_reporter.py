@@ -1,0 +1,460 @@
+"""`StatusReporter`: the reports of `meshpacs status`, `peers` and `trails`."""
+
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+
+import trio
+
+from meshpacs import __version__
+from meshpacs.archive.disk_monitor import DiskMonitor, DiskState
+from meshpacs.archive.index.reader import Counts
+from meshpacs.archive.scrub_cursor import RereadProgress
+from meshpacs.common.errors import MeshError
+from meshpacs.common.ids import Micros, NodeId, short
+from meshpacs.common.members import Member, Role
+from meshpacs.common.phrases import phrase
+from meshpacs.common.problems import Health, Problem
+from meshpacs.common.structs import Component, replace
+from meshpacs.mesh.protocol.effects import Effect
+from meshpacs.mesh.protocol.engine import Engine
+from meshpacs.mesh.protocol.query_traces import QueryTrace
+from meshpacs.mesh.replication.presence import ALWAYS, HOUR_S, is_usual, unpack_hours
+from meshpacs.mesh.transport.link import Link
+from meshpacs.mesh.transport.metrics import CounterView
+from meshpacs.node.core.checks import CHECK_S, Report
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.core.own_addresses import only_loopback, reach
+from meshpacs.node.health.member_monitor import MemberMonitor
+from meshpacs.node.health.overlay import overlay_of
+from meshpacs.node.health.verdicts import ABSENT, Observation, judge
+from meshpacs.node.health.views import (
+    ArchiveView,
+    OverlayView,
+    PeerState,
+    PeerView,
+    QueryCopyView,
+    QueryTraceView,
+    RosterView,
+    StatusView,
+    TextIndexView,
+    Verdict,
+    VerdictView,
+)
+from meshpacs.node.membership.membership import Membership
+from meshpacs.node.membership.relay_links import RelayLinks
+from meshpacs.node.storage_commitment import GIVEN_UP, CommitmentStore, CommitmentsView
+
+SURVEY_S = 30.0
+"""Seconds that `peers --all` waits for the members."""
+
+RELAYS_FOUND_US = 60_000_000
+"""The time after a start that a node has to find the relays that it needs."""
+
+ARCHIVE_S = 12.0
+"""Seconds that the archive may take: less than a command's 15 s, to report a hanging disk."""
+
+SHOWN_LOSSES = 10
+"""Maximum studies with lost instances that `status` names."""
+
+
+class StatusReporter(Component):
+    """Collects the state of this node, of its peers and links, and query traces."""
+
+    _context: NodeContext
+    _membership: Membership
+    _disk_monitor: DiskMonitor
+    _relay_links: RelayLinks
+    _commitment_store: CommitmentStore
+    _monitor: MemberMonitor
+    _absent_hours: Callable[[NodeId], int]
+
+    async def trails(self, start: str = "") -> tuple[QueryTraceView, ...]:
+        """The last queries that passed this node, the oldest first.
+
+        `start` selects those whose id begins with these hexadecimal digits.
+        """
+        prefix = start.lower()
+
+        def work(engine: Engine, now: Micros) -> tuple[tuple[QueryTraceView, ...], list[Effect]]:
+            offset = self._context.clock.wall() - now
+            return tuple(
+                _trace_view(trace, trace.heard_us + offset)
+                for trace in engine.trails.all()
+                if trace.query_id.hex().startswith(prefix)
+            ), []
+
+        return await self._context.engine_driver.call(work)
+
+    def counters(self) -> tuple[CounterView, ...]:
+        """Traffic on this node's links since it started, by purpose and message type."""
+        connections = self._context.connections
+        return connections.meters.counters.views(connections.links())
+
+    # ------------------------------------------------------------ peers
+
+    async def peers(self) -> tuple[PeerView, ...]:
+        """All other members and the suspended ones, by name."""
+        context = self._context
+        state = context.roster.state
+        members = {node: m for node, m in state.members.items() if node != context.node}
+        for node in state.suspended:
+            members[node] = Member(node, short(node), Role.OBSERVER)
+        names = context.names()
+        members = {node: replace(m, name=names.get(node, m.name)) for node, m in members.items()}
+        seen = await self._monitor.observe()
+        views = [
+            self._peer_view(
+                member, seen.get(node, Observation(None)), suspended=node in state.suspended
+            )
+            for node, member in members.items()
+        ]
+        return tuple(sorted(views, key=lambda view: (view.name.casefold(), view.node)))
+
+    async def overlay(self, valid_s: float = 0, wait_s: float = SURVEY_S) -> OverlayView:
+        """Ask all members for their neighbours, unless the answers are younger than `valid_s`."""
+        context, named = self._context, await self._monitor.survey(valid_s, wait_s)
+        return overlay_of(context.node, context.config.config.name, await self.peers(), named)
+
+    def _peer_view(self, member: Member, seen: Observation, *, suspended: bool) -> PeerView:
+        context = self._context
+        connections, node = context.connections, member.node
+        meter = connections.meters.of(node)
+        control = connections.control(node)
+        open_links = [link.meter for link in connections.links_with(node)]
+        seen_us = max(meter.last_seen_us, seen.heard_us)
+        if suspended:
+            state = PeerState.SUSPENDED
+        elif seen.condition in ABSENT:
+            state = PeerState.UNREACHABLE
+        elif control is not None:
+            state = PeerState.LINKED
+        else:
+            state = PeerState.DIALLING if connections.dialling(node) else PeerState.IDLE
+        names = context.names()
+        wall_s, away_until_s = context.clock.wall_s(), member.away_until_s
+        hours = unpack_hours(member.hours) if member.hours else ALWAYS
+        error, remedy = meter.last_error, meter.mend
+        if meter.last_error_us < seen_us and not meter.blamed:
+            error = remedy = ""  # it has been heard since
+        if suspended:
+            error = context.roster.exclusion_reason(node)
+            remedy = "Revoke the one that was not invited, and send the other a new invite."
+        relays = tuple(names[relay] for relay in member.relays if relay in names)
+        verdict, finding = judge(
+            member, seen, context.clock.wall(), error=(error, remedy), relays=relays,
+            absent_hours=self._absent_hours(node), suspended=suspended,
+            is_shut_out=context.node in context.roster.state.revoked,
+        )  # fmt: skip
+        return PeerView(
+            node=node,
+            name=member.name,
+            verdict=verdict,
+            since_us=seen.since_us,
+            finding=finding,
+            role=member.role,
+            state=state,
+            address=_address(member, control),
+            addresses=member.addresses,
+            outbound=control is not None and control.outbound,
+            version=control.version if control is not None else member.version,
+            round_trip_us=seen.round_trip_us,
+            last_seen_us=seen_us,
+            bytes_in=meter.bytes_in + sum(link.bytes_in for link in open_links),
+            bytes_out=meter.bytes_out + sum(link.bytes_out for link in open_links),
+            messages_in=meter.messages_in + sum(link.messages_in for link in open_links),
+            messages_out=meter.messages_out + sum(link.messages_out for link in open_links),
+            messages_dropped=meter.dropped,
+            clock_offset_us=seen.offset_us,
+            last_error=error,
+            mend=remedy,
+            blamed=meter.blamed,
+            away_until_us=away_until_s * 1_000_000 if away_until_s > wall_s else 0,
+            expected=away_until_s <= wall_s and is_usual(hours, wall_s // HOUR_S),
+            relays=relays,
+        )
+
+    # ------------------------------------------------------------ this node
+
+    async def report(self, *, for_health: bool = False) -> StatusView:
+        """Everything that `meshpacs status` shows. Errors are part of the report.
+
+        `health` judges missing studies itself. It needs no counts of the archive, which take a
+        while with millions of instances.
+        """
+        context = self._context
+        peers = await self.peers()
+        archive, archive_problems = await self._archive(only_losses=for_health)
+        commitments, commitment_problems = await self._commitments()
+        own = context.roster.members().get(context.node)
+        problems = [*archive_problems, *commitment_problems]
+        problems += self._problems(peers)
+        if not for_health:  # scripts rely on exit code 1 for any absence that was not announced
+            closed = (peer.finding for peer in peers if peer.verdict is Verdict.CLOSED)
+            problems += (Problem(Health.DEGRADED, each.what, each.mend) for each in closed)
+        problems += await context.checks.run(Report.HEALTH if for_health else Report.STATUS)
+        problems.sort(key=lambda problem: -problem.level)
+        founder = context.stored_identity.founder
+        return StatusView(
+            level=max((problem.level for problem in problems), default=Health.FINE),
+            troubles=tuple(problems),
+            node=context.node,
+            name=context.config.config.name,
+            version=__version__,
+            home=context.home.folder,
+            mesh=context.roster.mesh,
+            mesh_name=context.roster.name,
+            role=own.role if own is not None else Role.OBSERVER,
+            founder=founder is not None and founder.public in context.roster.state.founders,
+            listening=context.listening,
+            advertised=self._membership.advertised,
+            reach=(
+                *(reach("mesh", address) for address in context.listening),
+                *(
+                    reach(purpose, address)
+                    for purpose in ("http", "web", "dicom", "dicom_tls")
+                    for address in self._server_addresses(purpose)
+                ),
+            ),
+            uptime_us=context.clock.now(),
+            boot=context.boot,
+            neighbours=sum(peer.state is PeerState.LINKED for peer in peers),
+            archive=archive,
+            roster=self._roster(),
+            config=context.config.view,
+            commitments=commitments,
+            copies_least=context.config.config.copies_least,
+            reached=self._relay_links.view(),
+            members=tuple(
+                VerdictView(p.node, p.name, p.verdict, p.since_us, p.finding) for p in peers
+            ),
+            risks=() if for_health else tuple(await context.checks.run(Report.RISKS)),
+        )
+
+    def _server_addresses(self, purpose: str) -> tuple[str, ...]:
+        """Addresses of an HTTP or DICOM server beside the node, from `running.json`."""
+        try:
+            addresses = (self._context.home.running() or {}).get(purpose, ())
+        except OSError:  # a failing disk, or too many open files: the rest of the status says so
+            return ()
+        addresses = (addresses,) if isinstance(addresses, str) else addresses
+        return tuple(str(address) for address in addresses if address)
+
+    def _roster(self) -> RosterView:
+        roster = self._context.roster
+        state = roster.state
+        return RosterView(
+            members=len(state.members),
+            head=roster.head(),
+            revoked=state.revoked,
+            suspended=tuple(state.suspended),
+            forks=tuple(
+                f"The founder {short(fork.founder)} has signed {len(fork.entries)} different "
+                f"entries with the number {fork.number}."
+                for fork in roster.forks()
+            ),
+        )
+
+    async def _archive(self, *, only_losses: bool) -> tuple[ArchiveView, list[Problem]]:
+        archive, torn = self._context.archive, self._context.stored_identity.torn
+        until_s = trio.current_time() + ARCHIVE_S
+        disk = await self._disk_monitor.check()
+        problems = [disk.problem] if disk.problem is not None else []
+        counts, check = Counts(0, 0, 0, 0, 0, 0, 0), RereadProgress(0)
+        try:
+            with trio.move_on_at(until_s) as scope:
+                counts = await self._context.executor.read(
+                    lambda: archive.counts(only_losses=only_losses)
+                )
+                check = await self._context.executor.read(archive.rereading.progress, 0)
+            if scope.cancelled_caught:
+                problems.append(
+                    Problem(
+                        Health.BROKEN,
+                        "The archive could not be counted within {seconds:.0f} s.",
+                        "Check whether its disk answers.",
+                    ).format(seconds=ARCHIVE_S)
+                )
+        except MeshError as error:
+            if disk.state is not DiskState.MISSING:  # that is the reason
+                problems.append(Problem(Health.BROKEN, error.what, error.mend))
+        if counts.losses:
+            problems.append(await self._losses(counts.losses))
+        return ArchiveView(
+            patients=counts.patients,
+            studies=counts.studies,
+            series=counts.series,
+            instances=counts.instances,
+            conflicts=counts.conflicts,
+            bytes=counts.bytes,
+            disk_free_bytes=disk.free_bytes,
+            repaired=archive.repaired.sentences + ((torn,) if torn else ()),
+            disk=disk.state,
+            disk_keep_free_bytes=archive.keep_free_bytes,
+            disk_sync_p95_us=disk.sync_p95_us,
+            checked=archive.is_checked,
+            text_index=None if only_losses else await self._text_index(),
+            verified_us=check.completed_us,
+            tally=check.tally,
+        ), problems
+
+    async def _text_index(self) -> TextIndexView | None:
+        index = self._context.archive.text
+        if not index.is_on:
+            return TextIndexView()
+        with trio.move_on_after(CHECK_S), suppress(MeshError):
+            return await self._context.executor.read(
+                lambda: TextIndexView(
+                    on=True, pending=index.pending(), unreadable=index.unreadable()
+                )
+            )
+        return None
+
+    async def _losses(self, count: int) -> Problem:
+        """Name the studies of which the disk has lost instances."""
+        losses = await self._context.executor.read(self._context.archive.losses)
+        studies = list(dict.fromkeys(loss.study_uid for loss in losses))
+        more = (
+            phrase(" and {n} more", n=len(studies) - SHOWN_LOSSES)
+            if len(studies) > SHOWN_LOSSES
+            else ""
+        )
+        return Problem(
+            Health.DEGRADED,
+            "The disk has lost instances ({count} in all) of these studies: {studies}{more}.",
+            "Check the disk. `meshpacs fetch STUDY_UID` gets them again from clinics that have "
+            "them, `meshpacs restore FOLDER --archive` from a backup. Or send them again. "
+            "If it is another clinic's study, `meshpacs delete STUDY_UID` gives up this copy.",
+        ).format(count=count, studies=", ".join(studies[:SHOWN_LOSSES]), more=more)
+
+    async def _commitments(self) -> tuple[CommitmentsView, list[Problem]]:
+        try:
+            view = await self._commitment_store.view()
+        except MeshError as error:
+            return CommitmentsView(), [Problem(Health.BROKEN, error.what, error.mend)]
+        problems = [Problem(Health.DEGRADED, view.repaired)] if view.repaired else []
+        # One problem for each AE and reason, however many of its requests wait.
+        reasons = Counter(
+            (request.calling, request.state, request.what, request.mend)
+            for request in view.transactions
+            if request.what
+        )
+        for (calling, state, what, remedy), count in reasons.items():
+            outcome = (
+                phrase("was given up after a day")
+                if state == GIVEN_UP
+                else phrase("waits to be delivered")
+            )
+            reports = (
+                phrase("A report") if count == 1 else phrase("Each of {count} reports", count=count)
+            )
+            problems.append(
+                Problem(
+                    Health.DEGRADED,
+                    "{reports} of storage commitment for {calling} {outcome}. {cause}",
+                    remedy,
+                ).format(reports=reports, calling=calling, outcome=outcome, cause=what)
+            )
+        return view, problems
+
+    def _problems(self, peers: tuple[PeerView, ...]) -> Iterator[Problem]:
+        context = self._context
+        why = context.roster.exclusion_reason(context.node)
+        if why:
+            yield Problem(
+                Health.BROKEN,
+                "This node is no member of the mesh any more. {why}",
+                "Ask the mesh's founder; a new invite makes a new node, with another --home.",
+            ).format(why=why)
+        if context.roster_store.problem is not None:
+            yield Problem(
+                Health.BROKEN, context.roster_store.problem.what, context.roster_store.problem.mend
+            )
+        config = context.config.view
+        if config.refused:
+            yield Problem(
+                Health.DEGRADED, "A change of the configuration was refused: {refused}", config.mend
+            ).format(refused=config.refused)
+        if config.reverted:
+            yield Problem(
+                Health.DEGRADED,
+                "The node could not start with the changed settings: {reverted}",
+                "It runs with the previous ones. Change them again, and restart it.",
+            ).format(reverted=config.reverted)
+        for fork in self._roster().forks:
+            yield Problem(
+                Health.DEGRADED, fork, "That founder's key is used in two places, or stolen."
+            )
+        duplicates = context.duplicate_names()
+        if duplicates:
+            listed = ", ".join(f"{name} ({short(node)})" for node, name in duplicates.items())
+            yield Problem(
+                Health.DEGRADED,
+                "Members have the same name: {listed}.",
+                "If one pretends to be another, revoke it; otherwise let one choose another name.",
+            ).format(listed=listed)
+        yield from self._duplicates()
+        yield from self._reach_problems(peers)
+        if context.node not in context.roster.state.revoked:
+            yield from (peer.finding for peer in peers if peer.finding.level is not Health.FINE)
+
+    def _duplicates(self) -> Iterator[Problem]:
+        """Name homes that run twice."""
+        context = self._context
+        names = context.names()
+        for node, duplicate in context.connections.duplicates.found.items():
+            where = ", ".join(duplicate.hosts)
+            if node == context.node:
+                yield Problem(
+                    Health.DEGRADED,
+                    "This home runs twice: a copy of it is in use{where}. Other clinics find the "
+                    "images of only one.",
+                    "Stop one of the two, import its folder `archive/blobs` at the other one, and "
+                    "restart that.",
+                ).format(where=where and phrase(" at {where}", where=where))
+            elif node in context.roster.members():
+                yield Problem(
+                    Health.DEGRADED,
+                    "The home of {name} runs twice, at {where}. The images of only one are found.",
+                    "Ask that clinic to stop one of the two, and to restart the other one.",
+                ).format(name=names[node], where=where)
+
+    def _reach_problems(self, peers: tuple[PeerView, ...]) -> Iterator[Problem]:
+        """Say that others cannot connect to this node, as soon as that is certain."""
+        reached = self._relay_links.view()
+        linked = [peer for peer in peers if peer.state is PeerState.LINKED]
+        if reached.dialled or reached.relays or not linked:
+            return
+        if only_loopback(self._membership.advertised):
+            elsewhere = any(not only_loopback(peer.addresses) for peer in linked)
+            known = elsewhere and self._context.clock.now() > RELAYS_FOUND_US
+            remedy = phrase("Set mesh.listen to 0.0.0.0:7117 in config.toml and start again.")
+        else:
+            known = reached.dialled is False
+            remedy = phrase("Open its mesh port in the firewall, and let the router forward it.")
+        if known:
+            yield Problem(
+                Health.DEGRADED,
+                "Other members cannot connect to this node, and none of them relays for it.",
+                "{remedy} Or let a relay join: `meshpacs invite --role relay`.",
+            ).format(remedy=remedy)
+
+
+def _address(member: Member, control: Link | None) -> str:
+    """Where a member listens. An inbound link has only its host: the port is a source port."""
+    if control is not None and control.outbound:
+        return control.address
+    host = control.address.rpartition(":")[0] if control else None
+    return min(member.addresses, key=lambda each: each.rpartition(":")[0] != host, default="")
+
+
+def _trace_view(trace: QueryTrace, heard_us: Micros) -> QueryTraceView:
+    passes = tuple(
+        QueryCopyView(
+            step.parent, step.hops, step.ttl, step.children, tuple(step.unreached), step.pruned
+        )
+        for step in trace.passes
+    )
+    return QueryTraceView(
+        trace.query_id, trace.origin, trace.ball, heard_us, passes, tuple(trace.duplicates)
+    )

@@ -1,0 +1,539 @@
+"""`Patients`: finds the studies of a person, and keeps the decisions of staff about matches."""
+
+import re
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from functools import partial
+from itertools import product
+from typing import Protocol
+
+import trio
+
+from meshpacs.common.errors import LocalFault, MeshError
+from meshpacs.common.fetch_results import NoHolderFound
+from meshpacs.common.ids import NodeId
+from meshpacs.common.limits import MAX_KNOWN_PATIENTS
+from meshpacs.common.logger import log
+from meshpacs.common.patient_id import PatientId
+from meshpacs.common.phrases import phrase
+from meshpacs.common.structs import Component, Mutable, field, replace
+from meshpacs.dataset.attributes import (
+    ISSUER_OF_PATIENT_ID,
+    PATIENT_ID,
+    PATIENT_NAME,
+    STUDY_INSTANCE_UID,
+    Level,
+    Record,
+    first_text,
+    tag_of,
+)
+from meshpacs.dataset.person_names import are_same_name, are_similar_names
+from meshpacs.node.patients.patient_links import PatientLinks
+from meshpacs.node.patients.person import (
+    BIRTH_DATE,
+    PERSON_TAGS,
+    Person,
+    are_identical,
+    are_same,
+    patient_id_in,
+    patient_in,
+    study_uid_of,
+)
+from meshpacs.node.patients.views import LinkView, MatchView, PatientLink, PatientView, StudyPatient
+from meshpacs.query.delivery import is_uid
+from meshpacs.query.merge import Match, QueryResult
+from meshpacs.query.order import ACCESSION, STUDY_DATE, STUDY_TIME
+from meshpacs.query.query import NamedPatient, Query, Status
+
+KNOWN_S = 60.0
+"""Seconds for which a study's patient is cached. A correction can change it."""
+
+
+DECISIONS = {
+    True: "confirmed the match with",
+    False: "rejected the match with",
+    None: "took back the decision about the match with",
+}
+"""The audit log's text for each decision."""
+
+
+class InUse(LocalFault):
+    """An identifier is another patient's. Users can overrule this: imported CDs can have any."""
+
+
+class Search(Protocol):
+    """Searches the archives of all members, or only this one."""
+
+    async def __call__(self, query: Query, *, local_only: bool = False) -> QueryResult: ...
+
+
+def parse_patient_id(text: str, default_issuer: str = "") -> PatientId:
+    """Read `4711^^^CLINIC-NORTH` (HL7 data type CX), or a Patient ID alone.
+
+    Of an issuer with a universal id (`NAME&1.2.3&ISO`) the name is used if there is one.
+
+    Raises:
+        LocalFault: there is no Patient ID.
+    """
+    patient_id, _, rest = text.partition("^^^")
+    names = rest.partition("^")[0].split("&")
+    issuer = next((name.strip() for name in names if name.strip()), "")
+    if not patient_id.strip() or not text.isprintable():
+        raise LocalFault("There is no Patient ID.", "Write it like 4711^^^CLINIC-NORTH.")
+    return PatientId(patient_id.strip(), issuer or default_issuer)
+
+
+async def _none(_: object) -> tuple[()]:
+    return ()
+
+
+class _PatientSearch(Mutable):
+    """A search for the patient of a study, for whose result several requests may wait."""
+
+    ended: trio.Event = field(default_factory=trio.Event)
+    fault: MeshError | None = None
+
+
+class Patients(Component):
+    """Finds each person's studies, and links Patient IDs.
+
+    `_issuer` returns the issuer of this clinic, or ""; `issuers` those of all members.
+
+    `_audit` writes a decision about a patient into the audit log.
+    """
+
+    decisions: PatientLinks
+    search: Search
+    _issuer: Callable[[], str]
+    issuers: Callable[[], Mapping[NodeId, str]] = dict
+    _audit: Callable[[PatientId, str], None] = lambda _patient, _what: None
+    name: Callable[[Collection[StudyPatient]], Awaitable[tuple[NamedPatient, ...]]] = _none
+    """Returns the names with which queries get these patients' studies from separate practices."""
+
+    def __post_init__(self) -> None:
+        self.not_asked_about: Callable[[str], Awaitable[Sequence[NodeId]]]
+        """Returns the other clinics, if no query of the node may describe a study's patient."""
+        self._changing = trio.Lock()
+        self._known: OrderedDict[str, tuple[float, Match]] = OrderedDict()
+        """Time and match of each study whose patient was asked for, the oldest first."""
+        self._searches: dict[str, _PatientSearch] = {}
+        """The running searches, by study."""
+
+    # ------------------------------------------------------------ studies of one person
+
+    def person(self, match: Match) -> Person:
+        """The patient of a study that was found with `PERSON_TAGS`."""
+        return self.decisions.person(match)
+
+    def scheduled_person(self, match: Match) -> Person:
+        """The patient of a worklist entry.
+
+        Many modalities drop the issuer of practice software, so that their studies get the
+        clinic's. An issuer that is no clinic's therefore also counts as unknown (see `person.py`).
+        """
+        person = self.person(match)
+        if person.patient.issuer in ("", self._issuer(), *self.issuers().values()):
+            return person
+        bare = self.person(replace(match, record=match.record | {ISSUER_OF_PATIENT_ID: ()}))
+        linked = (*person.linked, bare.patient, *bare.linked)
+        return Person(match, linked, (*person.rejected, *bare.rejected))
+
+    async def people_in(self, study_uid: str) -> list[Person]:
+        """The patients of a study: normally one."""
+        query = _query((STUDY_INSTANCE_UID, (study_uid,)))
+        found = await self.search(query, local_only=True)
+        return [*map(self.person, found.matches or (await self.search(query)).matches)]
+
+    async def all_study_uids(self, person: Person) -> list[str] | None:
+        """The studies of a patient without linked ones; None unless all members have answered."""
+        own = person.patient
+        if not own.number:
+            return [own.study_uid]
+        found = await self.search(_query((PATIENT_ID, (own.number,))))
+        if found.truncated or _silent(found):
+            return None
+        patients = ((study_uid_of(each), patient_in(each.record)) for each in found.matches)
+        return [uid for uid, each in patients if are_identical(own, each) or are_same(own, each)]
+
+    async def check_unused(self, patient: StudyPatient, accession: str) -> None:
+        """Check that this clinic has given neither Patient ID nor accession number to another.
+
+        Raises:
+            InUse: this archive has one of them only for other people.
+        """
+        own = replace(patient, issuer=self.own_issuer)
+        for tag, value, what in (
+            (PATIENT_ID, own.number, "Another patient in the archive has this Patient ID."),
+            (ACCESSION, accession, "Another patient's study has this accession number."),
+        ):
+            if value and not {"*", "?"} & set(value):
+                found = await self.search(_query((tag, (value,))), local_only=True)
+                known = [patient_in(each.record) for each in found.matches]
+                known = [each for each in known if each.issuer == own.issuer]
+                if known and not any(are_same(own, each) for each in known):
+                    raise InUse(what, "Check it, and the name and birth date.")
+
+    async def person_of(self, study_uid: str) -> Person:
+        """The patient of a study.
+
+        Raises:
+            LocalFault: the study has images of two patients.
+            NoHolderFound: no member that answers has the study.
+        """
+        if not is_uid(study_uid):
+            raise LocalFault("This is no Study Instance UID.", "Copy one from a search.")
+        while (match := self._known_match(study_uid)) is None:
+            search = self._searches.get(study_uid)
+            if search is None:
+                await self._search_patient(study_uid)
+                continue
+            await search.ended.wait()  # a viewer asks for many images at once
+            if search.fault is not None:
+                raise search.fault
+        return self.person(match)
+
+    def forget(self, study_uid: str) -> None:
+        """Forget the patient of a study that was corrected."""
+        self._known.pop(study_uid, None)
+
+    def _known_match(self, study_uid: str) -> Match | None:
+        now = trio.current_time()
+        while self._known and now - next(iter(self._known.values()))[0] > KNOWN_S:
+            self._known.popitem(last=False)
+        _, match = self._known.get(study_uid, (0.0, None))
+        return match
+
+    async def _search_patient(self, study_uid: str) -> None:
+        self._searches[study_uid] = search = _PatientSearch()
+        try:
+            match = await self._find_study(study_uid)
+            self._known[study_uid] = (trio.current_time(), match)
+            if len(self._known) > MAX_KNOWN_PATIENTS:
+                self._known.popitem(last=False)
+        except MeshError as fault:
+            search.fault = fault
+            raise
+        finally:
+            del self._searches[study_uid]
+            search.ended.set()
+
+    async def _find_study(self, study_uid: str) -> Match:
+        query = _query((STUDY_INSTANCE_UID, (study_uid,)))
+        found = await self.search(query, local_only=True)
+        if not found.matches or not all(
+            patient_id_in(each.record).issuer for each in found.matches
+        ):
+            # The clinic that issued the Patient ID may know more than a copy of the study.
+            found = await self.search(query)
+        if len(found.matches) > 1:
+            raise LocalFault(
+                "The study has images of two patients.",
+                "Correct the patient at the clinic that owns the study.",
+            )
+        if not found.matches:
+            silent = _silent(found)
+            if found.withholding:
+                raise NoHolderFound(
+                    "No clinic shows this study.",
+                    "Search for the patient by family name, given name and birth date first.",
+                    silent=silent,
+                )
+            what = "No clinic that answers has this study."
+            raise NoHolderFound(what, _remedy(silent), silent=silent)
+        return found.matches[0]
+
+    async def studies(self, person: Person) -> QueryResult:
+        """All studies of a person, with the report of which members answered."""
+        query = person.narrowed(Query(Level.STUDY))
+        assert query is not None
+        found = await self.search(replace(query, named=await self.name(person.described)))
+        return replace(found, matches=tuple(filter(person.has, found.matches)))
+
+    async def studies_with_accession(
+        self, accession: str, patient_id: PatientId | None = None
+    ) -> tuple[Match, ...]:
+        """The studies with an accession number, and with a Patient ID if one is given.
+
+        Two clinics may give one accession number to two studies, so this archive's come first.
+
+        Raises:
+            LocalFault: there are none, or they are of several people.
+        """
+        query = _query((ACCESSION, (accession,)))
+        result = await self.search(query, local_only=True)
+        if not any(_is_of(match, patient_id) for match in result.matches):
+            result = await self.search(query)
+        found = [match for match in result.matches if _is_of(match, patient_id)]
+        if not found:
+            _check_not_withheld(result)
+            raise LocalFault("No study has this accession number.", _remedy(_silent(result)))
+        if not all(map(self.person(found[0]).has, found)):
+            raise LocalFault(
+                "Studies of several people have this accession number.", "Name the Patient ID, too."
+            )
+        return tuple(found)
+
+    # ------------------------------------------------------------ Patient IDs
+
+    @property
+    def own_issuer(self) -> str:
+        """This clinic's Issuer of Patient ID; empty if none is configured."""
+        return self._issuer()
+
+    def clinic_with(self, issuer: str) -> NodeId | None:
+        """The member with this Issuer of Patient ID; None if there is none, or several."""
+        members = [node for node, each in self.issuers().items() if each == issuer]
+        return members[0] if len(members) == 1 else None
+
+    async def patients_with(self, patient_id: PatientId) -> tuple[PatientView, ...]:
+        """The patients with this ID: normally one.
+
+        Raises:
+            LocalFault: no study has it, or it has no issuer.
+        """
+        patient_id = self._with_issuer(patient_id)
+        found = await self.search(_query((PATIENT_ID, (patient_id.number,))))
+        views = tuple(view for view in _patients(found.matches) if view.patient_id == patient_id)
+        if not views:
+            if patient_id.issuer != self._issuer():
+                _check_not_withheld(found)
+            silent = _silent(found)
+            raise LocalFault(
+                "No study has the Patient ID {id}.",
+                phrase(
+                    "`meshpacs find PatientID=ID IssuerOfPatientID --json` shows the issuer. A "
+                    "clinic without `dicom.issuer` has none.{which}",
+                    which=phrase(" {silent} clinics have not answered.", silent=silent)
+                    if silent
+                    else "",
+                ),
+            ).format(id=patient_id)
+        return views
+
+    async def person_with(self, patient_id: PatientId) -> Person:
+        """The person with a Patient ID. An ID without issuer is this clinic's.
+
+        Raises:
+            LocalFault: nobody has it, or several people have it.
+        """
+        matches = await self._studies_with(patient_id)
+        for person in map(self.person, {patient_in(m.record): m for m in matches}.values()):
+            if all(map(person.has, matches)):
+                return person
+        raise LocalFault("Several people have this Patient ID.", "Search by name.")
+
+    async def _studies_with(self, patient_id: PatientId) -> list[Match]:
+        patient_id = replace(patient_id, issuer=patient_id.issuer or self._issuer())
+        query = _query((PATIENT_ID, (patient_id.number,)))
+        found = await self.search(query, local_only=not patient_id.issuer)
+        matches = [match for match in found.matches if patient_id_in(match.record) == patient_id]
+        if not matches:
+            if patient_id.issuer != self._issuer():
+                _check_not_withheld(found)
+            silent = _silent(found)
+            raise LocalFault(
+                "No study has this Patient ID.",
+                phrase("{silent} clinics have not answered. Try again later.", silent=silent)
+                if silent
+                else "Check whether the Patient ID belongs to another clinic.",
+            )
+        return matches
+
+    async def study_uids(self, patient_id: PatientId) -> tuple[str, ...]:
+        """The studies with a Patient ID, and those with linked ones.
+
+        Raises:
+            LocalFault: nobody has it, or it has no issuer and several people have it.
+        """
+        if not (patient_id.issuer or self._issuer()):
+            found = await self.studies(await self.person_with(patient_id))
+            return tuple(map(study_uid_of, found.matches))
+        wanted = self.decisions.linked_ids(self._with_issuer(patient_id))
+        found = await self.search(_query((PATIENT_ID, tuple(each.number for each in wanted))))
+        return tuple(study_uid_of(m) for m in found.matches if patient_id_in(m.record) in wanted)
+
+    async def similar(self, patient_name: str, birth_date: str) -> tuple[PatientView, ...]:
+        """Patient IDs with such a name and birth date, this clinic's first, for a user to judge."""
+        if not patient_name.strip("^= ") or not re.fullmatch(r"[0-9]{8}", birth_date):
+            return ()
+        named = await self.name([StudyPatient("", self._issuer(), patient_name, birth_date)])
+        found = await self.search(replace(_query((BIRTH_DATE, (birth_date,))), named=named))
+        views = _patients(
+            match
+            for match in found.matches
+            if are_similar_names(patient_name, first_text(match.record, PATIENT_NAME))
+        )
+        own = self._issuer()
+        return tuple(sorted(views, key=lambda view: view.issuer != own))
+
+    # ------------------------------------------------------------ decisions of staff
+
+    async def link(
+        self, first: PatientId, second: PatientId, by: str, *, confirmed: bool
+    ) -> LinkView:
+        """Link two Patient IDs of one person; unless confirmed, only return their patients.
+
+        An ID without issuer is this clinic's.
+
+        Raises:
+            LocalFault: no study has one of the IDs, one has no issuer, or it is not clear who of
+                several people with one ID is meant.
+        """
+        if self._with_issuer(first) == self._with_issuer(second):
+            raise LocalFault("These are the same Patient IDs.", "Name two different ones.")
+        pairs = list(product(await self.patients_with(first), await self.patients_with(second)))
+        if len(pairs) > 1:
+            pairs = [
+                (one, other)
+                for one, other in pairs
+                if are_similar_names(one.patient_name, other.patient_name)
+                and one.birth_date == other.birth_date
+            ]
+        if len(pairs) != 1:
+            raise LocalFault(
+                "Several people have one of these Patient IDs.",
+                "Name a study of each: `meshpacs patient confirm STUDY_UID OTHER_UID`.",
+            )
+        if confirmed:
+            await self.keep_decision(
+                _described(pairs[0][0]), _described(pairs[0][1]), by, same=True
+            )
+        return LinkView(pairs[0], linked=confirmed)
+
+    async def match(self, study_uid: str, other_uid: str) -> MatchView:
+        """Whether two studies are of one person.
+
+        Raises:
+            LocalFault, NoHolderFound: as for `person_of`.
+        """
+        one, other = await self.person_of(study_uid), await self.person_of(other_uid)
+        return MatchView((one.patient, other.patient), one.relation(other.study))
+
+    async def decide(
+        self, study_uid: str, other_uid: str, by: str, *, same: bool | None
+    ) -> MatchView:
+        """Confirm or reject that two studies are of one person; None takes that back.
+
+        It applies to all studies of both patients, at this clinic only.
+
+        Raises:
+            LocalFault: this clinic has no issuer, or both studies have the same patient data.
+            NoHolderFound: as for `person_of`.
+        """
+        self._with_issuer(PatientId("", ""))
+        for uid in (study_uid, other_uid):
+            self.forget(uid)  # another clinic may have corrected it
+        one, other = (await self.match(study_uid, other_uid)).patients
+        if are_identical(one, other) and same is False:
+            raise LocalFault(
+                "Both studies have the same Patient ID, name and birth date.",
+                "If one is another person's, correct its patient.",
+            )
+        await self.keep_decision(one, other, by, same=same)
+        return await self.match(study_uid, other_uid)
+
+    async def keep_decision(
+        self, one: StudyPatient, other: StudyPatient, by: str, *, same: bool | None
+    ) -> None:
+        async with self._changing:
+            await trio.to_thread.run_sync(partial(self.decisions.decide, one, other, by, same=same))
+        self._note(one.patient_id, other.patient_id, DECISIONS[same])
+        log.info("patient_numbers_linked" if same else "patient_numbers_unlinked", by=by)
+
+    async def unlink(self, patient_id: PatientId, by: str) -> int:
+        """Remove all links of a Patient ID, and return how many there were.
+
+        Raises:
+            LocalFault: there are none.
+        """
+        patient_id = self._with_issuer(patient_id)
+        links = {each for each in self.decisions.all() if patient_id in (each.first, each.second)}
+        if not links:
+            what = "{id} is linked with no other Patient ID."
+            raise LocalFault(what, "`meshpacs patient links` shows all.").format(id=patient_id)
+        return await self.take_back(links.__contains__, by)
+
+    async def take_back(self, is_wanted: Callable[[PatientLink], bool], by: str) -> int:
+        """Remove some links and rejections, and return how many."""
+        async with self._changing:
+            removed = await trio.to_thread.run_sync(self.decisions.remove, is_wanted)
+        for each in removed:
+            self._note(each.first, each.second, DECISIONS[None])
+            log.info("patient_numbers_unlinked", by=by)
+        return len(removed)
+
+    async def remove_names(self, decisions: Collection[PatientLink]) -> None:
+        """Remove the names and birth dates from decisions about an erased patient."""
+        async with self._changing:
+            await trio.to_thread.run_sync(self.decisions.remove_names, decisions)
+        for each in decisions:
+            self._note(each.first, each.second, "an erasure ended the decision about")
+
+    def _note(self, one: PatientId, other: PatientId, what: str) -> None:
+        for patient, compared in dict.fromkeys(((one, other), (other, one))):
+            self._audit(patient, f"{what} {compared}".strip())
+
+    def _with_issuer(self, patient_id: PatientId) -> PatientId:
+        issuer = patient_id.issuer or self._issuer()
+        if not issuer:
+            raise LocalFault(
+                "This clinic's Patient IDs have no issuer, so they cannot be told from "
+                "those of other clinics.",
+                "An administrator sets an Issuer of Patient ID: `meshpacs status` says how.",
+            )
+        return replace(patient_id, issuer=issuer)
+
+
+def _query(*keys: tuple[int, tuple[str, ...]]) -> Query:
+    tags = PERSON_TAGS | {STUDY_INSTANCE_UID, STUDY_DATE, STUDY_TIME, tag_of("PatientSex")}
+    return Query(Level.STUDY, tuple(sorted(keys)), returns=tuple(sorted(tags)))
+
+
+def _is_of(match: Match, patient_id: PatientId | None) -> bool:
+    return patient_id is None or may_be(patient_id_in(match.record), patient_id)
+
+
+def may_be(found: PatientId, wanted: PatientId) -> bool:
+    """Whether a Patient ID is the wanted one, as far as both issuers are known."""
+    return found.number == wanted.number and (
+        not (found.issuer and wanted.issuer) or found.issuer == wanted.issuer
+    )
+
+
+def _patients(found: Iterable[Match]) -> tuple[PatientView, ...]:
+    """One view for each person with a Patient ID and an issuer, as in the first study."""
+    studies: dict[StudyPatient, int] = {}
+    for patient in (patient_in(match.record) for match in found):
+        if patient.number and patient.issuer:
+            first = next((each for each in studies if are_same(each, patient)), patient)
+            studies[first] = studies.get(first, 0) + 1
+    return tuple(
+        PatientView(each.number, each.issuer, each.patient_name, each.birth_date, count)
+        for each, count in studies.items()
+    )
+
+
+def _described(view: PatientView) -> StudyPatient:
+    return StudyPatient(view.number, view.issuer, view.patient_name, view.birth_date)
+
+
+def has_same_name(one: Record, other: Record) -> bool:
+    """Whether two records have a name in common, whatever its case, accents and script."""
+    return are_same_name(first_text(one, PATIENT_NAME), first_text(other, PATIENT_NAME))
+
+
+def _check_not_withheld(result: QueryResult) -> None:
+    if result.withholding:
+        raise LocalFault(
+            "No study was found, but this clinic may not browse all.",
+            "Search for the patient by family name, given name and birth date first.",
+        )
+
+
+def _remedy(silent: int) -> str:
+    return "Try again when all clinics are online." if silent else "Search for it in the list."
+
+
+def _silent(result: QueryResult) -> int:
+    members = () if result.report is None else result.report.asked
+    return sum(member.status not in (Status.ANSWERED, Status.TRUNCATED) for member in members)

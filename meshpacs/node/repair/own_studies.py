@@ -1,0 +1,109 @@
+"""`OwnStudies`: finds this clinic's studies that are complete only at other members.
+
+That happens after a restore: the others have manifests that this node signed after the backup.
+After a handover they have those of its predecessors.
+"""
+
+from collections.abc import Container
+from contextlib import aclosing
+from functools import partial
+from math import inf
+
+import trio
+
+from meshpacs.common.ids import NodeId
+from meshpacs.common.instances import StudyState
+from meshpacs.common.structs import Component, Frozen
+from meshpacs.mesh.fetching.fetch_services import FetchServices
+from meshpacs.mesh.fetching.manifest import StudyManifests
+from meshpacs.mesh.transport.link import Link
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.core.member_requests import NoAnswer, ask_members
+from meshpacs.node.erasure.restricted_copies import RestrictedCopies
+from meshpacs.node.ownership.ownership import Ownership
+from meshpacs.node.repair.manifest_recovery import received_manifests
+from meshpacs.node.search.all_studies import Ask, Rows, Statuses, ask_for_all_studies
+from meshpacs.query.query import Status
+
+CHECKED_S = 0.1
+"""Poll interval in seconds for the end of the archive's check after the start."""
+
+
+class OwnStudiesView(Frozen):
+    """This clinic's studies of which only other members still have some images."""
+
+    studies: tuple[str, ...]
+    complete: bool
+    """Whether all members have answered."""
+    unheard: tuple[str, ...] = ()
+    """The names of the members that have not answered."""
+
+
+class OwnStudies(Component):
+    _context: NodeContext
+    _services: FetchServices
+    _ask: Ask
+    _ownership: Ownership
+    _hidden: RestrictedCopies
+
+    async def lacking(self) -> OwnStudiesView:
+        """This clinic's studies of which only other members still have some images."""
+        archive, read = self._context.archive, self._context.executor.read
+        while not archive.is_checked:  # until then the index may list images of a lost disk
+            await read(archive.check_folder)
+            await trio.sleep(CHECKED_S)
+        lost = await read(partial(archive.lost_studies, 0))
+        held: dict[NodeId, dict[str, None]] = {}
+        """Studies of which each member has other images than this node."""
+        unheard: set[NodeId] = set()
+
+        def collect(rows: Rows, statuses: Statuses) -> bool:
+            unheard.update(node for node in statuses if statuses[node] is not Status.ANSWERED)
+            here = _states(rows, self._context.node)
+            for holder in rows:
+                if holder != self._context.node:
+                    for uid, state in _states(rows, holder).items():
+                        if uid not in here or here[uid].root != state.root:
+                            held.setdefault(holder, {})[uid] = None
+            return True
+
+        complete = await ask_for_all_studies(self._ask, collect)
+        found: set[str] = set()
+
+        async def ask(link: Link) -> None:
+            shown = received_manifests(link, [*held.get(link.peer, ())])
+            for source in (shown, self._hidden.own_manifests(link)):
+                async with aclosing(source) as manifests:
+                    async for study, received in manifests:
+                        is_newer = partial(self._is_newer, link.peer, study, received, lost)
+                        if study not in found and await trio.to_thread.run_sync(is_newer):
+                            found.add(study)
+
+        connections, members = self._context.connections, self._context.other_archives()
+        asked = await ask_members(connections, members, ask, inf, "own_studies_not_compared")
+        unheard.update(n for n, why in asked.items() if why and why is not NoAnswer.UNSUPPORTED)
+        names = tuple(sorted(map(self._context.name_of, unheard)))
+        return OwnStudiesView(tuple(sorted(found)), complete and not unheard, names)
+
+    def _is_newer(
+        self, holder: NodeId, study: str, received: StudyManifests, lost: Container[str]
+    ) -> bool:
+        """Whether a manifest of this node or a predecessor lists images that are not here.
+
+        If this node knows such a manifest of its own, a user has deleted them here, unless the disk
+        has `lost` images of the study.
+        """
+        store, archive = self._services.manifest_store, self._context.archive
+        node = self._context.node
+        stored = None if study in lost else archive.manifests(study).get(node)
+        here = {entry.sop_uid for entry in archive.study_entries(study)}
+        return any(
+            self._ownership.is_ours(manifest.origin)
+            and (manifest.origin != node or stored is None or manifest.version > stored[0])
+            and any(entry.sop_uid not in here for entry in manifest.entries)
+            for manifest in store.check(study, received, holder).manifests
+        )
+
+
+def _states(rows: Rows, node: NodeId) -> dict[str, StudyState]:
+    return {state.study_uid: state for row in rows.get(node, ()) for state in row.studies}

@@ -1,0 +1,225 @@
+"""Reports on replication: `CopiesView` of all studies, `Leases` of one."""
+
+import sqlite3
+from collections import Counter
+from collections.abc import Mapping
+from itertools import compress
+
+from meshpacs.common.ids import SECOND, Micros, NodeId
+from meshpacs.common.structs import Component, Frozen, field
+from meshpacs.mesh.protocol.messages import Space
+from meshpacs.mesh.replication.lease_schema import EXCLUDED, RESTRICTED, owned_by
+from meshpacs.mesh.replication.lease_table import LEASE_S
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.replication.copy_store import CopyStore
+from meshpacs.node.replication.hourly_contacts import HourlyContacts
+from meshpacs.node.replication.views import CopiesView, CopyMemberView
+from meshpacs.node.study_state.views import CopyState, CopyView, Leases
+
+LATE_S = 3 * 86_400
+"""Seconds after which a study should have its copies. Clinics can be closed on a weekend."""
+
+
+NO_SPACE = Space(0, 0)
+
+# A `+` keeps SQLite from using an index. Sorting 50,000 copies by holder takes twice as long.
+_HOLDS = (
+    "SELECT holder, count(*) FROM copies INDEXED BY copies_holder WHERE holder != ?1"
+    " AND +study IN (SELECT study FROM studies WHERE decider = ?1) GROUP BY 1"
+)
+_COPIES = (
+    "SELECT holder, count(*) FROM copies JOIN studies USING (study)"
+    " WHERE +decider = ?1 AND +holder != ?1"
+)
+
+
+class _ByMember(Frozen):
+    """Numbers of studies, as in `CopyMemberView`."""
+
+    holds: Counter[NodeId] = field(default_factory=Counter)
+    unproved: Counter[NodeId] = field(default_factory=Counter)
+    excluded: Counter[NodeId] = field(default_factory=Counter)
+    held_for_it: Counter[NodeId] = field(default_factory=Counter)
+
+
+class CopyReport(Component):
+    _context: NodeContext
+    _store: CopyStore
+    _contacts: HourlyContacts
+
+    async def overview(self, speed: float, space: Space) -> CopiesView:
+        """All copies. `speed`: bytes per second that were copied lately; 0 if unknown."""
+        node, config = self._context.node, self._context.config.config
+        late_s, owned = self._context.clock.wall_s() - LATE_S, owned_by(node)
+        by = _ByMember()
+
+        def read(con: sqlite3.Connection) -> tuple[list[int], list[str]]:
+            totals = con.execute(
+                "SELECT count(*), total(good = 1), total(lacking > 0), total(lacking * bytes),"  # noqa: S608
+                f" total(good < ? AND changed_s < ?), total(NOT {owned}), total(wanted > ?1)"
+                " FROM studies WHERE decider = ? AND wanted >= 0",
+                (config.copies_least, late_s, node),
+            ).fetchone()
+            totals += con.execute(  # another clinic's study is listed only if it has a copy here
+                f"SELECT count(*), (SELECT bytes FROM kept_for_others) FROM studies"  # noqa: S608
+                f" WHERE NOT {owned}"
+            ).fetchone()
+            totals += self._absent(con)
+            for counter, query in (
+                (by.holds, _HOLDS),
+                (by.unproved, f"{_COPIES} AND failed GROUP BY +holder"),
+                (by.excluded, f"{_COPIES} AND {EXCLUDED} GROUP BY +holder"),
+                (
+                    by.held_for_it,
+                    "SELECT decider, count(*) FROM studies WHERE decider != ? GROUP BY 1",
+                ),
+            ):
+                counter.update(dict(con.execute(query, (node,))))
+            return [*map(int, totals)], [*self._store.table.lost()]
+
+        totals, lost = await self._store.do(read)
+        studies, only_here, owed, owed_bytes, late, foreign, popular = totals[:7]
+        held, held_bytes, missing, deleted = totals[7:]
+        allowed = self._context.own_allowed_holders()
+        return CopiesView(
+            on=True,
+            least=config.copies_least,
+            most=config.copies_most,
+            studies=studies,
+            only_here=only_here,
+            owed=owed,
+            owed_bytes=owed_bytes,
+            ready_s=_seconds(owed_bytes, speed),
+            held=held,
+            held_bytes=held_bytes,
+            offered_bytes=space.offered_bytes,
+            away_until_us=self._away_until_us(node),
+            members=tuple(
+                self._member(member, by, allowed=not allowed or member in allowed)
+                for member in self._context.other_archives()
+            ),
+            late=late,
+            foreign=foreign,
+            popular=popular,
+            lost=len(lost),
+            lost_studies=tuple(lost),
+            missing=missing,
+            deleted=deleted,
+            failing=space.failing,
+        )
+
+    async def missing(self) -> tuple[list[str], int]:
+        """Only `lost_studies` and `missing` of the overview, which is faster."""
+        return await self._store.do(lambda con: ([*self._store.table.lost()], self._absent(con)[0]))
+
+    def _absent(self, con: sqlite3.Connection) -> tuple[int, int]:
+        """Own studies that only others keep and that need copies: lost here, and deleted here."""
+        node = self._context.node
+        missing, deleted = con.execute(
+            "SELECT total(NOT deleted), total(deleted) FROM (SELECT"  # noqa: S608
+            " declined OR study_uid IN deleted AS deleted FROM studies INDEXED BY studies_owed"
+            f" WHERE lacking > 0 AND good > 0 AND {owned_by(node)} AND NOT EXISTS"
+            " (SELECT 1 FROM copies WHERE copies.study = studies.study AND holder = ?))",
+            (node,),
+        ).fetchone()
+        return int(missing), int(deleted)
+
+    def _away_until_us(self, node: NodeId) -> Micros:
+        member = self._context.roster.members().get(node)
+        until_us = 0 if member is None else member.away_until_s * SECOND
+        return until_us if until_us > self._context.clock.wall() else 0
+
+    def _member(self, node: NodeId, by: _ByMember, *, allowed: bool) -> CopyMemberView:
+        contacts = self._contacts
+        member, known = self._context.roster.members()[node], contacts.attendance.get(node)
+        space = contacts.spaces.get(node, NO_SPACE)
+        return CopyMemberView(
+            node=node,
+            name=self._context.names()[node],
+            takes_part=bool(member.hours),
+            gone=node in contacts.gone,
+            absent_hours=known.absent_hours if known else 0,
+            away_until_us=self._away_until_us(node),
+            offered_bytes=space.offered_bytes,
+            used_bytes=space.used_bytes,
+            holds=by.holds[node],
+            held_for_it=by.held_for_it[node],
+            unproved=by.unproved[node],
+            online=node in contacts.spaces,
+            heard_us=contacts.heard_s(node) * SECOND,
+            excluded=by.excluded[node],
+            allowed=allowed,
+            unreachable=self._context.connections.unreachable_since(node) is not None,
+            failing=space.failing,
+            outdated=node in self._context.outdated_members(),
+        )
+
+    async def leases(self, study_uid: str) -> Leases | None:
+        """A study's leases, and the plan for its copies; None if it is not listed."""
+        node, names = self._context.node, self._context.names()
+        least, name_of = self._context.config.config.copies_least, self._context.name_of
+
+        def read(con: sqlite3.Connection) -> Leases | None:
+            found = con.execute(
+                "SELECT study, origin, decider, root, instances, bytes, wanted, lacking"
+                " FROM studies WHERE study_uid = ?",
+                (study_uid,),
+            ).fetchone()
+            if found is None:
+                return None
+            number, origin, coordinator, root, instances, size, wanted, lacking = found
+            owner, copies = self._store.table.owner_of(origin), {}
+            for holder, held, until_s, *flags in con.execute(
+                f"SELECT holder, held, until_s, holder IN gone, failed, {EXCLUDED},"  # noqa: S608
+                " copies.root != ?, holder = ?, leaving FROM copies JOIN studies USING (study)"
+                " WHERE study = ?",
+                (root, owner, number),
+            ):
+                state = next(compress(_STATES, flags), CopyState.KEPT)
+                until_us = 0 if holder in {owner, origin} else until_s * SECOND
+                # The end of a lease that is not renewed does not say when it was given.
+                confirmed_us = 0 if flags[-1] else max(0, until_us - LEASE_S * SECOND)
+                copies[holder] = CopyView(
+                    holder, name_of(holder), state, until_us, held, confirmed_us
+                )
+            coming = con.execute(
+                "SELECT holder FROM offers WHERE study_uid = ? AND NOT refused", (study_uid,)
+            ).fetchall()
+            for (holder,) in coming if lacking else ():
+                copies[holder] = CopyView(holder, name_of(holder), CopyState.COPYING)
+            plan = _plan(coordinator, node, names, lacking, [holder for (holder,) in coming])
+            wanted = 1 if wanted == RESTRICTED else max(wanted, least)
+            return Leases(origin, coordinator, instances, size, wanted, (*copies.values(),), plan)
+
+        return await self._store.do(read)
+
+
+_STATES = (
+    CopyState.GONE, CopyState.UNPROVED, CopyState.EXCLUDED, CopyState.OUTDATED, CopyState.ORIGIN,
+    CopyState.ENDING,
+)  # fmt: skip
+"""The states of a copy that is not simply kept, in the order in which they apply."""
+
+
+def _seconds(size: int, speed: float) -> int | None:
+    """Seconds to copy `size` bytes; None if the speed is unknown."""
+    if not size:
+        return 0
+    return round(size / speed) if speed else None
+
+
+def _plan(
+    coordinator: NodeId,
+    node: NodeId,
+    names: Mapping[NodeId, str],
+    lacking: int,
+    coming: list[NodeId],
+) -> str:
+    if coordinator != node:
+        return f"{names.get(coordinator, 'Another clinic')} coordinates its replication."
+    if not lacking:
+        return ""
+    more = "1 more copy is needed" if lacking == 1 else f"{lacking} more copies are needed"
+    if coming:
+        return f"{more}: being made at {', '.join(names.get(one, '?') for one in coming)}."
+    return f"{more}: no allowed clinic that is online can take one."

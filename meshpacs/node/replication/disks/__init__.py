@@ -1,0 +1,1 @@
+"""Portable disks: copies that travel between clinics without the network."""

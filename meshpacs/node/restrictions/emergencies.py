@@ -1,0 +1,260 @@
+"""`Emergencies`: emergency (break-glass) access to restricted studies (PROTOCOL 11.8).
+
+The restricting clinic logs who has asked and why, and alerts its administrator. The other clinic
+does not pass the studies on, and removes them after a day.
+"""
+
+import time
+from collections.abc import Collection, Iterator, Sequence
+from functools import partial
+
+from meshpacs.common.acting_user import ActingUser, acting_user
+from meshpacs.common.errors import LocalFault, PeerFault
+from meshpacs.common.ids import SECOND, Micros, NodeId, short
+from meshpacs.common.logger import log
+from meshpacs.common.phrases import phrase
+from meshpacs.common.problems import Health, Problem
+from meshpacs.common.structs import Component, Frozen, replace
+from meshpacs.common.workers import Worker
+from meshpacs.dataset import attributes
+from meshpacs.dataset.attributes import first_text
+from meshpacs.mesh.protocol.messages import DeclareEmergency, EmergencyAccess
+from meshpacs.mesh.signed_notes.study_notes import Act
+from meshpacs.mesh.transport.link import Link
+from meshpacs.node.audit.audit_log import AuditLog
+from meshpacs.node.audit.messages import Event
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.core.member_requests import NoAnswer, ask_members, request
+from meshpacs.node.erasure.erasures import Erasures
+from meshpacs.node.readers.access import ReadAccess
+from meshpacs.node.restrictions.emergency_file import BorrowedStudy, OpenedPatient, OpenEmergencies
+from meshpacs.node.restrictions.emergency_queries import (
+    candidates_of,
+    identifies,
+    is_meant,
+    request_for,
+    requested_study,
+)
+from meshpacs.node.restrictions.recipients import Recipients
+from meshpacs.node.restrictions.restrictions import Restrictions
+from meshpacs.node.signed_notes.store import NoteStore
+from meshpacs.query.delivery import is_uid
+from meshpacs.query.naming import named_in
+from meshpacs.query.query import Query
+
+OPEN_S = 24 * 3600
+"""Seconds for which emergency access lasts. Then a user must state a reason again."""
+
+MOST_PATIENTS = 3
+"""Patients that one request can open, as names are not unique. If more match, none is opened."""
+
+MOST_STUDIES = 5_000
+"""Maximum studies that one member can open at once."""
+
+ANSWER_S = 8.0
+"""Seconds that members have to answer."""
+
+REASON_CHARACTERS = 300
+
+LOOK_S = 10.0
+"""Seconds between two checks for expired access."""
+
+
+class EmergencyView(Frozen):
+    """The result of a request for emergency access."""
+
+    studies: int
+    """Restricted studies at other clinics."""
+    until_us: Micros
+    """The end of the access; 0 if no study was opened."""
+    unclear: bool
+    """Whether a clinic has opened nothing, because several patients fit, or none is named."""
+    silent: tuple[str, ...]
+    """Clinics that have not answered."""
+
+
+class Emergencies(Component):
+    _context: NodeContext
+    _restrictions: Restrictions
+    _recipients: Recipients
+    _store: NoteStore
+    _erasures: Erasures
+    _audit: AuditLog
+    _access: ReadAccess
+
+    def __post_init__(self) -> None:
+        self._context.requests.serve(DeclareEmergency, self.answer)
+        self.worker = Worker("emergency_access", self._remove_borrowed, LOOK_S)
+
+    # ------------------------------------------------------------ this clinic has an emergency
+
+    async def declare(self, queries: Sequence[Query], reason: str) -> EmergencyView:
+        """Ask all members to open the restricted studies of a patient.
+
+        Afterwards they can be found and fetched like all studies. Each study matches one of the
+        queries; those that do not name a patient have no effect.
+
+        Raises:
+            LocalFault: there is no reason, or no query names a patient.
+        """
+        reason = " ".join(reason.split())
+        if not any(map(str.isalpha, reason)) or len(reason) > REASON_CHARACTERS:
+            raise LocalFault(
+                "Emergency access needs a reason.",
+                "Write a few words, up to {characters} characters.",
+            ).format(characters=REASON_CHARACTERS)
+        requests, user = [*filter(None, map(request_for, queries))], acting_user().name
+        if not requests:
+            raise LocalFault(
+                "Emergency access is for one patient, and the search names none.",
+                "Give the whole family name and given name, or an exact Patient ID, accession "
+                "number or Study Instance UID.",
+            )
+        for each in requests:
+            await self._grant(self._context.node, each, user, reason)
+        messages = [DeclareEmergency(each, reason, user) for each in requests]
+        nodes, ask = self._context.other_archives(), partial(_ask, messages)
+        found = await ask_members(
+            self._context.connections, nodes, ask, ANSWER_S, "emergency_unheard"
+        )
+        answers = [each for answer in found.values() if isinstance(answer, list) for each in answer]
+        studies = {uid: None for answer in answers for uid in answer.studies}
+        until_s = self._store.now_s + OPEN_S
+        if studies:
+            await self._restrictions.change(lambda now: _borrow(now, studies, until_s))
+            await self._erasures.erased_copies.apply()  # a copy that was hidden here is shown again
+        self._audit.note(Event.CHANGED, detail=f"emergency: {reason}")
+        # Versions that do not know the request restrict nobody.
+        silent = (node for node in nodes if found[node] in (NoAnswer.SILENT, NoAnswer.FAULTY))
+        return EmergencyView(
+            studies=len(studies),
+            until_us=until_s * SECOND if studies else 0,
+            unclear=any(answer.unclear for answer in answers),
+            silent=tuple(sorted(map(self._context.name_of, silent))),
+        )
+
+    async def _grant(self, node: NodeId, request: Query, user: str, reason: str) -> None:
+        """Let a clinic that may not browse read the patient or the study of its request."""
+        uid = requested_study(request)
+        await self._access.open_in_emergency(node, named_in(request), uid, user, reason)
+
+    async def _remove_borrowed(self) -> None:
+        borrowed, now_s = self._restrictions.borrowed(), self._store.now_s
+        ended = [each for each in borrowed if self._is_lifted(each.study_uid)]
+        over = [each.study_uid for each in borrowed if each.until_s <= now_s and each not in ended]
+        if over:
+            await (
+                self._erasures.erased_copies.apply()
+            )  # the notes about these studies apply here again
+            archive = self._context.archive
+            gone = await self._context.executor.read(archive.absent_studies, over)
+            removed = {*gone, *(uid for uid in over if not self._erasures.is_restricted(uid))}
+            ended += [each for each in borrowed if each.study_uid in removed]
+        if ended:
+            await self._restrictions.change(
+                lambda now: replace(
+                    now, borrowed=tuple(each for each in now.borrowed if each not in ended)
+                )
+            )
+
+    def _is_lifted(self, study_uid: str) -> bool:
+        """Whether the study was restricted, and is not any more."""
+        notes = self._store.table.notes
+        restricting = notes.about(self._store.digest(study_uid), Act.RESTRICT)
+        return bool(restricting) and all(notes.ended_s(each) is not None for each in restricting)
+
+    # ------------------------------------------------------------ another clinic has one
+
+    async def answer(self, node: NodeId, message: DeclareEmergency) -> EmergencyAccess:
+        """Open the studies of a restricted patient to a member.
+
+        Raises:
+            PeerFault: it has stated no reason.
+        """
+        reason = " ".join(message.reason.split())
+        if not reason or len(reason) > REASON_CHARACTERS:
+            raise PeerFault("An emergency has no reason.")
+        query, limits = message.query, self._access.lists.limits(node)
+        is_limited = limits is not None and self._context.node not in limits.open_origins
+        if not identifies(query, is_limited=is_limited):
+            return EmergencyAccess((), unclear=True)
+        await self._grant(node, query, message.user.strip()[:64], reason)
+        executor = self._context.executor
+        restricted = await executor.read(self._recipients.for_emergencies)
+        if not restricted:
+            return EmergencyAccess(())
+        rows, _ = await executor.search(candidates_of(query), self._access.filter(node))
+        rows = tuple(row for row in rows if is_meant(query, row.record))
+        found = {first_text(row.record, attributes.STUDY_INSTANCE_UID) for row in rows}
+        patients = list(dict.fromkeys(restricted[uid] for uid in restricted if uid in found))
+        if len(patients) > MOST_PATIENTS:
+            return EmergencyAccess((), unclear=True)
+        if not patients:
+            return EmergencyAccess(())
+        clinic = self._context.names().get(node, short(node))
+        user, until_s = message.user.strip()[:64] or clinic, self._store.now_s + OPEN_S
+        opened = tuple(OpenedPatient(patient, node, user, until_s) for patient in patients)
+        await self._restrictions.change(lambda now: _open(now, opened, self._store.now_s))
+        studies = tuple(uid for uid in restricted if restricted[uid] in patients)
+        unreadable = await self._access.unreadable(node, studies, also_absent=True)
+        studies = tuple(uid for uid in studies if uid not in unreadable)
+        for study_uid in studies:
+            self._audit.note(
+                Event.CHANGED,
+                study_uid,
+                clinic=clinic,
+                user=ActingUser(user),
+                patient=restricted[study_uid],
+                detail=f"emergency: {reason}",
+            )
+        await self._audit.write()  # before anything is sent
+        log.warning("emergency_access", peer=short(node), patients=len(patients))
+        return EmergencyAccess(studies)
+
+    async def problems(self) -> Sequence[Problem]:
+        """The problems and notices about restricted patients and emergency access."""
+        return (*self._opened(), *await self._restrictions.problems())
+
+    def _opened(self) -> Iterator[Problem]:
+        names, now_s = self._context.names(), self._store.now_s
+        until: dict[tuple[str, str], int] = {}
+        for each in self._restrictions.opened():
+            if now_s < each.until_s:
+                who = each.user, names.get(NodeId(each.node), short(NodeId(each.node)))
+                until[who] = max(until.get(who, 0), each.until_s)
+        for (user, clinic), until_s in until.items():
+            person = (
+                clinic if user == clinic else phrase("{user} at {clinic}", user=user, clinic=clinic)
+            )
+            at = time.strftime("%A, %H:%M", time.localtime(until_s))
+            yield Problem(
+                Health.DEGRADED,
+                "{person} has emergency access, and can open a restricted patient's studies until "
+                "{at}.",
+                "Check the reason with `meshpacs audit who`; ask that clinic if it is unclear.",
+            ).format(person=person, at=at)
+
+
+async def _ask(messages: Sequence[DeclareEmergency], link: Link) -> list[EmergencyAccess]:
+    answers = [await request(link, message, EmergencyAccess) for message in messages]
+    for answer in answers:
+        if len(answer.studies) > MOST_STUDIES or not all(map(is_uid, answer.studies)):
+            raise PeerFault("Its answer to an emergency has invalid or too many studies.")
+    return answers
+
+
+def _borrow(now: OpenEmergencies, studies: Collection[str], until_s: int) -> OpenEmergencies:
+    others = tuple(each for each in now.borrowed if each.study_uid not in studies)
+    added = tuple(BorrowedStudy(uid, until_s) for uid in studies)
+    return replace(now, borrowed=(*others, *added))
+
+
+def _open(now: OpenEmergencies, opened: tuple[OpenedPatient, ...], now_s: int) -> OpenEmergencies:
+    """Add the newly opened entries, and drop expired ones."""
+    added = {(each.node, each.patient) for each in opened}
+    others = tuple(
+        each
+        for each in now.opened
+        if now_s < each.until_s and (each.node, each.patient) not in added
+    )
+    return replace(now, opened=(*others, *opened))
