@@ -3,12 +3,14 @@
 A patient is named by an exact birth date, a family name and a given name, as in the demographic
 query of IHE XCPD. Patient IDs, accession numbers and UIDs name nobody, because they can be
 enumerated.
+Nor do placeholders such as `Unknown^Unknown` or 1900-01-01, which strangers share.
 """
 
 import re
 import unicodedata
 from collections.abc import Callable, Collection
 
+from meshpacs.dataset.ages import UNKNOWN_DATE
 from meshpacs.dataset.attributes import PATIENT_NAME, STUDY_INSTANCE_UID, Level, tag_of
 from meshpacs.dataset.dates import DAY_US, parse_da
 from meshpacs.dataset.person_names import TRANSLITERATED, fold_groups
@@ -35,31 +37,77 @@ def _components(name: str) -> list[list[list[str]]]:
     return [[_WORD.findall(part) for part in group.split("^")[:3]] for group in composed]
 
 
-def whole_names(name: str) -> list[frozenset[str]]:
-    """The words of each group of a name that has at least two words.
+def _words(name: str) -> list[list[str]]:
+    """The words of each group of a PN value."""
+    return [[word for part in group for word in part] for group in _components(name)]
 
-    A name with a wildcard gives no groups.
-    """
+
+def _folded(text: str) -> frozenset[str]:
+    return frozenset(_words(text)[0])
+
+
+_UNIDENTIFIED = _folded(
+    "unknown unk unidentified anonymous anonymized anonymised anonym anonymisiert unbekannt"
+    " unbekannte unbekannter inconnu inconnue onbekend desconocido noname nn emergency notfall"
+    " trauma schockraum"
+)
+"""Words that staff and modalities write in the place of a name."""
+
+_STOCK_NAMES = frozenset(map(_folded, ("john doe", "jane doe", "n n", "no name", "name vorname")))
+"""Whole names that stand for an unidentified patient."""
+
+_DESCRIPTIONS = _folded(
+    "baby boy girl newborn infant twin neugeborenes säugling junge mädchen zwilling"
+    " patient patientin male female männlich weiblich"
+)
+"""Words that describe a patient. Beside a family name they stand for a missing given name."""
+
+_PARTICLES = _folded("thi van von der den de la del di da al el bin binti")
+"""Parts of names that a large share of a population has."""
+
+_COMMON = _UNIDENTIFIED | _DESCRIPTIONS | _PARTICLES
+"""The words that do not tell two patients apart."""
+
+
+def _is_placeholder(words: Collection[str]) -> bool:
+    """Whether the words of one group stand for an unidentified patient."""
+    if not _UNIDENTIFIED.isdisjoint(words):
+        return sum(len(word) > 1 and word.isalpha() for word in {*words} - _COMMON) < 2
+    plain = frozenset(word for word in words if not word.isdecimal())
+    return bool(plain) and (plain in _STOCK_NAMES or plain <= _DESCRIPTIONS)
+
+
+def is_placeholder(name: str) -> bool:
+    """Whether a name stands for an unidentified patient, so that strangers share it."""
+    groups = [words for words in _words(name) if words]
+    return bool(groups) and all(map(_is_placeholder, groups))
+
+
+def whole_names(name: str) -> list[frozenset[str]]:
+    """The words of each group that has at least two of them; none if there is a wildcard."""
     if "*" in name or "?" in name:
         return []
-    groups = ([word for part in group for word in part] for group in _components(name))
-    return [frozenset(words) for words in groups if 1 < len(words) <= MOST_WORDS]
+    return [frozenset(words) for words in _words(name) if 1 < len(words) <= MOST_WORDS]
 
 
 def is_covered(
     name: str, named: Collection[frozenset[str]], key: Callable[[str], str] = str
 ) -> bool:
-    """Whether a stored name is similar to one of the names in `named`.
+    """Whether a stored name is similar to one of the `whole_names`, whose words have passed `key`.
 
-    `named` has results of `whole_names`, with `key` applied to each word. Order and punctuation do
-    not count, and one of the two names may lack a further name. But they must share a family name
-    and a given name.
+    Order and punctuation do not count, and one of the two may lack a further name. But then they
+    must share a family name and a given name that tell patients apart, as `Baby` and `Thi` do not.
+    A placeholder is never covered.
     """
     for group in _components(name):
-        parts = [{*map(key, part)} for part in group if part]
-        stored = set[str]().union(*parts)
-        for words in named if sum(map(len, group)) > 1 else ():
-            is_similar = len(words & stored) > 1 and (words < stored or stored < words)
+        plain = [word for part in group for word in part]
+        if len(plain) < 2 or _is_placeholder(plain):
+            continue
+        stored = {*map(key, plain)}
+        parts = [{key(word) for word in part if word not in _COMMON} for part in group if part]
+        for words in named:
+            is_similar = len(words & set[str]().union(*parts)) > 1
+            is_similar &= words < stored or stored < words
             if words == stored or (is_similar and all(words & part for part in parts[:2])):
                 return True
     return False
@@ -72,17 +120,15 @@ def birth_day(birth_date: str) -> int | None:
 
 
 def is_whole(patient: NamedPatient) -> bool:
-    """Whether a name and a birth date are enough to name a patient."""
-    return birth_day(patient.birth_date) is not None and bool(whole_names(patient.name))
+    """Whether a name and a birth date are enough to name a patient. Placeholders are not."""
+    is_born = (birth_day(patient.birth_date) or 0) > UNKNOWN_DATE.toordinal()
+    return is_born and bool(whole_names(patient.name)) and not is_placeholder(patient.name)
 
 
 def is_abbreviated(name: str) -> bool:
-    """Whether a name counts as whole only because of an initial.
-
-    Such a name does not cover the name when it is written out.
-    """
-    words = ([word for part in group for word in part] for group in _components(name))
-    return all(sum(len(word) > 1 or not word.islower() for word in each) < 2 for each in words)
+    """Whether a name is whole only by an initial or a common word, so it covers no longer name."""
+    groups = ([word for word in words if word not in _COMMON] for words in _words(name))
+    return all(sum(len(word) > 1 or not word.islower() for word in each) < 2 for each in groups)
 
 
 def exact_values(query: Query, tag: int) -> tuple[str, ...]:

@@ -29,6 +29,18 @@ from meshpacs.query.typed_search import read_search
         ("Müller^Eva", "Müller^Anna", False),
         ("Müller Müller", "Müller^Anna", False),
         ("Unknown Unknown", "Unknown", False),
+        ("Unknown Unknown", "Unknown^Unknown", False),
+        ("Zwirn Baby", "Zwirn^Baby", True),
+        ("Zwirn Baby", "Zwirn^Baby A", False),
+        ("Zwirn Baby A", "Zwirn^Baby A", True),
+        ("Zwirn Baby A", "Zwirn^Baby B", False),
+        ("Zwirn Baby A", "Zwirn^Baby", False),
+        ("Nguyen Thi", "Nguyen^Thi Lan", False),
+        ("Nguyen Thi", "Nguyen^Thi^Lan", False),
+        ("Nguyen Thi", "Nguyen Thi Lan", False),
+        ("Nguyễn Lan", "Nguyen^Thi Lan", True),
+        ("Karl von", "von der Heide^Karl", False),
+        ("Morrison Van", "Morrison^Van", True),
         ("Müller Anna a b c d e f g h i", "Müller^Anna", False),
     ],
 )
@@ -46,6 +58,17 @@ def test_a_name_covers_its_spellings_and_no_other_person(named, stored, covered)
         ("Meier^Anna", "", 0),
         ("Meier^Ann?", "19700214", 0),
         ("Meier", "19700214", 0),
+        ("Meier^Anna", "19000101", 0),
+        ("Meier^Anna", "19000102", 1),
+        ("Unknown^Unknown", "19700214", 0),
+        ("UNBEKANNT^männlich", "19700214", 0),
+        ("Trauma^Alpha 17", "19700214", 0),
+        ("Doe^Jane", "19700214", 0),
+        ("N.^N.", "19700214", 0),
+        ("Baby^Boy", "19700214", 0),
+        ("Doe^Anna", "19700214", 1),
+        ("Mulumba^Patient", "19700214", 1),
+        ("Notfall Anna Meier", "19700214", 1),
     ],
 )
 def test_keys_name_a_patient_only_if_they_are_exact(name, born, count):
@@ -99,3 +122,8 @@ def test_a_typed_search_finds_the_patient_whom_it_names(text, stored, is_found):
 def test_an_initial_is_no_given_name_but_a_character_can_be():
     names = "Meier^A.", "Иванов^И", "Meier^Anna^K", "Li^Li", "王^伟"
     assert [*filter(is_abbreviated, names)] == ["Meier^A.", "Иванов^И"]
+
+
+def test_a_search_with_a_common_word_for_the_given_name_is_not_complete():
+    names = "Zwirn^Baby", "Nguyen^Thi", "Nguyen^Thi Lan", "de la Cruz^Ana"
+    assert [*filter(is_abbreviated, names)] == ["Zwirn^Baby", "Nguyen^Thi"]

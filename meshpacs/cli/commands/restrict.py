@@ -40,6 +40,7 @@ def _emergency_lines(opened: Json) -> Iterator[str]:
         yield "No restricted study of this patient was opened."
     if opened["unclear"]:
         yield "Several patients may match. Give the whole name. Add the birth date."
+        yield "For an unidentified patient, ask the other clinic for the Study Instance UID."
     if opened["silent"]:
         yield f"No answer from {', '.join(opened['silent'])}."
 

@@ -31,6 +31,7 @@ from meshpacs.node.restrictions.emergency_file import BorrowedStudy, OpenedPatie
 from meshpacs.node.restrictions.emergency_queries import (
     candidates_of,
     identifies,
+    is_about_unidentified,
     is_meant,
     request_for,
     requested_study,
@@ -104,6 +105,12 @@ class Emergencies(Component):
                 "Write a few words, up to {characters} characters.",
             ).format(characters=REASON_CHARACTERS)
         requests, user = [*filter(None, map(request_for, queries))], acting_user().name
+        if not requests and any(map(is_about_unidentified, queries)):
+            raise LocalFault(
+                "Nothing was opened, because many unidentified patients share this name.",
+                "Give the exact Patient ID. If the study is at a separate practice, ask there for "
+                "its UID, and run `meshpacs fetch STUDY_UID --emergency REASON`.",
+            )
         if not requests:
             raise LocalFault(
                 "Emergency access is for one patient, and the search names none.",

@@ -13,7 +13,14 @@ from meshpacs.dataset.attributes import (
     first_text,
 )
 from meshpacs.dataset.person_names import TRANSLITERATED, are_same_name, spellings
-from meshpacs.query.naming import BIRTH_DATE, exact_values, is_covered, named_in, whole_names
+from meshpacs.query.naming import (
+    BIRTH_DATE,
+    exact_values,
+    is_covered,
+    is_placeholder,
+    named_in,
+    whole_names,
+)
 from meshpacs.query.order import ACCESSION
 from meshpacs.query.query import Query
 from meshpacs.query.typed_search import name_key, typed_words
@@ -47,7 +54,14 @@ def identifies(request: Query, *, is_limited: bool) -> bool:
         return False
     if is_limited:
         return bool(named_in(request) or requested_study(request))
-    return any(exact_values(request, tag) for tag in IDENTIFYING)
+    tags = {*IDENTIFYING} - ({PATIENT_NAME} if is_about_unidentified(request) else set())
+    return any(exact_values(request, tag) for tag in tags)
+
+
+def is_about_unidentified(query: Query) -> bool:
+    """Whether the name in a search is a placeholder for an unidentified patient."""
+    typed = [each.name for each in query.named or ()]
+    return any(map(is_placeholder, (*typed, *exact_values(query, PATIENT_NAME))))
 
 
 def requested_study(request: Query) -> str:

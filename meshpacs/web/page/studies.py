@@ -104,7 +104,8 @@ class Studies(Views):
         if opened.unclear and not opened.studies:
             raise LocalFault(
                 "A clinic has opened nothing, because the search does not name one patient.",
-                "Search for the patient by family name, given name and birth date first.",
+                "Search by family name, given name and birth date. For an unidentified patient, "
+                "ask that clinic to send the study.",
             )
         return _show(request, search)
 

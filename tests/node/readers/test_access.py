@@ -25,6 +25,7 @@ from meshpacs.node.search.finder import ask_everyone
 from meshpacs.query.delivery import DeliveryOrder, DeliveryResult, SubOperationCounts
 from meshpacs.query.parser import parse_query
 from meshpacs.query.query import Status
+from meshpacs.query.typed_search import read_search
 from tests.node.outgoing.test_gate import Clinics
 from tests.node.readers.practices import (
     ANNA,
@@ -302,6 +303,21 @@ async def test_emergency_access_needs_a_named_patient_or_the_uid(three):
     await declare(f"StudyInstanceUID={OTHER}")
     assert (await three.sued.fetch(OTHER)).instances == 1
     assert "Sued has opened a study here by emergency access" in await problems(three.west)
+
+
+async def test_an_unidentified_patient_opens_no_other_one_except_by_the_uid(three):
+    sued, unknown = three.sued, ("PatientName=Unknown^Unknown", "PatientBirthDate=19000101")
+    stranger, declare = "1.2.826.0.1.79", three.sued.service.emergencies.declare
+    await receive(three.west, image(stranger, unknown, "W1"))
+    await receive(sued, image(OWN, unknown, "S1"))
+    assert (await find_timeline(sued.service.patients, OWN)).withholding
+    assert await listed(sued, *unknown) == {OWN}
+    typed = read_search("Unknown Unknown 1900-01-01", (), date(2026, 1, 1)).queries
+    for queries in (typed, [parse_query(unknown, Level.STUDY)]):
+        with pytest.raises(LocalFault, match="unidentified patients share this name"):
+            await declare(queries, "CPR")
+    await declare([parse_query([f"StudyInstanceUID={stranger}"], Level.STUDY)], "CPR")
+    assert await listed(sued) == {OWN, stranger}
 
 
 async def test_a_blocked_clinic_is_not_reported_as_having_opened_a_study(three):
