@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Iterator
 from itertools import groupby
+from operator import itemgetter
 
 from pydicom.uid import UID, UID_dictionary
 
@@ -39,7 +40,7 @@ MPPS_STATUSES = {
     "disk has failed.",
     s.DUPLICATE_INSTANCE: "N-CREATE: the SOP Instance UID is in use.",
     s.NO_SUCH_INSTANCE: "N-SET: there is no such step, or it has expired.",
-    s.INVALID_INSTANCE: "N-CREATE: the SOP Instance UID is no UID.",
+    s.INVALID_INSTANCE: "N-CREATE: the SOP Instance UID is not a valid UID.",
     s.NO_SUCH_CLASS: "The SOP class is not that of the presentation context.",
     s.MISSING_ATTRIBUTE: "N-CREATE: the status, the Scheduled Step Attributes Sequence or "
     "its Study Instance UID is missing.",
@@ -114,11 +115,21 @@ def tables() -> dict[str, list[Row]]:
         ],
         "cipher suites": [("cipher suite of TLS 1.2",), *((each,) for each in CIPHERS)],
         "storage classes": [("SOP class", "UID"), *_storage_classes()],
-        **{
-            f"{level} keys": [("attribute", "tag", "matching"), *map(_query_key, keys)]
-            for level, keys in groupby(ATTRIBUTES, lambda key: key.level)
-        },
         "web": [("transaction", "request", "returns", "statuses"), *_web_operations()],
+    }
+
+
+def lists() -> dict[str, list[str]]:
+    """The lines of each level's list of query keys: one for each kind of matching."""
+    matching_of = itemgetter(2)
+    return {
+        f"{level} keys": [
+            f"- **{matching}**: {', '.join(f'{keyword} {tag}' for keyword, tag, _ in alike)}"
+            for matching, alike in groupby(
+                sorted(map(_query_key, keys), key=matching_of), matching_of
+            )
+        ]
+        for level, keys in groupby(ATTRIBUTES, lambda key: key.level)
     }
 
 
@@ -168,7 +179,7 @@ def _query_key(key: Attribute) -> Row:
     if key.tag in NEVER_MATCHED:
         matching = "only returned"
     elif key.items:
-        matching = "sequence: " + ", ".join(element(tag).keyword for tag in key.items)
+        matching = f"sequence ({', '.join(element(tag).keyword for tag in key.items)})"
     elif key.vr in PARSERS:
         matching = "range"
     elif key.vr in NUMBER_VRS:

@@ -49,7 +49,7 @@ def _short_key(field: types.Field) -> str:
     if default == " = null":
         kind = kind.removesuffix(" or null")
     optional = default.removeprefix(" = ") in ('""', "0", "false", "null", "[]", "{}")
-    typed = "" if kind == "text" else f": {kind}"
+    typed = {"text": "", "[text, …]": "[]"}.get(kind, f": {kind}")
     return f"`{field.name}`?{typed}" if optional else f"`{field.name}`{typed}{default}"
 
 

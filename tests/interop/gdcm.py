@@ -31,7 +31,7 @@ ABORTED = -signal.SIGABRT.value
 
 NO_ROWS = "gdcmscu 3.0.21 of Debian 12 aborts before it prints rows, with any server"
 
-NO_SCP = "gdcmscu is no SCP"
+NO_SCP = "gdcmscu is not an SCP"
 
 
 class Gdcm(Peer):

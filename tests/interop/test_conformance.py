@@ -35,6 +35,16 @@ def rows(table):
     return [[cell.strip().replace("`", "") for cell in line.split("|")[1:-1]] for line in lines[2:]]
 
 
+def query_keys(level):
+    """The keyword, tag and matching of each key that the statement lists for a level."""
+    lines = re.search(rf"<!-- generated: {level} keys -->\n((- .*\n)+)", STATEMENT)[1]
+    return [
+        (keyword, tag, matching)
+        for matching, keys in re.findall(r"- \*\*(.*)\*\*: (.*)", lines)
+        for keyword, tag in re.findall(r"(\w+) (\(.*?\))", keys)
+    ]
+
+
 @pytest.fixture(scope="module")
 def node(tmp_path_factory):
     with single_node(tmp_path_factory.mktemp("conformance")) as node:
@@ -171,7 +181,7 @@ COUNTED = {"ModalitiesInStudy": "ABC", "SOPClassesInStudy": CTImageStorage}
 def values_of(keyword, matching=""):
     vr = dictionary_VR(keyword)
     if vr == "SQ":
-        first = re.search(r": (\w+)", matching)[1]
+        first = re.search(r"\((\w+)", matching)[1]
         return tuple([data_set(**{first: value})] for value in values_of(first))
     if keyword in ("SOPClassUID", *COUNTED):
         return COUNTED.get(keyword, CTImageStorage), "1.2" if vr == "UI" else "ABD"
@@ -182,7 +192,7 @@ def values_of(keyword, matching=""):
 
 def test_each_query_key_is_matched_and_returned_by_c_find_and_qido(node, web):
     levels = "PATIENT", "STUDY", "SERIES", "IMAGE"
-    keys = [(level, *row) for level in levels for row in rows(f"{level} keys")]
+    keys = [(level, *row) for level in levels for row in query_keys(level)]
     values = {keyword: values_of(keyword, matching) for _, keyword, _, matching in keys}
     stored = {
         k: right for k, (right, _) in values.items() if "Related" not in k and k not in COUNTED

@@ -10,6 +10,7 @@ their fields, so they always agree with the code. To write the page:
 import ast
 import importlib
 import inspect
+import re
 import sys
 import textwrap
 from collections.abc import Iterable, Iterator, Mapping
@@ -321,7 +322,8 @@ INTRODUCTION = """\
 All tables and keys of a [scenario](simulator.md#scenarios) and of a
 [plan](simulator.md#planning-for-clinics). `meshpacs-sim keys` prints the keys of scenarios, and
 `meshpacs-sim keys churn` those of one table. Each key is shown with its default, and takes
-fractions only if that has a decimal point. Defaults without a source are assumptions.
+fractions only if that has a decimal point. A `percent` is from 0 to 100. Defaults
+without a source are assumptions.
 
 This page is generated: `python -m meshpacs_sim.lab.description docs/simulator-keys.md`
 """
@@ -397,7 +399,10 @@ def _entry(key: Key) -> str:
     if not key.default:
         return f"- `{key.name}` ({key.kind}; required): {key.means}"
     shown_by_default = key.kind in ("integer", "text", "true or false", "table")
-    kind = "" if shown_by_default else f" ({key.kind})"
+    choices = re.fullmatch(r'(`"\w+"`(, |$))+', key.kind) and re.findall(r"\w+", key.kind)
+    shown_by_meaning = choices and all(f"`{each}`" in key.means for each in choices)
+    shown_by_name = key.name.endswith("percent") and key.kind.endswith(", 0 to 100")
+    kind = "" if shown_by_default or shown_by_meaning or shown_by_name else f" ({key.kind})"
     for word in ("integer", "number") if "." in key.default else ("integer",):
         kind = kind.replace(f"({word}, ", "(")
     return f"- `{key.name} = {key.default}`{kind}: {key.means}"
