@@ -22,9 +22,11 @@ def report() -> None:
 
 def _heading(each: Json) -> str:
     words = labels("reports")
-    is_addendum = each["predecessor"] and each["source"] == "signed"
+    kinds = ["addendum"] if each["is_addendum"] else []
+    if not kinds or each["status"] == "preliminary":
+        kinds.append(each["status"])
     by = filter(None, (each["signer"], each["clinic"], clock(each["signed_us"])))
-    line = f"{words['addendum' if is_addendum else each['status']]}: {', '.join(by)}."
+    line = f"{' · '.join(words[kind] for kind in kinds)}: {', '.join(by)}."
     if each["waits_for"]:
         line += " " + words[each["refusal"] or "waits"].format(clinic=each["waits_for"])
     return line

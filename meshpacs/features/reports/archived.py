@@ -56,9 +56,8 @@ class ArchivedReports(Component):
                 return False
             if len(earlier := await self.of_study(study_uid)) >= MAX_REPORTS_PER_STUDY:
                 raise LocalFault("The study has {n} reports.").format(n=len(earlier))
-            received = [each.uid for each in earlier if each.source is ReportSource.RECEIVED]
-            if received and report.source is ReportSource.RECEIVED:
-                report = replace(report, predecessor=received[-1])
+            if report.source is ReportSource.RECEIVED:
+                report = replace(report, predecessor=_predecessor(earlier, is_pdf=bool(pdf)))
             study = await self._attachments.check(study_uid)
             pieces = report_file(report, pdf, study, entries, len(earlier) + 1)
             await self._attachments.store(pieces, f"report of {report.clinic}")
@@ -70,3 +69,14 @@ class ArchivedReports(Component):
             if each.uid == uid:
                 return each
         raise Unavailable("The report is not in this archive any more.")
+
+
+def _predecessor(earlier: list[ReportView], *, is_pdf: bool) -> str:
+    """The UID of the received report that the next one replaces or adds to; empty if none.
+
+    Addenda are skipped, so that a correction replaces the findings. One message can have both a
+    text and a PDF document, so a report in the same format comes first.
+    """
+    received = [e for e in earlier if e.source is ReportSource.RECEIVED and not e.is_addendum]
+    found = [each for each in received if each.is_pdf == is_pdf] or received
+    return found[-1].uid if found else ""

@@ -27,6 +27,7 @@ BASIC_TEXT_SR = "1.2.840.10008.5.1.4.1.1.88.11"
 TITLE = REPORT_TITLES[0], "LN", "Diagnostic Imaging Report"
 FINDINGS = "121070", "DCM", "Findings"
 ADDENDUM = "121078", "DCM", "Addendum"
+ADDENDED = "121361", "DCM", "Addended report"
 FINDING = "121071", "DCM", "Finding"
 KEY_IMAGES = "121180", "DCM", "Key Images"
 ILLUSTRATION = "121080", "DCM", "Best illustration of finding"
@@ -80,7 +81,6 @@ def report_file(
     """
     at = datetime.fromtimestamp(report.signed_us / SECOND, UTC).astimezone()
     moment, is_final = f"{at:%Y%m%d%H%M%S.%f%z}", report.status is not ReportStatus.PRELIMINARY
-    is_addendum = bool(report.predecessor) and report.source is ReportSource.SIGNED
     name, content = _person(report.signer), []
     if name:
         content.append(_item("PNAME", OBSERVER, "HAS OBS CONTEXT", PersonName=name))
@@ -94,23 +94,25 @@ def report_file(
         VerificationFlag="VERIFIED" if is_final and (name or pdf) else "UNVERIFIED",
     )
     if before := entries.get(report.predecessor):
-        own |= attributes(PredecessorDocumentsSequence=_references(report.study_uid, [before]))
+        purpose = attributes(PurposeOfReferenceCodeSequence=_code(ADDENDED))
+        earlier = _references(report.study_uid, [before], purpose if report.is_addendum else {})
+        own |= attributes(PredecessorDocumentsSequence=earlier)
     if pdf:
         own |= attributes(AcquisitionDateTime=moment)
     else:
         text = _item("TEXT", FINDING, TextValue=report.text.replace("\n", "\r\n"))
-        content.append(_section(ADDENDUM if is_addendum else FINDINGS, [text]))
+        content.append(_section(ADDENDUM if report.is_addendum else FINDINGS, [text]))
         own |= _document_state(report, moment, is_final=is_final)
     if images := [(entries[uid], frame) for uid, frame in report.key_images if uid in entries]:
         marked = [_item("IMAGE", ILLUSTRATION, ReferencedSOPSequence=_sop(*e)) for e in images]
         content.append(_section(KEY_IMAGES, marked))
-        evidence = _references(report.study_uid, {entry for entry, _ in images})
+        evidence = _references(report.study_uid, {entry for entry, _ in images}, {})
         own |= attributes(CurrentRequestedProcedureEvidenceSequence=evidence)
     if content:
         own |= attributes(
             ValueType="CONTAINER", ContinuityOfContent="SEPARATE", ContentSequence=content
         )
-    title = "Addendum" if is_addendum else DESCRIPTIONS[report.status]
+    title = ADDENDUM[2] if report.is_addendum else DESCRIPTIONS[report.status]
     attachment = instances.Attachment(title, study, at, own)
     if pdf:
         return instances.pdf_file(attachment, pdf)
@@ -161,11 +163,11 @@ def _sop(entry: InstanceEntry, frame: int = 0) -> Json:
     return sop | attributes(ReferencedFrameNumber=frame) if frame else sop
 
 
-def _references(study_uid: str, entries: Iterable[InstanceEntry]) -> Json:
-    """A Hierarchical SOP Instance Reference (PS3.3 table C.17-3)."""
+def _references(study_uid: str, entries: Iterable[InstanceEntry], more: Json) -> Json:
+    """A Hierarchical SOP Instance Reference (PS3.3 table C.17-3), with `more` in each item."""
     sops: dict[str, list[Json]] = {}
     for entry in sorted(entries):
-        sops.setdefault(entry.series_uid, []).append(_sop(entry))
+        sops.setdefault(entry.series_uid, []).append({**_sop(entry), **more})
     series = [attributes(SeriesInstanceUID=uid, ReferencedSOPSequence=sops[uid]) for uid in sops]
     return attributes(StudyInstanceUID=study_uid, ReferencedSeriesSequence=series)
 
@@ -201,6 +203,12 @@ def _read(document: Json) -> ReportView:
         "ReferencedSOPSequence",
     )
     model = text_in(document, "ManufacturerModelName")
+    source = next((each for each in MODELS if MODELS[each] == model), ReportSource.OTHER)
+    if source is ReportSource.OTHER:
+        purposes = items_in(before[-1], "PurposeOfReferenceCodeSequence") if before else ()
+        is_addendum = any(text_in(each, "CodeValue") == ADDENDED[0] for each in purposes)
+    else:  # it may lack a predecessor, and those of 0.4.0 lack the purpose
+        is_addendum = text_in(document, "SeriesDescription") == ADDENDUM[2]
     return ReportView(
         uid=text_in(document, "SOPInstanceUID"),
         study_uid=text_in(document, "StudyInstanceUID"),
@@ -216,9 +224,10 @@ def _read(document: Json) -> ReportView:
         ),
         predecessor=text_in(before[-1], "ReferencedSOPInstanceUID") if before else "",
         status=_status(document),
-        source=next((each for each in MODELS if MODELS[each] == model), ReportSource.OTHER),
+        source=source,
         is_pdf=text_in(document, "SOPClassUID") == ENCAPSULATED_PDF,
         series_uid=text_in(document, "SeriesInstanceUID"),
+        is_addendum=is_addendum,
     )
 
 

@@ -159,7 +159,7 @@ class Reports(Component):
             final = [e.uid for e in earlier.values() if e.status is not ReportStatus.PRELIMINARY]
             report = ReportView(
                 uid, study_uid, text, signer, context.config.config.name, wall_us(), key_images,
-                final[-1] if final else "",
+                final[-1] if final else "", is_addendum=bool(final),
             )  # fmt: skip
             if is_ours := self._ownership.is_ours(origin.origin):
                 await self._archived.add(report)
@@ -190,6 +190,7 @@ class Reports(Component):
         status: ReportStatus = ReportStatus.FINAL,
         signer: str = "",
         signed_at: datetime | None = None,
+        is_addendum: bool = False,
     ) -> ReportView:
         """Store a text or PDF document of practice software as a report, durably.
 
@@ -202,11 +203,12 @@ class Reports(Component):
         check_size(text, ())
         if not text and not is_pdf_file(pdf):
             raise LocalFault("The report is no PDF document.")
-        uid = uid_from(ascii((study_uid, key, status.value, text, sha256(pdf).hexdigest())))
+        kind = status.value + " addendum" * is_addendum
+        uid = uid_from(ascii((study_uid, key, kind, text, sha256(pdf).hexdigest())))
         at_us = round(signed_at.timestamp() * SECOND) if signed_at else wall_us()
         report = ReportView(
             uid, study_uid, text, signer, self._context.config.config.name, at_us,
-            status=status, source=ReportSource.RECEIVED,
+            status=status, source=ReportSource.RECEIVED, is_addendum=is_addendum,
         )  # fmt: skip
         if await self._archived.add(report, pdf):
             self._audit.note(Event.IMPORTED, study_uid, detail="received a report")

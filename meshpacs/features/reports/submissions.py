@@ -74,7 +74,10 @@ class Submissions(Component):
 
     def view(self, signed: SignedReport) -> ReportView:
         owner = self._ownership.owner_of(signed.origin)
-        return replace(signed.report, waits_for=self._context.name_of(owner))
+        is_addendum = bool(signed.report.predecessor)  # 0.4.0 has stored only the predecessor
+        return replace(
+            signed.report, waits_for=self._context.name_of(owner), is_addendum=is_addendum
+        )
 
     async def problems(self) -> Iterable[Problem]:
         refused = {self.view(e).waits_for for e in await self.store.signed() if e.report.refusal}
@@ -152,6 +155,7 @@ class Submissions(Component):
             report = ReportView(
                 sent.uid, study_uid, text, sent.signer, clinic,
                 min(max(sent.signed_us, 0), wall_us()), sent.key_images, sent.predecessor,
+                is_addendum=bool(sent.predecessor),
             )  # fmt: skip
             if await self.archived.add(report):
                 user = ActingUser(sent.user[:MAX_NAME_CHARACTERS] or clinic)

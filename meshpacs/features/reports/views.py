@@ -49,6 +49,8 @@ class ReportView(Frozen):
     source: ReportSource = ReportSource.SIGNED
     is_pdf: bool = False
     series_uid: str = ""
+    is_addendum: bool = False
+    """The report adds to its predecessor, which stays valid."""
     waits_for: str = ""
     """The study's owner, until it has stored the report."""
     refusal: str = ""

@@ -9,8 +9,10 @@ import trio
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.limits import MAX_REPORT_CHARACTERS
 from meshpacs.common.structs import replace
+from meshpacs.features.reports.documents import read_reports
 from meshpacs.features.reports.views import DraftView, ReportSource, ReportStatus
 from meshpacs.node.outgoing.gate import LocalUser
+from meshpacs.web.dicomweb.wado.reports import report_text as rendered_text
 from tests.deidentification.samples import cleaned
 from tests.features.attachments.test_attachments import PDF
 from tests.features.export.test_exports import run
@@ -55,6 +57,26 @@ async def test_a_report_and_its_addendum_are_valid_and_keep_their_text(nord, tmp
     data = pydicom.dcmread(await validated(nord, first, tmp_path / "out"))
     assert data.VerifyingObserverSequence[0].VerifyingObserverName == SIGNER
     assert (data.PatientID, data.VerificationFlag) == ("4711", "VERIFIED")
+
+
+@pytest.mark.parametrize("kind", ["signed", "signed by 0.4.0", "received"])
+async def test_an_addendum_says_so_in_its_file_and_in_its_rendering(nord, tmp_path, kind):
+    reports = nord.service.reports
+    first = await reports.receive("1.1", "k", TEXT)
+    if kind == "received":
+        addendum = await reports.receive("1.1", "k", "Later.", is_addendum=True)
+    else:
+        addendum = await reports.sign("1.1", "Later.", signer=SIGNER)
+    assert (first.is_addendum, addendum.is_addendum) == (False, True)
+    data = pydicom.dcmread(await validated(nord, addendum, tmp_path / "out"))
+    (series,) = data.PredecessorDocumentsSequence[0].ReferencedSeriesSequence
+    (reference,) = series.ReferencedSOPSequence
+    assert reference.ReferencedSOPInstanceUID == first.uid
+    assert reference.PurposeOfReferenceCodeSequence[0].CodeValue == "121361"
+    if kind == "signed by 0.4.0":
+        del reference.PurposeOfReferenceCodeSequence
+    assert read_reports([data.to_json().encode()])[0].is_addendum
+    assert "Addendum\n  Finding: Later." in rendered_text(data.to_json_dict())
 
 
 @pytest.mark.parametrize("content", [TEXT, PDF])

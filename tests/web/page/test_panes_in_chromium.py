@@ -224,6 +224,16 @@ def test_a_report_says_its_state_and_signer_and_that_a_late_one_replaces_it(
     expect(state).to_have_text("VerifiedSigned by \u2068<i>Jo Muster\u2069, 2026-03-04 10:00")
 
 
+def test_an_addendum_that_0_4_0_has_signed_does_not_replace_its_report(show, tmp_path):
+    study = Study(tmp_path)
+    findings = reference(study.report(1, "Nodule."))
+    earlier = item(ReferencedSeriesSequence=[item(ReferencedSOPSequence=[findings])])
+    study.report(
+        2, "Later.", PredecessorDocumentsSequence=[earlier], ManufacturerModelName="meshpacs editor"
+    )
+    expect(show(study).locator(".report-state")).to_contain_text("Has an addendum")
+
+
 def test_the_reports_of_two_people_in_one_series_are_each_below_their_name(show, clinics, tmp_path):
     study = Study(tmp_path)
     study.report(1, "Of Eva.")

@@ -31,7 +31,6 @@ from meshpacs.features.practice_software.hl7.patient_messages import (
 )
 from meshpacs.features.practice_software.hl7.report_messages import (
     DOCUMENTS,
-    REVISIONS,
     apply_reports,
 )
 from meshpacs.features.reports.reports import Reports
@@ -46,7 +45,7 @@ TYPES = {
     "SIU": ("orders", (*BOOKING, *UNBOOKING)),
     "ADT": ("patients", (*UPDATES, MERGE, NEW_ID)),
     "ORU": ("reports", ("R01",)),
-    "MDM": ("reports", (*DOCUMENTS, *REVISIONS)),
+    "MDM": ("reports", DOCUMENTS),
 }
 """The subject and the trigger events of each message type."""
 

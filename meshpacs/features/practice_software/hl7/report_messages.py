@@ -33,7 +33,8 @@ from meshpacs.node.worklist.practice_store import OrderNumbers, name_for
 from meshpacs.query.merge import Match
 from meshpacs.query.order import ACCESSION
 
-DOCUMENTS, REVISIONS = ("T02", "T04"), ("T06", "T08", "T10")
+ADDENDUM, REVISIONS = "T06", ("T08", "T10")
+DOCUMENTS = "T02", "T04", ADDENDUM, *REVISIONS
 """The trigger events of MDM that carry a document."""
 
 STATES = {
@@ -64,15 +65,17 @@ async def apply_reports(
 ) -> None:
     """Store the reports of a message, after all of them are read. Raises `Refusal`."""
     header, found = message.first("MSH"), []
-    is_revision = fields.event_of(message).text in REVISIONS
+    event = fields.event_of(message).text
     for group in message.groups("PID") or [message]:
         for part in [group] if header.text(9) == "MDM" else _results(group):
             obr, txa = part.first("OBR"), part.first("TXA")
             state = first_of(at(txa, 17), at(obr, 25), at(part.first("OBX"), 11))
             if (status := STATES.get(state.text)) is None:
                 raise fields.unsupported(state, "AU, LA, PA" if txa else "F, C, P")
-            if is_revision and status is ReportStatus.FINAL:
+            if event in REVISIONS and status is ReportStatus.FINAL:
                 status = ReportStatus.CORRECTED
+            elif event == ADDENDUM and status is ReportStatus.CORRECTED:
+                status = ReportStatus.FINAL
             contents = _contents(part)
             signer = dicom_name(obr.text(32, 1, sub)[:64] for sub in range(2, 7))
             others = name_in(txa, 22), name_in(txa, 9), name_in(obr, 32)
@@ -86,7 +89,7 @@ async def apply_reports(
             with fields.located(place, Code.DATA_TYPE_ERROR):
                 await reports.receive(
                     each.study_uid, key, content, status=each.status, signer=each.signer,
-                    signed_at=each.signed_at,
+                    signed_at=each.signed_at, is_addendum=event == ADDENDUM,
                 )  # fmt: skip
 
 

@@ -1,12 +1,13 @@
 """A result becomes the report of the study that it names, and of no other patient's."""
 
+import re
 from base64 import encodebytes
 
 import pytest
 
 from meshpacs.features.practice_software.hl7.early_reports import EarlyReports
 from tests.features.practice_software.hl7.messages import ANNA, message, order, result, segment
-from tests.web.page.test_patients import BELA
+from tests.web.page.test_patients import BELA, browser
 
 PDF = encodebytes(b"%PDF-1.4\n" + b" " * 2000 + b"\n%%EOF\n").decode()
 
@@ -39,6 +40,23 @@ async def test_a_pdf_finds_its_study_by_the_order_number(clinic):
     assert await clinic.send(message("MDM^T02", ANNA, txa, cut)) == "AE OBX-5"
     await clinic.accept(message("MDM^T02", ANNA, txa, whole))
     assert [each.is_pdf for each in await clinic.node.reports.stored("1.1")] == [True]
+
+
+async def test_an_addendum_leaves_the_findings_valid_and_a_correction_replaces_them(
+    clinic, tmp_path
+):
+    await clinic.add_study()
+    person, txa = await browser(clinic.node, tmp_path), segment("TXA", {15: "A1", 17: "AU"})
+
+    async def printed_after(event, text):
+        await clinic.accept(message(f"MDM^{event}", ANNA, txa, f"OBX|1|TX|||{text}"))
+        page = (await person.get("/images/1.1/reports/print")).body.decode()
+        return re.findall(r"<h2>(.*?)</h2>\s*(?:<p class=.notice.>(Replaced))?", page)
+
+    assert await printed_after("T02", "Nodule.") == [("Report", "")]
+    assert await printed_after("T06", "Phoned.") == [("Report", ""), ("Addendum", "")]
+    findings, addendum, corrected = await printed_after("T10", "No nodule.")
+    assert (findings[1], addendum[1], corrected[1]) == ("Replaced", "", "")
 
 
 async def test_a_report_never_reaches_the_study_of_another_patient(clinic):

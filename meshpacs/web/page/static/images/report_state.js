@@ -4,6 +4,7 @@ import { items, text } from "./attributes.js";
 import { isolate } from "./labels.js";
 
 const ADDENDED = "121361"; // Purpose of Reference (PS3.16 CID 7009)
+const EDITOR = "meshpacs editor"; // Model name. It writes only addenda, and those of 0.4.0 lack the purpose.
 
 /** A DICOM date with its time of day, as the page writes it. */
 function moment(written, texts) {
@@ -31,7 +32,7 @@ async function successors({ instance, person }, { study, source, texts }) {
       .flatMap((each) => items(each, "00081115"))
       .flatMap((each) => items(each, "00081199"))
       .find((each) => text(each, "00081155") === instance.uid);
-    const isAddendum = text(items(reference, "0040A170")[0], "00080100") === ADDENDED;
+    const isAddendum = text(items(reference, "0040A170")[0], "00080100") === ADDENDED || text(document, "00081090") === EDITOR;
     const when = moment(text(document, "00080023") + text(document, "00080033"), texts);
     if (reference) lines.push([isAddendum ? texts.report_addended : texts.report_replaced, when].filter(Boolean).join(": "));
     if (!document) lines.push(texts.report_unchecked);
