@@ -186,7 +186,6 @@ def test_pydicoms_files_are_decoded_as_pydicom_does() -> None:
     assert compared >= 15
 
 
-@pytest.mark.no_coverage
 @pytest.mark.timeout(30)
 @pytest.mark.parametrize("term", ["GBK", "GB18030", "ISO 2022 IR 58", "ISO_IR 192"])
 @pytest.mark.parametrize("piece", [b"\x81\\", b"\x81^", b"\\", b"\x1b", b"\x1b$B!\\", b"\x81\x1b"])

@@ -1,10 +1,23 @@
 """Files are recognised with and without file meta information (PS3.10 7.1)."""
 
+from io import BytesIO
+
 import pytest
+from pydicom import dcmread
 
 from meshpacs.common.errors import Reason, Refused
-from meshpacs.dataset.part10 import read_file_meta
+from meshpacs.common.limits import MAX_FILE_META_BYTES, MAX_UID_CHARACTERS
+from meshpacs.dataset.part10 import (
+    MEDIA_DIRECTORY,
+    FileMeta,
+    check_syntax,
+    check_uid,
+    file_meta_of,
+    make_file_meta,
+    read_file_meta,
+)
 from meshpacs.dataset.uids import EXPLICIT_BIG, EXPLICIT_LITTLE, IMPLICIT_LITTLE
+from tests.dataset.small_files import CT, dataset, element
 
 FILE = bytes(128) + b"DICM"
 
@@ -42,3 +55,75 @@ def test_a_file_without_preamble_is_known_by_its_first_elements(
     with pytest.raises(Refused) as refused:
         read_file_meta(head, whole=True)
     assert refused.value.reason is Reason.NOT_DICOM
+
+
+META = make_file_meta(CT, "1.2.3", EXPLICIT_LITTLE, "SCANNER")
+DATA = dataset(pixels=bytes(4096))
+
+
+def test_generated_meta_information_is_read_by_this_reader_and_by_pydicom() -> None:
+    meta = make_file_meta(CT, "1.2.3", EXPLICIT_LITTLE, "SCANNER", b"note")
+    assert file_meta_of(meta + DATA) == FileMeta(EXPLICIT_LITTLE, len(meta), CT, "1.2.3", "SCANNER")
+    theirs = dcmread(BytesIO(meta + DATA)).file_meta
+    assert (theirs.SourceApplicationEntityTitle, theirs.PrivateInformation) == ("SCANNER", b"note")
+    assert theirs.FileMetaInformationGroupLength == len(meta) - len(FILE) - 12
+    assert file_meta_of(make_file_meta(CT, "1.2.3", EXPLICIT_LITTLE) + DATA).source == ""
+
+
+@pytest.mark.parametrize("file", [META + DATA, META[len(FILE) :] + DATA, DATA], ids=len)
+def test_the_beginning_of_a_file_gives_the_final_result_or_none(file: bytes) -> None:
+    results = [read_file_meta(file[:size], whole=False) for size in range(0, len(file), 3)]
+    assert list(dict.fromkeys(results)) == [None, file_meta_of(file)]
+
+
+def test_a_missing_preamble_is_generated_if_the_meta_information_has_its_group_length() -> None:
+    assert file_meta_of(META[len(FILE) :] + DATA).made == META
+    found = file_meta_of(META[len(FILE) + 12 :] + DATA)
+    assert (found.media_uid, found.made, found.usable) == ("1.2.3", b"", False)
+
+
+def test_meta_information_in_implicit_vr_is_read() -> None:
+    syntax = element(0x0002_0010, "UI", EXPLICIT_BIG.encode(), IMPLICIT_LITTLE)
+    assert file_meta_of(FILE + syntax) == FileMeta(EXPLICIT_BIG, len(FILE + syntax))
+
+
+@pytest.mark.parametrize("syntax", [IMPLICIT_LITTLE, EXPLICIT_LITTLE, EXPLICIT_BIG])
+def test_a_missing_transfer_syntax_is_taken_from_the_first_element(syntax: str) -> None:
+    assert file_meta_of(FILE + dataset(syntax=syntax)).transfer_syntax == syntax
+
+
+@pytest.mark.parametrize(
+    ("head", "reason"),
+    [
+        (META[:-1], Reason.TRUNCATED),
+        (FILE + element(0x0002_0102, "OB", b"", length=MAX_FILE_META_BYTES + 1), Reason.MALFORMED),
+        (FILE + element(0x0002_0102, "OB", bytes(MAX_FILE_META_BYTES)), Reason.TOO_LARGE),
+    ],
+    ids=["within a value", "long element", "long group"],
+)
+def test_cut_or_overlong_meta_information_is_refused(head: bytes, reason: Reason) -> None:
+    with pytest.raises(Refused) as refused:
+        file_meta_of(head)
+    assert refused.value.reason is reason
+
+
+def test_a_dicomdir_is_read_only_on_request() -> None:
+    file = make_file_meta(MEDIA_DIRECTORY, "1.2.3", EXPLICIT_LITTLE)
+    assert file_meta_of(file, directory=True).media_class == MEDIA_DIRECTORY
+    with pytest.raises(Refused) as refused:
+        file_meta_of(file)
+    assert refused.value.reason is Reason.DICOMDIR
+
+
+@pytest.mark.parametrize("uid", ["", "1/2", "1..2", ".1", "1.", "1" * (MAX_UID_CHARACTERS + 1)])
+def test_a_uid_is_never_empty_overlong_or_a_path(uid: str) -> None:
+    with pytest.raises(Refused) as refused:
+        check_uid(uid, "SOP Instance UID")
+    assert refused.value.reason is (Reason.BAD_UID if uid else Reason.MISSING_UID)
+
+
+def test_letters_are_allowed_in_a_uid_but_not_in_that_of_a_transfer_syntax() -> None:
+    assert check_uid("1.02.anon", "SOP Instance UID") == "1.02.anon"
+    with pytest.raises(Refused) as refused:
+        check_syntax("1.02.anon")
+    assert refused.value.reason is Reason.BAD_UID

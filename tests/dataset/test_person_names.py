@@ -11,6 +11,7 @@ from meshpacs.dataset.person_names import (
     fold_groups,
     fold_name,
     fold_text,
+    person_name,
     readable_names,
 )
 
@@ -92,3 +93,11 @@ def test_a_name_is_readable_in_each_script_that_it_has():
 def test_names_are_the_same_in_each_spelling_and_similar_in_any_order(other, same, similar):
     assert are_same_name("Müller^Jürgen", other) is same
     assert are_similar_names("Müller^Jürgen", other) is similar
+
+
+@pytest.mark.parametrize(
+    ("value", "shown"),
+    [("Yamada^Tarou=山田^太郎", "Yamada, Tarou"), ("^=山田^太郎", "山田, 太郎"), ("^^", "")],
+)
+def test_a_name_is_shown_by_its_first_group_that_is_not_empty(value: str, shown: str) -> None:
+    assert person_name(value) == shown

@@ -11,6 +11,7 @@ from meshpacs.dataset.uids import (
     service_of,
     syntax_keyword,
     syntax_uid,
+    uid_from,
 )
 
 NOT_FOR_INSTANCES = {
@@ -49,3 +50,9 @@ def test_classes_that_query_or_create_are_no_storage() -> None:
 def test_a_new_uid_is_valid_and_not_repeated():
     assert UID(new_uid()).is_valid
     assert new_uid() != new_uid()
+
+
+def test_a_name_always_gives_the_same_valid_uid() -> None:
+    assert uid_from("study") == "2.25.200424478363997322505667200353729282853"
+    assert uid_from("series") != uid_from("study")
+    assert UID(uid_from("series")).is_valid

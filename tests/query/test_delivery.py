@@ -3,7 +3,13 @@
 import pytest
 
 from meshpacs.common.limits import MAX_DELIVERY_UIDS
-from meshpacs.query.delivery import MAX_REASONS, DeliveryOrder, SubOperationCounts, is_uid
+from meshpacs.query.delivery import (
+    MAX_REASONS,
+    DeliveryOrder,
+    DeliveryResult,
+    SubOperationCounts,
+    is_uid,
+)
 
 
 @pytest.mark.parametrize(
@@ -52,3 +58,13 @@ def test_a_uid_has_1_to_128_printable_characters() -> None:
     assert not is_uid("")
     assert not is_uid("1" * 129)
     assert not is_uid("1.2\n")
+
+
+def test_a_refused_delivery_has_the_status_of_ps3_4_and_does_not_succeed() -> None:
+    refused = DeliveryResult.refused("No association.")
+    assert (refused.status, refused.comment, refused.succeeded) == (
+        0xA702,
+        "No association.",
+        False,
+    )
+    assert DeliveryResult(0x0000).succeeded

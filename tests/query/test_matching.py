@@ -12,7 +12,16 @@ from meshpacs.dataset.attributes import (
     Value,
     attribute_by_keyword,
 )
-from meshpacs.query.matching import Matcher, flat_matcher, ignored, matches, search_level, universal
+from meshpacs.query.matching import (
+    Matcher,
+    flat_matcher,
+    ignored,
+    matches,
+    may_be_unindexed,
+    recent_keys_matcher,
+    search_level,
+    universal,
+)
 from meshpacs.query.query import Query, Rules
 
 BASE = Rules()
@@ -497,3 +506,18 @@ def test_a_flat_model_matches_every_key_of_its_lexicon() -> None:
     assert found("20240105-20240106", "0900-0800"), "one range from morning to morning"
     assert not found("20240105-20240106", "0900-0600")
     assert not found("20240107", "")
+
+
+def test_answers_of_older_releases_are_matched_only_with_the_keys_that_they_ignore() -> None:
+    name, owner = tag("PatientName"), tag("ResponsiblePerson")
+    matcher = recent_keys_matcher(Query(Level.STUDY, ((name, ("Rex",)), (owner, ("Muster",)))))
+    assert matcher is not None
+    assert matcher({owner: ("Muster",)})
+    assert not matcher({name: ("Rex",), owner: ("Meier",)})
+    assert recent_keys_matcher(Query(Level.STUDY, ((name, ("Rex",)), (owner, ("*",))))) is None
+
+
+def test_only_a_text_or_a_recent_key_may_be_unindexed() -> None:
+    assert may_be_unindexed(Query(Level.STUDY, (), text="knee"))
+    assert may_be_unindexed(Query(Level.STUDY, ((tag("ResponsiblePerson"), ("Muster",)),)))
+    assert not may_be_unindexed(Query(Level.STUDY, ((tag("PatientName"), ("Rex",)),)))

@@ -4,11 +4,11 @@ from itertools import permutations
 
 import pytest
 
-from meshpacs.common.ids import Digest, NodeId
+from meshpacs.common.ids import Digest, NodeId, QueryId
 from meshpacs.common.instances import InstanceEntry, StudyState, study_root
 from meshpacs.dataset.attributes import Level, Record, Value, attribute_by_keyword
-from meshpacs.query.merge import Match, merge, needs_holdings
-from meshpacs.query.query import Row
+from meshpacs.query.merge import Match, QueryResult, merge, needs_holdings
+from meshpacs.query.query import CompletenessReport, MemberAnswer, ReaderLimits, Row, Status
 
 ANNA, BERT, CARL = (NodeId(letter * 32) for letter in (b"a", b"b", b"c"))
 
@@ -380,3 +380,35 @@ def test_the_result_is_sorted_and_independent_of_the_order_of_answers() -> None:
         [("adams",), ("20240301",)],
         [("Zoë",), ("20240101",)],
     ]
+
+
+# ---------------------------------------------------------------- completeness
+
+
+def result_of(answer: MemberAnswer, limits: ReaderLimits | None = None) -> QueryResult:
+    report = CompletenessReport(QueryId(bytes(16)), (answer,), 0, limits=limits)
+    return QueryResult((), report, truncated=False, unresolved=0)
+
+
+def test_a_local_result_is_complete_unless_it_is_truncated_unresolved_or_unindexed() -> None:
+    local = QueryResult((), None, truncated=False, unresolved=0)
+    assert (local.complete, local.is_indexing, local.withholding) == (True, False, ())
+    assert not QueryResult((), None, truncated=True, unresolved=0).complete
+    assert not QueryResult((), None, truncated=False, unresolved=1).complete
+    indexing = QueryResult((), None, truncated=False, unresolved=0, unindexed=1)
+    assert (indexing.complete, indexing.is_indexing) == (False, True)
+
+
+@pytest.mark.parametrize("unindexed", [0, 1])
+def test_a_result_is_incomplete_while_a_member_is_indexing(unindexed: int) -> None:
+    result = result_of(MemberAnswer(ANNA, Status.ANSWERED, unindexed=unindexed))
+    assert (result.is_indexing, result.complete) == (bool(unindexed), not unindexed)
+
+
+@pytest.mark.parametrize(("is_named", "owners"), [(True, (CARL,)), (False, (CARL, BERT))])
+def test_naming_the_patient_lifts_a_limit_on_browsing_but_not_a_block(
+    is_named: bool, owners: tuple[NodeId, ...]
+) -> None:
+    limits = ReaderLimits(named_only=(BERT,), blocked_by=(CARL,), is_named=is_named)
+    result = result_of(MemberAnswer(ANNA, Status.ANSWERED), limits)
+    assert (result.withholding, result.complete) == (owners, False)

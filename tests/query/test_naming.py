@@ -4,11 +4,19 @@ from datetime import date
 
 import pytest
 
-from meshpacs.dataset.attributes import PATIENT_NAME, Level
+from meshpacs.common.structs import replace
+from meshpacs.dataset.attributes import PATIENT_NAME, STUDY_INSTANCE_UID, Level
 from meshpacs.dataset.person_names import NameKey
-from meshpacs.query.naming import BIRTH_DATE, is_abbreviated, is_covered, named_in, whole_names
+from meshpacs.query.naming import (
+    BIRTH_DATE,
+    is_abbreviated,
+    is_covered,
+    is_for_upkeep,
+    named_in,
+    whole_names,
+)
 from meshpacs.query.parser import parse_query
-from meshpacs.query.query import NamedPatient, Query, beyond_limits
+from meshpacs.query.query import NamedPatient, Query, QueryPurpose, beyond_limits
 from meshpacs.query.typed_search import read_search
 
 
@@ -127,3 +135,12 @@ def test_an_initial_is_no_given_name_but_a_character_can_be():
 def test_a_search_with_a_common_word_for_the_given_name_is_not_complete():
     names = "Zwirn^Baby", "Nguyen^Thi", "Nguyen^Thi Lan", "de la Cruz^Ana"
     assert [*filter(is_abbreviated, names)] == ["Zwirn^Baby", "Nguyen^Thi"]
+
+
+def test_a_query_for_upkeep_asks_only_who_holds_a_study() -> None:
+    upkeep = Query(Level.STUDY, ((STUDY_INSTANCE_UID, ("1.2",)),), purpose=QueryPurpose.ADMIN)
+    assert is_for_upkeep(upkeep)
+    assert not is_for_upkeep(Query(Level.STUDY, upkeep.keys))
+    assert not is_for_upkeep(replace(upkeep, level=Level.SERIES))
+    assert not is_for_upkeep(replace(upkeep, keys=((PATIENT_NAME, ("M*",)), *upkeep.keys)))
+    assert not is_for_upkeep(replace(upkeep, text="knee"))

@@ -65,7 +65,6 @@ def keys(attribute: Attribute, value: str, rng: Random) -> Iterator[list[str]]:
 
 
 @pytest.mark.expensive
-@pytest.mark.no_coverage
 @pytest.mark.parametrize("seed", range(2))
 def test_matching_agrees_with_the_reference_on_real_files(seed: int) -> None:
     rng = Random(seed)

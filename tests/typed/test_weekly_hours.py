@@ -3,7 +3,7 @@
 import pytest
 
 from meshpacs.common.errors import LocalFault
-from meshpacs.typed.weekly_hours import clean_hours, days_of, span_of
+from meshpacs.typed.weekly_hours import clean_hours, days_of, read_weekdays, span_of
 
 
 @pytest.mark.parametrize(
@@ -69,3 +69,7 @@ def test_hours_after_a_lunch_break_are_not_read_as_those_of_the_night():
         clean_hours("mon-fri 8-12, 1-5")
     assert clean_hours("8-12, 01:00-05:00") == ("daily 08:00-12:00", "daily 01:00-05:00")
     assert clean_hours("1-3, 4-6") == ("daily 01:00-03:00", "daily 04:00-06:00")
+
+
+def test_weekdays_are_listed_once_each_from_monday_on() -> None:
+    assert read_weekdays("sat, tue-wed, mon-tue") == ("mon", "tue", "wed", "sat")

@@ -211,8 +211,10 @@ def test_both_sides_may_request_the_release_at_once() -> None:
     assert requestor.receive(ReleaseRequest(), 0) == [Indicate(ReleaseRequest())]
     assert acceptor.receive(ReleaseRequest(), 0) == [Indicate(ReleaseRequest())]
     assert state_of(acceptor) is State.COLLISION_ACCEPTOR_REPLY
+    assert (requestor.must_answer_release, acceptor.must_answer_release) == (True, False)
     assert requestor.answer_release(0) == [SendPdu(ReleaseReply())]
     assert acceptor.receive(ReleaseReply(), 0) == [Indicate(ReleaseReply())]
+    assert (requestor.must_answer_release, acceptor.must_answer_release) == (False, True)
     assert acceptor.answer_release(0) == [SendPdu(ReleaseReply())]
     assert requestor.receive(ReleaseReply(), 0) == [Indicate(ReleaseReply()), CloseTransport()]
     assert state_of(requestor) is State.IDLE

@@ -393,3 +393,11 @@ def test_only_c_find_has_the_extended_negotiation_of_queries() -> None:
     assert has_extended_negotiation(STUDY_ROOT_FIND)
     assert not has_extended_negotiation(STUDY_ROOT_MOVE)
     assert not has_extended_negotiation(STUDY_ROOT_GET)
+
+
+def test_a_response_in_small_fragments_keeps_its_offending_elements() -> None:
+    response = FindResponse(responded_id=1, status=0xA900, offending=(0x0010_0010, 0x0008_0052))
+    fragments = PduReader().feed(memoryview(command_pdus(1, response, 10)))
+    *incomplete, last = map(MessageReader({1}).take, fragments)
+    assert set(incomplete) == {None}
+    assert last == ReceivedCommand(1, response)

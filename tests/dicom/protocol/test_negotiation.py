@@ -4,11 +4,18 @@ import pytest
 
 from meshpacs.common.limits import MAX_PDU_BYTES, MAX_PRESENTATION_CONTEXTS
 from meshpacs.common.structs import replace
-from meshpacs.dataset.uids import EXPLICIT_LITTLE, IMPLICIT_LITTLE, STUDY_ROOT_FIND, VERIFICATION
+from meshpacs.dataset.uids import (
+    EXPLICIT_LITTLE,
+    IMPLICIT_LITTLE,
+    STUDY_ROOT_FIND,
+    UNCOMPRESSED_SYNTAXES,
+    VERIFICATION,
+)
 from meshpacs.dicom.protocol.negotiation import (
     Capability,
     Context,
     negotiate,
+    preferred_for_sending,
     propose,
     read_acceptance,
     read_rules,
@@ -245,3 +252,14 @@ def test_a_requestor_ignores_contexts_and_roles_that_it_has_not_proposed() -> No
 def test_presentation_context_ids_are_odd_and_below_256() -> None:
     ids = [c.id for c in propose([("1.2", ("1.3",))] * MAX_PRESENTATION_CONTEXTS)]
     assert ids == list(range(1, 256, 2))
+
+
+def test_uncompressed_syntaxes_are_preferred_only_with_a_decoder_and_after_the_receivers() -> None:
+    assert preferred_for_sending(frozenset(), None) == ()
+    assert preferred_for_sending(frozenset(), JPEG) == (JPEG,)
+    assert preferred_for_sending(frozenset({JPEG}), JPEG) == (JPEG, *UNCOMPRESSED_SYNTAXES)
+
+
+def test_identifiers_have_explicit_vrs_if_their_context_has() -> None:
+    assert Context(1, STUDY_ROOT_FIND, EXPLICIT_LITTLE).explicit
+    assert not Context(1, STUDY_ROOT_FIND, IMPLICIT_LITTLE).explicit

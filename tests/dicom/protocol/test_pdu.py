@@ -24,9 +24,11 @@ from meshpacs.dicom.protocol.pdu import (
     AssociateAccept,
     AssociateReject,
     AssociateRequest,
+    ContextResult,
     Pdu,
     PdvFragment,
     ProposedContext,
+    ReleaseReply,
     ReleaseRequest,
     RoleSelection,
     UserInformation,
@@ -457,3 +459,21 @@ def test_an_acceptance_of_pynetdicom_is_understood() -> None:
     assert [(c.id, c.result) for c in found.contexts] == [(1, 0), (3, 3)]
     assert found.contexts[0].transfer_syntax == "1.2.840.10008.1.2"
     assert found.user == UserInformation(4096, "1.2.3")
+
+
+ACCEPT = AssociateAccept(
+    "B", "A", (ContextResult(1, 0, "1.2"),), UserInformation(0, "1.4", "VERSION", (3, 5))
+)
+
+
+@pytest.mark.parametrize("pdu", [ACCEPT, AssociateReject(1, 2, 3), ReleaseReply(), Abort(2, 6)])
+def test_an_answer_is_decoded_when_its_last_byte_arrives(pdu: Pdu) -> None:
+    reader, stream = PduReader(), encode(pdu)
+    pieces = [copied(reader.feed(memoryview(bytes([byte])))) for byte in stream]
+    assert pieces == [[]] * (len(stream) - 1) + [[pdu]]
+
+
+@pytest.mark.parametrize("version", [b"VERSI\xd6N", b"VERSI\nN"])
+def test_text_in_an_associate_pdu_must_be_printable_ascii(version: bytes) -> None:
+    with pytest.raises(MalformedPdu):
+        read(encode(ACCEPT).replace(b"VERSION", version))

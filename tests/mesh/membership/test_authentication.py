@@ -1,21 +1,36 @@
-"""Replay protection of handshakes, and signatures of members."""
+"""Handshake payloads of members and joiners, replay protection, and signatures of members."""
 
 import pytest
 
 from meshpacs.common.ids import NodeId
+from meshpacs.common.structs import replace
 from meshpacs.mesh.membership.authentication import (
     EPHEMERAL_KEYS,
+    JOIN_CONTEXT,
+    JOIN_OPENING,
+    MEMBER_OPENING,
+    UNSIGNED_VERSION,
+    Authenticator,
     Claim,
     HandshakeCredentials,
     HandshakeRefused,
+    JoinClaim,
+    Proof,
     ReplayCache,
     RosterCrypto,
+    join_tag,
+    prologue,
 )
 from meshpacs.mesh.membership.founder_chains import Revoke
-from meshpacs.mesh.membership.keys import Identity, Keys
+from meshpacs.mesh.membership.invite import Invite
+from meshpacs.mesh.membership.keys import Identity, Keys, sign
+from meshpacs.mesh.membership.node_record import write_record
+from meshpacs.mesh.membership.roster import Roster
 from meshpacs.mesh.protocol.answers import MessageCrypto
-from meshpacs.mesh.protocol.codec import pack
-from tests.mesh.membership.sample_mesh import entropy, identity, mesh_of
+from meshpacs.mesh.protocol.codec import pack, unpack
+from meshpacs.mesh.protocol.messages import RosterItems
+from tests.mesh.membership import sample_mesh
+from tests.mesh.membership.sample_mesh import SECRET, Mesh, entropy, identity, mesh_of
 from tests.mesh.transport.running_listener import authenticator
 
 ANNA = NodeId(b"a" * 32)
@@ -156,3 +171,157 @@ def test_of_two_successors_of_a_key_only_the_known_one_is_accepted() -> None:
     assert verify(own) == own.keys
     with pytest.raises(HandshakeRefused, match="replaced"):
         verify(thief)
+
+
+# ---------------------------------------------------------------- handshakes of members
+
+BERT, CARL = identity("bert"), identity("carl")
+EPHEMERAL, OTHER_EPHEMERAL = b"e" * 32, b"o" * 32
+
+
+def claim_of(dialer: Identity, mesh: Mesh) -> bytes:
+    """The dialer's first message to Anna."""
+    return authenticator(dialer, mesh.roster).claim(mesh.anna.node, EPHEMERAL)
+
+
+def test_prologue_and_psk_differ_between_meshes_and_between_members_and_joiners() -> None:
+    meshes = mesh_of(), mesh_of(name="Other")
+    openings = MEMBER_OPENING, JOIN_OPENING
+    assert len({prologue(mesh.mesh, opening) for mesh in meshes for opening in openings}) == 4
+    anna, other = (authenticator(mesh.anna, mesh.roster) for mesh in meshes)
+    invite = meshes[0].invite()
+    assert authenticator(BERT, meshes[0].copy()).psk == anna.psk != other.psk
+    assert anna.invite_psk(invite.public) == invite.psk != anna.psk
+
+
+def test_a_members_claim_is_answered_once() -> None:
+    mesh = mesh_of("bert")
+    anna, payload = authenticator(mesh.anna, mesh.roster), claim_of(BERT, mesh)
+    claim = anna.check_claim(payload, EPHEMERAL)
+    assert claim.node == BERT.node
+    with pytest.raises(HandshakeRefused, match=r"first message .* replayed"):
+        anna.check_claim(payload, EPHEMERAL)
+    anna.completed(claim)
+    with pytest.raises(HandshakeRefused, match=r"handshake of .* replayed"):
+        anna.check_claim(payload, EPHEMERAL)
+
+
+@pytest.mark.parametrize(
+    ("change", "reason"),
+    [
+        ({"target": CARL.node}, "another node"),
+        ({"node": identity("anna").node}, "to be this node"),
+        ({"node": CARL.node}, "falsely"),
+        ({"dial": 2}, "falsely"),
+        ({"proof": b""}, "without proof"),
+    ],
+)
+def test_a_changed_claim_is_refused(change: dict[str, object], reason: str) -> None:
+    mesh = mesh_of("bert", "carl")
+    changed = pack(replace(unpack(Claim, claim_of(BERT, mesh)), **change))
+    with pytest.raises(HandshakeRefused, match=reason):
+        authenticator(mesh.anna, mesh.roster).check_claim(changed, EPHEMERAL)
+
+
+def test_a_member_of_the_first_release_need_not_sign_its_claim() -> None:
+    mesh = mesh_of("bert")
+    old = write_record(BERT, mesh.mesh, number=2, name="b", addresses=(), version=UNSIGNED_VERSION)
+    mesh.take(mesh.roster.merge(records=[old]))
+    claim = Claim(mesh.anna.node, BERT.node, 1, 1)
+    assert authenticator(mesh.anna, mesh.roster).check_claim(pack(claim), EPHEMERAL) == claim
+
+
+def test_a_listener_learns_the_admission_of_an_unknown_dialer_from_its_claim() -> None:
+    mesh = mesh_of("bert")
+    roster, learnt = mesh.copy(), list[RosterItems]()
+    anna = Authenticator(
+        mesh.anna, roster, SECRET, boot=1, version="1.0", wall_s=lambda: NOW_S, learnt=learnt.append
+    )
+    with pytest.raises(HandshakeRefused, match="cannot connect"):
+        anna.check_claim(claim_of(CARL, mesh), EPHEMERAL)
+    assert not learnt
+    mesh.admitted("carl", by=BERT)
+    anna.check_claim(claim_of(CARL, mesh), EPHEMERAL)
+    assert CARL.node in roster.members()
+    assert [news.admissions for news in learnt] == [mesh.roster.admissions_of(CARL.node)]
+
+
+def test_a_former_member_cannot_admit_a_dialer_by_an_expired_invite() -> None:
+    mesh, past_s = mesh_of("bert"), sample_mesh.NOW_S - 1
+    backdated = mesh.admission(CARL, mesh.invite(expires_s=past_s), BERT, at_s=past_s - 1)
+    mesh.decide(Revoke(BERT.node))
+    claim = replace(unpack(Claim, claim_of(CARL, mesh)), admissions=(backdated,))
+    with pytest.raises(HandshakeRefused, match="cannot connect"):
+        authenticator(mesh.anna, mesh.roster).check_claim(pack(claim), EPHEMERAL)
+    assert mesh.roster.admissions_of(CARL.node) == ()
+
+
+def test_credentials_must_be_those_of_the_expected_member_and_of_the_proven_key() -> None:
+    mesh = mesh_of("bert", "carl")
+    anna = authenticator(mesh.anna, mesh.roster)
+    credentials = authenticator(BERT, mesh.roster).credentials()
+    assert anna.verify_credentials(credentials, BERT.keys.link, BERT.node) == BERT.keys
+    with pytest.raises(HandshakeRefused, match="instead of"):
+        anna.verify_credentials(credentials, BERT.keys.link, CARL.node)
+    with pytest.raises(HandshakeRefused, match="public keys"):
+        anna.verify_credentials(credentials, CARL.keys.link, BERT.node)
+
+
+# ---------------------------------------------------------------- handshakes of joiners
+
+
+def join_claim(invite: Invite, joiner: Identity, ephemeral: bytes = EPHEMERAL) -> bytes:
+    tag = join_tag(invite.public, joiner.node)
+    proof = sign(invite.key, JOIN_CONTEXT, invite.mesh, ephemeral + tag)
+    return pack(JoinClaim(pack(invite.granted), tag, proof))
+
+
+def test_a_members_proof_convinces_a_joiner_that_knows_only_the_mesh_id() -> None:
+    mesh = mesh_of("bert")
+    proof, roster = unpack(Proof, authenticator(BERT, mesh.roster).proof()), Roster(mesh.mesh)
+    roster.merge(proof.entries, proof.admissions, proof.records)
+    assert proof.chain == BERT.chain
+    assert BERT.node in roster.members()
+
+
+def test_a_joiners_claim_is_answered_once_and_only_for_its_invite_and_handshake() -> None:
+    mesh = mesh_of()
+    anna, invite = authenticator(mesh.anna, mesh.roster), mesh.invite()
+    claim = join_claim(invite, BERT)
+    with pytest.raises(HandshakeRefused, match="grant of another"):
+        anna.check_join_claim(mesh.invite("other").public, claim, EPHEMERAL)
+    with pytest.raises(HandshakeRefused, match="its key"):
+        anna.check_join_claim(invite.public, claim, OTHER_EPHEMERAL)
+    assert anna.check_join_claim(invite.public, claim, EPHEMERAL) == unpack(JoinClaim, claim)
+    with pytest.raises(HandshakeRefused, match="replayed"):
+        anna.check_join_claim(invite.public, claim, EPHEMERAL)
+
+
+def test_an_expired_invite_is_refused() -> None:
+    mesh = mesh_of()
+    anna, invite = authenticator(mesh.anna, mesh.roster), mesh.invite(expires_s=1)
+    with pytest.raises(HandshakeRefused, match="not valid"):
+        anna.check_join_claim(invite.public, join_claim(invite, BERT), EPHEMERAL)
+
+
+def test_only_its_own_joiner_can_use_an_invite_again_and_only_while_it_is_a_member() -> None:
+    mesh = mesh_of("bert")
+    anna, invite = authenticator(mesh.anna, mesh.roster), mesh.invite("bert")
+    with pytest.raises(HandshakeRefused, match="used"):
+        anna.check_join_claim(invite.public, join_claim(invite, CARL), EPHEMERAL)
+    anna.check_join_claim(invite.public, join_claim(invite, BERT), EPHEMERAL)
+    mesh.decide(Revoke(BERT.node))
+    again = join_claim(invite, BERT, OTHER_EPHEMERAL)
+    with pytest.raises(HandshakeRefused, match="cannot connect"):
+        anna.check_join_claim(invite.public, again, OTHER_EPHEMERAL)
+
+
+def test_a_joiners_credentials_must_match_its_proven_key_and_its_first_message() -> None:
+    mesh = mesh_of()
+    anna, invite = authenticator(mesh.anna, mesh.roster), mesh.invite().public
+    credentials, tag = pack(HandshakeCredentials(BERT.chain)), join_tag(invite, BERT.node)
+    assert anna.verify_joiner(credentials, BERT.keys.link, invite, tag) == BERT.keys
+    with pytest.raises(HandshakeRefused, match="public keys"):
+        anna.verify_joiner(credentials, CARL.keys.link, invite, tag)
+    with pytest.raises(HandshakeRefused, match="first message"):
+        anna.verify_joiner(credentials, BERT.keys.link, invite, join_tag(invite, CARL.node))

@@ -434,7 +434,6 @@ class RandomEvents:
         return {node: member.destinations for node, member in roster.members().items()}
 
 
-@pytest.mark.no_coverage
 @pytest.mark.parametrize("seed", range(40))
 def test_all_nodes_know_the_shared_destinations_after_failures_and_restores(seed: int) -> None:
     print("seed", seed)

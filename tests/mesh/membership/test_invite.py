@@ -218,3 +218,12 @@ def test_any_other_text_raises_only_bad_invite(text: str) -> None:
 def test_any_addresses_with_a_valid_checksum_raise_only_bad_invite(body: bytes) -> None:
     with pytest.raises(BadInvite):
         read_invite(_write_body(FIXED + b"\x08" + body[:60]))
+
+
+def test_the_text_of_an_invite_tells_whether_the_practices_are_separate() -> None:
+    separate = make_invite(
+        MESH.founder, MESH.mesh, SECRET, role=Role.MEMBER, expires_s=NOW_S,
+        addresses=("a.example:1",), separate_practices=True,
+    )  # fmt: skip
+    assert read_invite(write_invite(separate)).separate_practices
+    assert not read_invite(TEXT).separate_practices

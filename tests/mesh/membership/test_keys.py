@@ -17,7 +17,9 @@ from meshpacs.mesh.membership.keys import (
     Statement,
     fingerprint,
     read_chain,
+    read_founder_request,
     verify,
+    write_founder_request,
 )
 from meshpacs.mesh.protocol.codec import pack, unpack
 from tests.mesh.membership.sample_mesh import entropy, founder, identity
@@ -187,3 +189,17 @@ def test_representations_have_no_private_key() -> None:
     anna, key = identity("anna"), founder()
     assert repr(anna) == f"Identity({anna.node.hex()[:8]})"
     assert repr(key) == f"FounderKey({fingerprint(key.public).hex()[:8]})"
+
+
+def test_a_key_pair_prints_only_its_public_key() -> None:
+    pair = identity("anna").link
+    assert repr(pair) == f"KeyPair(public={pair.public.hex()})"
+
+
+def test_a_new_founders_request_is_read_as_written_and_not_confused_with_a_recovery_key() -> None:
+    key = founder()
+    request = write_founder_request(key.public)
+    assert read_founder_request(request) == key.public
+    for text in (request[:-4], key.paper()):
+        with pytest.raises(LocalFault):
+            read_founder_request(text)

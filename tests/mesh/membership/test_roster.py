@@ -966,3 +966,28 @@ def test_the_digest_of_a_grant_is_that_of_its_signed_body() -> None:
         read_admission(bytes(limits.MAX_ROSTER_ITEM_BYTES + 1), mesh.mesh)
     with pytest.raises(BadRecord):
         read_record(bytes(limits.MAX_ROSTER_ITEM_BYTES + 1), mesh.mesh)
+
+
+def test_a_removed_founder_is_remembered() -> None:
+    mesh, second = mesh_of(), founder("second")
+    mesh.decide(Founder(second.public))
+    mesh.decide(Remove(second.public, 0))
+    assert second.public not in mesh.roster.state.founders
+    assert set(mesh.roster.ever_founders) == {mesh.founder.public, second.public}
+
+
+def test_the_admission_of_a_member_names_its_admitter_unless_a_founder_has_added_it() -> None:
+    mesh = mesh_of("bert")
+    admission = mesh.roster.admission(identity("bert").node)
+    assert admission is not None
+    assert admission.admitter.node == mesh.anna.node
+    assert mesh.roster.admission(mesh.anna.node) is None
+
+
+def test_the_reader_lists_follow_the_newest_record_of_their_owner() -> None:
+    mesh, bert = mesh_of("bert"), identity("bert").node
+    blocking = NodeRecord(mesh.anna.node, 2, mesh.anna.chain, "anna", (), "1.0", blocked=(bert,))
+    mesh.take(mesh.roster.merge(records=[sign_record(mesh.anna, mesh.mesh, blocking)]))
+    assert mesh.roster.reader_lists == {mesh.anna.node: ((), (bert,))}
+    mesh.record(mesh.anna, "anna", number=3)
+    assert mesh.roster.reader_lists == {}

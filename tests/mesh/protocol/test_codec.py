@@ -7,7 +7,7 @@ from typing import Any, NewType, get_args, get_type_hints
 
 import msgpack
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from msgspec.structs import fields
 
@@ -103,6 +103,7 @@ messages: st.SearchStrategy[Message] = st.one_of([of_type(cls) for cls in MESSAG
 
 @settings(max_examples=150, deadline=None)
 @given(messages)
+@example(Cancel(QueryId(bytes(16))))
 def test_every_message_is_decoded_as_it_was(message: Message) -> None:
     assert decode(encode(message)) == message
     assert b"".join(encode_in_place(message)) == encode(message)
