@@ -5,9 +5,6 @@ import os
 import subprocess
 import sys
 import traceback
-from collections import Counter
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -17,7 +14,7 @@ from hypothesis import HealthCheck, settings
 from meshpacs.common import workers
 from meshpacs.common.acting_user import NOBODY, act_for
 from meshpacs.node.core.home import select
-from tests.cpu_budget import CpuBudget
+from tests.costs import CostReport, start_with_costly_files
 from tests.fork_server import close_servers, fork_or_execute
 from tests.repeatable import RepeatableFailures
 
@@ -34,17 +31,6 @@ os.environ["PATH"] = os.pathsep.join(
 )
 
 
-@contextmanager
-def without_coverage() -> Iterator[None]:
-    """Measure no lines in this thread. Python code is then about twice as fast."""
-    tracer = sys.gettrace()
-    sys.settrace(None)
-    try:
-        yield
-    finally:
-        sys.settrace(tracer)
-
-
 def pytest_addoption(parser):
     parser.addoption(
         "--list-repeatable",
@@ -58,13 +44,16 @@ def pytest_addoption(parser):
         metavar="SECONDS",
         help="name the tests that take more processor time, unless a marker allows that",
     )
+    parser.addoption(
+        "--slowest-files", type=int, default=0, metavar="N", help="name the N slowest files"
+    )
 
 
 def pytest_configure(config):
     if (file := config.getoption("list_repeatable")) is not None:
         config.pluginmanager.register(RepeatableFailures(file))
-    if (budget_s := config.getoption("cpu_budget")) is not None:
-        config.pluginmanager.register(CpuBudget(budget_s))
+    report = CostReport(config.getoption("slowest_files"), config.getoption("cpu_budget"))
+    config.pluginmanager.register(report)
 
 
 def pytest_unconfigure():
@@ -82,16 +71,9 @@ def pytest_collection():
         gc.enable()
 
 
+@pytest.hookimpl(trylast=True)  # after `-m` has deselected tests
 def pytest_collection_modifyitems(items):
-    """Start with the files of the longest tests, so that no process is left with one at the end.
-
-    Their time limits show which they are.
-    """
-    limits = Counter()
-    for item in items:
-        if (limit := item.get_closest_marker("timeout")) is not None:
-            limits[item.path] = max(limits[item.path], limit.args[0])
-    items.sort(key=lambda item: -limits[item.path])
+    start_with_costly_files(items)
 
 
 @pytest.fixture(autouse=True)
@@ -158,21 +140,9 @@ def s3_store(tmp_path_factory):
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_protocol(item):
-    """Fork nodes and measure coverage in a test and its fixtures, unless a marker forbids it."""
+    """Fork the nodes and workers of a test and its fixtures, unless a marker forbids it."""
     markers = {marker.name for marker in item.iter_markers()}
     with pytest.MonkeyPatch.context() as patch:
         if sys.platform == "linux" and markers.isdisjoint({"no_fork", "slow"}):
             patch.setattr(subprocess.Popen, "_execute_child", fork_or_execute)
-        if "no_coverage" not in markers:
-            return (yield)
-        for name in ("COVERAGE_PROCESS_START", "COVERAGE_PROCESS_CONFIG"):
-            patch.delenv(name, raising=False)
-        with without_coverage():
-            return (yield)
-
-
-if sys.gettrace() is not None:
-    # numba's compiler is Python code as well, and most of the time of some tests.
-    from numba.core.dispatcher import Dispatcher
-
-    Dispatcher.compile = without_coverage()(Dispatcher.compile)
+        return (yield)

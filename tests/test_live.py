@@ -18,7 +18,6 @@ LIMIT_S = 540
 
 @pytest.mark.slow
 @pytest.mark.live
-@pytest.mark.no_coverage
 @pytest.mark.timeout(LIMIT_S + 60)
 def test_queries_in_a_real_mesh_cost_what_the_simulator_says() -> None:
     small = ("--nodes", "6", "--degree", "3", "--queries", "10", "--origins", "1")

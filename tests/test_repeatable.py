@@ -13,7 +13,6 @@ LIVE = "import pytest\n@pytest.mark.live\ndef test_fails(): assert False\ndef te
 
 
 @pytest.mark.expensive
-@pytest.mark.no_coverage
 @pytest.mark.parametrize(
     ("other", "listed"),
     [

@@ -9,7 +9,6 @@ from testbed.nodes import NotHere
 
 @pytest.mark.slow
 @pytest.mark.live
-@pytest.mark.no_coverage
 @pytest.mark.timeout(240)
 def test_the_images_are_loaded_by_each_way(tmp_path):
     context = BenchmarkContext(tmp_path, quick=True, rounds=1, seed=1, say=print)

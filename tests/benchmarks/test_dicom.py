@@ -11,7 +11,6 @@ from testbed.nodes import NotHere
 
 @pytest.mark.slow
 @pytest.mark.live
-@pytest.mark.no_coverage
 @pytest.mark.timeout(240)
 def test_each_transfer_is_compared_with_orthanc_and_a_bare_archive(tmp_path: Path) -> None:
     context = BenchmarkContext(tmp_path, quick=True, rounds=1, seed=1, say=lambda _: None)

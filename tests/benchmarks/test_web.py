@@ -11,7 +11,6 @@ from testbed.nodes import NotHere
 
 @pytest.mark.slow
 @pytest.mark.live
-@pytest.mark.no_coverage
 @pytest.mark.timeout(240)
 def test_each_request_is_compared_with_orthanc(tmp_path: Path) -> None:
     said: list[str] = []

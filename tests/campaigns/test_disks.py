@@ -36,7 +36,6 @@ def test_a_host_that_cannot_mount_a_small_disk_is_told_why(
         pytest.fail("it was mounted")
 
 
-@pytest.mark.no_coverage
 @pytest.mark.slow
 @pytest.mark.live
 @pytest.mark.timeout(600)

@@ -14,7 +14,6 @@ from tests.campaigns.campaign import CampaignContext, Outcome
 from tests.campaigns.interruption import BackgroundTask
 
 
-@pytest.mark.no_coverage
 @pytest.mark.slow
 @pytest.mark.live
 @pytest.mark.timeout(240)

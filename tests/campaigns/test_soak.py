@@ -104,7 +104,6 @@ def test_growth_in_a_short_run_is_reported_and_no_failure() -> None:
     assert "MB an hour" in outcome.notes[0]
 
 
-@pytest.mark.no_coverage
 @pytest.mark.slow
 @pytest.mark.live
 @pytest.mark.timeout(300)

@@ -15,7 +15,6 @@ SLOW = {
 
 
 @pytest.mark.expensive
-@pytest.mark.no_coverage
 def test_mutated_files_are_stored_or_refused_and_nothing_is_left(node):
     report = Report()
     run_block(node, "files", SEED, 0, 200, report)
@@ -35,7 +34,6 @@ def test_an_import_that_ends_early_is_a_finding(node, monkeypatch):
 
 
 @pytest.mark.slow
-@pytest.mark.no_coverage
 @pytest.mark.parametrize("case", [name for name in CASES if name not in SLOW])
 def test_the_worst_input_stays_within_its_limits(case):
     measured = measure(case)

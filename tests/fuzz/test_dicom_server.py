@@ -78,7 +78,6 @@ async def send(server, seed):
 
 
 @pytest.mark.expensive
-@pytest.mark.no_coverage
 async def test_mutated_input_ends_only_its_own_association():
     seeds = iter(range(STREAMS))
     async with running_server(FakeNodeService()) as server, server.associate() as other:

@@ -10,7 +10,6 @@ INPUTS = 200
 
 
 @pytest.mark.slow
-@pytest.mark.no_coverage
 @pytest.mark.parametrize("name", [name for name in FRAME_TARGETS if name not in READERS])
 def test_any_input_of_a_member_is_accepted_or_refused(node, name):
     report = Report()

@@ -23,7 +23,6 @@ def test_valid_input_is_accepted(name):
         READERS[name](data)
 
 
-@pytest.mark.no_coverage
 @pytest.mark.parametrize("name", READERS)
 def test_mutated_input_is_accepted_or_refused(node, name):
     report = Report()

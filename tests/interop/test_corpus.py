@@ -138,7 +138,6 @@ async def send(port: int, option: str, files: list[Path]) -> int:
 
 @pytest.mark.slow
 @pytest.mark.live
-@pytest.mark.no_coverage
 async def test_all_files_are_stored_as_storescu_sends_them(tmp_path, monkeypatch):
     received = tmp_path / "storescp"
     received.mkdir()

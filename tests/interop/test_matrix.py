@@ -18,7 +18,7 @@ from tests.interop.matrix import (
 from tests.interop.node import PEERS, InteropNode, interop_node
 from tests.interop.peer import Peer
 
-pytestmark = [pytest.mark.slow, pytest.mark.live, pytest.mark.no_coverage, pytest.mark.timeout(180)]
+pytestmark = [pytest.mark.slow, pytest.mark.live, pytest.mark.timeout(180)]
 
 EXPECTED = page.read()
 

@@ -8,7 +8,7 @@ from testbed.nodes import Broken
 from tests.interop.orthanc_or_skip import orthanc_or_skip
 from tests.mesh.fetching.fetch_nodes import instance
 
-pytestmark = [pytest.mark.slow, pytest.mark.live, pytest.mark.no_coverage, pytest.mark.timeout(120)]
+pytestmark = [pytest.mark.slow, pytest.mark.live, pytest.mark.timeout(120)]
 
 
 def test_an_orthanc_imports_files_lists_modalities_and_ends(tmp_path: Path) -> None:

@@ -8,7 +8,7 @@ from tests.cli.installed_program import ANYWHERE, meshpacs, up
 from tests.interop.orthanc_or_skip import orthanc_or_skip
 from tests.mesh.fetching.fetch_nodes import instance
 
-pytestmark = [pytest.mark.slow, pytest.mark.live, pytest.mark.no_coverage, pytest.mark.timeout(120)]
+pytestmark = [pytest.mark.slow, pytest.mark.live, pytest.mark.timeout(120)]
 
 
 def test_orthanc_stores_and_is_queried_over_tls(

@@ -77,7 +77,6 @@ def test_there_is_a_file_of_every_transfer_syntax_that_is_decoded() -> None:
 
 
 @pytest.mark.expensive
-@pytest.mark.no_coverage
 @pytest.mark.parametrize("name", sorted(COMPRESSED.keys() - REFUSED.keys() - NO_PIXELS))
 def test_pixels_equal_those_of_pydicom_and_nothing_else_changes(name: str) -> None:
     path, syntax = COMPRESSED[name]

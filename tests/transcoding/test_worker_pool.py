@@ -136,7 +136,6 @@ async def test_a_decoder_can_open_neither_file_nor_connection() -> None:
         assert await decode_word(decoders, "open") == b"OPEN" + TAIL
 
 
-@pytest.mark.no_coverage
 @pytest.mark.parametrize(
     "name", ["MR_small_RLE.dcm", "MR_small_jpeg_ls_lossless.dcm", "MR_small_jp2klossless.dcm"]
 )

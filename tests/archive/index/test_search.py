@@ -102,7 +102,6 @@ def queries(draw: st.DrawFn, archive: Archive) -> Query:
 
 
 @pytest.mark.expensive
-@pytest.mark.no_coverage
 @settings(
     max_examples=400, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture]
 )

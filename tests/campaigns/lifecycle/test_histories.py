@@ -21,7 +21,7 @@ from tests.campaigns.lifecycle.histories import Runner
 from tests.campaigns.lifecycle.steps import read_steps
 from tests.campaigns.lifecycle.world import Rule
 
-pytestmark = [pytest.mark.no_coverage, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.timeout(300)
 
 FOUND = tomllib.loads(Path(__file__).with_name("found.toml").read_text(encoding="utf-8"))
 

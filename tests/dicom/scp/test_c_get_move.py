@@ -578,7 +578,6 @@ SYNTAXES = (
 """Files of many transfer syntaxes, and what getscu proposes: by default uncompressed ones."""
 
 
-@pytest.mark.no_coverage
 @pytest.mark.timeout(180)
 @pytest.mark.parametrize(("name", "options"), SYNTAXES)
 async def test_getscu_receives_a_transfer_syntax_that_it_accepts(

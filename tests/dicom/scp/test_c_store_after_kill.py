@@ -20,7 +20,6 @@ from tests.mesh.fetching.fetch_nodes import CT, STUDY, instance
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.live,
-    pytest.mark.no_coverage,
     pytest.mark.timeout(180),
     pytest.mark.skipif(sys.platform == "win32", reason="kill -9"),
 ]

@@ -23,7 +23,7 @@ from tests.interop.commitment_scu import Modality
 from tests.interop.orthanc_or_skip import orthanc_or_skip
 from tests.mesh.fetching.fetch_nodes import CT, STUDY, instance
 
-pytestmark = [pytest.mark.slow, pytest.mark.live, pytest.mark.no_coverage, pytest.mark.timeout(180)]
+pytestmark = [pytest.mark.slow, pytest.mark.live, pytest.mark.timeout(180)]
 
 ONE, TWO, THREE = (InstanceReference(CT, f"{STUDY}.1.{number}") for number in (1, 2, 3))
 END_S = 30.0

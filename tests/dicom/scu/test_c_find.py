@@ -73,7 +73,6 @@ async def find_rows(requestor: Requestor, asked: Question) -> list[tuple[str, tu
 
 
 @pytest.mark.expensive
-@pytest.mark.no_coverage
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(
     ("count", "questions"), [(1, QUESTIONS), pytest.param(5, OVER_FIVE, marks=pytest.mark.slow)]
@@ -100,7 +99,6 @@ async def test_random_queries_match_as_pydicom_reads_the_files(
 
 
 @pytest.mark.slow
-@pytest.mark.no_coverage
 @pytest.mark.timeout(300)
 async def test_random_queries_of_findscu_match_as_pydicom_reads_the_files(tmp_path: Path) -> None:
     known = tuple(made(SEED, 6, 1))

@@ -234,7 +234,6 @@ def pixels(found: Any, **options: Any) -> Any:
 
 @pytest.mark.slow
 @pytest.mark.live
-@pytest.mark.no_coverage
 @needs_extra
 @pytest.mark.filterwarnings("ignore")  # pydicom warns about some of the files
 @pytest.mark.timeout(180)
@@ -265,7 +264,6 @@ async def test_getscu_receives_all_transfer_syntaxes_decoded(
 
 @pytest.mark.slow
 @pytest.mark.live
-@pytest.mark.no_coverage
 @needs_extra
 @pytest.mark.filterwarnings("ignore")
 @pytest.mark.timeout(180)
@@ -324,7 +322,6 @@ async def test_without_the_pixel_extra_only_uncompressed_instances_are_converted
 
 
 @pytest.mark.expensive
-@pytest.mark.no_coverage
 @needs_extra
 @pytest.mark.timeout(180)
 @pytest.mark.parametrize("harm", ["crash", "explode", "hang"])

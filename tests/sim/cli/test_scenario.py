@@ -41,7 +41,6 @@ def test_every_example_is_short_and_runs(
 
 @pytest.mark.slow
 @pytest.mark.live
-@pytest.mark.usefixtures("untraced")
 def test_the_examples_of_own_classes_run_in_a_parallel_sweep(tmp_path: Path) -> None:
     file, out = SIM / "examples" / "own_classes.toml", tmp_path / "out"
     text = "".join(each.read_text(encoding="utf-8") for each in file.parent.glob("*.toml"))

@@ -96,7 +96,6 @@ def test_the_same_numbers_give_the_same_bytes_in_another_process() -> None:
 
 
 @pytest.mark.expensive
-@pytest.mark.no_coverage
 @pytest.mark.parametrize(
     "draw", [sample_curves, sample_latencies, sample_dot_plot, sample_lorenz_plot]
 )

@@ -32,7 +32,6 @@ def run_process(packages: Path, kept: Path) -> str:
     return done.stdout.strip()
 
 
-@pytest.mark.no_coverage
 def test_a_changed_constant_in_another_file_compiles_a_function_again(
     tmp_path: Path,
 ) -> None:

@@ -55,7 +55,6 @@ def assert_equal(real: Asks, found: floods.Flood) -> None:
     assert found.duplicates == found.messages - len(real.first)
 
 
-@pytest.mark.no_coverage
 @pytest.mark.parametrize("graph", GRAPHS, ids=lambda graph: graph.name)
 def test_a_timed_flood_equals_that_of_the_real_protocol(graph: Graph) -> None:
     latency = Latency(2_000, 40_000, 0)  # no jitter, because pings use the same sequence of jitters
@@ -66,7 +65,6 @@ def test_a_timed_flood_equals_that_of_the_real_protocol(graph: Graph) -> None:
         assert first_asks(found) == real.first
 
 
-@pytest.mark.no_coverage
 @pytest.mark.parametrize("graph", GRAPHS, ids=lambda graph: graph.name)
 def test_with_equal_latencies_both_floods_equal_that_of_the_real_protocol(graph: Graph) -> None:
     csr, origin, unit = from_graph(graph), 3, UNIT.low_us

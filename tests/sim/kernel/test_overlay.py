@@ -33,7 +33,6 @@ def test_online_nodes_replace_their_offline_neighbours_and_keep_the_others():
         assert {(a, b) for a, b in before if online[a] and online[b]} <= set(graph.graph().edges)
 
 
-@pytest.mark.no_coverage
 @pytest.mark.parametrize("churn", [NIGHT, {"model": "sessions", "up_hours": 1, "down_hours": 1}])
 def test_under_churn_a_flood_reaches_and_costs_as_much_as_with_the_engine(churn):
     tables = {

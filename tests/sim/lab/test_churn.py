@@ -23,7 +23,6 @@ def run_with(**more: Any) -> Run:
     return run(Scenario.of({**CHURN, **more}))
 
 
-@pytest.mark.no_coverage
 def test_both_fidelities_have_the_same_online_times_and_queries() -> None:
     engine, kernel = run_with(), run_with(fidelity="kernel")
     for name in ("asked_us", "origin", "content", "copies", "copies_up"):

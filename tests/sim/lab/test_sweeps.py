@@ -181,7 +181,6 @@ class Churn(NoChurn):
 """
 
 
-@pytest.mark.usefixtures("untraced")
 @pytest.mark.parametrize(
     ("fault", "jobs", "message"),
     [
@@ -224,7 +223,6 @@ def test_warnings_of_runs_are_those_of_their_sweep(tmp_path: Path) -> None:
     assert [each[:28] for each in finished.warnings] == ["The churn record ends after "]
 
 
-@pytest.mark.usefixtures("untraced")
 def test_several_processes_give_the_same_results_as_one(tmp_path: Path) -> None:
     scenarios = [TINY.vary({"seed": seed}) for seed in range(2)]
     here = dict(sweeps.run_here(scenarios, "csv", jobs=1))

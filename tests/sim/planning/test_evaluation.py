@@ -55,7 +55,6 @@ def test_few_repetitions_give_an_interval_over_lookups(evaluation: Evaluation) -
 
 
 @pytest.mark.slow
-@pytest.mark.no_coverage
 def test_the_real_protocol_and_opening_hours_give_the_same_availability(
     evaluation: Evaluation,
 ) -> None:
@@ -68,7 +67,6 @@ def test_the_real_protocol_and_opening_hours_give_the_same_availability(
 
 
 @pytest.mark.expensive
-@pytest.mark.no_coverage
 def test_the_same_seed_gives_the_same_bytes(evaluation: Evaluation, tmp_path: Path) -> None:
     again = evaluate(two_repetitions(), check_progress)
     first, second = (report.write(each, tmp_path / str(id(each))) for each in (evaluation, again))

@@ -59,7 +59,6 @@ def test_fetches_raise_the_demand_and_a_cached_copy_gets_the_lease_without_a_tra
 
 
 @pytest.mark.expensive
-@pytest.mark.no_coverage
 def test_without_a_cache_a_popular_study_has_more_copies_until_it_is_no_longer_used(diary):
     before = [new(-HOUR, 0, 7), new(-HOUR, 1, 9), *(search(n * HOUR, n, 7) for n in range(5))]
     for days, copies in ((1, 4), (56, 2)):
@@ -108,7 +107,6 @@ def under_churn(fidelity, **copies):
 
 
 @pytest.mark.expensive
-@pytest.mark.no_coverage
 @pytest.mark.parametrize("copies", [{}, {"cache_gb": 0}])
 def test_under_churn_the_kernel_and_the_years_agree_with_the_engine(copies):
     kernel, engine = under_churn("kernel", **copies), under_churn("engine", **copies)
@@ -126,7 +124,6 @@ def test_under_churn_the_kernel_and_the_years_agree_with_the_engine(copies):
 
 
 @pytest.mark.expensive
-@pytest.mark.no_coverage
 def test_messages_about_copies_are_counted_apart_from_searches():
     messages = under_churn("engine").results.messages.to_pylist()
     types = {row["type"] for row in messages if row["purpose"] == "copies"}

@@ -70,14 +70,12 @@ def test_popular_studies_get_more_copies():
     assert held[~is_popular].mean() < 2.3
 
 
-@pytest.mark.no_coverage
 def test_an_oracle_makes_no_needless_copies():
     options = {"vacation_days": 100, "announced_percent": 0, "days": 45}
     assert simulate(strategy="oracle", **options).totals["copies_needless"] == 0
     assert simulate(**options).totals["copies_needless"] > 0
 
 
-@pytest.mark.no_coverage
 def test_short_space_removes_surplus_copies_and_never_the_last_but_one():
     full = simulate(vacation_days=100, announced_percent=0, days=45, space_gb=95)
     assert full.totals["copies_removed"] > 0

@@ -447,7 +447,6 @@ def test_lines_without_limits_change_nothing() -> None:
 
 
 @pytest.mark.expensive
-@pytest.mark.no_coverage
 def test_limited_lines_make_queries_slower_and_traces_still_depend_on_the_seed_alone() -> None:
     conditions = Conditions(lines=(ADSL, BANDWIDTHS["fibre"]), loss_ppm=1_000)
     world, measures, digest = asked(conditions)
@@ -488,7 +487,6 @@ def test_a_restarted_node_on_a_slow_line_answers_again() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.no_coverage
 def test_faults_on_limited_lines_break_no_rule(
     capsys: pytest.CaptureFixture[str],
 ) -> None:

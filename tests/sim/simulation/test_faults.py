@@ -99,7 +99,6 @@ def test_a_member_that_is_suspended_for_eight_seconds_keeps_its_links() -> None:
 # ---------------------------------------------------------------- one frozen member
 
 
-@pytest.mark.no_coverage
 @pytest.mark.parametrize("settings", [FROZEN, OWN], ids=["frozen overlay", "own overlay"])
 @pytest.mark.parametrize("size", [5, 20, 50])
 @pytest.mark.parametrize("seed", range(3))
@@ -146,7 +145,6 @@ def test_a_frozen_origin_receives_its_final_when_it_continues() -> None:
 # ---------------------------------------------------------------- one member crashes
 
 
-@pytest.mark.no_coverage
 @pytest.mark.parametrize("settings", [FROZEN, OWN], ids=["frozen overlay", "own overlay"])
 @pytest.mark.parametrize("power_cut", [False, True], ids=["killed", "power cut"])
 @pytest.mark.parametrize("size", [5, 20, 50])

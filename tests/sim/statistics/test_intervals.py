@@ -93,7 +93,6 @@ def test_inflation_reduces_the_number_of_trials() -> None:
     assert proportion_of(40, 200, inflation=0.5) == proportion_of(40, 200)
 
 
-@pytest.mark.no_coverage
 @pytest.mark.parametrize("q", [0.5, 0.9, 0.99])
 def test_the_interval_of_a_quantile_contains_it_for_any_distribution(q: float) -> None:
     share = coverage(-log(1 - q), lambda chance: quantile_of(chance.exponential(size=900), q))

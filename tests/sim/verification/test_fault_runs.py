@@ -107,7 +107,6 @@ BUGS: dict[str, tuple[type, str, str, str, str]] = {
 run that they change."""
 
 
-@pytest.mark.no_coverage
 @pytest.mark.parametrize("bug", BUGS)
 def test_a_change_that_breaks_no_rule_changes_a_trace(
     bug: str, monkeypatch: pytest.MonkeyPatch
@@ -131,7 +130,6 @@ for seed in (65, 8):
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("untraced")
 def test_a_run_does_not_depend_on_the_hash_seed_of_python() -> None:
     with ThreadPoolExecutor() as threads:
         outputs = set(threads.map(_output, ("0", "1")))
@@ -218,7 +216,6 @@ def test_real_and_fake_cryptography_give_the_same_trace() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.no_coverage
 def test_random_faults_break_no_rule() -> None:
     """These seeds have every kind of fault, graph and overlay. `nights` runs many more."""
     runs = [run_with_faults(seed) for seed in (65, 100, 202, 206, 207, 226, 227)]
@@ -231,7 +228,6 @@ def test_random_faults_break_no_rule() -> None:
     assert any(run.lying for run in runs)
 
 
-@pytest.mark.usefixtures("untraced")
 def test_the_command_writes_the_same_table_with_one_process_as_with_two(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

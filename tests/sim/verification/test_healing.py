@@ -14,7 +14,7 @@ from meshpacs_sim.verification.healing import RULE, check_healing
 from meshpacs_sim.verification.safety import Violation
 from tests.sim.verification.test_pruned_floods import ask, two_holders
 
-pytestmark = [pytest.mark.no_coverage, pytest.mark.expensive]
+pytestmark = pytest.mark.expensive
 
 
 def run_some():

@@ -11,7 +11,6 @@ SEEDS = range(20)
 """Small and large graphs of all five kinds, with odd and with even TTLs."""
 
 
-@pytest.mark.no_coverage
 @pytest.mark.parametrize("seed", SEEDS)
 def test_floods_send_the_messages_that_the_graph_implies(seed: int) -> None:
     run = check_message_counts(seed)

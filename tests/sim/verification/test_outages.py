@@ -18,7 +18,6 @@ pytestmark = pytest.mark.expensive
 SEED = 20_261_223
 
 
-@pytest.mark.no_coverage
 def test_survivors_are_connected_after_45_s_though_few_of_them_can_be_dialled():
     healing = cut_power(SEED, Outage(90, 40, nodes=200))
     assert healing.connected < 0.5

@@ -224,7 +224,6 @@ IN_FULL_FLOODS = (
 
 
 @pytest.mark.slow
-@pytest.mark.no_coverage
 @pytest.mark.parametrize("bug", HARMFUL)
 def test_each_planted_bug_that_helps_a_liar_breaks_its_rule(
     bug: str, monkeypatch: pytest.MonkeyPatch

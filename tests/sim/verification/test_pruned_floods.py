@@ -14,8 +14,6 @@ from meshpacs_sim.simulation.fake_archive import FixedArchive, clinic, every_stu
 from meshpacs_sim.simulation.world import World
 from meshpacs_sim.verification.byzantine_safety import safety
 
-pytestmark = pytest.mark.no_coverage
-
 ROWS = clinic(1, 1, 1).search(every_study())[0]
 
 

@@ -59,7 +59,6 @@ def holders(arrivals: Iterable[Arrival]) -> dict[int, set[int]]:
 
 
 @pytest.mark.expensive
-@pytest.mark.no_coverage
 def test_a_workload_depends_on_its_seed_alone(week: list[Arrival]) -> None:
     assert week == list(SMALL.arrivals(5, SIZE, WEEK_US))
     assert week != list(SMALL.arrivals(6, SIZE, WEEK_US))

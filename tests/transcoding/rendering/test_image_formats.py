@@ -156,7 +156,6 @@ def differences(picture: Any, other: Any) -> tuple[float, float]:
 
 
 @pytest.mark.slow
-@pytest.mark.no_coverage
 @pytest.mark.parametrize("name", sorted(IMAGES.keys() - NOT_SHOWN.keys() - DCMTK_CANNOT.keys()))
 def test_a_picture_looks_as_in_dcmtk(name: str, tmp_path: Path) -> None:
     import numpy as np

@@ -16,7 +16,6 @@ ASK = "/dicom-web/servers/meshpacs"
 
 @pytest.mark.slow
 @pytest.mark.live
-@pytest.mark.no_coverage
 @pytest.mark.timeout(120)
 async def test_orthanc_uses_the_node_over_dicomweb(tmp_path):
     if not list(PLUGINS.glob("*DicomWeb*")):

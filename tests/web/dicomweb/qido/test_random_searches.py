@@ -13,7 +13,6 @@ SEED = 7
 
 
 @pytest.mark.journey
-@pytest.mark.no_coverage
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(
     ("count", "searches"), [(1, 120), pytest.param(5, 60, marks=pytest.mark.slow)]
