@@ -27,7 +27,7 @@ emergency_option = click.option(
 
 
 def show_emergency(event: Json) -> None:
-    """If this event of a stream reports emergency access, print which studies it has opened."""
+    """If this event of a stream reports emergency access, print how many studies it has opened."""
     if event["event"] == "emergency":
         print_lines(*_emergency_lines(event), err=True)
 
