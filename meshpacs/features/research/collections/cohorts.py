@@ -6,7 +6,7 @@ from itertools import islice
 
 from meshpacs.common.ids import NodeId
 from meshpacs.common.patient_id import PatientId
-from meshpacs.common.structs import Component
+from meshpacs.common.structs import Component, replace
 from meshpacs.dataset.person_names import fold_name
 from meshpacs.features.research.collections.state import Original
 from meshpacs.features.research.reviews.reviews import Subject
@@ -32,6 +32,11 @@ def _identity(patient: StudyPatient, issuer: str) -> PatientId:
         return PatientId(patient.study_uid, "")
     which = patient.birth_date or fold_name(patient.patient_name)
     return PatientId(f"{patient.number}|{which}", patient.issuer or issuer)
+
+
+def _patient_digest(key: bytes, patients: Iterable[StudyPatient]) -> bytes:
+    """The keyed digest of a study's patients. Collections store it, so it must never change."""
+    return keyed(key, "\0".join(sorted(str(_identity(each, "")) for each in patients)))
 
 
 class Cohorts(Component):
@@ -129,15 +134,28 @@ class Cohorts(Component):
         if study is None:
             return None
         patients = [patient_in(record) for record in study.records]
-        who = keyed(key, "\0".join(sorted(str(_identity(each, "")) for each in patients)))
+        who = _patient_digest(key, patients)
         return Original(study_uid, who, keyed(key, patients[0].number), self._erasures(study_uid))
 
     def has_changed(self, original: Original, key: bytes) -> bool:
         """Whether any clinic has erased or restricted a part of it, or it has another patient."""
         if not self._erasures(original.study_uid) <= original.notes:
             return True
-        now = self.original(original.study_uid, key)
-        return now is not None and now.patient != original.patient
+        archive, uid = self._context.archive, original.study_uid
+        if (study := archive.study_patients([uid]).get(uid)) is None:
+            return False
+        patients = [patient_in(record) for record in study.records]
+        if _patient_digest(key, patients) == original.patient:
+            return False
+        # A missing issuer is implied, and a report or an attachment only writes it out. So the
+        # stored digest may have either form. Only a correction can name another issuer.
+        own = self._context.config.config.issuer
+        is_own = {each.issuer for each in patients} <= {"", own}
+        if not is_own and archive.correction(uid):
+            return True
+        issuers = ("", own) if is_own else ("",)
+        forms = ({replace(each, issuer=issuer) for each in patients} for issuer in issuers)
+        return all(_patient_digest(key, form) != original.patient for form in forms)
 
     def _erasures(self, study_uid: str) -> frozenset[bytes]:
         notes, digest = self._notes.table.notes, self._notes.digest(study_uid)
