@@ -86,9 +86,10 @@ def change(accession_number: str, *, anyway: bool, home: Home, **fields: str | N
     from meshpacs.common.structs import replace
     from meshpacs.dicom.scp.worklist_entries import entry_of, find_entry, save_entry
 
-    changed = replace(entry_of(find_entry(home, accession_number)), **_given(fields))
+    stored = entry_of(find_entry(home, accession_number))
+    changed = replace(stored, **_given(fields))
     if not anyway and _given(fields).keys() & IDENTIFYING:
-        _check_unused(home, changed)
+        _check_unused(home, changed, stored)
     yield from _answer("Changed", save_entry(home, changed, accession_number))
 
 
@@ -195,14 +196,14 @@ def _prefetched(priors: dict[str, Any] | None) -> str:
     return ", ".join(parts)
 
 
-def _check_unused(home: Home, typed: "Entry") -> None:
+def _check_unused(home: Home, typed: "Entry", stored: "Entry | None" = None) -> None:
     """Refuse a Patient ID or accession number that belongs to another patient.
 
     This can be checked only while the node is running.
     """
     from meshpacs.dicom.scp.worklist_entries import checked_entry
 
-    entry = checked_entry(typed, datetime.now(UTC).astimezone())
+    entry = checked_entry(typed, datetime.now(UTC).astimezone(), stored)
     try:
         client = Client(home)
     except NodeNotRunning:

@@ -172,14 +172,17 @@ def save_entry(home: Home, typed: Entry, instead_of: str = "") -> Entry:
     Raises:
         LocalFault: a value is missing or invalid, or there are too many entries.
     """
-    entry = checked_entry(typed, datetime.now(UTC).astimezone())
-    if set(entry.station) & {*",;"} and entry.station not in _titles(home):
-        raise LocalFault(
-            "{station!r} is a list, but an entry has one station.",
-            "Name one, or none.",
-        ).format(station=entry.station)
     with changing(home):
-        name = find_entry(home, instead_of).file.stem if instead_of else uuid.uuid4().hex
+        old = find_entry(home, instead_of) if instead_of else None
+        stored = entry_of(old) if old else None
+        entry = checked_entry(typed, datetime.now(UTC).astimezone(), stored)
+        is_kept = stored is not None and stored.station == entry.station
+        if not is_kept and set(entry.station) & {*",;"} and entry.station not in _titles(home):
+            raise LocalFault(
+                "{station!r} is a list, but an entry has one station.",
+                "Name one, or none.",
+            ).format(station=entry.station)
+        name = old.file.stem if old else uuid.uuid4().hex
         return _save(home, name, entry, None)[0]
 
 
@@ -189,8 +192,9 @@ def save_ordered(home: Home, name: str, sent: Entry, order: Identifiers) -> tupl
     Raises:
         LocalFault: as `save_entry`.
     """
-    entry = checked_entry(sent, datetime.now(UTC).astimezone())
     with changing(home):
+        old = read_entry(home.scheduled / f"{name}.json")
+        entry = checked_entry(sent, datetime.now(UTC).astimezone(), entry_of(old) if old else None)
         return _save(home, name, entry, order)
 
 
@@ -305,13 +309,18 @@ def json_entry(entry: Entry, identifiers: Identifiers) -> dict[str, object]:
     }
 
 
-def checked_entry(typed: Entry, now: datetime) -> Entry:
+def checked_entry(typed: Entry, now: datetime, stored: Entry | None = None) -> Entry:
     """Convert a typed entry to DICOM values, including those that PS3.4 table K.6-1 requires.
+
+    A value that equals that of the `stored` entry stays as it is: the rules for typed input may
+    have become stricter since it was stored.
 
     Raises:
         InvalidValue: a value is missing or invalid.
     """
-    return Entry(**{name: checked_value(name, text, now) for name, text in asdict(typed).items()})
+    kept = {} if stored is None else asdict(stored)
+    new = {name: text for name, text in asdict(typed).items() if text != kept.get(name)}
+    return replace(typed, **{name: checked_value(name, text, now) for name, text in new.items()})
 
 
 def checked_value(field: str, typed: str, now: datetime) -> str:

@@ -11,7 +11,7 @@ from starlette.responses import Response
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import short
-from meshpacs.common.structs import Frozen, replace
+from meshpacs.common.structs import Frozen, asdict, replace
 from meshpacs.dataset.attributes import stripped_text, tag_of
 from meshpacs.dataset.person_names import person_name, readable_names
 from meshpacs.dicom.ae_registry import read_ae_registry
@@ -38,7 +38,8 @@ from meshpacs.node.worklist.performed_steps import PerformedView
 from meshpacs.typed.modalities import MODALITIES, codes_of, unusual_modality
 from meshpacs.web.page.study_filters import day_in
 from meshpacs.web.page.study_rows import StudyRow, study_row
-from meshpacs.web.page.view_base import Views, get, post, read_form, redirect
+from meshpacs.web.page.texts import Texts
+from meshpacs.web.page.view_base import Views, get, post, read_form, redirect, texts_of
 from meshpacs.web.users import UserRole
 
 PRIORS_SHOWN = 3
@@ -173,11 +174,19 @@ class ScheduledViews(Views):
         name, form = request.path_params["entry"], await read_form(request)
         home, old, typed = self._node.context.home, "" if name == "new" else name, _entry_in(form)
         try:
-            entry = checked_entry(typed, datetime.now(UTC).astimezone())
+            stored = entry_of(await trio.to_thread.run_sync(find_entry, home, old)) if old else None
+            if stored is not None:
+                typed = _with_untouched(typed, stored, texts_of(request))
+            entry = checked_entry(typed, datetime.now(UTC).astimezone(), stored)
             meant = {form.get("unusual"), *await self._node.finder.modalities()}
+            meant |= {stored.modality} if stored else set()
             if entry.modality not in meant and (unusual := unusual_modality(entry.modality)):
                 raise unusual
-            if "anyway" not in form:
+            is_same = stored and (stored.patient, stored.accession) == (
+                entry.patient,
+                entry.accession,
+            )
+            if "anyway" not in form and not is_same:
                 await self._node.patients.check_unused(entry.patient, entry.accession)
             if "consent" in form:  # first, as sending the form again repeats it without harm
                 await self._node.consents.give(entry.patient_id)
@@ -231,6 +240,24 @@ def _entry_in(form: Mapping[str, str]) -> Entry:
     name = f"{form.get('family', '').strip()}^{form.get('given', '').strip()}"
     values = {name: form.get(name, "") for name in Entry.__struct_fields__}
     return Entry(**values | {"patient_name": name})
+
+
+def _with_untouched(typed: Entry, stored: Entry, texts: Texts) -> Entry:
+    """The typed entry, with the stored value in each field that is still as the form showed it."""
+    family, _, given = stored.patient_name.partition("^")
+    shown = replace(
+        stored,
+        patient_name=f"{family.strip()}^{given.strip()}",
+        birth_date=_iso_day(stored.birth_date),
+        date=_iso_day(stored.date),
+        time=texts.clock(stored.time),
+        referrer=stored.referrer.replace("^", ", ", 1),
+        issuer="",  # the form has no such field
+    )
+    untouched = {name for name, text in asdict(typed).items() if text == getattr(shown, name)}
+    if typed.patient_id != stored.patient_id:
+        untouched.discard("issuer")
+    return replace(typed, **{name: getattr(stored, name) for name in untouched})
 
 
 def _iso_day(day: str) -> str:

@@ -17,6 +17,7 @@ from meshpacs.node.core.init_join import found
 from meshpacs.node.core.pending_changes import pending_changes
 from testbed.nodes import mesh
 from tests.web.page.test_patients import ANNA, file
+from tests.web.page.test_scheduled import store_irregular_entry
 
 EVA = Entry("Müller, Eva", "4711", modality="CT", description="Chest", accession="A1")
 
@@ -142,3 +143,16 @@ def test_the_list_shows_the_status_and_which_images_have_arrived(home, monkeypat
     done = CliRunner().invoke(meshpacs, ["schedule", "list", "--home", str(home.folder)])
     assert "completed, no entry" in done.output
     assert "4 of 5 received, 2 removed since, 1 under another patient" in done.output
+
+
+def test_the_rules_for_typed_values_do_not_apply_to_stored_ones(home):
+    stored = store_irregular_entry(home)
+
+    def change(*words):
+        words = "schedule", "change", stored.accession, *words, "--home", str(home.folder)
+        return CliRunner().invoke(meshpacs, words).exit_code
+
+    assert change("--time", "10:15") == change("--patient-id", "8") == 0
+    assert change("--station", "CT1,CT3") != 0
+    (step,) = read_entries(home)
+    assert entry_of(step) == replace(stored, time="101500", patient_id="8")

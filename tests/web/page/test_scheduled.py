@@ -6,9 +6,16 @@ import re
 import pytest
 
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import first_text
 from meshpacs.dicom.scp.worklist_day import find_scheduled
-from meshpacs.dicom.scp.worklist_entries import read_entries
+from meshpacs.dicom.scp.worklist_entries import (
+    Entry,
+    Identifiers,
+    entry_of,
+    json_entry,
+    read_entries,
+)
 from meshpacs.dicom.scp.worklist_files import STUDY_UID
 from meshpacs.web.users import UserRole
 from tests.dicom.running_server import run_dcmtk, running_server
@@ -64,6 +71,28 @@ async def test_an_entry_is_added_found_by_a_modality_changed_and_cancelled(nord,
     assert "10:15" in await text_of(person, DAY)
     await person.post(f"{address}/cancel")
     assert "Nothing is scheduled" in await text_of(person, DAY)
+
+
+def store_irregular_entry(home):
+    """Store an entry whose values would be refused or converted if they were typed today."""
+    entry = Entry(
+        "Anna Muster", "47  11", "18000101", "F", "20200131", "093015", "XR", "CT1,CT2",
+        "Left  hand", "A1", "Weber^Jan, MD",
+    )  # fmt: skip
+    home.scheduled.mkdir(exist_ok=True)
+    document = json_entry(entry, Identifiers("1.9"))
+    (home.scheduled / f"{'0' * 32}.json").write_text(json.dumps(document))
+    return entry
+
+
+async def test_the_form_keeps_the_stored_values_that_were_not_touched(nord, tmp_path):
+    person, stored = await browser(nord.service, tmp_path), store_irregular_entry(nord.home)
+    address = f"/scheduled/{'0' * 32}"
+    shown = dict(re.findall(r'name="(\w+)" value="(.*?)"', await text_of(person, address)))
+    form = shown | {"sex": "F", "description": "Foot"}
+    assert (await person.post(address, form | {"modality": "RX"})).status == 400
+    assert (await person.post(address, form)).status == 303
+    assert [*map(entry_of, read_entries(nord.home))] == [replace(stored, description="Foot")]
 
 
 async def test_a_refused_form_keeps_its_values_and_no_foreign_id_is_filled_in(nord, tmp_path):

@@ -104,7 +104,7 @@ async def _order(node: NodeService, message: Message, request: _Request, name: s
     for key in ("description", "referrer"):  # these identify nothing, so they are made to fit
         values[key] = " ".join(values[key].replace("\\", "/").split())[:64]
     entry = Entry(**values)
-    checked_entry(entry, datetime.now(UTC).astimezone())
+    checked_entry(entry, datetime.now(UTC).astimezone(), entry_of(old) if old else None)
     ids = (each if len(each) <= 16 else "" for each in (request.procedure_id, request.step_id))
     details = request.details | {key: at(header, field).text for key, field in REPEATED.items()}
     return orders.Order(
