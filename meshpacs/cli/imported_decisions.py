@@ -22,7 +22,11 @@ class ImportedDecisions:
     def __init__(self, home: Home, paths: Sequence[Path], issuer: str) -> None:
         """Read all tables. Raises `LocalFault` for a bad one, before anything is imported."""
         self._home, self._issuer = home, issuer
-        named = [each for each in paths if _is_table(each)]
+        candidates = [each for each in paths if _has_table_name(each)]
+        is_alone = len(candidates) == len(paths)
+        named = [each for each in candidates if is_alone or decision_rows.is_decision_table(each)]
+        self.other_tables = [each for each in candidates if each not in named]
+        """Other programs' tables, as in `import folder/*`. They are skipped like any other file."""
         self.other_paths = tuple(each for each in paths if each not in named)
         self._named = [each.resolve() for each in named]
         files = dict.fromkeys((*self._named, *find_tables(self.other_paths)))
@@ -104,9 +108,6 @@ class ImportedDecisions:
             yield f"Taken over: {', '.join(f'{kind} ({n})' for kind, n in self._done.items())}."
 
 
-def _is_table(path: Path) -> bool:
-    """Whether a path is a table of decisions: a CSV file with "decisions" in its name.
-
-    Other CSV files, as in `import folder/*`, are skipped like any file that is not DICOM.
-    """
+def _has_table_name(path: Path) -> bool:
+    """Whether a path is a CSV file with "decisions" in its name."""
     return path.suffix.lower() == ".csv" and "decisions" in path.name.lower() and path.is_file()

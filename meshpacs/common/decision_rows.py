@@ -4,6 +4,7 @@ import re
 import zipfile
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
+from difflib import get_close_matches
 from enum import StrEnum
 from pathlib import Path, PurePosixPath
 
@@ -17,6 +18,12 @@ DEPTH = 4
 """How many folders above an imported path its export's root may be: PART0001/DICOM/S…/SE…."""
 
 README_BYTES = 4096
+
+SNIFFED_BYTES = 64 * 1024
+"""The bytes at the beginning of a table that tell whether it is one of decisions."""
+
+SIMILAR = 0.8
+"""The similarity from which a word counts as a misspelt decision: `restricted` is one."""
 
 _APOSTROPHES = re.compile(r"^'|(?<=[,;\t\r\n])'(?=[=+\-@])")
 """The apostrophes that keep a spreadsheet from interpreting a cell."""
@@ -101,6 +108,29 @@ def find_tables(paths: Iterable[Path]) -> list[Path]:
             "Finish the export, or copy that file. To import without it, remove README.txt there.",
         )
     return found
+
+
+def is_decision_table(file: Path) -> bool:
+    """Whether a CSV file is a table of decisions, even a damaged one, and not another program's.
+
+    It is one if an export has written it, or if it has a decision beside one of the headings.
+    """
+    if file.name.startswith("decisions") and _rows_written(_readme(file.parent)) is not None:
+        return True
+    try:
+        with file.open("rb") as opened:
+            start = opened.read(SNIFFED_BYTES).replace(b"\0", b"")  # it may be in UTF-16
+    except OSError:
+        return False
+    cells = {
+        re.sub("[^a-z]", "", each)
+        for each in re.split(r"[,;|\t\r\n]", start.decode("latin-1").lower())
+    }
+    if "impliedissuers" in cells:
+        return True
+    kinds = [re.sub("[^a-z]", "", kind) for kind in Kind]
+    has_heading = not cells.isdisjoint(("decision", "patientid", "studyuid"))
+    return has_heading and any(get_close_matches(kind, cells, 1, SIMILAR) for kind in kinds)
 
 
 def _readme(folder: Path) -> bytes:

@@ -62,6 +62,11 @@ def import_(paths: tuple[Path, ...], issuer: str, home: Home) -> Output:
     from meshpacs.cli.imported_decisions import ImportedDecisions
 
     decisions = ImportedDecisions(home, paths, issuer)
+    for file in decisions.other_tables:
+        yield warning(
+            f"{file} is not a table of decisions, and is skipped. "
+            "If it should be one, import it alone to see what is wrong."
+        )
     decisions.check()
     decisions.send(holds=False)
     summary, not_stored = dict.fromkeys(COUNTS, 0) | {"finished": True}, list[Json]()

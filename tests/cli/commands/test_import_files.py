@@ -149,6 +149,44 @@ def test_decisions_are_checked_first_and_only_holds_come_after_the_images(
     assert "line 4: In use." in result.output
 
 
+@pytest.mark.parametrize(
+    "content", [b"case,outcome\n1,normal\n", b"patient_id,decision\n7,admit\n", b"", b"PK\x03\x04"]
+)
+def test_another_programs_table_is_skipped_with_a_warning(
+    node: Served, tmp_path: Path, content: bytes
+) -> None:
+    table, image = tmp_path / "triage-decisions.csv", tmp_path / "1.dcm"
+    table.write_bytes(content)
+    image.touch()
+    result = node.run("import", str(image), str(table))
+    assert node.mesh.asked == [("import", (image, table))]
+    assert "is not a table of decisions" in result.stderr
+    assert "triage-decisions.csv" in str(node.run("import", str(table)).exception)
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        b"decision,patient_id\nrestricton,7\n",
+        b"decision,patient\nopt-out,7\n",
+        "desicion;Patient ID\r\nRestriction;7".encode("utf-16"),
+        b'decision,patient_id\n"consent,7\n',
+        b"decison,patient_id,issuer,implied_issuers",
+        None,
+    ],
+)
+def test_a_damaged_table_of_decisions_stops_the_import(
+    node: Served, tmp_path: Path, content: bytes | None
+) -> None:
+    table, image = tmp_path / "my-decisions.csv", tmp_path / "1.dcm"
+    if content is None:  # only its place tells what it was
+        table = export_with_decisions(tmp_path / "out") / "decisions.csv"
+    table.write_bytes(content or bytes(100))
+    image.touch()
+    assert "decisions.csv" in str(node.run("import", str(image), str(table)).exception)
+    assert node.mesh.asked == []
+
+
 def test_an_export_with_decisions_is_not_imported_without_a_running_node(tmp_path: Path) -> None:
     home, folder = create_home(tmp_path / "home"), export_with_decisions(tmp_path / "out")
     result = run("--home", str(home.folder), "import", str(folder))
