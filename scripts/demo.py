@@ -157,7 +157,7 @@ def found_mesh(clinics: Clinics) -> None:
     found_and_join(list(clinics.values()), "Demo")
     ids = {peer["name"]: peer["node"] for peer in founder.client().get("/v1/peers")["peers"]}
     ids[founder.name] = founder.client().get("/v1/status")["node"]
-    founder.end()
+    founder.down()
     for name, node in clinics.items():
         node.neighbour_ids = tuple(ids[other] for other in NEIGHBOURS[name])
         node.configure("space_gib", 1)
@@ -224,6 +224,8 @@ def show_flood(clinics: Clinics) -> FloodTrace:
     print_table(table)
     if first.was_repeated or second.was_repeated:
         say("  This host is busy: a node answered late, so a query was flooded twice.")
+    elif len(second.sent) != simulated[1][0]:
+        say("  Pruning depends on timing: on a busy host, a detour can be the faster path.")
     return first
 
 
