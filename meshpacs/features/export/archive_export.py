@@ -38,6 +38,7 @@ from meshpacs.node.erasure.erasures import Erasures
 from meshpacs.node.erasure.legal_holds import LegalHolds
 from meshpacs.node.outgoing.gate import Gate, LocalUser, Withheld, noted_as
 from meshpacs.node.ownership.ownership import Ownership
+from meshpacs.node.readers.access import ReadAccess
 from meshpacs.node.restrictions.recipients import Recipients
 from meshpacs.node.search.finder import Finder
 from meshpacs.query.matching import Matcher, universal
@@ -92,6 +93,7 @@ class Node(Protocol):
     context: NodeContext
     finder: Finder
     gate: Gate
+    access: ReadAccess
     exports: Exports
     ownership: Ownership
     erasures: Erasures

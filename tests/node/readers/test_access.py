@@ -4,14 +4,17 @@ import sqlite3
 from contextlib import closing
 from datetime import date
 from functools import partial
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
+from pydicom import dcmread
 
 from meshpacs.common.errors import Damaged, LocalFault, MeshError
 from meshpacs.common.members import Member
 from meshpacs.common.patient_id import PatientId
 from meshpacs.dataset.attributes import Level, tag_of
+from meshpacs.features.export.archive_export import ArchiveExport
 from meshpacs.features.prefetch.appointments import Appointment
 from meshpacs.features.prefetch.scheduled_names import ScheduledNames
 from meshpacs.mesh.fetching.metadata_client import request_metadata
@@ -217,6 +220,9 @@ async def test_an_attachment_gives_its_owner_only_that_part(three, tmp_path, end
     assert await retrieved(sued) == (await retrievals.find_metadata(STUDY)).wanted == letters
     (exported,) = (await sued.service.exports.for_patient([STUDY]))._selected
     assert {each.sop_uid for each in exported.entries} == letters
+    await ArchiveExport(sued.service, tmp_path / "all", (), verify=False).run(AsyncMock())
+    files = (each for each in tmp_path.glob("all/**/DICOM/**/*") if each.is_file())
+    assert {dcmread(each).SOPInstanceUID for each in files} == letters
     with pytest.raises(MeshError):
         await retrievals.find_metadata(STUDY, instances=frozenset({xray.sop_uid}))
     with pytest.raises(MeshError):
