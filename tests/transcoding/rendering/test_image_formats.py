@@ -150,8 +150,12 @@ def differences(picture: Any, other: Any) -> tuple[float, float]:
     import numpy as np
 
     difference = picture - other
-    heights, widths = (range(0, length, 16) for length in difference.shape[:2])
-    blocks = [difference[y : y + 16, x : x + 16].mean((0, 1)) for y in heights for x in widths]
+    tops, lefts = (np.arange(0, length, 16) for length in difference.shape[:2])
+
+    def sums(values: Any) -> Any:
+        return np.add.reduceat(np.add.reduceat(values, lefts, axis=1), tops, axis=0)
+
+    blocks = sums(difference) / sums(np.ones((*difference.shape[:2], 1)))
     return float(np.sqrt((difference**2).mean())), float(np.abs(blocks).max())
 
 
