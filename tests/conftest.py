@@ -141,8 +141,7 @@ def s3_store(tmp_path_factory):
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_protocol(item):
     """Fork the nodes and workers of a test and its fixtures, unless a marker forbids it."""
-    markers = {marker.name for marker in item.iter_markers()}
     with pytest.MonkeyPatch.context() as patch:
-        if sys.platform == "linux" and markers.isdisjoint({"no_fork", "slow"}):
+        if sys.platform == "linux" and item.get_closest_marker("no_fork") is None:
             patch.setattr(subprocess.Popen, "_execute_child", fork_or_execute)
         return (yield)

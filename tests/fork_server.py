@@ -2,7 +2,8 @@
 
 Imports take most of the time of a start. The server forks twice, and the test's process adopts the
 orphan. So signals, `wait` and exit codes work as for any child of `subprocess.Popen`. Resource
-limits and the umask are the server's: a test that changes them needs the marker `no_fork`.
+limits, namespaces and the umask are the server's: a test that changes them needs the marker
+`no_fork`.
 """
 
 import ctypes
@@ -21,6 +22,9 @@ from importlib import import_module
 NODE, DECODER = "meshpacs.cli", "meshpacs.transcoding.worker"
 COMPRESSOR = "meshpacs.compression.worker"
 WORKERS = (DECODER, COMPRESSOR, "meshpacs.deidentification.worker")
+
+COMMANDS = ("up", "init", "join", "config")
+"""The commands that import much of the node. The others start quickly."""
 
 READ_AT_START = ("PYTHON", "COVERAGE_", "LC_", "LANG", "TZ", "LD_", "MALLOC_")
 """Prefixes of variables that a running interpreter ignores. Other values need another server."""
@@ -68,8 +72,10 @@ def close_servers() -> None:
 
 def _forkable_argv(command: object) -> list[str] | None:
     match command:
-        case [sys.executable, "-m", module, "--home", home, "up", *options] if module == NODE:
-            return [NODE, "--home", str(home), "up", *map(str, options)]
+        case [sys.executable, "-m", module, "--home", home, name, *options] if (
+            module == NODE and name in COMMANDS
+        ):
+            return [NODE, "--home", str(home), name, *map(str, options)]
         case [sys.executable, "-P", "-m", module] if module in WORKERS:
             return [module]
     return None

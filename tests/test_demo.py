@@ -95,6 +95,7 @@ def test_the_simulation_imports_no_package_of_the_extra_sim() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.no_fork
 @pytest.mark.live
 @pytest.mark.timeout(330)  # seven nodes make copies beside other tests
 def test_the_demo_shows_the_mesh_briefly_and_its_logs_name_no_patient(tmp_path: Path) -> None:

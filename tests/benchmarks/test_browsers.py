@@ -8,6 +8,7 @@ from testbed.nodes import NotHere
 
 
 @pytest.mark.slow
+@pytest.mark.no_fork
 @pytest.mark.live
 @pytest.mark.timeout(240)
 def test_the_images_are_loaded_by_each_way(tmp_path):

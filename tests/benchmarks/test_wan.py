@@ -44,6 +44,7 @@ def test_without_the_program_for_namespaces_it_says_what_it_needs(tmp_path, monk
 
 
 @pytest.mark.slow
+@pytest.mark.no_fork
 @pytest.mark.live
 @pytest.mark.timeout(240)
 def test_each_sample_is_compared_with_plain_tcp_on_the_same_line(tmp_path: Path) -> None:

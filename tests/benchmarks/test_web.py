@@ -10,6 +10,7 @@ from testbed.nodes import NotHere
 
 
 @pytest.mark.slow
+@pytest.mark.no_fork
 @pytest.mark.live
 @pytest.mark.timeout(240)
 def test_each_request_is_compared_with_orthanc(tmp_path: Path) -> None:

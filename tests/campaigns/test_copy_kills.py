@@ -10,6 +10,7 @@ from tests.campaigns.campaign import CampaignContext
 
 
 @pytest.mark.slow
+@pytest.mark.no_fork
 @pytest.mark.live
 @pytest.mark.timeout(300)
 def test_killed_nodes_keep_the_copies_that_they_have_promised(tmp_path: Path) -> None:

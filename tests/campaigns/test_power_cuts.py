@@ -33,7 +33,7 @@ from tests.campaigns.recorded_disk import (
     require_recorded_disks,
 )
 
-pytestmark = [pytest.mark.slow, pytest.mark.live]
+pytestmark = [pytest.mark.slow, pytest.mark.live, pytest.mark.no_fork]
 
 SEED = 20_261_125
 

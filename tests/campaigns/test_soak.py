@@ -105,6 +105,7 @@ def test_growth_in_a_short_run_is_reported_and_no_failure() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.no_fork
 @pytest.mark.live
 @pytest.mark.timeout(300)
 @pytest.mark.skipif(not Path("/proc/self/status").exists(), reason="reads /proc")

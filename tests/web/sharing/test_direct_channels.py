@@ -39,6 +39,7 @@ exec "$@"
 
 
 @pytest.mark.slow
+@pytest.mark.no_fork
 @pytest.mark.live
 @pytest.mark.skipif(ALONE in os.environ, reason="runs the other tests")
 def test_direct_connections_work_in_a_network_of_their_own() -> None:
