@@ -679,7 +679,7 @@ class DifferingGroups(Message, tag=153):
 
     groups: tuple[int, ...]
     surplus: tuple[str, ...] = ()
-    """Studies whose leases need no renewal any more, because their demand has fallen."""
+    """Studies whose leases need no renewal any more: demand has fallen, or space is short."""
 
 
 class Promises(Message, tag=23):

@@ -31,6 +31,8 @@ class OwedStudy(Frozen):
     """The members that have used the study."""
     cached: tuple[NodeId, ...] = ()
     """The members of `users` that have all of the study in their cache."""
+    needed: int = 0
+    """How many of the `lacking` copies it takes to reach `least`. The others are extra copies."""
 
     def can_get(self, node: NodeId) -> bool:
         """Whether a member can get an offer."""
@@ -46,13 +48,13 @@ class CoordinatorLeases(LeaseRows):
         The first `skip` of them are left out.
         """
         rows = self._con.execute(
-            "SELECT study, lacking, declined, good >= max(wanted, ?), study_uid, origin, root,"
-            " instances, bytes FROM studies WHERE lacking > 0"
+            "SELECT study, lacking, declined, good, good >= max(wanted, ?), study_uid, origin,"
+            " root, instances, bytes FROM studies WHERE lacking > 0"
             " ORDER BY good, changed_s DESC, study DESC LIMIT ? OFFSET ?",
             (self.least, most, skip),
         ).fetchall()
         owed = []
-        for number, lacking, declined, enough, *leased in rows:
+        for number, lacking, declined, good, enough, *leased in rows:
             study = LeasedStudy(*leased)
             copies = self._con.execute(
                 "SELECT holder, failed OR (root = ? AND NOT leaving) FROM copies"
@@ -75,6 +77,7 @@ class CoordinatorLeases(LeaseRows):
                     study, lacking, holders, tuple(settled), allowed, bool(enough),
                     tuple(NodeId(user) for user, _ in users),
                     tuple(NodeId(user) for user, is_whole in users if is_whole),
+                    max(0, self.least - good),
                 )
             )  # fmt: skip
         return tuple(owed)

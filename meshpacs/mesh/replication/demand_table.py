@@ -1,18 +1,20 @@
 """`DemandTable`: which clinics have used the studies that a node coordinates (PROTOCOL 10.10).
 
 From that it decides how many copies each study shall have, and whose leases end when the number
-falls. The tables are those of the `LeaseTable`.
+falls or a holder is short of space. The tables are those of the `LeaseTable`.
 """
 
 import sqlite3
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from heapq import nlargest
 
 from meshpacs.common.ids import NodeId
-from meshpacs.common.limits import MAX_COPIES_PER_MESSAGE
+from meshpacs.common.limits import MAX_COPIES_PER_MESSAGE, MAX_COPY_BYTES
 from meshpacs.common.structs import Frozen
+from meshpacs.mesh.protocol.messages import Space
 from meshpacs.mesh.replication import copy_count
 from meshpacs.mesh.replication.copy_count import demand
+from meshpacs.mesh.replication.extra_copies import choose_giving_way, shortage
 from meshpacs.mesh.replication.lease_schema import EXCLUDED
 from meshpacs.mesh.replication.lease_table import LeaseTable
 from meshpacs.mesh.replication.policy import POLICY, Policy, Study
@@ -22,6 +24,12 @@ Use = tuple[str, NodeId, int]
 
 # Release 0.2.0 has a row for each day on which a clinic has retrieved a study.
 _LATEST = "SELECT study_uid, max(day) FROM retrievals WHERE {} GROUP BY study_uid, clinic"
+
+_COUNTS = (
+    "(copies.root = studies.root AND NOT leaving AND NOT failed"
+    f" AND holder NOT IN gone AND NOT {EXCLUDED})"
+)
+"""SQL condition: the copy counts."""
 
 
 class StudyDemand(Frozen):
@@ -141,32 +149,89 @@ class DemandTable:
             self._con.execute("INSERT OR IGNORE INTO lowered VALUES (?)", (study_uid,))
         return wanted > before
 
-    def surplus(self, holder: NodeId, hours: Mapping[NodeId, int]) -> tuple[str, ...]:
-        """The studies whose leases this holder may end, because their demand has fallen.
+    def note_space(self, member: NodeId, space: Space) -> None:
+        """Record whether extra copies must give way at a member, for its next renewal."""
+        missing = 0 if space.failing else shortage(space.offered_bytes, space.used_bytes)
+        if missing:
+            self._con.execute(
+                "INSERT INTO shortages VALUES (?1, ?2)"
+                " ON CONFLICT DO UPDATE SET bytes = ?2 WHERE bytes != ?2",
+                (member, min(missing, MAX_COPY_BYTES)),
+            )
+        else:
+            self._con.execute("DELETE FROM shortages WHERE node = ?", (member,))
 
-        `hours` has the usual hours of this node, and of the members that can be told so.
+    def surplus(self, holder: NodeId, hours: Mapping[NodeId, int]) -> tuple[str, ...]:
+        """The studies whose leases this holder shall end: demand has fallen, or it lacks space.
+
+        `hours` has the usual hours of this node, and of the members that can end surplus leases.
         """
-        found = []
-        for study_uid, number, count in self._con.execute(
-            "SELECT study_uid, study, good - max(wanted, ?1) FROM lowered"
-            " CROSS JOIN studies USING (study_uid) CROSS JOIN copies USING (study)"
-            " WHERE holder = ?2 AND decider = ?3 AND good > max(wanted, ?1) LIMIT ?4",
-            (self._table.least, holder, self._node, MAX_COPIES_PER_MESSAGE),
-        ).fetchall():
-            counted = self._con.execute(
-                "SELECT holder, holder IN (SELECT clinic FROM cached_at WHERE study_uid = ?3)"  # noqa: S608
-                " FROM copies JOIN studies USING (study) WHERE study = ?1 AND holder != ?2"
-                " AND copies.root = studies.root AND NOT leaving AND NOT failed"
-                f" AND holder NOT IN gone AND NOT {EXCLUDED}",
-                (number, self._node, study_uid),
+        shortages = dict(self._con.execute("SELECT node, bytes FROM shortages"))
+        found = [
+            study_uid
+            for (study_uid,) in self._con.execute(
+                "SELECT study_uid FROM lowered"
+                " CROSS JOIN studies USING (study_uid) CROSS JOIN copies USING (study)"
+                " WHERE holder = ?2 AND decider = ?3 AND good > max(wanted, ?1) LIMIT ?4",
+                (self._table.least, holder, self._node, MAX_COPIES_PER_MESSAGE),
             ).fetchall()
-            holders = {one: hours[one] for one, _ in counted if one in hours}
-            users = [one for one, is_user in counted if is_user]
-            if holder in self._policy.choose_surplus(
-                holders, hours.get(self._node, 0), users, count
-            ):
-                found.append(study_uid)
-        return tuple(found)
+            if holder in self._ending(study_uid, hours, shortages)
+        ]
+        if holder in shortages and holder in hours:
+            found += self._giving_way(holder, hours, shortages)
+        return tuple(dict.fromkeys(found))[:MAX_COPIES_PER_MESSAGE]
+
+    def _giving_way(
+        self, holder: NodeId, hours: Mapping[NodeId, int], shortages: Mapping[NodeId, int]
+    ) -> Iterator[str]:
+        """Extra copies that cover a holder's shortage: unwanted ones first, then the oldest.
+
+        Copies whose leases are ending already count towards it. A copy that does not count, such
+        as an outdated one, is extra as soon as `least` others do.
+        """
+        missing = shortages[holder]
+        for study_uid, size, leaving, counts in self._con.execute(
+            f"SELECT study_uid, size, leaving, {_COUNTS} AS counts"  # noqa: S608
+            " FROM copies CROSS JOIN studies USING (study)"
+            " WHERE holder = ?2 AND decider = ?3 AND good - counts >= ?1"
+            " ORDER BY leaving DESC, good - counts - max(wanted, ?1) DESC, changed_s, study",
+            (self._table.least, holder, self._node),
+        ).fetchall():
+            if missing <= 0:
+                return
+            if leaving:
+                missing -= size
+            elif not counts or holder in self._ending(study_uid, hours, shortages):
+                missing -= size
+                yield study_uid
+
+    def _ending(
+        self, study_uid: str, hours: Mapping[NodeId, int], short: Collection[NodeId]
+    ) -> list[NodeId]:
+        """The holders of a study whose leases can end together, so that `least` copies stay.
+
+        Every holder gets the same answer, so two that renew at once do not rely on each other.
+        Those that are `short` of space come first, and the node's policy cannot keep them.
+        """
+        number, extra, unwanted = self._con.execute(
+            "SELECT study, good - ?1, (good - max(wanted, ?1)) * (study_uid IN lowered)"
+            " FROM studies WHERE study_uid = ?2",
+            (self._table.least, study_uid),
+        ).fetchone()
+        counted = self._con.execute(
+            "SELECT holder, holder IN (SELECT clinic FROM cached_at WHERE study_uid = ?3)"  # noqa: S608
+            f" FROM copies JOIN studies USING (study) WHERE study = ?1 AND holder != ?2"
+            f" AND {_COUNTS}",
+            (number, self._node, study_uid),
+        ).fetchall()
+        holders = {one: hours[one] for one, _ in counted if one in hours}
+        users = [one for one, is_user in counted if is_user]
+        own_hours = hours.get(self._node, 0)
+        ending = choose_giving_way(holders, short, own_hours, users, extra)
+        if unwanted > len(ending):
+            others = {one: its for one, its in holders.items() if one not in ending}
+            ending += self._policy.choose_surplus(others, own_hours, users, unwanted - len(ending))
+        return ending
 
     def most_used(self, count: int, today: int, only: str = "") -> list[StudyDemand]:
         """The most used of the studies that this node coordinates, or `only` one of them."""

@@ -82,6 +82,9 @@ CREATE TABLE IF NOT EXISTS cached_at (
 -- Studies whose demand has fallen, until their surplus leases have ended. Other surplus copies, as
 -- of a member that was gone, stay until their space is needed: they save the next repair.
 CREATE TABLE IF NOT EXISTS lowered (study_uid TEXT PRIMARY KEY) WITHOUT ROWID;
+
+-- Members at which extra copies must give way, by the space that they have last reported.
+CREATE TABLE IF NOT EXISTS shortages (node BLOB PRIMARY KEY, bytes INTEGER NOT NULL) WITHOUT ROWID;
 """
 
 RESTRICTED = -1

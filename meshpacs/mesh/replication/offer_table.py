@@ -6,7 +6,7 @@ offer can be repeated. The tables are in the database of the `LeaseTable`.
 
 import sqlite3
 from collections import Counter
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from types import MappingProxyType
 from typing import Any
 
@@ -14,6 +14,7 @@ from meshpacs.common.ids import NodeId
 from meshpacs.common.limits import MAX_ACCEPTED_PER_MEMBER
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.mesh.protocol.messages import LeasedStudy, OfferAnswer
+from meshpacs.mesh.replication.extra_copies import room_for_extra
 from meshpacs.mesh.replication.lease_schema import owned_by
 from meshpacs.mesh.replication.lease_table import LeaseTable, OwedStudy, StudyHolders
 from meshpacs.mesh.replication.placement import Candidate, choose_holder
@@ -40,6 +41,9 @@ REFUSED_S = 6 * 3600
 
 RETRY_S = 15
 """Seconds until a failed copy is retried. Doubles with each failure, up to `ASK_AGAIN_S`."""
+
+AWAITED_S = 3 * 24 * 3600
+"""Seconds for which space is claimed for a refused study. Each repeated offer renews the claim."""
 
 ID_BYTES = 32
 
@@ -70,6 +74,9 @@ CREATE TABLE IF NOT EXISTS accepted (
     attempts  INTEGER NOT NULL DEFAULT 0,
     due_s     INTEGER NOT NULL DEFAULT 0
 ) WITHOUT ROWID;
+
+-- The largest study that was refused for lack of space, and that fits once extra copies are gone.
+CREATE TABLE IF NOT EXISTS awaited (bytes INTEGER NOT NULL, refused_s INTEGER NOT NULL);
 """
 
 _KEPT = """
@@ -139,7 +146,8 @@ class OfferTable:
 
         The offers are in the order in which copies shall be made. `members` has this node, too,
         which repairs its own copy if it is damaged. `hours` has the usual hours of all of them.
-        `others` are no partners, and get only studies that they use.
+        `others` are not partners, and get only studies that they use, or a needed copy that fits
+        nowhere. They include the members that are full.
         """
         self._end_offers(now_s)
         open_offers = Counter[NodeId]()
@@ -151,6 +159,7 @@ class OfferTable:
         partners = tuple(free)
         free = {member.node: member for member in others} | free
         offers: dict[NodeId, list[StudyHolders]] = {}
+        unplaced = []
         for owed in self._table.owed(ROUND_STUDIES + open_offers.total()):
             study = owed.study
             offered = {
@@ -170,7 +179,7 @@ class OfferTable:
                 for holder in asked
                 if offered[holder][0] != study.root or offered[holder][1] <= now_s
             ]
-            for _ in range(owed.lacking - len(asked)):
+            for nth in range(len(asked), owed.lacking):
                 able = [
                     member
                     for member in map(free.get, dict.fromkeys((*partners, *owed.users)))
@@ -179,22 +188,49 @@ class OfferTable:
                     and owed.can_get(member.node)
                     and (member.node == self._node or not owed.fetch_back)
                     and open_offers[member.node] < OPEN_OFFERS
+                    and (nth < owed.needed or _takes_extra(member, study))
                 ]
                 chosen = self._choose(owed, able, hours)
                 if chosen is None:
+                    if nth < owed.needed:
+                        unplaced.append(owed)
                     break
                 offered[chosen.node] = (study.root, now_s, 0)
                 open_offers[chosen.node] += 1
                 free[chosen.node] = replace(chosen, used_bytes=chosen.used_bytes + study.bytes)
                 due.append(chosen.node)
             for holder in due:
-                self._con.execute(
-                    "INSERT INTO offers VALUES (?1, ?2, ?3, ?4, 0, ?5, 0) ON CONFLICT DO UPDATE"
-                    " SET root = excluded.root, due_s = excluded.due_s",
-                    (study.study_uid, holder, study.root, now_s, now_s + ASK_AGAIN_S),
-                )
-                offers.setdefault(holder, []).append((study, owed.holders))
+                offers.setdefault(holder, []).append(self._note_offer(owed, holder, now_s))
+        for holder, owed in self._ask_for_space(unplaced, free.values()):
+            offers.setdefault(holder, []).append(self._note_offer(owed, holder, now_s))
         return {holder: tuple(some) for holder, some in offers.items()}
+
+    def _note_offer(self, owed: OwedStudy, holder: NodeId, now_s: int) -> StudyHolders:
+        self._con.execute(
+            "INSERT INTO offers VALUES (?1, ?2, ?3, ?4, 0, ?5, 0) ON CONFLICT DO UPDATE"
+            " SET root = excluded.root, due_s = excluded.due_s",
+            (owed.study.study_uid, holder, owed.study.root, now_s, now_s + ASK_AGAIN_S),
+        )
+        return owed.study, owed.holders
+
+    def _ask_for_space(
+        self, unplaced: Collection[OwedStudy], members: Iterable[Candidate]
+    ) -> Iterator[tuple[NodeId, OwedStudy]]:
+        """Pair members with needed copies that do not fit there, so that they claim space for them.
+
+        A member is offered the smallest such study, and none while it has an open or refused offer.
+        """
+        if not unplaced:
+            return
+        busy = {holder for (holder,) in self._con.execute("SELECT DISTINCT holder FROM offers")}
+        left = sorted(unplaced, key=lambda owed: owed.study.bytes)
+        for member in (one for one in members if one.node not in busy):
+            for owed in left:
+                could_fit = member.free_bytes <= owed.study.bytes <= member.offered_bytes
+                if could_fit and owed.can_get(member.node):
+                    left.remove(owed)  # one member at a time, as it may accept
+                    yield member.node, owed
+                    break
 
     def _choose(
         self, owed: OwedStudy, able: Collection[Candidate], hours: Mapping[NodeId, int]
@@ -275,6 +311,33 @@ class OfferTable:
         (size,) = self._con.execute("SELECT bytes FROM kept_for_others").fetchone()
         return int(size) + self.coming_bytes()
 
+    def awaited_bytes(self, now_s: int) -> int:
+        """The space that this node claims for a study that it had to refuse.
+
+        It reports this space as used, so that coordinators end their extra copies here.
+        """
+        (size,) = self._con.execute(
+            "SELECT coalesce(max(bytes), 0) FROM awaited WHERE refused_s BETWEEN ? AND ?",
+            (now_s - AWAITED_S, now_s),
+        ).fetchone()
+        return int(size)
+
+    def _await_space(self, sizes: Collection[int], free: int, now_s: int) -> None:
+        """Claim space for the largest of these refused studies that extra copies keep out.
+
+        Only coordinators know their `least`, so any third copy may be an extra one.
+        """
+        (extra,) = self._con.execute(
+            "SELECT coalesce(sum(size), 0) FROM copies JOIN studies USING (study)"
+            " WHERE holder = ?1 AND decider != ?1 AND (leaving OR ?2 <"
+            " (SELECT count(*) FROM copies AS others WHERE others.study = studies.study))",
+            (self._node, min(2, self._table.least)),
+        ).fetchone()
+        size = max((size for size in sizes if size <= free + extra), default=0)
+        if size and size >= self.awaited_bytes(now_s):
+            self._con.execute("DELETE FROM awaited")
+            self._con.execute("INSERT INTO awaited VALUES (?, ?)", (size, now_s))
+
     def coming_bytes(self) -> int:
         """Bytes that the accepted studies will add to the copies kept for others."""
         (size,) = self._con.execute(
@@ -329,7 +392,7 @@ class OfferTable:
         (waiting,) = self._con.execute(
             "SELECT count(*) FROM accepted WHERE offerer = ?", (offerer,)
         ).fetchone()
-        answers = []
+        answers, too_large = [], []
         for place, offer in enumerate(offers):
             study, _ = offer
             copy = self._con.execute(
@@ -350,11 +413,16 @@ class OfferTable:
                 added > max(0, free) or (new and waiting >= MAX_ACCEPTED_PER_MEMBER)
             ):
                 answers.append(OfferAnswer.NO_SPACE)
+                if added > max(0, free):
+                    too_large.append(added)
             else:
                 free -= added
                 waiting += new
                 self.accept(offer, offerer, place, now_s)
+                self._con.execute("DELETE FROM awaited WHERE bytes <= ?", (added,))
                 answers.append(OfferAnswer.ACCEPTED)
+        if too_large:
+            self._await_space(too_large, free, now_s)
         return tuple(answers)
 
     def accept(self, offer: StudyHolders, offerer: NodeId, place: int, now_s: int) -> None:
@@ -422,6 +490,10 @@ class OfferTable:
     def drop_accepted(self, study_uid: str) -> None:
         """Do not copy a study that was accepted."""
         self._con.execute("DELETE FROM accepted WHERE study_uid = ?", (study_uid,))
+
+
+def _takes_extra(member: Candidate, study: LeasedStudy) -> bool:
+    return study.bytes <= room_for_extra(member.offered_bytes, member.used_bytes)
 
 
 def _accepted(row: Sequence[Any]) -> AcceptedStudy:

@@ -2,7 +2,8 @@
 
 Its methods are the decisions of real nodes. The simulator runs subclasses in their place
 (docs/own-policies.md). A policy has no state and does no I/O. It only chooses: whatever it
-says, the `LeaseTable` lets no copy go unless `least` others stay.
+says, the `LeaseTable` lets no copy go unless `least` others stay, and copies beyond `least` give
+way where space is short (extra_copies.py).
 """
 
 import hashlib

@@ -6,8 +6,10 @@ from collections.abc import Mapping
 from itertools import compress
 
 from meshpacs.common.ids import SECOND, Micros, NodeId
+from meshpacs.common.limits import MAX_COPY_BYTES
 from meshpacs.common.structs import Component, Frozen, field
 from meshpacs.mesh.protocol.messages import Space
+from meshpacs.mesh.replication.extra_copies import room_for_extra
 from meshpacs.mesh.replication.lease_schema import EXCLUDED, RESTRICTED, owned_by
 from meshpacs.mesh.replication.lease_table import LEASE_S
 from meshpacs.node.core.context import NodeContext
@@ -21,6 +23,12 @@ LATE_S = 3 * 86_400
 
 
 NO_SPACE = Space(0, 0)
+
+_OWED = (
+    "(lacking > 0 AND (good < ?1 OR bytes <= ?4 OR study IN absent"
+    " OR study_uid IN (SELECT study_uid FROM offers WHERE NOT refused)))"
+)
+"""SQL condition: a study is owed a copy. An extra copy for which members lack space is not owed."""
 
 # A `+` keeps SQLite from using an index. Sorting 50,000 copies by holder takes twice as long.
 _HOLDS = (
@@ -51,14 +59,16 @@ class CopyReport(Component):
         """All copies. `speed`: bytes per second that were copied lately; 0 if unknown."""
         node, config = self._context.node, self._context.config.config
         late_s, owned = self._context.clock.wall_s() - LATE_S, owned_by(node)
-        by = _ByMember()
+        by, spaces = _ByMember(), self._contacts.spaces.values()
+        room = min((room_for_extra(s.offered_bytes, s.used_bytes) for s in spaces), default=0)
 
         def read(con: sqlite3.Connection) -> tuple[list[int], list[str]]:
             totals = con.execute(
-                "SELECT count(*), total(good = 1), total(lacking > 0), total(lacking * bytes),"  # noqa: S608
-                f" total(good < ? AND changed_s < ?), total(NOT {owned}), total(wanted > ?1)"
-                " FROM studies WHERE decider = ? AND wanted >= 0",
-                (config.copies_least, late_s, node),
+                f"SELECT count(*), total(good = 1), total({_OWED}),"  # noqa: S608
+                f" total({_OWED} * lacking * bytes), total(good < ?1 AND changed_s < ?2),"
+                f" total(NOT {owned}), total(wanted > ?1)"
+                " FROM studies WHERE decider = ?3 AND wanted >= 0",
+                (config.copies_least, late_s, node, min(room, MAX_COPY_BYTES)),
             ).fetchone()
             totals += con.execute(  # another clinic's study is listed only if it has a copy here
                 f"SELECT count(*), (SELECT bytes FROM kept_for_others) FROM studies"  # noqa: S608

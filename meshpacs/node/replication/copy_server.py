@@ -85,7 +85,9 @@ class CopyServer(Component):
         await self._takeover.note_owners()
         match message:
             case AskSpace():
-                return await self._maker.space()
+                space, now_s = await self._maker.space(), self._context.clock.wall_s()
+                awaited = await self._store.call(self._store.offers.awaited_bytes, now_s)
+                return replace(space, used_bytes=space.used_bytes + awaited)
             case ProveCopies():
                 return await self._proofs.answer(message)
             case OfferCopies(studies):

@@ -131,8 +131,8 @@ class HourlyContacts:
 
     def candidates(self) -> list[Candidate]:
         """Members that get offers: the partners among those that each owner allows, and itself."""
-        context, online = self._context, self.with_space()
-        able = {node: member.hours for node, member in online.items()}
+        context, online = self._context, self.online()
+        able = {node: member.hours for node, member in online.items() if member.free_bytes > 0}
         own_hours, chosen = self.hours().get(context.node, 0), dict[NodeId, None]()
         for allowed in self._allowed_lists():
             some = {node: its for node, its in able.items() if not allowed or node in allowed}
@@ -140,14 +140,13 @@ class HourlyContacts:
             chosen |= dict.fromkeys(POLICY.choose_partners(context.node, own_hours, roomy or some))
         return [Candidate(context.node, own_hours, ANY_BYTES, 0), *map(online.__getitem__, chosen)]
 
-    def with_space(self) -> dict[NodeId, Candidate]:
-        """All members that are online and have space, partners or not."""
+    def online(self) -> dict[NodeId, Candidate]:
+        """All members that are online, with their space, even if they are full or not partners."""
         hours = self.hours()
         return {
             node: Candidate(node, hours[node], space.offered_bytes, space.used_bytes)
             for node in self._present()
             if (space := self.spaces.get(node)) is not None
-            and space.offered_bytes > space.used_bytes
         }
 
     def coordinators(self, owners: Collection[NodeId]) -> list[NodeId]:
@@ -387,9 +386,10 @@ class HourlyContacts:
         try:
             with trio.move_on_after(CONTACT_S):
                 async with self._limiter, self._links.requests(peer) as requests:
-                    self.spaces[peer] = await requests.ask_for(Space, AskSpace())
+                    space = self.spaces[peer] = await requests.ask_for(Space, AskSpace())
                     answered = True
                     self._memory.heard[peer.hex()] = self._context.clock.wall_s()
+                    await self._store.call(self._store.demand.note_space, peer, space)
                     if not was_online or self._boots.get(peer) != requests.boot:
                         # It may have made copies just before it stopped, and not reported them.
                         await self._store.call(self._store.offers.repeat_offers, peer)

@@ -73,7 +73,7 @@ class Offers(Component):
     async def _offer_owed(self) -> None:
         contacts = self.contacts
         candidates, hours, now_s = (contacts.candidates(), contacts.hours(), self._clock.wall_s())
-        others = contacts.with_space().values()
+        others = contacts.online().values()
         offers = await self._store.call(
             self._store.offers.plan_offers, candidates, hours, now_s, others
         )

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 
 import numpy as np
 
+from meshpacs.mesh.replication.placement import NEARLY_FULL
 from meshpacs_sim.replication.calendar import Calendar
 from meshpacs_sim.replication.copies_table import CopiesTable
 from meshpacs_sim.replication.holders import pack
@@ -12,6 +13,9 @@ from meshpacs_sim.replication.years import CopySimulation
 from meshpacs_sim.strategies.placement import Placement
 from meshpacs_sim.strategies.replication import Replication
 from meshpacs_sim.strategies.strategy import Int64s
+
+REMOVED = 0.05
+"""Share of the offered space that a clinic frees when it is nearly full."""
 
 
 def simulation_of(
@@ -34,6 +38,21 @@ class Baseline(CopySimulation):
     def _remove_copies(self, hour: int) -> None:
         if not self._policy.rule:
             super()._remove_copies(hour)
+
+    def _free_space(self, hour: int) -> None:
+        """End leases beyond the placement's number: most copies first, then the oldest."""
+        full = set(np.flatnonzero(self.used > NEARLY_FULL * self._offered).tolist())
+        for clinic in sorted(full - {clinic for _, clinic in self._removal.leaving()}):
+            studies = self.held.of(clinic, self.studies.starts[hour])
+            studies = studies[self.studies.origins[studies] != clinic]
+            count = self.held.count(studies, self._everybody)
+            surplus = count > self._wanted[studies]
+            studies, count = studies[surplus], count[surplus]
+            first = np.lexsort((studies, -count))[: round(REMOVED * self._offered)]
+            self._removal.begin(clinic, studies[first], hour)
+
+    def _note_removed(self, clinic: int, studies: Int64s) -> None:
+        """Do nothing: no removed copy was wanted, and these clinics have no caches."""
 
     def _copy_at_random(self, new: Int64s, online: Sequence[int]) -> None:
         """Copy each new study, and each that lacks copies, to a random clinic. Bandwidth has no

@@ -102,7 +102,7 @@ class Clinic(UsingHost):
         if isinstance(request, AskSpace):
             changes = self.disk.con.total_changes
             if self._space[0] != changes:
-                self._space = changes, Space(self.space_bytes, self.offers.held_bytes())
+                self._space = changes, self.space()
             answer: Message = self._space[1]
         else:
             answer = super().answer(asker, request)
@@ -131,6 +131,7 @@ class Clinic(UsingHost):
         """See who is online, renew leases, decide whose copies count as lost, and free space."""
         mesh, hour = self._mesh, self.now_s // HOUR_S
         mesh.note_hour(self, hour)
+        self._space = (-1, Space(0, 0))  # the claim for a refused study may have expired
         contacts = self._contacts()
         for peer in contacts:
             yield from self._contact(peer)
@@ -200,12 +201,12 @@ class Clinic(UsingHost):
         if not self.table.owed(1):
             return {}
         hours, spaces = self._mesh.hours, self.spaces
-        able = self._present(n for n, s in spaces.items() if s.offered_bytes > s.used_bytes)
-        roomy = {node: its for node, its in able.items() if not self._is_nearly_full(node)}
         online = {
             node: Candidate(node, its, spaces[node].offered_bytes, spaces[node].used_bytes)
-            for node, its in able.items()
+            for node, its in self._present(spaces).items()
         }
+        able = {node: member.hours for node, member in online.items() if member.free_bytes > 0}
+        roomy = {node: its for node, its in able.items() if not self._is_nearly_full(node)}
         partners = self.world.policy.choose_partners(self.node, hours[self.node], roomy or able)
         members = [Candidate(self.node, hours[self.node], ANY_BYTES, 0)]
         members += [online[node] for node in partners]

@@ -201,7 +201,7 @@ class CopyHost:
         """Answer another member."""
         match request:
             case AskSpace():
-                return Space(self.space_bytes, self.offers.held_bytes())
+                return self.space()
             case OfferCopies(studies):
                 refused = dict.fromkeys(self.disk.removals, OfferAnswer.NO_SPACE)
                 return OfferAnswers(
@@ -212,6 +212,11 @@ class CopyHost:
             case _:
                 self.rules.leased(asker, request)
                 return exchange.answer(self.table, asker.node, request, self.now_s)
+
+    def space(self) -> Space:
+        """The space that this node reports to others."""
+        used = self.offers.held_bytes() + self.offers.awaited_bytes(self.now_s)
+        return Space(self.space_bytes, used)
 
     def converse(self, peer: "CopyHost", steps: exchange.Conversation) -> Task:
         """Carry out a conversation. Each of its steps is durable before it is sent."""
@@ -249,7 +254,8 @@ class CopyHost:
         try:
             space = yield from self.ask(peer, AskSpace())
             assert isinstance(space, Space)
-            is_due, self.spaces[peer.node] = self._reached(peer), space
+            is_due = self._reached(peer)
+            self._note_space(peer.node, space)
             if is_due:
                 steps = exchange.renew_leases(self.table, peer.node, self.now_s)
                 yield from self.converse(peer, steps)
@@ -257,6 +263,9 @@ class CopyHost:
                 self._prove(peer)
         except Unreached:
             self.spaces.pop(peer.node, None)
+
+    def _note_space(self, member: NodeId, space: Space) -> None:
+        self.spaces[member] = space
 
     def _reached(self, peer: "CopyHost") -> bool:
         """A member has answered; returns whether the leases with it must be renewed."""
@@ -278,7 +287,6 @@ class CopyHost:
         candidates = [
             Candidate(node, ALWAYS, space.offered_bytes, space.used_bytes)
             for node, space in self.spaces.items()
-            if space.offered_bytes > space.used_bytes
         ]
         candidates.append(Candidate(self.node, ALWAYS, ANY_BYTES, 0))
         return self.offers.plan_offers(candidates, {}, self.now_s)

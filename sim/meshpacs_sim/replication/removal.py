@@ -16,9 +16,6 @@ from meshpacs_sim.strategies.strategy import Bools, Int64s
 
 HOUR_S = 3600
 
-REMOVED = 0.05
-"""Share of the offered space that a clinic frees when it is nearly full."""
-
 
 class Leaving(NamedTuple):
     """Copies whose leases a clinic does not renew."""
@@ -45,8 +42,12 @@ class Removal:
 
     def begin(self, clinic: int, surplus: Int64s, hour: int) -> None:
         """Stop renewing the leases of these copies."""
-        if len(surplus) and all(each.clinic != clinic for each in self._leaving):
+        if len(surplus):
             self._leaving.append(Leaving(clinic, surplus, hour + LEASE_S // HOUR_S))
+
+    def leaving(self) -> set[tuple[int, int]]:
+        """The copies whose leases are not renewed, as pairs of study and clinic."""
+        return {(study, each.clinic) for each in self._leaving for study in each.studies.tolist()}
 
     def finish(self, hour: int, online: Bools, gone: Bools) -> list[tuple[int, Int64s]]:
         """The copies that may be removed now, by clinic. `gone`: by observer and member."""
@@ -68,7 +69,10 @@ class Removal:
                 free = asked[kept >= self._least]
                 self._held.remove(free, each.clinic)
                 removed.append((each.clinic, free))
-            # Coordinators that are offline are asked later. Refused copies get new leases.
-            leaving[number] = each._replace(studies=each.studies[~online[coordinators]])
+            # Offline coordinators are asked later, as are the others for a day after the end of
+            # the lease. Copies that are still refused then get new leases.
+            again = ~online[coordinators] | (hour < each.hour + STILL_KEPT_S // HOUR_S)
+            again &= self._held.has(each.studies, each.clinic)
+            leaving[number] = each._replace(studies=each.studies[again])
         self._leaving = [each for each in leaving if len(each.studies)]
         return removed

@@ -11,6 +11,7 @@ from meshpacs.mesh.protocol.messages import (
     ReleaseCopies,
     Released,
     ReportRetrievals,
+    Space,
 )
 from meshpacs.mesh.replication.copy_count import DAY_S
 from meshpacs.mesh.replication.demand_table import DemandTable
@@ -67,6 +68,11 @@ class UsingHost(CopyHost):
         if isinstance(answer, Released) and isinstance(request, ReleaseCopies) and request.cached:
             self.demand.forget_cached(asker.node, answer.studies)
         return answer
+
+    def _note_space(self, member: NodeId, space: Space) -> None:
+        if space != self.spaces.get(member):
+            self.demand.note_space(member, space)
+        super()._note_space(member, space)
 
     # ------------------------------------------------------------ demand
 

@@ -9,12 +9,14 @@ Not modelled: partial copies, wrong proofs, the time of a fetch, uses that wait 
 coordinator, and the two days in which a surplus lease runs out.
 """
 
-from collections.abc import Iterable, Sequence
+from collections import Counter
+from collections.abc import Collection, Iterable, Sequence
 from hashlib import sha256
 
 import numpy as np
 
 from meshpacs.common.ids import Micros, NodeId
+from meshpacs.mesh.replication.extra_copies import choose_giving_way, room_for_extra, shortage
 from meshpacs.mesh.replication.placement import NEARLY_FULL, Candidate, coordinator_of
 from meshpacs.mesh.replication.policy import Study
 from meshpacs.mesh.replication.presence import (
@@ -29,7 +31,7 @@ from meshpacs_sim.replication.calendar import LEARNING_DAYS, Calendar
 from meshpacs_sim.replication.copies_table import CopiesTable
 from meshpacs_sim.replication.holders import Holders, Words, pack, unpack
 from meshpacs_sim.replication.policy_runner import PolicyRunner
-from meshpacs_sim.replication.removal import REMOVED, Removal
+from meshpacs_sim.replication.removal import Removal
 from meshpacs_sim.replication.studies import (
     DAY,
     TOTALS,
@@ -321,6 +323,7 @@ class CopySimulation:
         users = [each for each in users if online[each] and each not in holders]
         cached = [self._nodes[each] for each in users if self._caches.has(studies[0], each)]
         possible += [each for each in users if each not in possible]
+        is_extra = len(holders) >= self._table.least
         while len(studies) and sources and possible:
             source = max(sources, key=sends.__getitem__)
             count = min(sends[source], len(studies))
@@ -328,6 +331,8 @@ class CopySimulation:
                 possible.remove(target := clinic)
                 count = min(count, receives[clinic])
             else:
+                if is_extra:
+                    possible = [each for each in possible if self._room_for_extra(each)]
                 able = [self._candidates[each] for each in possible]
                 using = [self._candidates[each] for each in users if each in possible]
                 chosen = self._policy.place_copy(able, using, cached, hours, self._study_bytes)
@@ -335,6 +340,7 @@ class CopySimulation:
                     break
                 target = self._number[chosen.node]
                 free = max(0, self._offered - int(self.used[target]))
+                free = self._room_for_extra(target) if is_extra else free
                 count = min(count, receives[target], free)
                 possible.remove(target)
             if self._nodes[target] in cached and self.used[target] < self._offered:
@@ -354,6 +360,11 @@ class CopySimulation:
             receives[target] -= count
         return studies
 
+    def _room_for_extra(self, clinic: int) -> int:
+        """How many extra copies a clinic can still be given."""
+        size = self._study_bytes
+        return room_for_extra(self._offered * size, int(self.used[clinic]) * size) // size
+
     def _count_made(self, studies: Int64s, *, maybe_needless: bool = True) -> None:
         self._totals["copies_made"] += len(studies)
         if maybe_needless:
@@ -366,21 +377,57 @@ class CopySimulation:
         np.add.at(self.used, clinics, len(studies) if isinstance(clinics, int) else 1)
 
     def _remove_copies(self, hour: int) -> None:
-        """Free space where it is short: of studies with most copies first, then the oldest."""
+        """End leases once a day where space is short, and remove the copies that are released."""
         online = self.calendar.online[hour]
         self._removal.renew(hour, online)
         if hour % DAY == 0:
-            for clinic in np.flatnonzero(self.used > NEARLY_FULL * self._offered).tolist():
-                studies = self.held.of(clinic, self.studies.starts[hour])
-                studies = studies[self.studies.origins[studies] != clinic]
-                count = self.held.count(studies, self._everybody)
-                surplus = count > self._wanted[studies]
-                studies, count = studies[surplus], count[surplus]
-                first = np.lexsort((studies, -count))[: round(REMOVED * self._offered)]
-                self._removal.begin(clinic, studies[first], hour)
+            self._free_space(hour)
         for clinic, studies in self._removal.finish(hour, online, self._gone):
             self.used[clinic] -= len(studies)
             self._totals["copies_removed"] += len(studies)
+            self._note_removed(clinic, studies)
+
+    def _note_removed(self, clinic: int, studies: Int64s) -> None:
+        """Look for other holders of removed copies. A clinic that has used one keeps it cached."""
+        used = studies[[clinic in self._uses.clinics(each) for each in studies.tolist()]]
+        self._caches.add(used, np.full(len(used), clinic), self._now_s)
+        self._examine(studies)
+
+    def _free_space(self, hour: int) -> None:
+        """Let extra copies give way as `DemandTable` does: unwanted ones first, then the oldest."""
+        size, least = self._study_bytes, self._table.least
+        missing = [shortage(self._offered * size, used * size) for used in self.used.tolist()]
+        short = {self._nodes[clinic]: clinic for clinic in np.flatnonzero(missing).tolist()}
+        for node, clinic in short.items():
+            studies = self.held.of(clinic, self.studies.starts[hour])
+            studies = studies[self.studies.origins[studies] != clinic]
+            count = self.held.count(studies, self._everybody)
+            studies, count = studies[count > least], count[count > least]
+            studies = studies[np.lexsort((studies, self._wanted[studies] - count))]
+            # By owner: each coordinator covers the shortage, as it knows only its own studies.
+            freed, ending = Counter[int](), []
+            leaving = self._removal.leaving()
+            for study in sorted(studies.tolist(), key=lambda each: (each, clinic) not in leaving):
+                owner = int(self.studies.origins[study])
+                if freed[owner] >= missing[clinic]:
+                    continue
+                if (study, clinic) not in leaving:
+                    if node not in self._giving_way(study, owner, short, leaving):
+                        continue
+                    ending.append(study)
+                freed[owner] += size
+            self._removal.begin(clinic, np.array(ending, np.int64), hour)
+
+    def _giving_way(
+        self, study: int, owner: int, short: Collection[NodeId], leaving: set[tuple[int, int]]
+    ) -> list[NodeId]:
+        """The holders of a study that are `short` of space and whose leases can end."""
+        counted = unpack(self.held.among(np.array([study]), self._counted[owner])[:, 0])
+        nodes = [self._nodes[each] for each in counted if (study, each) not in leaving]
+        hours = {node: self._members[node].hours for node in nodes}
+        users = [self._nodes[each] for each in self._uses.clinics(study)]
+        own_hours = hours.pop(self._nodes[owner], 0)
+        return choose_giving_way(hours, short, own_hours, users, len(nodes) - self._table.least)
 
     def _replace_partner(self, partner: int) -> None:
         """Let the clinics that have this partner choose their partners anew."""

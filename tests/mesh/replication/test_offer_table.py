@@ -166,7 +166,7 @@ def test_a_damaged_study_is_offered_to_this_node_itself():
 
 def test_a_member_without_space_gets_nothing():
     node = origin()
-    node.members = [Candidate(SOUTH, ALWAYS, SIZE, 1)]
+    node.members = [Candidate(SOUTH, ALWAYS, SIZE - 1, 1)]
     assert node.plan() == {}
 
 

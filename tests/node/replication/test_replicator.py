@@ -14,6 +14,7 @@ from meshpacs.mesh.replication import (
 )
 from meshpacs.node.core.study_events import RemovedStudy
 from meshpacs.node.health.views import PeerState
+from meshpacs.node.replication import copy_maker, leased_copy_eviction
 from meshpacs.node.replication.copy_server import CopyServer
 from meshpacs.node.replication.intervals import Intervals
 from meshpacs.query.query import Ball, Status
@@ -234,6 +235,33 @@ async def test_a_clinic_with_too_little_space_removes_a_copy_once_there_is_anoth
     await eventually(lambda: not full.entries(), hours=12)
     assert other.entries()
     assert anna.counted() == {STUDY: 2}
+
+
+@pytest.mark.expensive
+async def test_a_third_copy_gives_way_to_another_clinics_study_that_has_none(
+    copying_nodes, autojump_clock, short_days, monkeypatch
+):
+    anna, *holders, dora = await copying_nodes(4, **short_days)
+    anna.settings.copies_least = 3
+    anna.settings.copies_members = tuple(node.name for node in holders)
+    anna.take(instance(1))
+    await eventually(lambda: anna.parts and anna.counted() == {STUDY: 3})
+    anna.settings.copies_least = 2
+    (entry,) = anna.entries()
+    for module in (copy_maker, leased_copy_eviction):
+        monkeypatch.setattr(module, "GIB", 1)
+    for node in (anna, *holders):  # eight instances fit, but not beside the other study
+        node.settings.copies_space_gib = 0 if node is anna else 17 * entry.size_bytes // 2
+    await trio.sleep(3600)
+    assert anna.counted() == {STUDY: 3}, "nothing needs the space yet"
+    dora.take(*(instance(number, study=STUDIES[0]) for number in range(2, 10)))
+
+    def is_copied():
+        assert anna.counted()[STUDY] >= 2
+        return dora.counted().get(STUDIES[0]) == 2
+
+    await eventually(is_copied, hours=15)
+    assert sorted(len(node.entries()) for node in holders) == [0, 1]
 
 
 async def test_a_copy_that_cannot_be_proved_does_not_count(

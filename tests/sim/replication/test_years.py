@@ -83,6 +83,14 @@ def test_short_space_removes_surplus_copies_and_never_the_last_but_one():
     assert full.totals["studies_lost"] == 0
 
 
+@pytest.mark.parametrize("policy", [{}, {"strategy": "even", "even_copies": 3}])
+def test_extra_copies_give_way_so_that_every_study_gets_a_second_one(policy):
+    scarce = {"studies_a_day": 5, "space_gb": 14.5, "popular_percent": 100, "days": 24}
+    simulation = simulate(size=6, **QUIET, **scarce, **policy)
+    assert simulation.totals["copies_removed"] > 0
+    assert counts(simulation)[: simulation.studies.starts[-4 * 24]].min() == 2
+
+
 @pytest.mark.parametrize("strategy", ["owner", "path", "uniform", "proportional", "square_root"])
 def test_every_strategy_makes_copies(strategy):
     simulation = simulate(strategy=strategy)
