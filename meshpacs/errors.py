@@ -1,0 +1,3 @@
+"""The exceptions of `meshpacs.common.errors`, under the module name of releases 0.2.0 and 0.3.0."""
+
+from meshpacs.common.errors import *  # noqa: F403

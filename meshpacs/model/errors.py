@@ -1,0 +1,3 @@
+"""The exceptions of `meshpacs.common.errors`, under the module name of release 0.1.0."""
+
+from meshpacs.common.errors import *  # noqa: F403
