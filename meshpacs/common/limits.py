@@ -107,7 +107,7 @@ MAX_REMEMBERED_QUERIES = 65_536
 """Query ids kept to recognise duplicates; the oldest are forgotten first."""
 REPLAY_WINDOW = 1_024
 """Counters kept for each member and boot (4.5)."""
-MAX_TRAILS = 256
+MAX_QUERY_TRACES = 256
 """Queries whose path through this node is kept: 0.14 MB with six neighbours (measured)."""
 
 MAX_ROWS_PER_HOLDER = 2_000

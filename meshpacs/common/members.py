@@ -75,13 +75,53 @@ class Member:
         return () < version_number(self.version) < CURRENT_SINCE
 
     @property
-    def is_before_0_4(self) -> bool:
-        """Whether the member's release is older than 0.4.0.
+    def forwards_receipts(self) -> bool:
+        """Whether the member's release forwards the receipts of a pruned flood (5.8)."""
+        return not self.outdated
 
-        It then ignores the `tree_of` of a query (4.8), lists of readers (5.12), opt-outs (11.8)
-        and batches (11.10).
-        """
-        return () < version_number(self.version) < (0, 4)
+    @property
+    def shares_trees(self) -> bool:
+        """Whether the member's release reads the `tree_of` of a query (4.8)."""
+        return self._is_at_least(0, 4)
+
+    @property
+    def obeys_reader_lists(self) -> bool:
+        """Whether the member's release obeys owners' lists of readers (5.12)."""
+        return self._is_at_least(0, 4)
+
+    @property
+    def reports_to_owners(self) -> bool:
+        """Whether the member's release tells an owner who has listed or read its studies (9.6)."""
+        return self._is_at_least(0, 4)
+
+    @property
+    def obeys_opt_outs(self) -> bool:
+        """Whether the member's release obeys opt-outs (11.8)."""
+        return self._is_at_least(0, 4)
+
+    @property
+    def takes_batches(self) -> bool:
+        """Whether the member's release carries out batches of erasures (11.10)."""
+        return self._is_at_least(0, 4)
+
+    @property
+    def takes_many_notes(self) -> bool:
+        """Whether the member's release stores more than `MAX_NOTES_PER_MEMBER` of one signer."""
+        return self._is_at_least(0, 4)
+
+    @property
+    def takes_large_releases(self) -> bool:
+        """Whether the member's release reads collections beyond `MAX_OLDER_RELEASE_BYTES`."""
+        return self._is_at_least(0, 4)
+
+    @property
+    def takes_questions(self) -> bool:
+        """Whether the member's release takes questions from colleagues (18)."""
+        return self._is_at_least(0, 4)
+
+    def _is_at_least(self, *release: int) -> bool:
+        """Whether the member runs this release or a later one. An unknown version counts as new."""
+        return not () < version_number(self.version) < release
 
     @property
     def carries(self) -> bool:

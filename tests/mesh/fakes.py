@@ -177,8 +177,8 @@ class FakeLink:
             self.posted.append(message)
         return not self.full
 
-    def measure(self, line: Speed) -> None:
-        self.line = line
+    def measure(self, bandwidth: Speed) -> None:
+        self.bandwidth = bandwidth
 
     def pace(self, pacer: CopyPacer) -> None:
         self.pacer = pacer

@@ -8,7 +8,7 @@ them. The origin knows all members, so it asks the missing ones directly, and re
 
 All code here only decides. It gets an event and the time, and returns *effects* for a driver to
 carry out: `mesh/engine_driver.py` in a node, or the simulator. `Engine` is the entry point, and
-"PROTOCOL 4.3" cites a section of docs/protocol.md.
+"PROTOCOL 4.3" cites a section of the specification, which begins at docs/protocol.md.
 
 The overlay's degree and its shuffle follow HyParView. Pruning links that bring only duplicates
 follows Plumtree (Leitão et al. 2007). The failure detector allows for its own node's delays as

@@ -117,7 +117,7 @@ class Engine:
         self.failure_detector = detector = FailureDetector()
         self._seen = seen = SeenQueries()
         self._flood = flood = Flood(node, neighbours, detector, settings)
-        self.trails = flood.trails
+        self.traces = flood.traces
         self._answer_store = store = AnswerStore()
         admission = AdmissionControl(mesh, member_list, clock, crypto, boots, settings)
         self.searches = LocalSearches(settings)
@@ -166,14 +166,15 @@ class Engine:
             LocalFault: the scope, the time or the query is beyond the limits.
         """
         budget_us = self.settings.budget_us if budget_us is None else budget_us
+        members = self._newest_members().values()
         pruned = (
             self.settings.pruning
             and isinstance(scope, Everyone)
             # An older release would drop the receipts that it is to forward.
-            and not any(each.outdated and each.carries for each in self._newest_members().values())
+            and all(each.forwards_receipts for each in members if each.carries)
         )
         tree_of = self._flood.pruning.tree_to_take(now) if pruned else None
-        if tree_of and any(m.is_before_0_4 and m.answers for m in self._newest_members().values()):
+        if tree_of and not all(each.shares_trees for each in members if each.answers):
             tree_of = None
         own = self._own_queries.begin(query, scope, now, budget_us, pruned=pruned, tree_of=tree_of)
         query_id, ttl = own.query_id, own.ttl

@@ -95,7 +95,7 @@ class Flood:
         self.pruning = Pruning(neighbours)
         self.ended: deque[Wave] = deque()
         """Closed waves of this node's own queries, until the engine takes them out."""
-        self.trails = QueryTraces()
+        self.traces = QueryTraces()
 
     def __len__(self) -> int:
         return len(self._waves)
@@ -136,7 +136,7 @@ class Flood:
         For this node's own query, `ask` has hops 0 and token 0.
         """
         number = self.new_token()
-        deadline, ball = now + ask.remaining_ms * MILLISECOND, body.ttl0 > 0
+        deadline, has_ttl = now + ask.remaining_ms * MILLISECOND, body.ttl0 > 0
         wave = Wave(query_id, body, parent, ask.token, deadline, answering, again=bool(ask.again))
         pruned = () if wave.again else self.pruning.pruned(body)
         self._waves[number] = wave
@@ -145,21 +145,21 @@ class Flood:
             self._by_parent[parent, ask.token] = number
         self.deadlines.set(number, wave.deadline)
         effects: list[Effect] = []
-        if not ball or ask.ttl > 0:
+        if not has_ttl or ask.ttl > 0:
             for neighbour in self._neighbours.all():
                 if neighbour.node == parent or neighbour.node in pruned:
                     continue
                 if neighbour.carries:
-                    effects += self._forward(number, wave, ask, neighbour, now, ball=ball)
+                    effects += self._forward(number, wave, ask, neighbour, now, has_ttl=has_ttl)
                 elif neighbour.awaits_roster:
                     self._add_unreached(wave, neighbour.node)
         children, left_out = tuple(wave.children.values()), len(pruned) - (parent in pruned)
         step = AcceptedCopy(parent, ask.hops, ask.ttl, children, wave.unreached, left_out)
-        self.trails.add(query_id, body.origin, step, now, ball=ball)
+        self.traces.add(query_id, body.origin, step, now, has_ttl=has_ttl)
         return number, effects + self._end_if_done(number, wave)
 
     def _forward(
-        self, number: int, wave: Wave, ask: Ask, to: Neighbour, now: Micros, *, ball: bool
+        self, number: int, wave: Wave, ask: Ask, to: Neighbour, now: Micros, *, has_ttl: bool
     ) -> list[Effect]:
         peer = to.node
         remaining_ms = ask.remaining_ms - (to.rtt_us + self._settings.hop_us) // MILLISECOND
@@ -175,7 +175,7 @@ class Flood:
         branches.unacknowledged[token] = now
         if peer not in self.checks:
             self.checks.set(peer, now + self._neighbours.ack_timeout_us(peer))
-        ttl = ask.ttl - 1 if ball else 0
+        ttl = ask.ttl - 1 if has_ttl else 0
         copy = Ask(token, ttl, ask.hops + 1, remaining_ms, ask.body, ask.signature, ask.again)
         return [Send(peer, copy)]
 

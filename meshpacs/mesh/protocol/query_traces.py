@@ -6,7 +6,7 @@ No node sees more than its own step of a path, and no decision depends on the re
 from collections import OrderedDict
 
 from meshpacs.common.ids import Micros, NodeId, QueryId
-from meshpacs.common.limits import MAX_TRAILS
+from meshpacs.common.limits import MAX_QUERY_TRACES
 from meshpacs.common.structs import Frozen, Mutable, field
 
 
@@ -33,12 +33,13 @@ class QueryTrace(Mutable):
 
     query_id: QueryId
     origin: NodeId
-    ball: bool
+    has_ttl: bool
+    """Whether a TTL limits the flood. Otherwise the query is for all members."""
     heard_us: Micros
     """When the first copy arrived."""
     passes: list[AcceptedCopy] = field(default_factory=list)
     """The accepted copies, in order of arrival. Each copy of a flood has a larger TTL than the one
-    before, so there are at most `HOPS` + 1."""
+    before, so there are at most `MAX_TTL` + 1."""
     duplicates: dict[NodeId, None] = field(default_factory=dict)
     """The neighbours whose copies were dropped as duplicates."""
 
@@ -46,27 +47,27 @@ class QueryTrace(Mutable):
 class QueryTraces:
     """The traces of the last queries."""
 
-    def __init__(self, limit: int = MAX_TRAILS) -> None:
+    def __init__(self, limit: int = MAX_QUERY_TRACES) -> None:
         """Keep at most `limit` traces; the oldest is forgotten first."""
-        self._trails: OrderedDict[QueryId, QueryTrace] = OrderedDict()
+        self._traces: OrderedDict[QueryId, QueryTrace] = OrderedDict()
         self._limit = limit
 
     def add(
-        self, query_id: QueryId, origin: NodeId, step: AcceptedCopy, now: Micros, *, ball: bool
+        self, query_id: QueryId, origin: NodeId, step: AcceptedCopy, now: Micros, *, has_ttl: bool
     ) -> None:
         """Add an accepted copy to its query's trace."""
-        trail = self._trails.get(query_id)
-        if trail is None:
-            trail = self._trails[query_id] = QueryTrace(query_id, origin, ball, now)
-            if len(self._trails) > self._limit:
-                self._trails.popitem(last=False)
-        trail.passes.append(step)
+        trace = self._traces.get(query_id)
+        if trace is None:
+            trace = self._traces[query_id] = QueryTrace(query_id, origin, has_ttl, now)
+            if len(self._traces) > self._limit:
+                self._traces.popitem(last=False)
+        trace.passes.append(step)
 
     def add_duplicate(self, query_id: QueryId, peer: NodeId) -> None:
         """Add a dropped copy to its query's trace."""
-        if trail := self._trails.get(query_id):
-            trail.duplicates[peer] = None
+        if trace := self._traces.get(query_id):
+            trace.duplicates[peer] = None
 
     def all(self) -> list[QueryTrace]:
         """Return every trace, the oldest first."""
-        return list(self._trails.values())
+        return list(self._traces.values())

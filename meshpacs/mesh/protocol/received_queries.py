@@ -187,7 +187,7 @@ class ReceivedQueries:
         query_id, body = query_id_of(ask.body), ask_body_of(ask.body)
         best, reach = self._seen.best(query_id), ask.reach
         if best is not None and reach <= best:
-            self._flood.trails.add_duplicate(query_id, peer)
+            self._flood.traces.add_duplicate(query_id, peer)
             return [self._got(peer, ask, body), Send(peer, Closed(ask.token))]
         not_reached = Send(peer, Closed(ask.token, (self._member_list.node,)))
         self._check(ask, body)

@@ -8,7 +8,7 @@ others stay for another day. Where space is short, extra copies give way to need
 
 The code here decides, and keeps its tables in an SQLite connection that it is given. It has no
 clock and no links: `node/replication/` runs it in a node, and the simulator runs the same code.
-Section 10 of docs/protocol.md specifies the messages.
+Section 10 of docs/protocol-replication.md specifies the messages.
 
 The number of copies grows with the square root of the demand (Cohen and Shenker 2002). A node
 places its copies at few partners, so that two lost disks rarely hold both copies of a study

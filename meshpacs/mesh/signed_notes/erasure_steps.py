@@ -74,7 +74,7 @@ def hidden_step(table: NoteTable, study: Digest, now_s: int, *, is_current: bool
     notes = table.notes
     erasures = notes.erasures(study)
     if erasures:
-        # A restriction hides copies also while it waits for a founder.
+        # A restriction hides copies even while it waits for a founder.
         waits = any(notes.state(each) is ErasureState.WAITING for each in erasures)
         due = is_current and now_s >= delete_s(table, erasures, now_s)
         waits = waits or bool(notes.holds(study))

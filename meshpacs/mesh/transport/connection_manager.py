@@ -147,7 +147,7 @@ class ConnectionManager:
         self._dialling: dict[NodeId, None] = {}
         self._waiting: dict[NodeId, list[Message]] = {}
         """Messages for direct links that are being dialled."""
-        self._lines: dict[tuple[NodeId, LinkPurpose], Speed] = {}
+        self._bandwidths: dict[tuple[NodeId, LinkPurpose], Speed] = {}
         """The measured bandwidth from each member, by purpose, because copies have speed limits."""
         self._count = 0
 
@@ -238,8 +238,8 @@ class ConnectionManager:
         if is_silent:
             self.meters.of(peer).unreached(trio.current_time())
         if is_silent or (links and everything):
-            mend = "" if everything else "It is dialled again by itself."
-            self.meters.of(peer).set_error(f"Hung up: {reason}.", mend, self.meters.wall())
+            remedy = "" if everything else "It is dialled again by itself."
+            self.meters.of(peer).set_error(f"Hung up: {reason}.", remedy, self.meters.wall())
 
     def report_fault(self, peer: NodeId, what: str) -> None:
         """Count and log a breach of the protocol."""
@@ -364,8 +364,8 @@ class ConnectionManager:
     async def _dialled(self, peer: NodeId, purpose: LinkPurpose) -> AsyncIterator[Link]:
         managed = self._add(await self._connect(peer, purpose))
         is_local = is_loopback(managed.link.address.rpartition(":")[0].strip("[]"))
-        line = Speed(FASTEST_BYTES_S if is_local else 0)
-        managed.link.measure(self._lines.setdefault((peer, purpose), line))
+        bandwidth = Speed(FASTEST_BYTES_S if is_local else 0)
+        managed.link.measure(self._bandwidths.setdefault((peer, purpose), bandwidth))
         try:
             await self._tell_greeted(managed.link)
             yield managed.link

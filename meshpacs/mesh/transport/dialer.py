@@ -193,6 +193,6 @@ def _combined_error(errors: Sequence[MeshError], name: str) -> MeshError:
     for error in errors:
         if isinstance(error, PeerFault):
             return error
-    mend = next((error.mend for error in reversed(errors) if error.mend), "")
+    remedy = next((error.mend for error in reversed(errors) if error.mend), "")
     kind = RelayBusy if any(isinstance(error, RelayBusy) for error in errors) else Unavailable
-    return kind(joined(*(error.what for error in errors)), mend)
+    return kind(joined(*(error.what for error in errors)), remedy)

@@ -75,7 +75,7 @@ class EncryptedStream:
         """Bytes read from the socket."""
         self.bytes_out = 0
         self.has_bbr = False
-        self.line = Speed()
+        self.bandwidth = Speed()
         """How fast frames arrive once they have begun. Neither a sender that pauses between them
         nor a receiver that is busy lowers it; relays and speed limits do."""
         self._socket: trio.socket.SocketType | None = None
@@ -202,7 +202,7 @@ class EncryptedStream:
                 "The other side has closed the link.", "It is dialled again by itself."
             )
         self.bytes_in += count
-        self.line.add(count, trio.current_time() - began_s if waits else waited_s)
+        self.bandwidth.add(count, trio.current_time() - began_s if waits else waited_s)
         if self._pacer:
             self._unpaid_bytes += count
 

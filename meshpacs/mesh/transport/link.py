@@ -260,20 +260,20 @@ class Link:
         """
         self._pacer = pacer
 
-    def measure(self, line: Speed) -> None:
+    def measure(self, bandwidth: Speed) -> None:
         """Continue the bandwidth measurement of earlier links. Each `WantChunks` reports it."""
-        self._channel.line = line
+        self._channel.bandwidth = bandwidth
 
     def _with_line(self, message: Message) -> Message:
         if isinstance(message, WantChunks) and message.codecs:
-            return replace(message, link_bytes_s=self._channel.line.bytes_s)
+            return replace(message, link_bytes_s=self._channel.bandwidth.bytes_s)
         return message
 
     def _pace_contents(self, messages: Iterable[Message]) -> None:
         if self._pacer and any(isinstance(message, WantChunks) for message in messages):
             self._channel.pace(self._pacer)
             if self.purpose is LinkPurpose.BULK:  # its speed says nothing about a user's next link
-                self.measure(Speed(self._channel.line.bytes_s))
+                self.measure(Speed(self._channel.bandwidth.bytes_s))
             self._pacer = None
 
     async def send(self, *messages: Message) -> None:

@@ -115,11 +115,11 @@ class Meter(Mutable):
         """Note that the peer did not answer at this time."""
         self.unreached_s, self.is_unreached = max(self.unreached_s, at_s), True
 
-    def set_error(self, what: str, mend: str, wall_us: Micros) -> None:
+    def set_error(self, what: str, remedy: str, wall_us: Micros) -> None:
         """Store the last error with this peer, and the remedy."""
         self.last_error = what
         self.last_error_us = wall_us
-        self.mend = mend
+        self.mend = remedy
 
     def clear_error(self) -> None:
         """Forget the error, because a link is up, unless the peer ever broke the protocol."""

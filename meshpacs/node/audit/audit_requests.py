@@ -168,7 +168,7 @@ class AuditRequests(Component):
         context, members = self._context, self._context.roster.members()
 
         async def ask(link: Link) -> tuple[AccessState, bool, tuple[AccessView, ...]]:
-            is_old = members[link.peer].is_before_0_4
+            is_old = not members[link.peer].reports_to_owners
             if wanted.listings and is_old:
                 return AccessState.UNSUPPORTED, False, ()
             answer = await request(link, wanted, FoundAccesses)

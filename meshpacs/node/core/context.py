@@ -169,7 +169,7 @@ class NodeContext(Mutable):
 
     def _is_shut_out(self, node: NodeId, lists: BrowsersAndBlocked) -> bool:
         member = self.roster.members().get(node)
-        return any(lists) and (member is None or member.is_before_0_4 or node in lists[1])
+        return any(lists) and (member is None or not member.obeys_reader_lists or node in lists[1])
 
     def chosen_names(self) -> dict[NodeId, str]:
         """The names that nodes have chosen for themselves."""

@@ -49,7 +49,7 @@ class ExpiredStudies(Component):
         await self._erasures.check_clock()
         left = dict.fromkeys({*study_uids} - {*expired}, "Its retention period has not ended.")
         members = context.roster.members()
-        older = [node for node in context.other_archives() if members[node].is_before_0_4]
+        older = [node for node in context.other_archives() if not members[node].takes_batches]
         batched = False
         for at in range(0, len(expired), MOST_STUDIES):
             uids = expired[at : at + MOST_STUDIES]

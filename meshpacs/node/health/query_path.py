@@ -62,8 +62,8 @@ class QueryPath:
 
 def _trace(engine: Engine, asker: NodeId, query_id: QueryId) -> Trace:
     """A query's trace at this node, which only the query's origin may see."""
-    for trail in engine.trails.all():
-        if (trail.query_id, trail.origin) == (query_id, asker):
-            parents = tuple(step.parent for step in trail.passes if step.parent is not None)
+    for trace in engine.traces.all():
+        if (trace.query_id, trace.origin) == (query_id, asker):
+            parents = tuple(step.parent for step in trace.passes if step.parent is not None)
             return Trace(parents, tuple(each.node for each in engine.peers.all()))
     return Trace((), ())

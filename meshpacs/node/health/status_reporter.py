@@ -80,7 +80,7 @@ class StatusReporter(Component):
             offset = self._context.clock.wall() - now
             return tuple(
                 _trace_view(trace, trace.heard_us + offset)
-                for trace in engine.trails.all()
+                for trace in engine.traces.all()
                 if trace.query_id.hex().startswith(prefix)
             ), []
 
@@ -456,5 +456,5 @@ def _trace_view(trace: QueryTrace, heard_us: Micros) -> QueryTraceView:
         for step in trace.passes
     )
     return QueryTraceView(
-        trace.query_id, trace.origin, trace.ball, heard_us, passes, tuple(trace.duplicates)
+        trace.query_id, trace.origin, trace.has_ttl, heard_us, passes, tuple(trace.duplicates)
     )

@@ -40,7 +40,7 @@ class QueryAnswers(Component):
         """Whether a release that knows no lists would take a limited answer for a complete one."""
         context, limits = self._context, self._access.lists.limits(asker)
         members = context.roster.members()
-        if limits is None or asker not in members or not members[asker].is_before_0_4:
+        if limits is None or asker not in members or members[asker].obeys_reader_lists:
             return False
         if uids := exact_values(query, STUDY_INSTANCE_UID):
             return bool(await self._access.unreadable(asker, uids))

@@ -259,7 +259,7 @@ async def older_holders(context: NodeContext, store: CopyStore | None) -> list[P
         " OR study_uid IN (SELECT study_uid FROM cached_at WHERE clinic = ?1))"
     )
     for node in context.other_archives():
-        if members[node].is_before_0_4:
+        if not members[node].obeys_reader_lists:
             ((count,),) = await store.execute(select, node)
             problem = Problem(
                 Health.DEGRADED if count else Health.FINE,

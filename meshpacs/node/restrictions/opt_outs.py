@@ -69,7 +69,7 @@ class OptOuts(Objections):
         noted = (table.notes.about(self._store.digest(uid), Act.OPT_OUT) for uid in study_uids)
         signed_s = max(max(map(table.learnt_s, each), default=inf) for each in noted)
         members, others = context.roster.members(), context.other_archives()
-        older = {n for n in others if members[n].is_before_0_4}
+        older = {n for n in others if not members[n].obeys_opt_outs}
         waiting = {each for each in others if table.compared_s(each) < signed_s} - older
         return (
             tuple(sorted(map(context.name_of, waiting))),

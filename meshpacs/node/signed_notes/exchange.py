@@ -279,7 +279,8 @@ class NoteExchange:
         """The members whose older release takes no further notes of a signer."""
         if self.store.table.signed_by(signer) <= MAX_NOTES_PER_MEMBER:
             return []
-        return [node for node, each in self._context.roster.members().items() if each.is_before_0_4]
+        members = self._context.roster.members()
+        return [node for node, each in members.items() if not each.takes_many_notes]
 
     def _control_links(self) -> list[Link]:
         links = self._context.connections.links()

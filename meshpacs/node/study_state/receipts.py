@@ -17,7 +17,8 @@ class Receipts:
         self._exchange = exchange
         self._name_of = cache(context.name_of)
         self._outdated = context.outdated_members()
-        self._no_batches = {n for n, each in context.roster.members().items() if each.is_before_0_4}
+        members = context.roster.members()
+        self._no_batches = {node for node, each in members.items() if not each.takes_batches}
         self._overfull = cache(exchange.overfull)
 
     def of(self, erasure: SignedNote, node: NodeId) -> ReceiptView:

@@ -1,10 +1,10 @@
-"""Copies of queries are forwarded, each is closed exactly once, and trails record their paths."""
+"""Copies of queries are forwarded, each is closed exactly once, and traces record their paths."""
 
 import pytest
 
 from meshpacs.common.errors import PeerFault
 from meshpacs.common.ids import MILLISECOND, SECOND, QueryId
-from meshpacs.common.limits import MAX_TRAILS, MAX_TTL
+from meshpacs.common.limits import MAX_QUERY_TRACES, MAX_TTL
 from meshpacs.common.members import Member, Role
 from meshpacs.common.structs import replace
 from meshpacs.mesh.protocol.effects import KeepBoot, SearchLocal, Send
@@ -369,7 +369,7 @@ def test_a_query_without_remaining_time_is_not_forwarded() -> None:
 
 
 def test_a_node_lists_itself_as_unreached_if_its_search_takes_too_long() -> None:
-    # Otherwise the origin of a ball would take this node to be outside.
+    # Otherwise the origin of a flood with a TTL would take this node to be outside.
     harness = Harness((ANNA,))
     harness.engine.receive(ANNA, harness.ask(DORA, 1, ttl=1, ttl0=2, remaining_ms=500), NOW)
     ends = harness.engine.wake(NOW + 500 * MILLISECOND)
@@ -385,76 +385,76 @@ def test_messages_with_unknown_tokens_are_ignored() -> None:
     assert only(Got, sent(asked, ANNA))
 
 
-# ---------------------------------------------------------------- trails
+# ---------------------------------------------------------------- traces
 
 
-def test_a_trail_has_the_first_copy_of_a_query_and_no_repeats() -> None:
+def test_a_trace_has_the_first_copy_of_a_query_and_no_repeats() -> None:
     harness = Harness((BERT, ANNA, CARL))
     ask = harness.ask(DORA, 5, hops=2)
     harness.engine.receive(ANNA, ask, NOW + 3)
     harness.engine.receive(CARL, harness.ask(DORA, 7, hops=1), NOW + 4)
-    (trail,) = harness.engine.trails.all()
-    assert (trail.query_id, trail.origin, trail.ball) == (id_of(ask), DORA, False)
-    assert trail.heard_us == NOW + 3
-    assert trail.passes == [AcceptedCopy(ANNA, 2, 0, (BERT, CARL))]
+    (trace,) = harness.engine.traces.all()
+    assert (trace.query_id, trace.origin, trace.has_ttl) == (id_of(ask), DORA, False)
+    assert trace.heard_us == NOW + 3
+    assert trace.passes == [AcceptedCopy(ANNA, 2, 0, (BERT, CARL))]
 
 
-def test_the_trail_of_a_ttl_flood_has_every_copy_with_a_larger_ttl() -> None:
+def test_the_trace_of_a_ttl_flood_has_every_copy_with_a_larger_ttl() -> None:
     harness = Harness((ANNA, BERT))
     for token, peer, hops, ttl in ((1, ANNA, 3, 0), (2, BERT, 2, 1), (3, ANNA, 2, 1)):
         ask = harness.ask(DORA, token, hops=hops, ttl=ttl, ttl0=3)
         harness.engine.receive(peer, ask, NOW)
-    (trail,) = harness.engine.trails.all()
-    assert trail.ball
-    assert trail.passes == [AcceptedCopy(ANNA, 3, 0, ()), AcceptedCopy(BERT, 2, 1, (ANNA,))]
+    (trace,) = harness.engine.traces.all()
+    assert trace.has_ttl
+    assert trace.passes == [AcceptedCopy(ANNA, 3, 0, ()), AcceptedCopy(BERT, 2, 1, (ANNA,))]
 
 
-def test_the_length_of_a_trail_is_limited_by_the_hops() -> None:
+def test_the_length_of_a_trace_is_limited_by_the_hops() -> None:
     harness = Harness((ANNA, BERT))
     for token, ttl in enumerate([*range(MAX_TTL), *range(MAX_TTL)], start=1):
         ask = harness.ask(DORA, token, hops=1, ttl=ttl, ttl0=MAX_TTL)
         harness.engine.receive(ANNA, ask, NOW)
-    (trail,) = harness.engine.trails.all()
-    assert len(trail.passes) == MAX_TTL
+    (trace,) = harness.engine.traces.all()
+    assert len(trace.passes) == MAX_TTL
 
 
-def test_the_trail_of_an_own_query_has_no_parent() -> None:
+def test_the_trace_of_an_own_query_has_no_parent() -> None:
     harness = Harness((ANNA, BERT))
     whole, _ = harness.engine.ask(CT, Everyone(), NOW)
     near, _ = harness.engine.ask(CT, Ball(2), NOW + 1)
-    trails = harness.engine.trails.all()
-    assert [(t.query_id, t.origin, t.ball) for t in trails] == [
+    traces = harness.engine.traces.all()
+    assert [(t.query_id, t.origin, t.has_ttl) for t in traces] == [
         (whole, ME, False),
         (near, ME, True),
     ]
-    assert [t.passes for t in trails] == [
+    assert [t.passes for t in traces] == [
         [AcceptedCopy(None, 0, 0, (ANNA, BERT))],
         [AcceptedCopy(None, 0, 2, (ANNA, BERT))],
     ]
 
 
-def test_a_query_that_is_forged_or_not_forwarded_has_no_trail() -> None:
+def test_a_query_that_is_forged_or_not_forwarded_has_no_trace() -> None:
     harness = Harness((ANNA, BERT))
     harness.engine.receive(ANNA, harness.ask(DORA, 1, sent_at_us=1), NOW)
     with pytest.raises(PeerFault):
         harness.engine.receive(ANNA, replace(harness.ask(DORA, 2), signature=b"x" * 64), NOW)
-    assert not harness.engine.trails.all()
+    assert not harness.engine.traces.all()
 
 
-def test_the_oldest_trail_is_forgotten_first() -> None:
-    trails = QueryTraces()
-    for number in range(MAX_TRAILS + 2):
+def test_the_oldest_trace_is_forgotten_first() -> None:
+    traces = QueryTraces()
+    for number in range(MAX_QUERY_TRACES + 2):
         step = AcceptedCopy(ANNA, 1, 0, ())
-        trails.add(QueryId(number.to_bytes(16, "big")), DORA, step, NOW, ball=False)
-    kept = [int.from_bytes(trail.query_id, "big") for trail in trails.all()]
-    assert kept == list(range(2, MAX_TRAILS + 2))
+        traces.add(QueryId(number.to_bytes(16, "big")), DORA, step, NOW, has_ttl=False)
+    kept = [int.from_bytes(trace.query_id, "big") for trace in traces.all()]
+    assert kept == list(range(2, MAX_QUERY_TRACES + 2))
 
 
-def test_a_trail_lists_the_same_unreached_members_as_closed() -> None:
+def test_a_trace_lists_the_same_unreached_members_as_closed() -> None:
     harness = Harness((ANNA, BERT, CARL))
     ask = harness.ask(DORA, 5)
     copy = only(Ask, sent(harness.engine.receive(ANNA, ask, NOW), CARL))
-    (step,) = harness.engine.trails.all()[0].passes
+    (step,) = harness.engine.traces.all()[0].passes
     assert not step.unreached
     harness.engine.receive(CARL, Closed(copy.token, (DORA,)), NOW + 1)
     assert list(step.unreached) == [DORA]

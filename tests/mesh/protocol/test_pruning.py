@@ -91,7 +91,7 @@ def test_the_link_of_a_duplicate_is_pruned_and_the_trace_names_it():
     harness = Harness(NEAR)
     assert not pruned(arrives(harness, ANNA))
     assert pruned(arrives(harness, BERT))
-    assert list(harness.engine.trails.all()[0].duplicates) == [BERT]
+    assert list(harness.engine.traces.all()[0].duplicates) == [BERT]
 
 
 def test_queries_that_overtake_each_other_leave_one_link():
@@ -126,7 +126,7 @@ def test_a_pruned_link_carries_queries_again_only_for_a_reason(event, counter, g
     elif event:
         engine.receive(BERT, Graft(CARL[:4] + DORA[:4] * (event == "graft")), NOW)
     assert set(copies(arrives(harness, ANNA, counter))) == {CARL, *[BERT] * gets_it}
-    assert engine.trails.all()[1].passes[0].pruned == (not gets_it)
+    assert engine.traces.all()[1].passes[0].pruned == (not gets_it)
 
 
 def test_a_full_flood_opens_a_pruned_link_that_has_become_the_fastest():

@@ -397,19 +397,19 @@ async def test_bulk_links_are_passed_to_the_handler_or_the_caller(setup: Setup) 
             pytest.fail("there is no link")
 
 
-async def test_the_speed_of_a_members_line_is_kept_for_its_next_link(setup: Setup) -> None:
-    async def line(peer: NodeId, address: str, purpose: LinkPurpose = LinkPurpose.BULK) -> Any:
+async def test_the_bandwidth_of_a_member_is_kept_for_its_next_link(setup: Setup) -> None:
+    async def bandwidth(peer: NodeId, address: str, purpose: LinkPurpose = LinkPurpose.BULK) -> Any:
         setup.answers[peer] = link = FakeLink(peer, purpose, outbound=True)
         link.address = address
         async with setup.manager._dialled(peer, purpose):
-            return link.line
+            return link.bandwidth
 
-    first = await line(ANNA, "192.0.2.1:7117")
+    first = await bandwidth(ANNA, "192.0.2.1:7117")
     assert first.bytes_s == 0
-    assert await line(ANNA, "192.0.2.1:7117") is first
-    assert await line(ANNA, "192.0.2.1:7117", LinkPurpose.COPIES) is not first
-    setup.manager._lines.clear()
-    assert (await line(ANNA, "[::1]:7117")).bytes_s > 10**9
+    assert await bandwidth(ANNA, "192.0.2.1:7117") is first
+    assert await bandwidth(ANNA, "192.0.2.1:7117", LinkPurpose.COPIES) is not first
+    setup.manager._bandwidths.clear()
+    assert (await bandwidth(ANNA, "[::1]:7117")).bytes_s > 10**9
 
 
 async def test_links_for_copies_are_paced(setup: Setup) -> None:

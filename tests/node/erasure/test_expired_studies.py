@@ -135,7 +135,7 @@ async def test_an_older_release_gets_single_notes_while_they_last_and_is_then_na
     clinics, tmp_path, monkeypatch
 ):
     nord, _ = clinics
-    monkeypatch.setattr(Member, "is_before_0_4", property(lambda each: each.name == "Sued"))
+    monkeypatch.setattr(Member, "_is_at_least", lambda member, *_: member.name != "Sued")
     first, second = await expired_at(nord, tmp_path, 2)
     assert (await nord.service.expired.erase([first])).unsupporting == ()
     assert (table_of(nord).count([Act.ERASE]), table_of(nord).count([Act.BATCH])) == (1, 0)

@@ -344,7 +344,7 @@ async def test_an_older_release_is_refused_rather_than_misled(three, monkeypatch
     await until(
         lambda: three.west.service.copies.store.execute("SELECT 1 FROM studies WHERE good = 2")
     )
-    monkeypatch.setattr(Member, "is_before_0_4", property(lambda m: m.name == "Nord"))
+    monkeypatch.setattr(Member, "_is_at_least", lambda member, *_: member.name != "Nord")
     by_uid = f"StudyInstanceUID={STUDY}"
     found = [await search(three.nord, *keys) for keys in ((), [by_uid], ANNA, [by_uid])]
     assert [status_of(three.west, f) for f in found] == [Status.REFUSED] * 2 + [Status.ANSWERED] * 2

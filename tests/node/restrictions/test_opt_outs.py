@@ -35,7 +35,7 @@ async def test_an_opt_out_names_absent_and_older_clinics(nord, monkeypatch):
     await nord.service.opt_outs.add([SEVEN])
     (view,) = await nord.service.collections.status.opt_outs()
     assert (view.waiting, view.unsupporting) == (("Sued",), ())
-    monkeypatch.setattr("meshpacs.common.members.Member.is_before_0_4", True)
+    monkeypatch.setattr("meshpacs.common.members.Member.obeys_opt_outs", False)
     (view,) = await nord.service.collections.status.opt_outs()
     assert (view.waiting, view.unsupporting) == ((), ("Sued",))
 

@@ -36,7 +36,9 @@ class Signer(Component):
         older = [
             node
             for node in readers
-            if node in members and members[node].is_before_0_4 and not members[node].outdated
+            if node in members
+            and not members[node].takes_large_releases
+            and not members[node].outdated
         ]
         if older and len(pack(self._release(collection, added))) > MAX_OLDER_RELEASE_BYTES:
             raise LocalFault(

@@ -94,7 +94,7 @@ async def test_an_older_reader_gets_a_withdrawal_as_a_release(released):
 async def test_a_release_that_a_reader_cannot_read_waits_for_its_update(asked, monkeypatch):
     monkeypatch.setattr(signer, "MAX_OLDER_RELEASE_BYTES", 240)
     with monkeypatch.context() as patch:
-        patch.setattr(Member, "is_before_0_4", property(lambda each: each.name == "Lab"))
+        patch.setattr(Member, "_is_at_least", lambda member, *_: member.name != "Lab")
         with pytest.raises(LocalFault, match="at Lab reads only"):
             await asked.release(asked.north)
     await asked.release(asked.north)
