@@ -50,11 +50,14 @@ from meshpacs.query.query import (
 T = TypeVar("T")
 
 EVENTS = 1024
-"""Maximum events that wait for the engine. Tasks that bring more
-wait, so a reader stops reading from its peer, and a flood of messages slows down its sender."""
+"""Maximum number of events that wait for the engine.
+
+A task that brings another one waits. So a link's reader stops reading, and a peer that sends too
+many messages is slowed down.
+"""
 
 JUST_ANSWERED_S = 30.0
-"""Seconds after its rows in which a member is taken to be online."""
+"""Seconds for which a member counts as online after rows have arrived from it."""
 
 EngineCall = Callable[[Engine, Micros], list[Effect]]
 """Calls the engine once, with the time, and returns its effects."""
@@ -97,7 +100,7 @@ class MemberLinks(Protocol):
         """Send a message over a direct link, which is dialled if there is none."""
 
     def dial(self, peer: NodeId) -> None:
-        """Make a control link."""
+        """Dial a control link to this member."""
 
     def disconnect(self, peer: NodeId, reason: str, *, everything: bool) -> None:
         """Close the control link with this peer, or all links."""
@@ -106,10 +109,10 @@ class MemberLinks(Protocol):
         """Log and count that this peer broke the protocol."""
 
     def runs_twice(self, node: NodeId) -> bool:
-        """Whether two processes have this node's home."""
+        """Whether two processes run with the home (data directory) of the given node."""
 
     def unreachable_since(self, node: NodeId) -> Micros | None:
-        """When a member was last seen (0: never), if a dial has failed since; else None."""
+        """When a member was last seen (0: never), or None unless a dial has failed since then."""
 
 
 class ArchiveSearch(Protocol):
@@ -118,9 +121,9 @@ class ArchiveSearch(Protocol):
     async def search(
         self, query: Query, withheld: Collection[str] = ()
     ) -> tuple[tuple[Row, ...], bool]:
-        """Return the rows, and whether there are more than the limit.
+        """Return the matching rows, and whether there are more than the limit.
 
-        They say nothing of the `withheld` studies.
+        The rows reveal nothing about the `withheld` studies.
 
         Raises:
             MeshError: the archive cannot be searched.
@@ -145,11 +148,11 @@ class Answering(Protocol):
         """Return the studies to leave out of the search, or raise `QueryRefused`."""
 
     async def answered(self, query: Query, asker: NodeId | None, rows: Sequence[Row]) -> int:
-        """Note the rows that were found; return the number of lost studies that may match."""
+        """Record the rows that were found; return the number of lost studies that may match."""
 
 
 class EngineDriver(Component):
-    """The one task that calls the engine. Use it only once `run` was started."""
+    """The only task that calls the engine. Use it only after `run` has started."""
 
     _engine: Engine
     _clock: Clock
@@ -159,11 +162,11 @@ class EngineDriver(Component):
 
     def __post_init__(self) -> None:
         self.answering: Answering
-        """Set before `run`."""
+        """The node's hooks for answering queries. Must be set before `run`."""
         self._send, self._events = trio.open_memory_channel[EngineCall | _AwaitedCall](EVENTS)
         self._pending: dict[QueryId, PendingQuery] = {}
         self._rows_s: dict[NodeId, float] = {}
-        """When rows of each member last came, in trio's clock."""
+        """When rows last arrived from each member, in trio's clock."""
         self.on_undialled: Callable[[], None] = lambda: None
         """Called when a member says that it cannot dial this node (PROTOCOL 14.6)."""
         self.queries_closed = 0
@@ -248,7 +251,11 @@ class EngineDriver(Component):
                 assert_never(effect)
 
     def _corrected(self, member: MemberAnswer) -> MemberAnswer:
-        """Add what the links know: a home runs twice, or a member is offline, not just far away."""
+        """Correct a member's status in a report by the state of the links.
+
+        Only the links show that its home runs twice, or that it is offline rather than beyond the
+        TTL.
+        """
         if member.status is Status.ANSWERED and self._connections.runs_twice(member.node):
             return replace(member, status=Status.DUPLICATED)
         if member.status is Status.OUTSIDE:
@@ -294,12 +301,12 @@ class EngineDriver(Component):
     # ------------------------------------------------------------ called by other tasks
 
     async def tell(self, call: EngineCall) -> None:
-        """Have the engine called, without waiting for it unless too many events are waiting."""
+        """Queue a call of the engine. Waits only if the event queue is full."""
         with suppress(trio.BrokenResourceError):  # the driver is stopping
             await self._send.send(call)
 
     async def call(self, work: Callable[[Engine, Micros], tuple[T, list[Effect]]]) -> T:
-        """Have the engine called, and return its result.
+        """Queue a call of the engine, wait for it, and return its result.
 
         Raises:
             MeshError: what the engine raised.
@@ -325,7 +332,7 @@ class EngineDriver(Component):
     async def ask(
         self, pending: PendingQuery, scope: Scope | None, budget_us: Micros | None
     ) -> None:
-        """Begin a query; `pending` gets its answers. Without a scope, it is for everyone.
+        """Begin a query, whose answers go to `pending`. Without a scope it goes to all members.
 
         Raises:
             Unavailable: this node asked too often, or has too many open queries.
@@ -376,9 +383,9 @@ def _check_request(node: NodeId) -> Query:
 
 
 async def _log_closed(query_id: QueryId, report: CompletenessReport) -> None:
-    """Log the end of a query, after the caller had a turn to use the answer.
+    """Log the end of a query, after the caller has had a turn to use the answer.
 
-    For a query that one node answers, writing the line takes a sixteenth of the time (measured).
+    For a query that one node answers, logging takes a sixteenth of the time (measured).
     """
     try:
         await trio.lowlevel.checkpoint()

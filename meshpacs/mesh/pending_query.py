@@ -19,7 +19,7 @@ MERGE_IN_THREAD_ROWS = 200
 """Number of rows above which they are merged in a worker thread; below, a thread costs more."""
 
 RESOLVE_S = 5.0
-"""Seconds that a query waits for holders' instance lists where their studies differ."""
+"""Seconds that a query waits for instance lists, if holders report different states of a study."""
 
 
 class AskHolders(Protocol):
@@ -45,7 +45,7 @@ class PendingQuery(Component):
     query: Query
     _asked: int
     holdings: AskHolders
-    """Fetches what `merge_answers` needs."""
+    """Asks holders for their instance lists, which `merge_answers` needs if they differ."""
     _names: Callable[[], Mapping[NodeId, str]]
     _outdated: Callable[[], Collection[NodeId]] = tuple
     _limits: ReaderLimits | None = None
@@ -53,7 +53,7 @@ class PendingQuery(Component):
     def __post_init__(self) -> None:
         self._has_recent_keys = recent_keys_matcher(self.query)
         self._ignoring: set[NodeId] = set()
-        """Members that have ignored a key, so that their rows are no matches."""
+        """Members that have ignored a key of the query, so that their rows may not match it."""
         self.query_id: QueryId | None = None
         self.abandoned = False
         """Whether the caller does not need the answer any more."""
@@ -87,7 +87,10 @@ class PendingQuery(Component):
         self._notify()
 
     def _has_found_its_studies(self) -> bool:
-        """Whether the query is for certain studies, and no owner's list has hidden one."""
+        """Whether the query names studies by UID, and all of them were found.
+
+        Then no owner's list of readers can have hidden a match.
+        """
         wanted = exact_values(self.query, STUDY_INSTANCE_UID)
         found = (s.study_uid for rows in self._rows.values() for row in rows for s in row.studies)
         return bool(wanted) and {*wanted} <= {*found}
@@ -159,7 +162,7 @@ class PendingQuery(Component):
 async def no_holdings(
     _wanted: Sequence[tuple[str, Sequence[NodeId]]],
 ) -> Mapping[tuple[NodeId, str], tuple[InstanceEntry, ...]]:
-    """An `AskHolders` without answers, to merge without the lists of instances."""
+    """An `AskHolders` that asks nobody, to merge answers without instance lists."""
     return {}
 
 
@@ -172,7 +175,10 @@ async def merge_answers(
     *,
     truncated: bool = False,
 ) -> QueryResult:
-    """Merge the rows of all holders; ask what they have of studies that differ, if time allows."""
+    """Merge the rows of all holders.
+
+    If holders report different states of a study, ask for their instance lists, as time allows.
+    """
     wanted = needs_holdings(query.level, rows)
     known: Mapping[tuple[NodeId, str], tuple[InstanceEntry, ...]] = {}
     if wanted:

@@ -34,7 +34,7 @@ Kind = Literal["entry", "admission", "record"]
 KINDS: tuple[Kind, ...] = ("entry", "admission", "record")
 
 MARK = 255
-"""Kind of the record that begins each append. It has its own position in the file, in 8 bytes."""
+"""The kind of the record that begins each append. It holds its own file position, in 8 bytes."""
 
 MARK_HEAD = (8).to_bytes(4, "big") + bytes([MARK])
 MARK_BYTES = len(MARK_HEAD) + 8 + 4
@@ -54,10 +54,10 @@ class RosterLog(Mutable):
     """Length of the file without a failed append; None before the first append."""
 
     def read(self) -> tuple[list[tuple[Kind, bytes]], str]:
-        """Return all records in order, and a sentence about an incomplete append, if there is one.
+        """Return all records in order, and a warning if the last append is incomplete.
 
         After a crash only the last append can be incomplete, and no task has relied on it yet. Its
-        bytes are moved to a file beside the log, in case they have another cause.
+        bytes are moved to a file beside the log, in case the cause was not a crash.
 
         Raises:
             Damaged: the file is not a roster log, or a record before the last append is invalid.
@@ -215,7 +215,7 @@ class RosterStore(Component):
         self._change = trio.Event()
         self._write_ended = trio.Event()
         self.problem: MeshError | None = None
-        """Why the last write failed, until one succeeds."""
+        """Why the last write failed. It is cleared when a write succeeds."""
 
     def keep_roster(
         self, entries: Iterable[bytes], admissions: Iterable[bytes], records: Iterable[bytes]
@@ -225,7 +225,7 @@ class RosterStore(Component):
         self._notify_writer()
 
     async def write_ahead(self, kind: Kind, signed: bytes) -> None:
-        """Write one item durably before the roster has it. Cancelling does not interrupt this.
+        """Write one item durably before it is merged into the roster. Shielded from cancellation.
 
         Raises:
             LocalFault: it could not be written; nothing of it is stored.

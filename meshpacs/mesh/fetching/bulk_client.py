@@ -24,7 +24,7 @@ Answer = messages.Leaves | messages.Chunk | messages.CompressedChunk | messages.
 
 
 class _ExpectedLeaves(Mutable):
-    """Requested leaves of one content, from `index` on."""
+    """The requested leaves of one content that have not arrived yet, starting at `index`."""
 
     request: int
     root: Digest
@@ -54,20 +54,20 @@ class BulkClient:
         self._expected: deque[_ExpectedLeaves | _ExpectedList] = deque()
         self._requested = trio.Event()
         self.more_links = False
-        """Whether the holder's last `Manifests` has invited parallel links."""
+        """Whether the holder's last `Manifests` message has allowed parallel links."""
 
     @property
     def received_bytes(self) -> int:
-        """Bytes on the wire so far, also of incomplete messages; 0 if the link counts none."""
+        """Bytes received so far, including incomplete messages; 0 if the link has no counter."""
         return self._link.meter.bytes_in if isinstance(self._link, Link) else 0
 
     @property
     def is_waiting(self) -> bool:
-        """Whether leaves or leaf lists are requested and have not come."""
+        """Whether any requested leaves or leaf lists have not arrived yet."""
         return bool(self._expected)
 
     async def until_requested(self) -> None:
-        """Wait until `is_waiting`."""
+        """Wait until at least one request is open."""
         while not self._expected:
             await self._requested.wait()
 
@@ -124,9 +124,9 @@ class BulkClient:
         codecs: tuple[int, ...] = (),
         series: tuple[int, ...] | None = None,
     ) -> None:
-        """Request leaves: root, first leaf and number of leaves of each range.
+        """Request ranges of leaves, each given as root, first leaf and number of leaves.
 
-        They may come compressed with one of `codecs`. `series` is as in `WantChunks`.
+        The holder may compress them with one of `codecs`. `series` is as in `WantChunks`.
         """
         request = self._number()
         self._expected.extend(
@@ -136,7 +136,7 @@ class BulkClient:
         await self._send(messages.WantChunks(request, tuple(ranges), codecs, series=series))
 
     async def next(self) -> Answer:
-        """Wait for the next answer, and if needed for a request.
+        """Wait for the next answer. If no request is open, first wait until one is sent.
 
         Raises:
             Unavailable: the link is lost, or nothing came for too long.

@@ -53,7 +53,7 @@ REQUESTS_WAITING = 16
 """Maximum queued requests on one link. When the queue is full, the link is not read."""
 
 READ_BATCH_CHUNKS = 256
-"""Chunks read from the disk at once, if instances are tiny."""
+"""Maximum chunks read from the disk in one batch, which matters if instances are tiny."""
 
 MAX_PACKED_ROWS_BYTES = 2 * limits.LEAF_BYTES
 """Maximum bytes of rows in one message, so that they fit into a frame with its other fields."""
@@ -61,8 +61,10 @@ MAX_PACKED_ROWS_BYTES = 2 * limits.LEAF_BYTES
 MOST_CODECS = 32
 
 STALL_S = 20.0
-"""Seconds without a requested byte after which the other side counts as lost. A slow disk needs
-less, and a fetch with other holders should not wait longer."""
+"""Seconds without progress on a request after which the other side counts as lost.
+
+Even a slow disk needs less, and a fetch that has other holders should not wait longer.
+"""
 
 COPY_STALL_S = 600.0
 """`STALL_S` for copies: time for several links to send a chunk each at the lowest speed."""
@@ -85,7 +87,7 @@ class BulkLink(MessageChannel, Protocol):
 
     @property
     def purpose(self) -> LinkPurpose:
-        """BULK, or COPIES."""
+        """The purpose of the link: BULK or COPIES."""
 
     @property
     def peer(self) -> NodeId:
@@ -100,12 +102,12 @@ class LeafSource(Protocol):
     """The part of this node's archive that one member may read."""
 
     user: str
-    """The user for whom the member reads, as its last request has said."""
+    """The user for whom the member reads, as named in its last request."""
 
     async def manifests(self, study: str) -> StudyManifests: ...
 
     async def rows(self, query: Query, after: Position) -> "PackedPage":
-        """The next matches after a position."""
+        """The next page of rows that match a query, after a position."""
 
     async def metadata(self, study: str, series: str) -> bytes:
         """The compressed metadata of a series."""
@@ -114,7 +116,7 @@ class LeafSource(Protocol):
         """The leaf digests of a content; empty if it is not here."""
 
     async def chunks(self, wanted: Sequence[tuple[Digest, int]]) -> Sequence[FoundChunk]:
-        """Read as many of these chunks as fit into a batch. None: not here, or damaged."""
+        """Read as many of these chunks as fit into a batch. A missing or damaged one is None."""
 
 
 class PackedPage(Frozen):
@@ -133,9 +135,10 @@ Handlers = Mapping[type, Callable[[NodeId, Any], Awaitable[Message]]]
 
 
 class BulkServer(Component):
-    """Answers members on bulk links, and limits their number.
+    """Answers members' requests on bulk links, and limits the number of these links.
 
-    `_members` returns the present members, `_source_for` what may be read over a link.
+    `_members` returns the current members. `_source_for` returns the part of the archive that may
+    be read over a link.
     """
 
     _members: Callable[[], Mapping[NodeId, Member]]
@@ -146,7 +149,7 @@ class BulkServer(Component):
 
     def __post_init__(self) -> None:
         self._served: defaultdict[LinkPurpose, Counter[NodeId]] = defaultdict(Counter)
-        """Open links by purpose and member, so that copies never keep a user's fetch out."""
+        """Open links by purpose and member, so that replication never blocks a user's fetch."""
 
     async def serve(self, link: BulkLink, *, is_paced: bool = False) -> None:
         """Answer one member until its link ends. Nothing that a member does raises an error."""
@@ -178,7 +181,7 @@ class BulkServer(Component):
 
 
 def _has_spare_links(served: Counter[NodeId], peer: NodeId) -> bool:
-    """Whether parallel links leave enough for other fetches, here and at a relay."""
+    """Whether parallel links would leave enough links for other fetches, here and at a relay."""
     return served[peer] <= limits.MAX_PARALLEL_LINKS and served.total() <= MAX_BULK_LINKS // 2
 
 
@@ -189,7 +192,7 @@ _Others = Mapping[type, Callable[[Any], Awaitable[Message]]]
 
 
 class _Activity(Mutable):
-    """When the last request came or the last answer was sent."""
+    """When a link last received a request or sent an answer."""
 
     last_s: float = field(default_factory=trio.current_time)
     open: int = 0
@@ -207,10 +210,10 @@ async def answer_requests(
     codecs: Codecs | None = None,
     more_links: bool = False,
 ) -> None:
-    """Answer one member until its link ends, or is idle or stalled for long.
+    """Answer one member until its link ends, or has been idle or stalled for too long.
 
-    `others` answers requests that are not for images or rows. Without the node's `codecs`
-    only zstd is used. `more_links` invites the member to open parallel links.
+    `others` has the handlers for requests that are not for images or rows. Without the node's
+    `codecs` only zstd is used. `more_links` allows the member to open parallel links.
 
     Raises:
         Unavailable: the link has ended.
@@ -340,7 +343,7 @@ def _row_messages(request: int, page: PackedPage) -> list[Message]:
 def _manifest_messages(
     request: int, study: str, known: StudyManifests, more_links: bool
 ) -> Iterator[Manifests]:
-    """The manifests in messages that fit into a frame. The last one has `held`."""
+    """Split manifests into messages that each fit into a frame. The last message has `held`."""
     ready: list[bytes] = []
     free = limits.LEAF_BYTES
     for signed in known.signed:
@@ -358,7 +361,7 @@ def _manifest_messages(
 
 
 class _RequestedChunks:
-    """The chunks of one request, batch by batch. A missing one ends its range."""
+    """The chunks of one request, batch by batch. After a missing chunk, its range is skipped."""
 
     def __init__(self, ranges: Sequence[tuple[Digest, int, int]]) -> None:
         self._missing: set[int] = set()
@@ -377,7 +380,7 @@ class _RequestedChunks:
                 index += 1
 
     def next(self) -> list[tuple[Digest, int]]:
-        """The chunks to read next; empty at the end."""
+        """The next batch of chunks to read; empty when the request is answered."""
         self._pending = [leaf for leaf in self._pending if leaf[0] not in self._missing]
         self._pending += islice(self._rest, READ_BATCH_CHUNKS - len(self._pending))
         return [(root, index) for _, root, index in self._pending]
@@ -406,7 +409,7 @@ async def _send_answers(
 
 
 def _writes(batch: Sequence[Message]) -> Iterator[list[Message]]:
-    """The messages of a batch, about a chunk in each write, so that activity is noted often."""
+    """Group a batch's messages into writes of about one chunk, so that activity is noted often."""
     messages: list[Message] = []
     free = WRITE_BYTES
     for message in batch:

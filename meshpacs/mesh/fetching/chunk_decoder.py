@@ -26,20 +26,20 @@ class ChunkDecoder:
     def __init__(self, codecs: Codecs) -> None:
         self._codecs = codecs
         self._failed: defaultdict[NodeId, set[int]] = defaultdict(set)
-        """The codecs that each holder is not offered."""
+        """By holder, the codecs that have failed and are no longer offered to it."""
         self._series: dict[str, int] = {}
         self._unverified: defaultdict[LeafKey, list[ReceivedDictionary]] = defaultdict(list)
-        """The dictionaries that wait for `checked`."""
+        """Dictionaries whose source chunk has not been passed to `checked` yet."""
         self._excused: dict[LeafKey, int] = {}
         """Chunks whose failure would count against their codec instead of their holder."""
 
     def offer(self, holder: NodeId) -> tuple[Codec, ...]:
-        """The codecs for the next request."""
+        """The codecs to offer to a holder in the next request."""
         codecs = *self._codecs.ready, Codec.DICTIONARY
         return tuple(codec for codec in codecs if codec not in self._failed[holder])
 
     def series(self, entry: InstanceEntry) -> int:
-        """The number that requests give an instance's series."""
+        """The number that stands for an instance's series in requests; assigned on first use."""
         return self._series.setdefault(entry.series_uid, len(self._series) + 1)
 
     def receive(
@@ -49,9 +49,10 @@ class ChunkDecoder:
         entry: InstanceEntry,
         chunk: CompressedChunk,
     ) -> Callable[[], Awaitable[Buffer]]:
-        """Note a chunk in its link's `table`, in the order of arrival. `checked` must follow.
+        """Record a chunk in its link's `table`, and return a function that decodes it.
 
-        Return a function that decodes it, and raises as `Codecs.decode`.
+        Call this in the order of arrival, and call `checked` afterwards. The returned function
+        raises the errors of `Codecs.decode`.
         """
         key, size = (holder, chunk.root, chunk.index), entry.leaf_bytes(chunk.index)
         series = 0 if chunk.index else self.series(entry)
@@ -74,7 +75,10 @@ class ChunkDecoder:
             raise
 
     def checked(self, key: LeafKey, verified: Buffer) -> bool:
-        """Note a chunk's verified bytes; empty without any. Return whether its codec has failed."""
+        """Record a chunk's verified bytes, which are empty if decoding or verification failed.
+
+        Returns True if the failure is blamed on the codec instead of the holder.
+        """
         for dictionary in self._unverified.pop(key, ()):
             dictionary.set(verified)
             if not verified:  # the holder would go on compressing against it

@@ -54,13 +54,13 @@ class _Goal(Mutable):
     """The instances to fetch, according to the manifests."""
 
     entries: tuple[InstanceEntry, ...]
-    """The selected entries; of conflicts the winners."""
+    """The selected entries. Where manifests conflict, only the winning entry."""
     others: tuple[InstanceEntry, ...]
     """Contents that lost a conflict, and become inactive versions."""
     wanted: tuple[InstanceEntry, ...]
     """The instances of `entries` and `others` that are not in the archive."""
     stages: dict[bool, tuple[str, Stage]]
-    """Name and stage, by whether it is for `others`."""
+    """The name and stage for `entries` (key False) and for `others` (key True)."""
     size_bytes: int = 0
     """Size of `entries`. Cached, because progress is polled often."""
 
@@ -76,7 +76,10 @@ class Fetch:
         *,
         is_copy: bool = False,
     ) -> None:
-        """Without `holders` a query finds them. Nobody waits for a copy, so it is slower."""
+        """Set up a fetch. Without `holders`, a query finds them.
+
+        A fetch for replication runs more slowly, because no user waits for it.
+        """
         self.selection = selection
         self.is_copy = is_copy
         self.stored: list[InstanceEntry] = []
@@ -86,7 +89,7 @@ class Fetch:
         self.ended = trio.Event()
         self.scope = trio.CancelScope()
         self.changed = trio.Event()
-        """Set, and replaced, at every change."""
+        """An event that is set, and replaced by a new one, whenever the fetch changes."""
         self.callers = 0
         self.runs_to_end = False
         """Whether the fetch continues without callers."""
@@ -121,7 +124,7 @@ class Fetch:
 
     @property
     def progress(self) -> FetchProgress:
-        """Instances and bytes so far."""
+        """The instances and bytes that have been fetched so far."""
         goal, received = self._goal, self._sessions.bytes
         instances, size = self._present
         return FetchProgress(
@@ -135,7 +138,7 @@ class Fetch:
 
     @property
     def report(self) -> CompletenessReport | None:
-        """The members that were asked for the study; None if the holders were known."""
+        """The report of the query that looked for holders; None if the holders were given."""
         return self._located.report
 
     @property
@@ -219,7 +222,9 @@ class Fetch:
         return await trio.to_thread.run_sync(check, self.selection.study_uid, received, holder)
 
     async def _find_goal(self) -> None:
-        """Set the goal. A holder that is still being dialled never counts as one that lacks it.
+        """Wait for manifests until one lists a selected instance, and set the goal.
+
+        The fetch does not give up while a holder is still being dialled.
 
         Raises:
             NoHolderFound: no holder that has answered lists a selected instance.
@@ -422,7 +427,10 @@ class Fetch:
         return done
 
     def _may_have_more(self) -> Iterator[NodeId]:
-        """Holders that sent no manifests, or sent them too late for an instance that they hold."""
+        """Late holders that may have selected instances which the goal lacks.
+
+        Either their manifests have not arrived, or they arrived after the goal was set.
+        """
         listed = {entry.sop_uid for entry in self._goal.entries}
         for holder in self._late:
             answer = self._sessions.manifests.get(holder)
@@ -430,7 +438,7 @@ class Fetch:
                 yield holder
 
     def _check_missing(self, missing: tuple[InstanceEntry, ...]) -> None:
-        """Raise if a later attempt may get the missing instances, or if nothing has come."""
+        """Raise if a later attempt may get the missing instances, or if no instance has arrived."""
         contents = contents_of(missing)
         lost = {
             holder: why
@@ -465,7 +473,7 @@ class Fetch:
             ).format(count=count, who=who)
 
     def _check_not_lost(self) -> None:
-        """Raise if no member has the study, and one says that it has lost it."""
+        """Raise if no member has the study, and a member reports that it has lost it."""
         located = self._located
         members = () if located.report is None or located.holders else located.report.members
         if lost_at := [self._services.name(each.node) for each in members if each.lost]:

@@ -99,7 +99,7 @@ class _Events:
 
 
 class FetchManager:
-    """Starts fetches, and stops those without callers."""
+    """Starts fetches, and stops a fetch when its last caller has left."""
 
     def __init__(self, node: NodeId, archive: Archive, services: FetchServices) -> None:
         """`run` must be running before the first fetch."""
@@ -182,11 +182,12 @@ class FetchManager:
         on_size: Callable[[int], Awaitable[None]] | None = None,
         window_bytes: int = COPY_WINDOW_BYTES,
     ) -> FetchDone:
-        """Fetch a study for which nobody waits, at the lowest priority (PROTOCOL 9.4).
+        """Fetch a study for replication, at the lowest priority (PROTOCOL 9.4).
 
         `links` dials the links for copies. If a user fetches the study meanwhile, that fetch takes
-        over what has come, and this one waits. It also waits for a copy over other links, which has
-        other limits and audit entries. `on_size` and `window_bytes` are those of `Fetch`.
+        over the staged instances, and this one waits. It also waits for a copy of the study over
+        other links, which has other limits and audit entries. `on_size` and `window_bytes` are
+        those of `Fetch`.
 
         Raises:
             MeshError: it cannot be fetched now. What has come stays staged for the next call.
@@ -254,7 +255,10 @@ class FetchManager:
     def _joined(
         self, selection: Selection, holders: Sequence[NodeId] | None, copy_over: Bulk | None = None
     ) -> Iterator[Fetch]:
-        """Join the running fetch, or start one. Without callers it is stopped."""
+        """Join the running fetch, or start one.
+
+        The fetch is stopped when its last caller leaves.
+        """
         fetch = self._fetches.get(selection)
         is_copy = copy_over is not None
         if fetch is None or fetch.scope.cancel_called or fetch.is_copy != is_copy:

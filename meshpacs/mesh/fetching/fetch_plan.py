@@ -25,7 +25,7 @@ from meshpacs.common.limits import LEAF_BYTES, MAX_WANTS_PER_REQUEST
 from meshpacs.common.structs import Frozen, Mutable, field
 
 RUN_LEAVES = 4
-"""Leaves of one content requested from one holder in a row. Others get the next ones."""
+"""Maximum consecutive leaves of a content in one request. Other holders get the next run."""
 
 SPREAD_LEAVES = 64
 """Maximum distance of a requested leaf from the first missing one. A resumed fetch keeps only the
@@ -42,14 +42,20 @@ COPY_WINDOW_BYTES = 1024 * 1024
 Mbit/s this takes 0.4 s."""
 
 BATCH_BYTES = 4 * 1024 * 1024
-"""Free bytes in a window before the next request: what a holder reads from its disk at once. A
-small window is filled up sooner, or the link would be idle for a round trip each time."""
+"""Bytes that must be free in a window before the next request is sent.
+
+It is the amount that a holder reads from its disk at once. A small window is refilled sooner, or
+the link would be idle for a round trip each time.
+"""
 
 MOST_WINDOW_FACTOR = 4
 """Maximum growth factor of a window for compressed chunks, as windows count bytes on the wire."""
 
 WINDOW_STEP = 0.5
-"""Windows grow slowly, because chunks in flight cannot use a codec that is ready a moment later."""
+"""Maximum increase of the growth factor of a window in one step.
+
+Windows grow slowly, because chunks in flight cannot use a codec that is ready a moment later.
+"""
 
 LISTS = 64
 """Maximum leaf lists in flight from one holder."""
@@ -58,7 +64,7 @@ LIST_BYTES = 4 * 1024 * 1024
 """Maximum bytes of leaf lists in flight from one holder: two of the largest, for 64 GiB each."""
 
 LOOK_AHEAD = 128
-"""Maximum contents skipped in one search for leaves to request, because they wait for a list."""
+"""Maximum contents that one search for leaves to request skips because they lack a leaf list."""
 
 MAX_WRONG = 3
 """Wrong leaves and lists after which a holder is dropped. A bad disk can cause a single one."""
@@ -75,9 +81,9 @@ class PartialContent(Mutable):
     prefix: int = 0
     """Number of leaves before the first missing one."""
     beyond: set[int] = field(default_factory=set)
-    """Leaves that are here, after the first missing one."""
+    """The leaves after the first missing one that have already arrived."""
     listed: bool = False
-    """Whether the leaf list is here or not needed."""
+    """Whether the leaf list has arrived, or is not needed."""
     list_from: NodeId | None = None
     """The holder from which the leaf list is requested."""
     asked: dict[int, NodeId] = field(default_factory=dict)
@@ -91,20 +97,20 @@ class PartialContent(Mutable):
 
     @property
     def whole(self) -> bool:
-        """Whether every leaf is here."""
+        """Whether every leaf has arrived."""
         return self.prefix == self.count
 
     @property
     def settled(self) -> bool:
-        """Whether each leaf is here or requested."""
+        """Whether every leaf has arrived or is requested."""
         return self.prefix + len(self.beyond) + len(self.asked) == self.count
 
     def lacks(self, index: int) -> bool:
-        """Whether this leaf exists and is not here."""
+        """Whether the content has a leaf with this index that has not arrived."""
         return self.prefix <= index < self.count and index not in self.beyond
 
     def add(self, index: int) -> None:
-        """Note that a leaf is here."""
+        """Record that a leaf has arrived."""
         self.asked.pop(index, None)
         self.beyond.add(index)
         while self.prefix in self.beyond:
@@ -116,7 +122,7 @@ class PartialContent(Mutable):
         return min(LEAF_BYTES, self.size_bytes - index * LEAF_BYTES)
 
     def free_run(self) -> range:
-        """The first leaves in a row that are not requested, at most `RUN_LEAVES`."""
+        """The first consecutive leaves that are not requested yet, at most `RUN_LEAVES`."""
         end = min(self.count, self.prefix + SPREAD_LEAVES)
         first = next((i for i in range(self.prefix, end) if self._free(i)), end)
         last = first
@@ -133,7 +139,7 @@ class _Holder(Mutable):
     queue: list[int] = field(default_factory=list)
     """A heap of positions of contents that may have leaves to request; some are out of date."""
     flight: dict[tuple[Digest, int], int] = field(default_factory=dict)
-    """Requested leaves and their sizes."""
+    """The leaves in flight from this holder, and their sizes."""
     flight_bytes: int = 0
     lists: dict[Digest, int] = field(default_factory=dict)
     """Requested leaf lists and their sizes."""
@@ -163,14 +169,14 @@ class Wants(Frozen):
 
 
 class LeafAccepted(Frozen):
-    """The leaf or leaf list was right, or is not needed any more."""
+    """The result for a leaf or leaf list that was correct, or is no longer needed."""
 
     whole: bool = False
     """Whether the content is complete."""
 
 
 class Bad(Frozen):
-    """The leaf or leaf list was wrong, which is the holder's fault."""
+    """The result for a leaf or leaf list that was wrong, which is the holder's fault."""
 
     node: NodeId
     root: Digest
@@ -220,7 +226,7 @@ class FetchPlan:
 
     @property
     def stuck(self) -> bool:
-        """Whether no present holder has anything that is missing."""
+        """Whether none of the current holders has any of the missing contents."""
         return not self.done and not self._reachable
 
     @property
@@ -336,7 +342,7 @@ class FetchPlan:
         return free
 
     def prefer(self, roots: Iterable[Digest]) -> None:
-        """From now on request these contents first, in this order, instead of earlier ones."""
+        """From now on request these contents first, in this order. Replaces the last preference."""
         self._preferred = [self._by_root[root] for root in roots if root in self._by_root]
 
     # ------------------------------------------------------------ answers
@@ -347,7 +353,7 @@ class FetchPlan:
         return content is not None and not content.listed
 
     def listed(self, node: NodeId, root: Digest, present: int | None) -> LeafAccepted | Bad:
-        """Note that a leaf list was verified.
+        """Record the result of verifying a leaf list.
 
         `present` is the number of leaves before the first missing one; None if the list is wrong.
         """
@@ -365,9 +371,10 @@ class FetchPlan:
         return self._accepted(content)
 
     def came(self, node: NodeId, root: Digest, index: int) -> bool:
-        """Note that a leaf has come. Return whether to verify it and to call `checked`.
+        """Record that a leaf has arrived. If this returns True, verify it and call `checked`.
 
-        It leaves the holder's window at once, so that the holder need not wait for this disk.
+        The leaf frees its part of the holder's window at once, so that the holder need not wait for
+        this node's disk.
         """
         holder = self._holders.get(node)
         if holder is not None:
@@ -376,7 +383,7 @@ class FetchPlan:
         return content is not None and content.asked.get(index) == node
 
     def note_sizes(self, node: NodeId, size_bytes: int, wire_bytes: int) -> None:
-        """Note the size of a leaf that has come, and its size on the wire."""
+        """Record the plain size of a received leaf, and its size on the wire."""
         self.wire_bytes[node] += wire_bytes
         if (holder := self._holders.get(node)) is not None:
             holder.came_bytes += size_bytes
@@ -389,7 +396,7 @@ class FetchPlan:
                 holder.came_bytes = holder.wire_bytes = 0
 
     def ask_again(self, node: NodeId, root: Digest, index: int) -> None:
-        """Note that a leaf has come and cannot be checked, which is not the holder's fault."""
+        """Request a leaf again that arrived but cannot be verified, without blaming its holder."""
         self._release(self._by_root[root], index, node)
 
     def may_ask(self, node: NodeId) -> bool:
@@ -398,7 +405,7 @@ class FetchPlan:
         return holder is not None and self._may_ask(holder)
 
     def checked(self, node: NodeId, root: Digest, index: int, *, right: bool) -> LeafAccepted | Bad:
-        """Note that a leaf is written, or was wrong."""
+        """Record that a leaf was verified and written, or that it was wrong."""
         self.came(node, root, index)
         content = self._by_root.get(root)
         if content is None or not content.lacks(index):

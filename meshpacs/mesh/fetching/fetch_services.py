@@ -17,7 +17,7 @@ class Located(Frozen):
     holders: tuple[NodeId, ...]
     """The holders, except this node."""
     unheard: tuple[NodeId, ...]
-    """Members without a complete answer."""
+    """Members that did not give a complete answer to the query."""
     report: CompletenessReport | None = None
     """The result of every member, if a query has found the holders."""
 
@@ -32,8 +32,10 @@ class FetchServices(Frozen):
     report_fault: Callable[[NodeId, str], None]
     names: Callable[[], Mapping[NodeId, str]]
     correct: Callable[[str, Collection[NodeId]], None] = lambda _study, _origins: None
-    """Applies the correction of a study whose instances these members own. Called in worker
-    threads, before instances are passed on."""
+    """Applies metadata corrections to a study whose instances the given members own.
+
+    It is called in worker threads, before instances are passed on.
+    """
     return_s: float = 0.0
     """Seconds that a user's fetch waits for a holder that was lost, or whose relay is busy."""
     codecs: Codecs = field(default_factory=Codecs)

@@ -80,13 +80,13 @@ class HolderSessions:
     ) -> None:
         """Start without holders. `check` verifies the manifests of a holder.
 
-        `return_s` is how long a holder is dialled again that was lost, or whose relay is busy.
+        `return_s` is how long a holder is redialled after its link was lost or its relay was busy.
         """
         self._return_s = return_s
         self._decoder = ChunkDecoder(codecs or Codecs())
         self._connected: set[NodeId] = set()
         self.awaited: dict[NodeId, str] = {}
-        """Holders that are dialled again, and why."""
+        """Holders that are being redialled, each with the reason for its last failure."""
         self._study_uid = study_uid
         self._bulk = bulk
         self._check = check
@@ -94,7 +94,7 @@ class HolderSessions:
         self._on_change = on_change
         self._stall_s = stall_s
         self.connecting: dict[NodeId, None] = {}
-        """Holders that may soon send something."""
+        """Holders that may still deliver: they are being dialled, or their leaves verified."""
         self.manifests: dict[NodeId, tuple[StudyManifests, VerifiedManifests]] = {}
         """The manifests of each holder, as received and verified."""
         self.unreached: dict[NodeId, str] = {}
@@ -108,7 +108,7 @@ class HolderSessions:
         self._unchecked: Counter[NodeId] = Counter()
         """Number of leaves that are not verified yet, by holder."""
         self.changed = trio.Event()
-        """Set, and replaced, whenever there may be something to request."""
+        """An event that is set, and replaced, whenever there may be new leaves to request."""
         self._links: dict[NodeId, trio.CancelScope] = {}
         self._transfer: StudyTransfer | None = None
         self._started = trio.Event()
@@ -150,7 +150,7 @@ class HolderSessions:
         self._note_change()
 
     def needed(self) -> dict[NodeId, str]:
-        """The awaited holders without which the fetch cannot go on."""
+        """The `awaited` holders without which the fetch cannot continue."""
         if not self.awaited or self._transfer is None:
             return {} if self.manifests else self.awaited
         if not self._transfer.plan.stuck:
@@ -164,7 +164,10 @@ class HolderSessions:
         }
 
     async def _request(self, holder: NodeId) -> tuple[str, bool]:
-        """Redial a holder while that makes progress. Return why it ended, and whether to wait."""
+        """Connect to a holder, and redial it as long as each attempt makes progress.
+
+        Returns the reason for the last failure, and whether the holder may come back.
+        """
         last_progress = -1
         why, may_return = "", False
         while (progress := self.bytes[holder] + (holder in self.manifests)) > last_progress:
@@ -233,7 +236,10 @@ class HolderSessions:
                         nursery.start_soon(self._add_link, transfer, holder)
 
     async def _add_link(self, transfer: StudyTransfer, holder: NodeId) -> None:
-        """Use a parallel link if the holder accepts it. Once it is used, its loss ends them all."""
+        """Open and use a parallel link, if the holder accepts one.
+
+        Once the link is in use, losing it ends all links to this holder.
+        """
         async with AsyncExitStack() as stack:
             try:
                 link = await stack.enter_async_context(self._bulk(holder))

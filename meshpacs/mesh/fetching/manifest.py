@@ -40,7 +40,7 @@ class SignedManifest(Frozen):
     """A manifest as it is sent and stored, byte for byte as its origin signed it."""
 
     manifest: bytes
-    """The body, for `read_body`."""
+    """The encoded manifest, which `read_body` decodes."""
     signature: bytes
 
 
@@ -55,7 +55,7 @@ class StudyManifests(Frozen):
 
 
 def digest(body: bytes) -> Digest:
-    """The digest that the next version has as `previous`."""
+    """The digest of a manifest, which its next version has as `previous`."""
     return Digest(sha256(MANIFEST_CONTEXT + b"\0" + body).digest())
 
 
@@ -137,9 +137,9 @@ class Forked(PeerFault):
 
 
 def follows(newer: Manifest, older: Manifest, older_digest: Digest) -> bool:
-    """Whether `newer` replaces `older`.
+    """Whether the manifest `newer` replaces `older`.
 
-    If a version between them is missing, only the numbers can be compared.
+    If a version between them is missing, only the version numbers can be compared.
 
     Raises:
         Forked: the origin has signed two versions with one number.
@@ -167,18 +167,18 @@ class MergedManifest(Frozen):
     """The union of all manifests of a study."""
 
     entries: tuple[InstanceEntry, ...]
-    """The instances, sorted by SOP Instance UID, each once; of a conflict the winner."""
+    """The instances, sorted by SOP Instance UID. Of conflicting entries, only the winner."""
     conflicts: tuple[ManifestConflict, ...]
     origins: dict[NodeId, int]
     """The origins and the versions used, sorted by node id."""
 
 
 def union(manifests: Iterable[Manifest]) -> MergedManifest:
-    """The study according to each origin's latest manifest.
+    """Merge the latest manifest of each origin into one list of the study's instances.
 
-    Of different contents with one UID, the one with more origins wins, then the one with the
-    smallest root. So all nodes with the same manifests agree, and a node cannot win by being the
-    first or by its version number. The losers are returned as conflicts.
+    If one UID has different contents, the content with more origins wins, then the one with the
+    smallest root. So all nodes with the same manifests agree, and a node cannot win by being first
+    or by its version number. The losing contents are returned as conflicts.
     """
     latest: dict[NodeId, Manifest] = {}
     for manifest in manifests:

@@ -42,8 +42,10 @@ from meshpacs.mesh.signed_notes.study_notes import Erasure
 T = TypeVar("T")
 
 CACHED_ENTRIES = 10_000
-"""Entries of decoded manifests in the cache: about 6 MB, at 574 bytes each (measured), and the
-studies that one user looks at. With 50,000 a busy node's memory grew for hours."""
+"""Maximum entries of decoded manifests in the cache: enough for the studies of one user.
+
+They take about 6 MB, at 574 bytes each (measured). With 50,000 a busy node's memory grew for hours.
+"""
 
 CACHED_S = 300.0
 """Seconds after which an unused manifest leaves the cache. Without this limit a node kept the
@@ -56,13 +58,13 @@ class ManifestArchive(Protocol):
     def own_entries(
         self, study_uid: str, since_us: int = 0, erased_version: int = 0
     ) -> tuple[InstanceEntry, ...]:
-        """Visible instances that this node received directly, after its erasure of the study."""
+        """A study's visible instances that this node received directly, since it last erased it."""
 
     def study_entries(self, study_uid: str) -> tuple[InstanceEntry, ...]:
-        """All visible instances."""
+        """All visible instances of a study."""
 
     def manifests(self, study_uid: str) -> Mapping[bytes, tuple[int, bytes]]:
-        """Version and signed manifest by origin."""
+        """A study's stored manifests by origin, each with its version number."""
 
     def keep_manifest(self, study_uid: str, origin: bytes, version: int, signed: bytes) -> object:
         """Store a manifest durably, unless there is one with a higher version."""
@@ -82,9 +84,8 @@ class VerifiedManifests(Frozen):
 class ManifestStore(Component):
     """This node's manifests and the received ones. Call all methods in worker threads.
 
-    New versions are signed by `_crypto` and contain the present `_roster_head`.
-
-    `_erased` returns what an origin has erased of a study.
+    New versions are signed by `_crypto` and contain the current `_roster_head`. `_erased` returns
+    the part of a study that an origin has erased.
     """
 
     _node: NodeId
@@ -95,7 +96,7 @@ class ManifestStore(Component):
 
     def __post_init__(self) -> None:
         self._lock = Lock()
-        """Held while a version is created, so that no two have one number."""
+        """Held while a version is created, so that no two versions get the same number."""
         self._cache = Cache[Manifest](CACHED_ENTRIES, CACHED_S)
 
     # ------------------------------------------------------------ this node's manifests
@@ -134,7 +135,7 @@ class ManifestStore(Component):
         return replace(manifest, entries=tuple(left))
 
     def stored(self, study_uid: str) -> tuple[Manifest, ...]:
-        """The manifests that are stored here, also withdrawn ones. Signs nothing."""
+        """All stored manifests of a study, including withdrawn ones. No new version is signed."""
         stored = self._archive.manifests(study_uid).values()
         return tuple(self._read(signed)[1] for _, signed in stored)
 
@@ -143,12 +144,12 @@ class ManifestStore(Component):
         return self._read(signed)[1].origin == self._node
 
     def received(self, study_uid: str) -> tuple[InstanceEntry, ...]:
-        """The instances here that this node has received directly since it erased the study."""
+        """A study's instances that this node has received directly, since it last erased it."""
         erasure = self._erased(study_uid, self._node) or Erasure()
         return self._archive.own_entries(study_uid, erasure.at_s * SECOND, erasure.version)
 
     def _valid_own(self, study_uid: str, stored: tuple[int, bytes] | None) -> Manifest | None:
-        """This node's stored manifest, unless there is none or this node has erased it."""
+        """This node's stored manifest of a study; None if there is none, or it was erased."""
         erasure = self._erased(study_uid, self._node)
         if stored is None or (erasure is not None and stored[0] <= erasure.version):
             return None
@@ -249,8 +250,8 @@ class ManifestStore(Component):
     ) -> tuple[Forked, ...]:
         """Store each origin's newest manifest, and return the forks found.
 
-        Of two manifests with one version number the first one stays. Withdrawn ones are left out,
-        unless `withdrawn`.
+        If two manifests have the same version number, the first one stays. Withdrawn manifests are
+        stored only if `withdrawn` is set.
         """
         forks: dict[tuple[NodeId, int], Forked] = {}
         with self._lock:
@@ -313,9 +314,9 @@ class ManifestStore(Component):
             self._archive.keep_manifest(study_uid, self._node, newer.version, self._sign(newer))
 
     def list_held(self, study_uid: str) -> None:
-        """List in this node's manifest the fetched instances that no manifest lists any more.
+        """Add to this node's manifest the fetched instances that no manifest lists any more.
 
-        That makes this node an owner, so it is left undone if another origin is known.
+        That makes this node an owner, so nothing is done if another origin is known.
         """
         with self._lock:
             stored = self._archive.manifests(study_uid)
@@ -338,12 +339,12 @@ class ManifestStore(Component):
         return write_signed(SignedManifest(body, self._crypto.sign(MANIFEST_CONTEXT, body)))
 
     def _is_withdrawn(self, study_uid: str, origin: NodeId, version: int) -> bool:
-        """Whether the origin has erased what this version of its manifest lists."""
+        """Whether the origin has erased the instances that this version of its manifest lists."""
         erasure = self._erased(study_uid, origin)
         return erasure is not None and erasure.withdraws(version)
 
     def _is_signed(self, manifest: Manifest, signed: SignedManifest) -> bool | None:
-        """Whether the origin has signed it; None if the roster does not know the origin."""
+        """Whether a manifest has its origin's signature; None if the origin is unknown."""
         return self._crypto.ever_signed(
             manifest.origin, MANIFEST_CONTEXT, signed.manifest, signed.signature
         )
@@ -371,5 +372,5 @@ def _bits(flags: Sequence[bool]) -> bytes:
 
 
 def contents_of(entries: Iterable[InstanceEntry]) -> set[tuple[str, Content]]:
-    """SOP Instance UIDs with their contents, to test whether an instance is among them."""
+    """The entries as pairs of SOP Instance UID and content, for membership tests."""
     return {(entry.sop_uid, entry.content) for entry in entries}

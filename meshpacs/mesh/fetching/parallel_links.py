@@ -1,7 +1,7 @@
-"""When a fetch opens more links to a holder without BBR, and how they share it (PROTOCOL 9.11).
+"""Decides when a fetch opens parallel links to a holder without BBR (PROTOCOL 9.11).
 
-Lost packets limit each TCP connection by itself, so several are faster than one. A request cannot
-move to another link. Therefore each link requests only what it receives in a short time.
+Packet loss limits each TCP connection separately, so several are faster than one. A request cannot
+move to another link. Therefore each link requests only as much as it receives in a short time.
 """
 
 from collections import deque
@@ -34,11 +34,11 @@ async def until_slow(client: BulkClient) -> None:
 
 
 class ParallelLinks:
-    """Limits the uncompressed bytes that one link requests ahead to those of the last period."""
+    """Limits a link's open requests to the plain bytes that it received in the last period."""
 
     def __init__(self) -> None:
         self._ranges: deque[list[int]] = deque()
-        """For each open range, the sizes of the chunks that have not come."""
+        """For each open range, the sizes of the chunks that have not arrived yet."""
         self._open_bytes = 0
         self._arrivals: deque[tuple[float, int]] = deque()
         self._arrived_bytes = 0

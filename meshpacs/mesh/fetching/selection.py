@@ -1,4 +1,4 @@
-"""`Selection`: the instances that a fetch shall get."""
+"""`Selection`: the instances that a fetch is to get."""
 
 from collections.abc import Iterable
 from hashlib import sha256
@@ -18,7 +18,7 @@ class Selection(Frozen):
 
     @property
     def whole(self) -> bool:
-        """Whether it is the whole study."""
+        """Whether the selection is the whole study."""
         return not self.series and not self.instances
 
     @property
@@ -37,7 +37,7 @@ class Selection(Frozen):
         return self.name, f"{self.name}-aside"
 
     def of(self, entries: Iterable[InstanceEntry]) -> tuple[InstanceEntry, ...]:
-        """The selected entries, in their order."""
+        """Those of the given entries that are selected, in their order."""
         return tuple(
             entry
             for entry in entries

@@ -20,30 +20,34 @@ from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.structs import Component
 
 WAITING_BYTES = 16 * 1024 * 1024
-"""Maximum bytes received but not written: what three threads write, and the next batch. More would
-need new memory for each leaf, which takes longer than reusing it."""
+"""Maximum bytes received but not written: a batch for each of three threads, and the next one.
+
+More would need new memory for each leaf, which takes longer than reusing it.
+"""
 
 BEGIN_THREADS = 4
-"""Threads that search the stage for leaves of an earlier fetch."""
+"""Number of threads that search the stage for leaves of an earlier fetch."""
 
 BATCH_LEAVES = 16
 BATCH_BYTES = 4 * 1024 * 1024
-"""Leaves, and their bytes, that a thread verifies and writes at once. Starting a thread takes
-0.1 ms and hashing 4 MiB 2 ms (measured)."""
+"""Maximum bytes of leaves that a thread verifies and writes in one batch.
+
+Starting a thread takes 0.1 ms and hashing 4 MiB 2 ms (measured).
+"""
 
 COMMIT_INSTANCES = 64
 COMMIT_BYTES = 16 * 1024 * 1024
 """Maximum bytes of complete instances that one commit makes durable. A crash can lose this much."""
 
 BATCH_WAIT_S = 0.05
-"""Seconds that a leaf waits for others while more are requested. At 80 MB/s this fills a batch."""
+"""Seconds that a received leaf waits for more to fill its batch. At 80 MB/s that is enough."""
 
 CLOSE_S = 3.0
 """Seconds that closing files may take when a fetch is stopped. The whole node stops within 5."""
 
 
 class StageWriter(Component):
-    """Writes what one fetch receives into its stages.
+    """Writes the leaves that one fetch receives into its stages.
 
     `_on_leaf` gets each leaf and its error, and returns whether the instance is complete.
     `_on_instance` gets each instance that is durable or was refused. `_expecting` returns whether
@@ -91,7 +95,7 @@ class StageWriter(Component):
         self._bytes += size
 
     def release(self, size: int) -> None:
-        """Stop counting bytes, because they are written or not needed."""
+        """Give back bytes from `reserve`, because they are written or no longer needed."""
         self._bytes -= size
         self._freed.set()
         self._freed = trio.Event()
@@ -102,7 +106,7 @@ class StageWriter(Component):
         return await trio.to_thread.run_sync(begin, limiter=self._begin_limiter)
 
     def add(self, entry: InstanceEntry, index: int, holder: NodeId, data: Buffer) -> None:
-        """Verify and write a leaf, after `reserve`."""
+        """Queue a leaf to be verified and written. Call `reserve` first."""
         self._queue.append((holder, ReceivedLeaf(entry, data, self._name_of(holder), index)))
         self._queue_bytes += len(data)
         if self._is_batch_ready():

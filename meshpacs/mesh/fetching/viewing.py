@@ -1,7 +1,7 @@
 """The order and the window of a fetch whose images a user is viewing (PROTOCOL 9.3.2).
 
-A holder answers in the order of the requests, so an image waits for all that is requested already.
-Therefore such a fetch requests only what arrives in a short time.
+A holder answers in the order of the requests, so an image waits for all earlier requests. Therefore
+such a fetch requests only as much as arrives in a short time.
 """
 
 from collections import deque
@@ -16,7 +16,7 @@ AHEAD_S, EXTRA_BYTES = 0.2, 256 * 1024
 fills the link. At 20 Mbit/s that delays a jump to another image by 0.3 s."""
 
 NEIGHBOURS = 32
-"""Images on each side of the last requested one that come before the rest."""
+"""Number of images on each side of the last requested one that are fetched before the rest."""
 
 
 class Viewing:
@@ -24,7 +24,7 @@ class Viewing:
 
     def __init__(self) -> None:
         self.awaited: list[str] = []
-        """SOP Instance UIDs, once for each open request."""
+        """The SOP Instance UIDs that viewers wait for, once for each open request."""
         self._last = ""
         self._order: Sequence[str] = ()
         self._roots: dict[str, Digest] = {}
@@ -32,14 +32,14 @@ class Viewing:
         """Samples of (time, total bytes received until then)."""
 
     def note_request(self, sop_uid: str, order: Sequence[str]) -> None:
-        """Note that a viewer waits for an image. `order` is that of scrolling, if it is known."""
+        """Record that a viewer waits for an image. `order` is its scrolling order, if known."""
         self.awaited.append(sop_uid)
         self._last, self._order = sop_uid, order
 
     def first(self, entries: Iterable[InstanceEntry]) -> Iterator[Digest]:
-        """The contents to fetch first: the awaited ones, then neighbours, the nearest first.
+        """The contents to fetch first: the awaited images, then their neighbours, nearest first.
 
-        `entries` are those of the fetch, the same each time.
+        `entries` are the fetch's entries, and must be the same in each call.
         """
         self._roots = self._roots or {entry.sop_uid: entry.root for entry in entries}
         order = self._order if self._last in self._order else list(self._roots)

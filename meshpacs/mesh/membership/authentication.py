@@ -42,7 +42,7 @@ JOIN_CONTEXT = b"meshpacs/join/1"
 DIAL_CONTEXT = b"meshpacs/dial/1"
 
 UNSIGNED_VERSION = "0.1.0"
-"""The release whose nodes do not sign their claims."""
+"""The release whose nodes send their `Claim` without a signature."""
 
 MEMBER_OPENING = b"mesh\x01"
 """The first bytes of a member: magic and version 1."""
@@ -52,7 +52,7 @@ OPENING_BYTES = 5
 INVITE_KEY_BYTES = 32
 
 EPHEMERAL_KEYS = 16_384
-"""Maximum ephemeral keys remembered: 2 MB, and the dials of 500 members in half an hour."""
+"""Maximum ephemeral keys remembered. They take 2 MB, and cover half an hour of 500 members."""
 
 
 class HandshakeRefused(PeerFault):
@@ -68,14 +68,14 @@ def prologue(mesh: MeshId, opening: bytes) -> bytes:
 
 
 class Claim(Frozen):
-    """Message 1 of a member. Present and former members can read it."""
+    """The payload of a member's first handshake message. Current and former members can read it."""
 
     target: NodeId
     """The listener, so that a recorded message cannot be replayed to another node."""
     node: NodeId
     boot: int
     dial: int
-    """Number of the dial since this boot."""
+    """The dialer's count of its dials since it started."""
     admissions: tuple[bytes, ...] = ()
     """The dialer's admissions, for a listener that does not know it yet."""
     chain: StatementChain = ()
@@ -85,24 +85,24 @@ class Claim(Frozen):
 
 
 class JoinClaim(Frozen):
-    """Message 1 of a joiner, which shows its id only to a proven member."""
+    """The payload of a joiner's first handshake message. It does not reveal the joiner's id."""
 
     grant: bytes
-    """A packed `SignedBody`."""
+    """The invite's grant, as a packed `SignedBody`."""
     tag: Digest
-    """See `join_tag`. If a joiner has lost the connection, it can repeat its request."""
+    """The joiner's `join_tag`. It lets a joiner repeat its request after a lost connection."""
     proof: bytes
     """The invite key's signature over ephemeral key and tag: the joiner has the invite's seed."""
 
 
 class HandshakeCredentials(Frozen):
-    """Messages 2 and 3 of members, and message 3 of a joiner."""
+    """The payload of handshake messages 2 and 3 between members, and of a joiner's message 3."""
 
     chain: StatementChain
 
 
 class Proof(Frozen):
-    """Message 2 to a joiner: the roster items that prove that this node is a member."""
+    """Handshake message 2 to a joiner: the roster items that prove that this node is a member."""
 
     chain: StatementChain
     entries: tuple[bytes, ...]
@@ -138,7 +138,7 @@ class ReplayCache(ReplayFilter):
         self._ephemerals: OrderedDict[bytes, None] = OrderedDict()
 
     def first_time(self, ephemeral: bytes) -> bool:
-        """Whether this ephemeral key is new. Remember it."""
+        """Remember an ephemeral key, and return whether it was new."""
         if ephemeral in self._ephemerals:
             return False
         self._ephemerals[ephemeral] = None
@@ -165,7 +165,7 @@ class Authenticator:
         boots: Mapping[NodeId, int] | None = None,
         learnt: Callable[[RosterItems], None] = lambda _news: None,
     ) -> None:
-        """`secret` is the mesh's; `wall_s` gives Unix seconds, to see whether an invite expired.
+        """`secret` is the mesh secret. `wall_s` returns the Unix time, for the expiry of invites.
 
         `boots` are the members' highest boot numbers, as stored. `learnt` gets the admissions that
         a dialer's claim has added to the roster.
@@ -186,15 +186,18 @@ class Authenticator:
 
     @property
     def psk(self) -> bytes:
-        """The psk of handshakes between members."""
+        """The pre-shared key of handshakes between members."""
         return mesh_psk(self._secret, self.mesh)
 
     def invite_psk(self, invite: bytes) -> bytes:
-        """The psk of handshakes with an invite, whether it exists or not."""
+        """The pre-shared key of handshakes with an invite.
+
+        It is derived even for an unknown one.
+        """
         return invite_psk(self._secret, self.mesh, invite)
 
     def claim(self, target: NodeId, ephemeral: bytes) -> bytes:
-        """Message 1 to a member; `ephemeral` is the public key of this handshake."""
+        """Write handshake message 1 to a member. `ephemeral` is this handshake's public key."""
         identity, dial = self.identity, next(self._dials)
         body = signed_claim(ephemeral, target, self.boot, dial)
         return pack(
@@ -210,11 +213,11 @@ class Authenticator:
         )
 
     def credentials(self) -> bytes:
-        """Message 2 or 3 to a member."""
+        """Write handshake message 2 or 3 to a member."""
         return pack(HandshakeCredentials(self.identity.chain))
 
     def proof(self) -> bytes:
-        """Message 2 to a joiner."""
+        """Write handshake message 2 to a joiner."""
         news = self.roster.proof(self.identity.node)
         return pack(Proof(self.identity.chain, news.entries, news.admissions, news.records))
 
@@ -261,10 +264,10 @@ class Authenticator:
         self._require_newest(keys)
 
     def _is_credible(self, packed: bytes) -> bool:
-        """Whether a present member has signed this admission, or its invite can still be used.
+        """Whether a current member has signed this admission, or its invite is still valid.
 
-        A former member with an old invite could sign another one, dated back before the expiry, and
-        return under another name.
+        Otherwise a former member with an old invite could sign another admission, backdated to
+        before the expiry, and return under another name.
         """
         admission = read_admission(packed, self.mesh)
         admitter = admission.admitter
@@ -381,7 +384,7 @@ class RosterCrypto:
         return self._identity.sign(context, self._roster.mesh, body)
 
     def verify(self, signer: NodeId, context: bytes, body: bytes, signature: bytes) -> bool:
-        """Whether a member has signed this with its newest key."""
+        """Whether a member has signed this body with its newest key."""
         keys = self._roster.keys(signer)
         return (
             keys is not None
@@ -392,10 +395,10 @@ class RosterCrypto:
     def ever_signed(
         self, signer: NodeId, context: bytes, body: bytes, signature: bytes
     ) -> bool | None:
-        """Whether a member or former member has signed this, with any key it ever had.
+        """Whether a member or former member has signed this body, with any key it ever had.
 
-        None: the roster does not know the signer. A manifest remains valid when its signer leaves
-        the mesh or changes its keys, because the instances still exist (PROTOCOL 9.2).
+        Returns None if the signer is not in the roster. A manifest remains valid when its signer
+        leaves the mesh or changes its keys, because the instances still exist (PROTOCOL 9.2).
         """
         keys = self._roster.keys(signer)
         if keys is None:

@@ -65,7 +65,7 @@ class Genesis(Frozen):
 
     name: str
     founders: tuple[bytes, ...]
-    """Ed25519 keys, the signer's among them."""
+    """The founders' Ed25519 public keys, including the signer's."""
     threshold: int
     """Number of founders who must sign the same terms."""
     nonce: bytes
@@ -113,7 +113,7 @@ class Remove(Frozen):
 
 
 class Close(Frozen):
-    """CLOSE: withdraws an invite, and removes members who joined by it."""
+    """CLOSE: withdraws an invite, and removes the members that have joined with it."""
 
     invite: bytes
     """The invite's public key."""
@@ -143,7 +143,7 @@ ACTS: dict[type[Terms], str] = {terms: act for act, terms in TERMS.items()}
 
 
 def added_node(add: Add) -> NodeId:
-    """The id of the node that is added."""
+    """The id of the node that an ADD entry adds."""
     return NodeId(hashlib.sha256(unpack(Statement, add.statement).body).digest())
 
 
@@ -157,7 +157,7 @@ class EntryBody(Frozen):
     number: int
     """Position in the founder's chain, from 1."""
     previous: Digest
-    """The previous entry's digest; in a first entry the mesh's id, in the genesis zeros."""
+    """The previous entry's digest. A founder's first entry has the mesh id, the genesis zeros."""
     act: str
     terms: bytes
 
@@ -169,7 +169,7 @@ class FounderEntry(Frozen):
     digest: Digest
     body: EntryBody
     terms: Terms | None
-    """None for an act that this version does not know."""
+    """The decoded terms of the act; None if this release does not know the act."""
     keys: Keys | None = None
     """The added node's keys, if the act is ADD."""
 
@@ -260,7 +260,7 @@ def found(
 
 
 class Fork(Frozen):
-    """Several entries of one founder with one number: its key is used in two places, or stolen."""
+    """Entries of one founder with the same number: its key is used in two places, or stolen."""
 
     founder: bytes
     number: int
@@ -291,7 +291,7 @@ class FounderChain:
 
     @property
     def last(self) -> Digest:
-        """The last entry, or a digest over the last entries of all branches.
+        """The last entry's digest or, after a fork, a digest over the last entries of all branches.
 
         All full chains of a founder count as equal, because nodes may have stored different
         branches.
@@ -338,7 +338,7 @@ class FounderChains:
         )
 
     def forks(self) -> tuple[Fork, ...]:
-        """Every number with which a founder has signed more than one entry."""
+        """The forks: each number under which a founder has signed more than one entry."""
         return tuple(
             Fork(founder, number, tuple(sorted(digests)))
             for founder, chain in sorted(self._chains.items())

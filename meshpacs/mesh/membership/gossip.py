@@ -33,7 +33,7 @@ class _Neighbour(Mutable):
     """The last heads that the neighbour sent."""
     answers_due: int = 0
     settled: bool = False
-    """Whether both rosters were equal once. Later changes are sent at once."""
+    """Whether the two rosters have been equal since the link came up. Later changes are pushed."""
 
     def settle(self) -> None:
         """Mark the link as settled if the neighbour's heads and all its answers have arrived."""
@@ -44,7 +44,7 @@ class _Contact(Mutable):
     """A member that this node has talked with outside the overlay."""
 
     digest: bytes = b""
-    """Digest of its heads; empty if its release answers no `Heads` on a direct link."""
+    """The digest of the member's heads; empty if its release ignores `Heads` on direct links."""
     compared: tuple[bytes, bytes] | None = None
     """This node's digest and the member's at the last comparison."""
     pushed: tuple[ChainHead, ...] = ()
@@ -55,7 +55,7 @@ class RosterGossip:
     """Compares this node's roster with those of other members."""
 
     def __init__(self, roster: Roster) -> None:
-        """Whoever else merges items into the roster passes them to `learn`."""
+        """Other code that merges items into the roster must pass them to `learn`."""
         self.roster = roster
         self._neighbours: dict[NodeId, _Neighbour] = {}
         self._contacts: dict[NodeId, _Contact] = {}
@@ -69,7 +69,7 @@ class RosterGossip:
         return self.roster.head()
 
     def linked(self, peer: NodeId) -> list[Effect]:
-        """Start on a new control link; `Heads` must be the first message."""
+        """Begin to synchronize over a new control link, whose first message must be `Heads`."""
         self._neighbours[peer] = _Neighbour(answers_due=1)
         return [Send(peer, self.roster.heads())]
 
@@ -79,13 +79,16 @@ class RosterGossip:
         return neighbour is not None and neighbour.settled
 
     def greeted(self, peer: NodeId, digest: bytes) -> None:
-        """Note the roster digest in the `Hello` of a link that is no control link."""
+        """Record the roster digest from the `Hello` of a link that is not a control link."""
         contact = self._contacts.setdefault(peer, _Contact())
         # The last comparison may have been lost with its link.
         contact.digest, contact.compared = digest, None
 
     def compare(self, peer: NodeId) -> list[Effect]:
-        """Begin to synchronize over a direct link, if the rosters differ in a new way."""
+        """Begin to synchronize over a direct link, if the rosters differ.
+
+        Each pair of roster digests is compared only once.
+        """
         contact, heads = self._contacts.setdefault(peer, _Contact()), self.roster.heads()
         if not contact.digest:
             return self._push_entries(peer, contact)
@@ -110,10 +113,10 @@ class RosterGossip:
         *,
         direct: bool = False,
     ) -> tuple[list[Effect], bool]:
-        """Process a member's message; also return whether members or head have changed.
+        """Process a member's message; also return whether the members or the head have changed.
 
-        `neighbours` are those with a control link. A message from a `direct` link is answered
-        there, and does not settle a control link.
+        `neighbours` are the members with a control link. A message from a `direct` link is answered
+        on that link, and does not settle a control link.
         """
         send = SendDirect if direct else Send
         known = None if direct else self._neighbours.get(peer)
@@ -135,7 +138,7 @@ class RosterGossip:
                 assert_never(message)
 
     def learn(self, news: RosterItems, neighbours: Sequence[NodeId]) -> tuple[list[Effect], bool]:
-        """Store and forward what this node itself has merged, such as its own record."""
+        """Store and forward items that this node has merged itself, such as its own record."""
         return self._forward(news, neighbours, None)
 
     def _answer(self, heads: Heads, neighbour: _Neighbour | None) -> tuple[RosterMessage, ...]:
@@ -169,9 +172,10 @@ class RosterGossip:
         return effects, changed
 
     def _other_branch(self, source: _Neighbour, news: RosterItems) -> RosterItems:
-        """The entries that the source of the news lacks itself.
+        """The founders' entries that the neighbour who sent `news` lacks.
 
-        If a founder's chain is forked, it lacks the other branch, which its heads did not show.
+        If a founder's chain is forked, the neighbour lacks the other branch, which its heads did
+        not show.
         """
         if source.heads is None:
             return RosterItems()

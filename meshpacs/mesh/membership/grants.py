@@ -156,7 +156,10 @@ class Admissions(Mutable):
         return (admission for nodes in self._nodes.values() for admission in nodes.values())
 
     def add(self, admission: Admission) -> str | None:
-        """Store an admission and return None, or return why not, or "" if it changes nothing."""
+        """Store an admission and return None.
+
+        If it is not stored, return the reason, or "" if it would change nothing.
+        """
         grant, node = admission.grant, admission.keys.node
         nodes = self._nodes.get(grant.digest, {})
         if node in nodes or len(nodes) >= NODES_OF_ONE_GRANT:
@@ -175,7 +178,7 @@ class Admissions(Mutable):
         return None
 
     def of(self, node: NodeId) -> tuple[Admission, ...]:
-        """The admissions of one node."""
+        """The stored admissions of one node."""
         return tuple(admission for admission in self if admission.keys.node == node)
 
     def marks(self) -> tuple[Digest, ...]:

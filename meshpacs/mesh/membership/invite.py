@@ -44,14 +44,19 @@ ALPHABET = "123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz"
 LENGTH_CHARACTERS = 2
 SECRET_BYTES = 16
 SEED_BYTES = 16
-"""128 bits cannot be guessed within 72 hours. A longer seed would leave no space for an address."""
+"""Length of an invite's seed. 128 bits cannot be guessed within 72 hours.
+
+A longer seed would leave no space for an address.
+"""
 SEPARATE_MARK = b"sep"
-"""Begins the seed of an invite from a separate practice, and leaves 104 random bits. It is no field
-of its own, as older releases would refuse such an invite."""
+"""The prefix of the seed in an invite from a separate practice. It leaves 104 random bits.
+
+It is not a field of its own, because older releases would refuse such an invite.
+"""
 CHECKSUM_BYTES = 4
 
 ROLE_CODES = (Role.MEMBER, Role.CUSTODIAN, Role.RELAY, Role.RESEARCHER, Role.OBSERVER)
-"""A role's number in the text is its index here, so new roles go to the end."""
+"""The roles, indexed by their number in an invite. New roles must be appended."""
 
 IPV4, IPV6, HOST_NAME = 4, 6, 1
 """Kinds of addresses."""
@@ -102,7 +107,7 @@ class Invite(Frozen):
 
     @property
     def psk(self) -> bytes:
-        """The psk of the join handshake."""
+        """The pre-shared key of the join handshake."""
         return _join_psk(self.secret, self.mesh)
 
     def redeem(self, statement: bytes) -> bytes:
@@ -127,12 +132,12 @@ def _join_psk(secret: bytes, mesh: MeshId) -> bytes:
 
 
 def invite_psk(mesh_secret: bytes, mesh: MeshId, invite: bytes) -> bytes:
-    """The psk of the join handshake, as a member derives it from the invite's public key."""
+    """The pre-shared key of the join handshake, as a member derives it from the invite's key."""
     return _join_psk(invite_secret(mesh_secret, invite), mesh)
 
 
 def mesh_psk(mesh_secret: bytes, mesh: MeshId) -> bytes:
-    """The psk of handshakes between members."""
+    """The pre-shared key of handshakes between members."""
     return hmac.digest(mesh_secret, b"meshpacs/member-psk/1\0" + mesh, "sha256")
 
 
@@ -171,7 +176,7 @@ def make_invite(
 
 
 def write_invite(invite: Invite) -> str:
-    """The invite's text, with as many addresses, from the first on, as fit into it.
+    """Write an invite as text, with as many of its addresses as fit, starting with the first.
 
     Raises:
         LocalFault: not even the first address fits, or there is none.

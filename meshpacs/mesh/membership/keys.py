@@ -30,7 +30,7 @@ STATEMENT_CONTEXT = b"meshpacs/keys/1"
 VOUCH_CONTEXT = b"meshpacs/vouch/1"
 
 NO_MESH = MeshId(bytes(32))
-"""The mesh id in signatures that do not depend on a mesh: of key statements and the genesis."""
+"""The mesh id in signatures that do not depend on a mesh: key statements and the genesis."""
 
 NO_PREVIOUS = Digest(bytes(32))
 """The previous digest in the first element of a hash chain."""
@@ -103,7 +103,7 @@ class KeyPair(Frozen):
 
     @classmethod
     def of(cls, private: bytes) -> "KeyPair":
-        """The pair of a private key, which is 32 random bytes."""
+        """Derive the key pair from a private key, which is 32 random bytes."""
         return cls(private, bindings.crypto_scalarmult_base(private))
 
     def __repr__(self) -> str:
@@ -146,7 +146,7 @@ class Keys(Frozen):
     signing: bytes
     link: bytes
     signers: tuple[bytes, ...]
-    """All signing keys, the newest last: what an earlier key signed remains valid."""
+    """All signing keys that the node has had, the newest last. Old signatures remain valid."""
     chain: StatementChain
 
 
@@ -347,7 +347,7 @@ def write_founder_request(public: bytes) -> str:
 
 
 def read_founder_request(text: str) -> bytes:
-    """Read what `write_founder_request` has written.
+    """Read a new founder's public key from the text of `write_founder_request`.
 
     Raises:
         LocalFault: the text is incomplete or mistyped.

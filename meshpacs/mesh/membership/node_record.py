@@ -22,7 +22,7 @@ from meshpacs.mesh.protocol.codec import pack, unpack
 RECORD_CONTEXT = b"meshpacs/record/1"
 
 HOURS_BYTES = 21
-"""A bit for each hour of the week."""
+"""Size of a node's usual hours: one bit for each hour of the week."""
 
 LARGEST_NUMBER = 2**48 - 1
 """Maximum record number: 48 bits, so that a rank fits into 63. Unix seconds need 31."""
@@ -39,12 +39,15 @@ class NodeRecord(Frozen):
 
     node: NodeId
     number: int
-    """Rises with each record. It is at least the Unix time in seconds, so that a node that has
-    lost its files still publishes a higher one."""
+    """The record's number, which rises with each new record.
+
+    It is at least the Unix time in seconds, so that a node that has lost its files still publishes
+    a higher one.
+    """
     chain: StatementChain
     name: str
     addresses: tuple[str, ...]
-    """`host:port`, best first."""
+    """The node's addresses as `host:port`, best first."""
     version: str
     destinations: tuple[str, ...] = ()
     """AE titles to which the node sends for other members, sorted, without their addresses
@@ -61,13 +64,13 @@ class NodeRecord(Frozen):
     issuer: str = ""
     """Issuer of Patient ID for instances that were received there without one (5.6)."""
     meeting_place: str = ""
-    """The web address at which it connects browsers with clinics that share studies (15.2)."""
+    """The web address at which the node connects browsers with sharing clinics (15.2)."""
     copy_holders: tuple[NodeId, ...] = ()
     """The members that may keep copies of its studies, including itself; empty: all (10.8)."""
     browsers: tuple[NodeId, ...] = ()
     """The members that may browse its studies, including itself; empty: all (5.12)."""
     blocked: tuple[NodeId, ...] = ()
-    """The members that get none of its studies."""
+    """The members that get none of this node's studies."""
 
 
 class KnownRecord(Frozen):
@@ -78,12 +81,14 @@ class KnownRecord(Frozen):
     record: NodeRecord
     keys: Keys
     addresses: tuple[str, ...]
-    """The record's addresses that have the form `host:port`. The record is valid with others, too,
-    because older versions forward them."""
+    """Those of the record's addresses that have the form `host:port`.
+
+    Malformed addresses do not invalidate the record, because older releases forward them.
+    """
 
     @property
     def rank(self) -> int:
-        """The number of the newest key statement, then that of the record.
+        """The record's rank: the number of the newest key statement, then the record's number.
 
         So a record signed with a stolen old key never replaces one with newer keys.
         """

@@ -46,10 +46,15 @@ class Roster:
         self._added: dict[NodeId, None] = {}
         """Nodes that a founder has ever added."""
         self.reader_lists: Mapping[NodeId, BrowsersAndBlocked] = {}
-        """`browsers` and `blocked` of each record that has one of them. Replaced, never changed."""
+        """By node, the `browsers` and `blocked` of its record, if it has either.
+
+        The dict is replaced, never changed in place.
+        """
         self.issuers: Mapping[NodeId, str] = {}
-        """Issuers of Patient ID, of nodes that have one. Replaced, but never changed, as
-        threads read it."""
+        """By node, its Issuer of Patient ID, if it has one.
+
+        The dict is replaced, never changed in place, because other threads read it.
+        """
         self._keys: dict[NodeId, Keys] = {}
         self._evaluation: roster_state.RosterEvaluation | None = None
         self._state: roster_state.RosterState | None = None
@@ -92,7 +97,7 @@ class Roster:
 
     @property
     def ever_founders(self) -> Collection[bytes]:
-        """Public keys of all founders, also of those that were removed."""
+        """The public keys of all founders, including removed ones."""
         return self._founders.keys()
 
     def founder(self, founder_id: bytes) -> bytes | None:
@@ -103,7 +108,7 @@ class Roster:
         return None
 
     def grant_error(self, granted: SignedBody, at_s: int) -> str:
-        """Why nobody can be admitted by this grant at this time; empty if one can.
+        """Why this grant cannot admit a node at this time; empty if it can.
 
         Raises:
             Malformed: the grant cannot be decoded.
@@ -129,7 +134,7 @@ class Roster:
         return tuple(admission.packed for admission in self._items.admissions.of(node))
 
     def forks(self) -> tuple[founder_chains.Fork, ...]:
-        """Every number with which a founder has signed more than one entry."""
+        """The forks: each number under which a founder has signed more than one entry."""
         return self._chains.forks()
 
     def record(self, node: NodeId) -> KnownRecord | None:
@@ -170,7 +175,10 @@ class Roster:
         return sorted((node, known.rank) for node, known in records.items() if node in nodes)
 
     def digests(self, max_digests: int) -> tuple[Digests, ...]:
-        """Marks of admissions and ranks of records, about `max_digests` in each message."""
+        """`Digests` messages that list the marks of admissions and the ranks of records.
+
+        Each message has about `max_digests` of them.
+        """
         marks, ranks = self._items.admissions.marks(), self._ranks(self._items.records)
         parts = 1
         while parts * max_digests < len(marks) + len(ranks) and parts < 256:
@@ -197,7 +205,7 @@ class Roster:
         """The entries that a node with these heads lacks, as far as the heads show it."""
         theirs = {head.founder: head for head in heads.chains}
         known: dict[bytes, set[Digest] | None] = {}
-        """By founder: the entries that the other node has. None: send it nothing."""
+        """By founder, the entries that the other node has; None if it is to be sent none."""
         for founder, chain in self._chains:
             head = theirs.get(founder)
             if head is None:
@@ -415,7 +423,7 @@ class Roster:
 
 
 class _NewItem(Frozen):
-    """An item that was read, and how to add it."""
+    """A roster item that was decoded, with the means to add it to the roster."""
 
     packed: bytes
     add: Callable[[], str | None]

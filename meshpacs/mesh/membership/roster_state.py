@@ -30,7 +30,7 @@ class StoredItems(Mutable):
     admissions: Admissions = field(default_factory=Admissions)
     records: dict[NodeId, KnownRecord] = field(default_factory=dict)
     signers: dict[founder_chains.Terms, dict[bytes, int]] = field(default_factory=dict)
-    """By terms: each founder that signed them, and the lowest number of its entries with them."""
+    """By terms, the founders that signed them, each with the number of its first such entry."""
 
     def add_entry(self, entry: founder_chains.FounderEntry) -> None:
         """Add an entry, and its founder to the signers of its terms."""
@@ -42,7 +42,7 @@ class StoredItems(Mutable):
 
 
 class RosterState(Frozen):
-    """The result of an evaluation."""
+    """The founders and members that follow from the roster's items."""
 
     founders: tuple[bytes, ...] = ()
     """Public keys of the present founders, sorted."""
@@ -179,7 +179,10 @@ class RosterEvaluation:
         )
 
     def _redeemers(self, reasons: dict[NodeId, str]) -> dict[bytes, dict[NodeId, Role]]:
-        """By invite, the nodes with a valid admission and their roles. Others get a reason."""
+        """By invite, the nodes with a valid admission and their roles.
+
+        For a node whose admission is not valid, the reason is recorded.
+        """
         redeemers: dict[bytes, dict[NodeId, Role]] = {}
         admissions = {(one.grant.digest, one.keys.node): one for one in self._items.admissions}
         for (_, node), admission in sorted(admissions.items()):
@@ -193,7 +196,7 @@ class RosterEvaluation:
         return redeemers
 
     def grant_error(self, grant: Grant, at_s: int) -> str:
-        """Why nobody can be admitted by this grant at this time; empty if one can.
+        """Why this grant cannot admit a node at this time; empty if it can.
 
         The caller has verified the founder's signature.
         """
@@ -260,7 +263,7 @@ class RosterEvaluation:
 
 
 def _role(name: str) -> Role:
-    """A role by its name. One that this version does not know counts as the least."""
+    """Look up a role by its name. An unknown one counts as the least privileged role."""
     try:
         return Role(name)
     except ValueError:

@@ -26,7 +26,7 @@ MEAN_NEIGHBOURS = 12
 """Upper bound of the mean number of neighbours: each member dials at most 6. PROTOCOL 7."""
 
 BURST = 20
-"""Queries at once before the rate limit applies: a workstation's worklist and its priors."""
+"""Queries allowed in a burst before the rate limit applies: a worklist and its priors."""
 
 TOLERANCE = 4
 """Other nodes allow this multiple of an origin's own limit, because their estimates of the mesh
@@ -123,9 +123,10 @@ class AdmissionControl:
         neighbours: int,
         busy: bool,
     ) -> Decision | None:
-        """Decide how to answer; None for no answer, to an unknown origin or a replay.
+        """Decide how to answer a query; None if its origin is unknown or it is a replay.
 
-        An unknown origin is not the sender's fault: its roster may be newer than this node's.
+        Such a query gets no answer. An unknown origin is not the sender's fault: the sender's
+        roster may be newer than this node's.
 
         Raises:
             PeerFault: the query is forged or of another mesh, which the sender should have noticed.

@@ -41,7 +41,7 @@ DONE_BYTES = 1024
 """Part of `ANSWER_BYTES` that rows may not use: `Done` and its signature take about 300 bytes."""
 
 MOST_INCOMPLETE = 4096
-"""Maximum incomplete answers to one query: two thousand members, by two paths each."""
+"""Maximum incomplete answers to one query: enough for 2,000 members with two paths each."""
 
 MOST_INCOMPLETE_BYTES = 64 * 1024 * 1024
 """Maximum bytes of incomplete answers to one query: 16 answers of the largest size."""
@@ -63,7 +63,7 @@ class MessageCrypto(Protocol):
         """Encrypt for the owner of the private key."""
 
     def unseal(self, public: bytes, private: bytes, sealed: bytes) -> bytes | None:
-        """Decrypt; None if the data was changed or sealed for another key."""
+        """Decrypt a sealed part; None if it was changed or sealed for another key."""
 
 
 class AskBody(Frozen):
@@ -76,20 +76,20 @@ class AskBody(Frozen):
     sent_at_us: Micros
     """The origin's wall clock, Unix microseconds."""
     ttl0: int
-    """0: the query is for everyone. 1 to 16: for all nodes within this many hops."""
+    """The initial TTL: 1 to 16 hops, or 0 for a query to all members."""
     budget_ms: int
     roster_head: Digest
     key_epoch: int
-    """0: the query is not encrypted. Other values are reserved."""
+    """Always 0, which means that the query is not encrypted. Other values are reserved."""
     query: Query
     reply_key: bytes
     """A new X25519 public key for each query."""
     pruned: bool = False
-    """The flood leaves out pruned links, and brings back receipts (PROTOCOL 4.8, 5.8)."""
+    """Whether the flood skips pruned links and returns receipts (PROTOCOL 4.8, 5.8)."""
     compressed: OmittedIfNone[bool] = None
     """Whether the rows of answers may be compressed."""
     tree_of: OmittedIfNone[NodeId] = None
-    """Another origin, whose tree replaces that of this one (PROTOCOL 4.8)."""
+    """Another origin whose broadcast tree this query's origin takes over (PROTOCOL 4.8)."""
 
 
 class Done(Frozen):
@@ -106,9 +106,9 @@ class Done(Frozen):
     as_of_us: Micros
     skew_us: Micros = 0
     lost: int = 0
-    """Studies that may match, and of which the responder has lost instances."""
+    """Number of studies that may match, and of which the responder has lost instances."""
     unindexed: OmittedIfNone[int] = None
-    """Studies that the responder's text index lacks so far; None if it has searched for no text."""
+    """Number of studies missing from the responder's text index; None if no text was searched."""
 
 
 class Answer(Frozen):
@@ -117,7 +117,7 @@ class Answer(Frozen):
     done: bytes
     signature: bytes
     rows: bytes
-    """A packed `Rows`."""
+    """The matching rows, as a packed `Rows`."""
     compression: OmittedIfNone[tuple[int, int]] = None
     """The codec of `rows`, and their uncompressed size."""
 
@@ -279,8 +279,8 @@ class AnswerReader:
     def _discard_largest(self) -> None:
         """Discard the incomplete answers of the token that uses the most memory.
 
-        Any node on a query's path can invent parts. It loses its own path by that, not the answers
-        that arrive by other paths or by a recall.
+        Any node on a query's path can invent parts. That costs only the answers that pass through
+        this node, not those that arrive by other paths or by a recall.
         """
         self.spoiled = True
         used: dict[int, int] = {}

@@ -53,17 +53,19 @@ LARGEST_INT = 2**63 - 1
 """Numbers must fit into signed 64 bits, as in SQLite."""
 
 RECORD_DEPTH = 5
-"""Depth at which a record begins: AskBody, Query, its keys, one pair, its value. Rows are not
-deeper."""
+"""The nesting depth at which a record begins: AskBody, Query, its keys, one pair, its value.
+
+Records in rows are not nested deeper.
+"""
 
 LARGEST_TAG = 0xFFFF_FFFF
 
 UNIONS = (types.UnionType, Union)
-"""Both union types: `X | None` is a `typing.Union` if X is a `NewType`."""
+"""Python's two union types: `X | None` is a `typing.Union` if X is a `NewType`."""
 
 
 class Malformed(PeerFault):
-    """The bytes are not a valid message or structure; nothing of them was used."""
+    """The bytes are not a valid message or structure. No part of them was used."""
 
 
 class UnknownType(PeerFault):
@@ -308,7 +310,7 @@ def _read_bool(raw: object) -> object:
 
 @cache
 def _bytes_reader(least: int, most: int) -> Reader:
-    """Return the function that reads bytes of `least` to `most`."""
+    """Return the function that reads a byte string with a length from `least` to `most`."""
 
     def read(raw: object) -> object:
         if type(raw) is not bytes or not least <= len(raw) <= most:

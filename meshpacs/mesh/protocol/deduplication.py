@@ -23,11 +23,11 @@ class SeenQueries:
         self._limit = limit
 
     def best(self, query_id: QueryId) -> int | None:
-        """Return the largest TTL of this query's copies; None if the query is new."""
+        """Return the largest TTL with which this query has arrived; None if it is new."""
         return self._best.get(query_id)
 
     def add(self, query_id: QueryId, ttl: int) -> None:
-        """Remember an accepted copy. Its TTL is larger than that of all earlier copies."""
+        """Remember an accepted copy of a query. Its TTL exceeds that of all earlier copies."""
         self._best[query_id] = ttl
         if len(self._best) > self._limit:
             self._best.popitem(last=False)
@@ -50,8 +50,8 @@ class ReplayFilter:
     def fresh(self, node: NodeId, boot: int, counter: int, now_s: int) -> bool:
         """Whether this member has not used this boot number and counter before.
 
-        A boot number after the Unix time `now_s` comes from a wrong clock. It gives way to a lower
-        one, or the member could not return from a backup until that time.
+        A boot number later than the Unix time `now_s` comes from a wrong clock. A lower one
+        replaces it. Otherwise a member restored from a backup would be refused until that time.
         """
         window = self._windows.get(node)
         if window is None or boot > window.boot:

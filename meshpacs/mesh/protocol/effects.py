@@ -31,7 +31,7 @@ class SearchLocal(Frozen):
     asker: NodeId | None = None
     """The member that asks; None for a query of this node."""
     unanswered: bool = False
-    """Nobody gets the rows: the search only shows whether the archive is still hung."""
+    """Whether the rows are discarded: the search only shows if the archive is still hung."""
 
 
 class DeliverRows(Frozen):
@@ -53,7 +53,7 @@ class DeliverFinal(Frozen):
 
 
 class Dial(Frozen):
-    """Make a control link with this member, then call `engine.linked` or `engine.unreachable`."""
+    """Dial a control link to this member, then call `engine.linked` or `engine.unreachable`."""
 
     peer: NodeId
 

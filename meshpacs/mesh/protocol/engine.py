@@ -55,13 +55,13 @@ class Gossip(Protocol):
     """Synchronizes the roster with other members: `meshpacs.mesh.membership.gossip`."""
 
     def linked(self, peer: NodeId) -> list[Effect]:
-        """A control link was established."""
+        """Begin to synchronize over a new control link."""
 
     def settled(self, peer: NodeId) -> bool:
         """Whether both sides of a link have had the same roster since it was established."""
 
     def greeted(self, peer: NodeId, digest: bytes) -> None:
-        """Note the roster digest in the `Hello` of a link that is no control link."""
+        """Record the roster digest from the `Hello` of a link that is not a control link."""
 
     def compare(self, peer: NodeId) -> list[Effect]:
         """Begin to synchronize over a direct link, if the rosters differ."""
@@ -77,7 +77,7 @@ class Gossip(Protocol):
         """Handle a message; also return whether the members or the roster's head changed."""
 
     def learn(self, news: RosterItems, neighbours: list[NodeId]) -> tuple[list[Effect], bool]:
-        """Store and spread what this node added to the roster; also return whether it changed."""
+        """Store and spread items that this node added; also return whether the roster changed."""
 
     def members(self) -> Mapping[NodeId, Member]:
         """Return the current members."""
@@ -105,8 +105,8 @@ class Engine:
     ) -> None:
         """Begin without neighbours; `start` dials the first ones.
 
-        `boot` is higher than at every start before. `boots` are the numbers stored by `KeepBoot`.
-        Without `gossip` the roster does not change.
+        `boot` must be higher than at any earlier start. `boots` are the numbers stored by
+        `KeepBoot`. Without `gossip` the roster does not change.
         """
         self.node = node
         self.settings = settings = settings or Settings()
@@ -153,7 +153,10 @@ class Engine:
     # ------------------------------------------------------------ own queries
 
     def default_scope(self) -> Scope:
-        """The default scope, everyone: a TTL that reaches all costs more, and proves less."""
+        """Return the default scope of a query: all members, without a TTL.
+
+        A TTL large enough to reach all members costs more messages, and proves less.
+        """
         return Everyone()
 
     def ask(
@@ -334,7 +337,7 @@ class Engine:
     # ------------------------------------------------------------ links
 
     def linked(self, peer: NodeId, now: Micros, *, outbound: bool) -> list[Effect]:
-        """A control link with this member was established: it is a neighbour now.
+        """Add a member as a neighbour, because a control link with it was established.
 
         If the link replaces another (one side restarted, or both dialled at once), the driver calls
         `unlinked` first.
@@ -357,12 +360,12 @@ class Engine:
         return self._handle_ended(effects, now)
 
     def unlinked(self, peer: NodeId, now: Micros) -> list[Effect]:
-        """The control link with this neighbour has ended."""
+        """Remove a neighbour, because its control link has ended."""
         self._overlay.unlinked(peer, now)
         return self._handle_ended(self._remove(peer, now) + self._overlay.fill(now), now)
 
     def greeted(self, peer: NodeId, roster: bytes, now: Micros, *, outbound: bool) -> list[Effect]:
-        """A link was established that is no control link; `roster` is from the peer's `Hello`.
+        """Handle a new link that is not a control link. `roster` is from the peer's `Hello`.
 
         Only the dialer begins to synchronize the rosters, as only it is known to reach the other.
         Neighbours synchronize over their control link.
@@ -374,13 +377,16 @@ class Engine:
         return self._gossip.compare(peer) if outbound and peer not in self.peers else []
 
     def unreachable(self, peer: NodeId, now: Micros) -> list[Effect]:
-        """The link for a `Dial` or `SendDirect` could not be made, or a direct link broke."""
+        """Handle a failed `Dial` or `SendDirect`, or a direct link that broke."""
         self._overlay.failed(peer, now)
         effects = self._own_queries.unreachable(peer, now) + self._overlay.fill(now)
         return self._handle_ended(effects, now)
 
     def only_callable(self, peer: NodeId, now: Micros) -> list[Effect]:
-        """The `Dial` of a member with relays has failed. Its recalls go on, through a relay."""
+        """Handle the failed `Dial` of a member with relays.
+
+        Its recalls continue through a relay.
+        """
         self._overlay.failed(peer, now)
         return self._handle_ended(self._overlay.fill(now), now)
 
@@ -390,11 +396,11 @@ class Engine:
         return self._flood.unlinked(peer) + self._own_queries.unlinked(peer, now)
 
     def _update_carries(self, neighbour: Neighbour | None) -> None:
-        """Decide whether Asks may be sent over this link.
+        """Decide whether Asks may be sent over this neighbour's link.
 
         The roles must allow it, and both sides must have the same roster first (PROTOCOL 1.7).
-        Until then this node asks the neighbour directly. Queries have patients' names, so only
-        members that answer them get them.
+        Until then this node asks the neighbour directly. Queries contain patients' names, so they
+        go only to members that answer queries.
         """
         if neighbour is not None:
             settled = self._gossip is None or self._gossip.settled(neighbour.node)
@@ -408,7 +414,7 @@ class Engine:
     # ------------------------------------------------------------ the roster
 
     def roster_extended(self, news: RosterItems, now: Micros) -> list[Effect]:
-        """This node added to the roster: an admission, its own record or a founder's entry."""
+        """Store and spread this node's additions to the roster: admissions, records or entries."""
         if self._gossip is None:
             return []
         effects, changed = self._gossip.learn(news, self._neighbour_ids())

@@ -31,7 +31,7 @@ from meshpacs.mesh.protocol.settings import Settings
 from meshpacs.mesh.protocol.timers import Timers
 
 RELAY_CREDIT_BYTES = 16 * 1024 * 1024
-"""Bytes of answers that one wave returns; the origin recalls the others directly."""
+"""Maximum bytes of answers that one wave returns. The origin recalls further ones directly."""
 
 MOST_RECEIPTS = 1024
 """Maximum number of receipts in one message."""
@@ -46,11 +46,11 @@ class Wave(Mutable):
     parent_token: int
     deadline: Micros
     answering: bool
-    """Whether this node's own answer is still to be sent by this wave."""
+    """Whether this wave has yet to return this node's own answer."""
     children: dict[int, NodeId] = field(default_factory=dict)
-    """The neighbour by token, for each copy sent on that has not closed."""
+    """The copies that were forwarded and have not closed: the neighbour for each token."""
     unreached: dict[NodeId, None] = field(default_factory=dict)
-    """Members whose branches failed here or further on, at most as many as Closed can list."""
+    """Members whose branches failed here or downstream, at most as many as Closed can list."""
     credit_bytes: int = RELAY_CREDIT_BYTES
     receipts: list[bytes] = field(default_factory=list)
     """Collected receipts that were not sent to the parent yet."""
@@ -62,9 +62,9 @@ class _Branches(Mutable):
     """The copies that were sent to one neighbour and have not closed."""
 
     unacknowledged: dict[int, Micros] = field(default_factory=dict)
-    """When each copy was sent, by token, the oldest first."""
+    """When each copy without a Got was sent, by token, the oldest first."""
     open: dict[int, int] = field(default_factory=dict)
-    """The number of the wave, by token."""
+    """The number of the wave that sent each open copy, by token."""
 
 
 class Flood:
@@ -91,7 +91,7 @@ class Flood:
         self.checks: Timers[NodeId] = Timers()
         """When to check whether a neighbour with open branches still responds."""
         self.receipts_due: Timers[int] = Timers()
-        """When each wave returns its receipts though it is still open."""
+        """When each wave returns the receipts that it has collected, even if it is still open."""
         self.pruning = Pruning(neighbours)
         self.ended: deque[Wave] = deque()
         """Closed waves of this node's own queries, until the engine takes them out."""
@@ -102,7 +102,7 @@ class Flood:
 
     @property
     def branches(self) -> int:
-        """Number of copies sent on that have not closed."""
+        """Number of forwarded copies that have not closed."""
         return sum(len(branches.open) for branches in self._branches.values())
 
     def new_token(self) -> int:
@@ -111,7 +111,7 @@ class Flood:
         return self._last_token
 
     def is_busy(self, peer: NodeId) -> bool:
-        """Whether a copy to or from this neighbour is open."""
+        """Whether a copy of a query that went to or came from this neighbour is still open."""
         has_branches = peer in self._branches and self._branches[peer].open
         return bool(has_branches) or any(parent == peer for parent, _ in self._by_parent)
 
@@ -131,7 +131,7 @@ class Flood:
         *,
         answering: bool,
     ) -> tuple[int, list[Effect]]:
-        """Open a wave for a copy, and send it on over the other links; return its number.
+        """Open a wave for a copy of a query, forward the copy, and return the wave's number.
 
         For this node's own query, `ask` has hops 0 and token 0.
         """
@@ -245,7 +245,9 @@ class Flood:
         ]
 
     def closed(self, peer: NodeId, message: Closed) -> list[Effect] | None:
-        """A branch has closed; the members that it did not reach are listed in the own Closed.
+        """Handle a neighbour's Closed.
+
+        The members that it did not reach go into this node's Closed.
 
         Returns None if this neighbour has no branch with this token.
         """
@@ -257,7 +259,7 @@ class Flood:
         return self._close_branch(peer, message.token)
 
     def answered(self, number: int, receipts: Sequence[bytes], now: Micros) -> list[Effect]:
-        """Note that this node has answered by this wave, with parts or with `receipts`."""
+        """Record that this wave has returned this node's answer, as parts or as `receipts`."""
         wave = self._waves.get(number)
         if wave is None:
             return []
@@ -265,7 +267,7 @@ class Flood:
         return self._keep(number, wave, receipts, now) + self._end_if_done(number, wave)
 
     def cancel(self, query_id: QueryId, parent: NodeId | None) -> list[Effect]:
-        """Forget the waves of a cancelled query that came from `parent`, and send Cancel on."""
+        """Forget the waves of a cancelled query that came from `parent`, and forward the Cancel."""
         receivers: dict[NodeId, None] = {}
         for number in list(self._by_query.get(query_id, ())):
             wave = self._waves[number]

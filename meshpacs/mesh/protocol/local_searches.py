@@ -14,7 +14,7 @@ from meshpacs.query.query import NO_STUDY, Query
 PROBE = QueryId(bytes(16))
 
 MOST_OPEN = 8
-"""Open searches from which a hung node begins no more."""
+"""Number of open searches at which a hung node stops beginning new ones."""
 
 
 class LocalSearches:
@@ -25,12 +25,15 @@ class LocalSearches:
         self._began: dict[QueryId, Micros] = {}
         self.overdue: Timers[QueryId] = Timers()
         self.hung_since: Micros | None = None
-        """When the first unfinished search began, while queries are answered with `hung`."""
+        """When the first overdue search began; None unless queries are answered with `hung`."""
 
     def begin(
         self, query_id: QueryId, query: Query, asker: NodeId | None, now: Micros
     ) -> list[Effect]:
-        """Search; at a hung node only to learn whether that works again."""
+        """Begin a search.
+
+        A hung node discards the rows, and only learns whether it has recovered.
+        """
         is_hung = self.hung_since is not None
         if is_hung and len(self._began) >= MOST_OPEN:
             return []
@@ -39,7 +42,7 @@ class LocalSearches:
         return [SearchLocal(query_id, query, asker, unanswered=is_hung)]
 
     def is_overdue(self, query_id: QueryId, now: Micros) -> list[Effect]:
-        """Handle a due timer of `overdue`."""
+        """Mark this node as hung because a search is overdue, and begin the probe."""
         if self.hung_since is None:
             self.hung_since = self._began[query_id]
         return self._probe(now)
@@ -52,7 +55,10 @@ class LocalSearches:
         return self._probe(now)
 
     def _probe(self, now: Micros) -> list[Effect]:
-        """Begin the probe, unless two searches are overdue: it may need only cached pages."""
+        """Begin the probe, unless two searches are overdue.
+
+        The probe may need only cached pages, so its success would not outweigh two hung searches.
+        """
         late = sum(each not in self.overdue for each in self._began)
         if self.hung_since is None or PROBE in self._began or late > 1:
             return []

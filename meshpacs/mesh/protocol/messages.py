@@ -23,11 +23,11 @@ class LinkPurpose(IntEnum):
     CONTROL = 1
     """A link of the overlay: queries are forwarded over it."""
     BULK = 2
-    """Transfers of studies, and nothing else."""
+    """A link for transfers of studies, and nothing else."""
     DIRECT = 3
     """Control messages, such as Recall, between members that are not neighbours."""
     JOIN = 4
-    """A node with an invite asks to be admitted, and nothing else."""
+    """A link on which a node with an invite asks to be admitted, and nothing else."""
     DELIVERY = 5
     """One order to send studies to an AE that the other side shares (PROTOCOL 12)."""
     COPIES = 6
@@ -63,9 +63,9 @@ class Ask(Message, tag=2):
     token: int
     """Identifies this copy on this link in Got, Part and Closed; chosen by the sender."""
     ttl: int
-    """Hops that this copy can still go after the receiver; 0 for everyone."""
+    """Hops that this copy can still travel after the receiver; 0 in a query to all members."""
     hops: int
-    """Links from the origin to the receiver, at least 1."""
+    """Number of links from the origin to the receiver, at least 1."""
     remaining_ms: int
     """Time until the origin stops waiting; it falls at every hop."""
     body: bytes
@@ -76,7 +76,10 @@ class Ask(Message, tag=2):
 
     @property
     def reach(self) -> int:
-        """The copy's range. It is a duplicate unless this exceeds that of all earlier copies."""
+        """How far the copy can travel.
+
+        It is a duplicate unless it can go further than all before.
+        """
         return self.ttl or int(bool(self.again))
 
 
@@ -100,7 +103,7 @@ class Got(Message, tag=128):
 
     token: int
     prune: bool = False
-    """The sender gets this origin's queries over another link (PROTOCOL 4.8)."""
+    """Whether to prune this link: the sender gets this origin's queries over another (4.8)."""
 
 
 class Closed(Message, tag=129):
@@ -121,7 +124,7 @@ class Receipts(Message, tag=138):
 
 
 class AskTrace(Message, tag=39):
-    """Asks on a bulk link how a query of the sender has arrived (PROTOCOL 4.9)."""
+    """Asks, on a bulk link, by which path a query of the sender has arrived (PROTOCOL 4.9)."""
 
     query_id: QueryId
 
@@ -162,14 +165,14 @@ class Unsupported(Message, tag=132):
 
 
 class RunsTwice(Message, tag=137):
-    """The receiver's home runs in another process, too (PROTOCOL 2.6)."""
+    """Tells the receiver that another process runs with its home, too (PROTOCOL 2.6)."""
 
     host: str
     """The IP address of the other process; empty if it is not known."""
 
 
 class Cancel(Message, tag=133):
-    """The origin does not need answers any more; follows the Ask's path (PROTOCOL 5.2)."""
+    """Says that the origin needs no more answers. It follows the Ask's path (PROTOCOL 5.2)."""
 
     query_id: QueryId
 
@@ -178,7 +181,7 @@ class Cancel(Message, tag=133):
 
 
 class Condition(IntEnum):
-    """The condition of a member. Fields have it as `int`, so that later releases can add some."""
+    """The health of a member. Messages carry it as `int`, so that later releases can add values."""
 
     FINE = 0
     SILENT = 1
@@ -201,7 +204,7 @@ class Hint(Frozen):
 
 
 class Hints(Message, tag=140):
-    """Tells a neighbour which members it should check, if it has another view of them."""
+    """Tells a neighbour the sender's view of members. It checks those that it sees differently."""
 
     hints: tuple[Hint, ...]
 
@@ -210,14 +213,14 @@ class Goodbye(Message, tag=179):
     """The last message of a control link that is closed on purpose."""
 
     stops: bool
-    """Whether the sender's node stops. Otherwise it only needs this link no more."""
+    """Whether the sender's node is stopping. Otherwise it just no longer needs this link."""
 
 
 class AskCondition(Message, tag=46):
-    """Checks a member; the only request on its bulk link."""
+    """Asks a member for its condition. It is the only request on its bulk link."""
 
     ping: NodeId | None = None
-    """A neighbour of the receiver that the sender cannot dial."""
+    """A neighbour that the receiver is to ping, because the sender cannot dial it."""
 
 
 class OwnCondition(Message, tag=178):
@@ -228,7 +231,7 @@ class OwnCondition(Message, tag=178):
     wall_us: Micros
     neighbours: tuple[NodeId, ...]
     hears: bool = False
-    """Whether the neighbour `ping` has just answered."""
+    """Whether the neighbour named in `AskCondition.ping` has just answered."""
 
 
 # ---------------------------------------------------------------- roster (PROTOCOL 1.7)
@@ -259,8 +262,11 @@ class Digests(Message, tag=6):
     records: tuple[tuple[NodeId, int], ...]
     part: int = 0
     parts: int = 1
-    """Large rosters are compared in parts. This message has the names whose first byte, times
-    `parts` and divided by 256, is `part`."""
+    """The number of messages in which a large roster is compared.
+
+    This message has the digests and node ids whose first byte, times `parts` and divided by 256, is
+    `part`.
+    """
 
 
 class RosterNews(Message, tag=134):
@@ -308,7 +314,7 @@ class RosterItems(Frozen):
 
 
 class Knock(Message, tag=7):
-    """A node asks to be admitted, with the grant of its invite."""
+    """Asks to admit a new node, which shows the grant of its invite."""
 
     grant: bytes
     statement: bytes
@@ -385,11 +391,11 @@ class WantChunks(Message, tag=18):
 
     request: int
     ranges: tuple[tuple[Digest, int, int], ...]
-    """Root, first leaf and number of leaves."""
+    """The requested ranges, each as root, first leaf and number of leaves."""
     codecs: tuple[int, ...] = ()
     """The codecs with which the leaves may be compressed (9.8)."""
     link_bytes_s: int = 0
-    """How fast the sender has received from this member; 0 if it does not know."""
+    """The bytes per second that the sender has measured from this member; 0 if unknown."""
     series: OmittedIfNone[tuple[int, ...]] = None
     """For each range a number for its series, which selects the dictionary (9.8.1)."""
 
@@ -415,7 +421,7 @@ class CompressedChunk(Message, tag=174):
 
 
 class Missing(Message, tag=147):
-    """The holder does not have this content any more."""
+    """Says that the holder no longer has this content."""
 
     request: int
     root: Digest
@@ -429,7 +435,7 @@ class WantRows(Message, tag=29):
     request: int
     query: Query
     after: tuple[str, int]
-    """The `end` of the page before; for the first page "" and 0."""
+    """The `end` of the previous page; "" and 0 for the first page."""
 
 
 class FoundRows(Message, tag=159):
@@ -437,7 +443,7 @@ class FoundRows(Message, tag=159):
 
     request: int
     rows: bytes
-    """A packed `Rows`."""
+    """The rows, as a packed `Rows`."""
     more: bool
     """Whether further messages for this page follow."""
     end: tuple[str, int] = ("", 0)
@@ -472,7 +478,7 @@ class SubmitReport(Message, tag=52):
     study_uid: str
     uid: str
     text: bytes
-    """In UTF-8: it can be longer than a message's strings."""
+    """The report's text, as UTF-8 bytes because it can exceed the limit for strings."""
     signer: str
     user: str
     signed_us: Micros
@@ -481,7 +487,7 @@ class SubmitReport(Message, tag=52):
 
 
 class ReportAnswer(Message, tag=184):
-    """Answers `SubmitReport`. Neither stored nor refused: the sender tries again soon."""
+    """Answers `SubmitReport`. If the report is neither stored nor refused, the sender retries."""
 
     stored: bool = False
     refused: bool = False
@@ -497,25 +503,25 @@ class WantAccesses(Message, tag=33):
     user: str = ""
     """The user who asks."""
     listings: OmittedIfNone[bool] = None
-    """Asks instead who has listed the sender's studies. Releases before 0.4.0 must not get it."""
+    """Asks instead who has listed the sender's studies. Never set it for releases before 0.4.0."""
 
 
 class FoundAccesses(Message, tag=165):
-    """Entries of the receiver's audit log; unless `shared`, only about the sender's studies."""
+    """Entries of the answering node's audit log. Unless `shared`, only on the asker's studies."""
 
     request: int
     shared: bool
     entries: Secret[bytes] = b""
-    """A JSON list, in the order of time."""
+    """The entries as a JSON list, in chronological order."""
     truncated: bool = False
     """Whether older entries were left out."""
 
 
 class DeclareEmergency(Message, tag=34):
-    """Asks to open the studies of a restricted patient (11.8)."""
+    """Asks for emergency (break-glass) access to the studies of a restricted patient (11.8)."""
 
     query: Query
-    """Finds the patient's studies."""
+    """The query that finds the patient's studies."""
     reason: Secret[str]
     user: str
     """The user who has stated the reason."""
@@ -543,24 +549,24 @@ class Held(Message, tag=168):
 
 
 class ReadHidden(Message, tag=37):
-    """The owner of a restricted study asks for a part of a copy that is withheld (11.8)."""
+    """Asks, as the owner of a restricted study, for a part of a withheld copy (11.8)."""
 
     study: Digest
     """The study's digest as in notes: after a restore the owner may not know the UID."""
     root: bytes = b""
-    """The content whose file is wanted. Empty: the manifests."""
+    """The root of the content whose file is wanted; empty to ask for the manifests."""
     offset: int = 0
 
 
 class HiddenPart(Message, tag=169):
-    """The answer to `ReadHidden`. It is empty after the end, and if nothing is hidden."""
+    """Answers `ReadHidden`. It is empty past the end of the data, or if nothing is hidden."""
 
     study_uid: str
     data: Secret[bytes]
 
 
 class AskUnreleased(Message, tag=44):
-    """Asks a member that is to leave how many migrated studies it has not released (9.9)."""
+    """Asks a member that is about to leave how many migrated studies it has not released (9.9)."""
 
 
 class Unreleased(Message, tag=176):
@@ -574,7 +580,7 @@ class Unreleased(Message, tag=176):
 
 
 class Deliver(Message, tag=19):
-    """Orders to send instances to an AE; the first message on the link."""
+    """Orders the receiver to send instances to an AE. It is the first message on its link."""
 
     order: DeliveryOrder
 
@@ -587,7 +593,7 @@ class Delivering(Message, tag=148):
     completed: int
     warning: int
     failed: tuple[str, ...] = ()
-    """SOP Instance UIDs that failed since the last of these messages."""
+    """SOP Instance UIDs that have failed since the previous `Delivering`."""
 
 
 class Delivered(Message, tag=149):
@@ -610,13 +616,13 @@ class LeasedStudy(Frozen):
     origin: NodeId
     """The study's owner."""
     root: Digest
-    """`study_root` of its instances."""
+    """The `study_root` of the instances in this version."""
     instances: int
     bytes: int
 
 
 class AskSpace(Message, tag=20):
-    """Asks how much space there is for copies; sent every hour, also to see who is online."""
+    """Asks how much space a member has for copies. Sent hourly, it also shows who is online."""
 
 
 class Space(Message, tag=151):
@@ -671,11 +677,11 @@ class RenewPromises(Message, tag=22):
 
     until_s: int
     digests: tuple[bytes, ...]
-    """One for each group of studies (10.3)."""
+    """A digest of the leases in each group of studies (10.4)."""
 
 
 class DifferingGroups(Message, tag=153):
-    """The groups whose leases are recorded differently."""
+    """Answers a renewal with the groups of leases that the coordinator has recorded differently."""
 
     groups: tuple[int, ...]
     surplus: tuple[str, ...] = ()
@@ -690,7 +696,7 @@ class Promises(Message, tag=23):
     """Each study with the members that hold it."""
     group: int = 0
     groups: int = 0
-    """If not 0, these are all leases in that group."""
+    """The number of groups. If it is not 0, `studies` has all leases of the group `group`."""
 
 
 class Noted(Message, tag=154):
@@ -705,7 +711,7 @@ class ReleaseCopies(Message, tag=24):
 
     studies: tuple[LeasedStudy, ...]
     cached: bool = False
-    """The copies are cached: they have no leases, and nothing that these versions lack."""
+    """Whether these are cached copies: they have no leases, and no further instances."""
 
 
 class Released(Message, tag=155):
@@ -715,11 +721,11 @@ class Released(Message, tag=155):
 
 
 class ProveCopies(Message, tag=25):
-    """Asks for keyed hashes of parts of contents, to see that they are still there (10.5)."""
+    """Asks for keyed hashes of chunks, to check that the receiver still has them (10.6)."""
 
     key: bytes
     parts: tuple[tuple[Digest, int], ...]
-    """Root of a content, and the number of the leaf."""
+    """The chunks to prove, each as the root of its content and its number."""
 
 
 class Proofs(Message, tag=156):
@@ -729,10 +735,10 @@ class Proofs(Message, tag=156):
 
 
 class ReportRetrievals(Message, tag=26):
-    """Uses of studies: at the sender, or by clinics that do not report their own."""
+    """Reports uses of studies: at the sender, or at clinics that do not report their own."""
 
     retrievals: tuple[tuple[str, NodeId, int], ...]
-    """Study Instance UID, clinic, and the day since 1970."""
+    """Each use as Study Instance UID, clinic, and days since 1970."""
     cached: tuple[tuple[str, int], ...] = ()
     """How many instances the sender has of the studies that it has used."""
 
@@ -744,7 +750,7 @@ class CopyReason(IntEnum):
     """The study's demand is too low for more than `least` copies."""
     DEMAND = 1
     MOST = 2
-    """The study's demand would give more than `most` copies."""
+    """The study's demand would justify more copies than `most` allows."""
     COPYING = 3
     """Further copies are being made."""
     NO_PLACE = 4
@@ -793,10 +799,10 @@ class CompareNotes(Message, tag=27):
 
 
 class NoteNames(Message, tag=157):
-    """The notes in groups that differ."""
+    """Answers `CompareNotes` with the names of the notes in the groups that differ."""
 
     groups: tuple[tuple[int, bytes], ...]
-    """Number of the group, and the joined names of its notes."""
+    """Each group's number, and the concatenated names of its notes."""
 
 
 class ExchangeNotes(Message, tag=28):
@@ -823,8 +829,11 @@ class Reachability(Message, tag=160):
     """Answers `AwaitCalls`: how the relay sees the sender."""
 
     reached: str
-    """Where the relay could dial the sender: at an address of its node record, or at the host from
-    which the link came, with the port of such an address. Empty: nowhere."""
+    """The address at which the relay could dial the sender; empty if there is none.
+
+    It is an address from the sender's node record, or the host from which the link came, with the
+    port of such an address.
+    """
 
 
 class Call(Message, tag=31):
@@ -832,9 +841,9 @@ class Call(Message, tag=31):
 
     target: NodeId
     token: bytes
-    """Chosen by the caller. The target sends it back in `AcceptCall`."""
+    """A token that the caller chooses, and that the target sends back in `AcceptCall`."""
     for_queries: bool | None = None
-    """Whether it is for a direct link, which has limits of its own (PROTOCOL 14.4)."""
+    """Whether the call is for a direct link, which has limits of its own (PROTOCOL 14.4)."""
 
 
 class CallResult(IntEnum):
@@ -856,7 +865,7 @@ class CallAnswer(Message, tag=161):
 
 
 class Called(Message, tag=162):
-    """Tells a member that waits for calls who wants to reach it."""
+    """Tells a member that waits for calls at a relay which member wants to reach it."""
 
     caller: NodeId
     token: bytes
@@ -872,7 +881,7 @@ class AcceptCall(Message, tag=163):
 
 
 class QuestionState(IntEnum):
-    """The state of a question. It only ever rises."""
+    """The state of a question to a colleague. Its value never decreases."""
 
     WAITING = 0
     DELIVERED = 1
@@ -894,29 +903,29 @@ class QuestionRefusal(IntEnum):
 
 
 class AskedStudy(Frozen):
-    """A study of a question."""
+    """A study that a question to a colleague refers to."""
 
     study_uid: str
     origin: NodeId
     """The origin whose erasure or restriction of the study removes the question."""
     erased_version: int
-    """Up to this version its manifests were erased before the question was sent."""
+    """The version up to which the origin had erased its manifests when the question was sent."""
 
 
 class Question(Frozen):
-    """A question to another clinic. It never changes."""
+    """A question to a colleague at another clinic. It never changes."""
 
     id: bytes
     studies: tuple[AskedStudy, ...]
     text: Secret[bytes]
-    """UTF-8."""
+    """The question's text, in UTF-8."""
     is_urgent: bool
     user: str
     sent_s: int
 
 
 class QuestionAnswer(Frozen):
-    """An answer, or the reason for declining."""
+    """An answer to a question, or the reason for declining it."""
 
     text: Secret[bytes]
     user: str
@@ -935,7 +944,10 @@ class SendQuestion(Message, tag=47):
 
 
 class UpdateQuestion(Message, tag=48):
-    """The receiver's state and all its answers, or a removal by either clinic."""
+    """Sends a question's state and all its answers, or its removal by either clinic.
+
+    State and answers come from the clinic that was asked.
+    """
 
     id: bytes
     state: QuestionState
@@ -945,7 +957,7 @@ class UpdateQuestion(Message, tag=48):
 
 
 class QuestionNoted(Message, tag=180):
-    """Answers both messages, with the state that is on the disk now."""
+    """Answers `SendQuestion` and `UpdateQuestion` with the question's stored state."""
 
     refusal: QuestionRefusal
     state: QuestionState = QuestionState.WAITING
@@ -956,7 +968,7 @@ class QuestionNoted(Message, tag=180):
 
 
 class ConnectViewer(Message, tag=35):
-    """The first message of a meeting place: a browser wants to open a link of the receiver."""
+    """A meeting place's first message: a browser wants to open a share link of the receiver."""
 
     address: str
     """The browser's network address."""
@@ -979,22 +991,22 @@ class WantCount(Message, tag=40):
 
 
 class Count(Message, tag=172):
-    """A number with noise. 0: fewer than 10."""
+    """Answers `WantCount` with a noisy number of patients; 0 means fewer than 10."""
 
     patients: int = 0
     left: int = 0
     """The number of counts that the asker has left in this month."""
     is_partial: bool = False
-    """The text index is still being filled. Only 0.3.0 answers then."""
+    """Whether the text index is still being filled. Only release 0.3.0 answers in that state."""
     refusal: str = ""
     epsilon: int = 0
     """The count's ε, in thousandths; 0 from 0.3.0, which gives no guarantee."""
     margin: int = 0
-    """The noise is within this in 95 % of counts."""
+    """The bound that the noise stays within in 95 % of counts."""
     rare_words: tuple[str, ...] = ()
     """The words of the query that have matched nothing."""
     is_repeated: bool = False
-    """This is the stored answer to an earlier query, and has cost nothing."""
+    """Whether this is the stored answer to an earlier query, which uses up no count."""
 
 
 class OpenCollection(Message, tag=41):
@@ -1004,12 +1016,12 @@ class OpenCollection(Message, tag=41):
     applied: bytes = b""
     """The digest of the receiver's release whose withdrawals the sender has carried out."""
     news: bool = False
-    """The sender has a new release or decision, for which the receiver should ask."""
+    """Whether the sender has a new release or decision, which the receiver should ask for."""
     ended: bool = False
     newest: bytes = b""
     """After `BEHIND`: the receiver's own release, which it has lost."""
     accepted: bool = False
-    """The sender has accepted the community, and not declined it since."""
+    """Whether the sender has accepted the community, and has not declined it since."""
     base: OmittedIfNone[bytes] = None
     """The digest of the receiver's release that the sender has, without its withdrawal; empty for
     none. 0.3.0 omits it, and reads no withdrawals."""
@@ -1038,11 +1050,11 @@ class CollectionState(Message, tag=173):
     key: Secret[bytes] = b""
     """The project's key, for another source of the project."""
     withdrawal: OmittedIfNone[bytes] = None
-    """Instead of `release`, for a reader that lacks only this."""
+    """A withdrawal, sent instead of `release` to a reader that lacks nothing else."""
 
 
 class FindCases(Message, tag=43):
-    """Asks a clinic for its cases, on a link on which a community is open."""
+    """Asks a clinic for its teaching cases, on a link on which a community is open."""
 
     text: str = ""
     like: bytes = b""
@@ -1059,7 +1071,7 @@ class CaseRow(Frozen):
 
     study_uid: str
     rank: int
-    """1 plus the similarity, in thousandths; or else the Unix time of its publication."""
+    """The sort key: 1 plus the similarity in thousandths, or else the Unix time of publication."""
     diagnosis: str
     discussion: str
     modality: str
@@ -1076,7 +1088,7 @@ class FoundCases(Message, tag=175):
     cases: tuple[CaseRow, ...]
     more: bool = False
     not_compared: int = 0
-    """Matches without a descriptor of the asker's kind."""
+    """Number of matching cases that have no descriptor of the asker's kind."""
 
 
 for _kind in Message.__subclasses__():

@@ -28,21 +28,21 @@ class FailureDetector:
         """The last answer of each member, if that was `hung` or `skewed`."""
 
     def answered(self, answer: MemberAnswer) -> None:
-        """Note a member's part of a query's report."""
+        """Record a member's entry in the report of a query."""
         if answer.status in (Status.HUNG, Status.SKEWED):
             self.reported[answer.node] = answer
         elif answer.status not in (Status.UNREACHABLE, Status.OUTSIDE):
             self.reported.pop(answer.node, None)
 
     def heard(self, node: NodeId, now: Micros) -> None:
-        """A message of this member arrived, or an answer that it signed."""
+        """Record that a message from this member has arrived, or an answer that it signed."""
         self._heard[node] = now
         if node in self._silent:
             del self._silent[node]
             self._pinged.pop(node, None)
 
     def missed(self, node: NodeId) -> None:
-        """This member missed a deadline: it is silent until it is heard again."""
+        """Mark a member as silent until it is heard again, because it has missed a deadline."""
         self._silent[node] = None
 
     def silent(self, node: NodeId) -> bool:
@@ -77,7 +77,7 @@ class Neighbour(Mutable):
     rtt_us: Micros = 0
     """Smoothed round trip (RFC 6298's gain of 1/8); 0 until measured."""
     pinged_us: Micros | None = None
-    """When the Ping was sent that is not answered yet."""
+    """When the open, still unanswered Ping was sent."""
     nonce: int = 0
     """The nonce of the open Ping."""
     misses: int = 0
@@ -87,7 +87,7 @@ class Neighbour(Mutable):
     awaits_roster: bool = False
     """Whether Asks may be sent only later, when both sides have the same roster."""
     offset_us: Micros = 0
-    """Its wall clock minus this node's, from the last Pong."""
+    """The neighbour's wall clock minus this node's, from the last Pong."""
 
     def add_round_trip(self, sample_us: Micros) -> None:
         """Include one measured round trip in the smoothed one."""
@@ -124,12 +124,12 @@ class Neighbours:
         return self._ping(neighbour, now)
 
     def remove(self, node: NodeId) -> bool:
-        """Remove a neighbour; False if it was none."""
+        """Remove a neighbour; False if the member was not a neighbour."""
         self.keepalives.clear(node)
         return self._neighbours.pop(node, None) is not None
 
     def heard(self, node: NodeId, now: Micros) -> None:
-        """A message arrived over this neighbour's link."""
+        """Record that a message has arrived over this neighbour's link."""
         neighbour = self._neighbours.get(node)
         if neighbour is not None:
             neighbour.heard_us = now
@@ -206,7 +206,7 @@ class Neighbours:
         return self._send_ping(neighbour, now)
 
     def _send_ping(self, neighbour: Neighbour, now: Micros) -> list[Effect]:
-        """Send the present Ping. A repeated one has the same nonce, so that any Pong counts."""
+        """Send the open Ping. A repeated Ping has the same nonce, so that any Pong counts."""
         timeout_us = max(self._settings.pong_us, 4 * neighbour.rtt_us)
         self.keepalives.set(neighbour.node, now + timeout_us)
         return [Send(neighbour.node, Ping(neighbour.nonce))]

@@ -15,11 +15,14 @@ from meshpacs.mesh.protocol.settings import Settings
 from meshpacs.mesh.protocol.timers import Timers
 
 FAILURES = 4
-"""Failed dials after which twice as many members are dialled at the same time, then three times as
-many, and so on. Fewer would add needless links when a few members are off, as every night."""
+"""Number of failed dials after which more members are dialled at the same time.
+
+First twice as many are dialled, then three times as many, and so on. A lower number would add
+needless links when a few members are offline, as they are every night.
+"""
 
 MOST_SKIPPED = 32
-"""Members in a row that may be off before a node gives up its link in the ring."""
+"""Maximum consecutive offline members that a node skips to find its successor in the ring."""
 
 
 class Overlay:
@@ -35,8 +38,8 @@ class Overlay:
     ) -> None:
         """Dial nobody until `fill` is called.
 
-        `newest` returns the members by their newest records, for which `member_list` is not
-        replaced.
+        `newest` returns the members with their newest node records. `member_list` may be older,
+        because a new record does not replace it.
         """
         self._member_list = member_list
         self._neighbours = neighbours
@@ -49,7 +52,7 @@ class Overlay:
         self._refusals = 0
         """Links that peers have refused since this node last had enough neighbours."""
         self._pauses: dict[NodeId, Micros] = {}
-        """The last pause before dialling a member again."""
+        """By member, the length of the last pause before it was dialled again."""
         self._extra: dict[NodeId, None] = {}
         """Members that are dialled although this node has enough neighbours."""
         self._ring: tuple[object, list[NodeId]] = None, []
@@ -57,7 +60,7 @@ class Overlay:
         self._next_extra_us: Micros = 0
         self.shuffles: Timers[str] = Timers()
         self.slow_dials: Timers[NodeId] = Timers()
-        """When another member is dialled too, because a dial takes long or was refused."""
+        """Timers for dialling a further member, because a dial is slow or was refused."""
         self.redials: Timers[NodeId] = Timers()
         """When a member that could not be reached may be dialled again."""
 
@@ -129,10 +132,10 @@ class Overlay:
         ]
 
     def _choose(self) -> list[NodeId]:
-        """Choose random members, first those that can be dialled and have not failed lately.
+        """Choose random members to dial, preferring reachable ones that have not failed lately.
 
-        After a power cut most members may be off. So every few failures as many more are dialled at
-        the same time, until there are enough neighbours.
+        After a power cut most members may be offline. So the number of concurrent dials grows every
+        few failures, until there are enough neighbours.
         """
         neighbours, missing = self._neighbours, self._missing()
         if missing <= 0:
@@ -174,7 +177,10 @@ class Overlay:
         return self._dial([self._pick(group)] if group else [], now)
 
     def surplus(self, peer: NodeId, is_busy: Callable[[NodeId], bool]) -> NodeId | None:
-        """The neighbour that a new link replaces: never one of the ring, nor during a query."""
+        """Choose the neighbour that a new link replaces; None if no link is to be closed.
+
+        It is never a neighbour in the ring, nor one with an open query.
+        """
         if peer not in self._extra or self._missing() > 0:
             return None
         ring = [node for node in self._in_ring() if node in self._neighbours or node == peer]
@@ -183,7 +189,7 @@ class Overlay:
         return self._pick(spare) if spare else None
 
     def dial_is_slow(self, peer: NodeId) -> None:
-        """A dial takes long. It goes on, but others are dialled meanwhile."""
+        """Handle a slow dial: it continues, but other members are dialled meanwhile."""
         self._failures += peer in self._dialling
 
     def refuse(self, peer: NodeId, *, outbound: bool) -> list[Effect]:
@@ -199,7 +205,7 @@ class Overlay:
         return [Disconnect(peer, f"this node has {most} neighbours already")]
 
     def unlinked(self, peer: NodeId, now: Micros) -> None:
-        """The link with a neighbour has ended.
+        """Handle the end of a neighbour's link.
 
         If it ended before the first Pong, the other side probably has enough neighbours. Then the
         next member is dialled after a pause, which grows, since all members may have enough.
@@ -215,7 +221,7 @@ class Overlay:
                 self.redials.set(peer, now + self._settings.redial_most_us)
 
     def failed(self, peer: NodeId, now: Micros) -> None:
-        """Pause before dialling a member again that could not be reached or whose link ended.
+        """Pause before redialling a member that could not be reached, or whose link has ended.
 
         Half of each pause is random, so that two nodes that lost each other, or a whole mesh after
         a power cut, do not keep dialling at the same moments.

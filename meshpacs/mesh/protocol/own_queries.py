@@ -55,8 +55,10 @@ from meshpacs.query.query import (
 )
 
 CACHED_QUERIES = 16
-"""Queries that are hashed and decoded only once, though several neighbours send each. A hostile
-member's can take 0.6 MB each once they are decoded."""
+"""Number of queries whose hash and decoded body are cached, as several neighbours send each.
+
+A hostile member's queries can take 0.6 MB each once they are decoded.
+"""
 
 MOST_HOLDERS = 2 * MAX_RECALLS
 """Number of members with rows above which a second flood is faster than a direct link to each."""
@@ -85,7 +87,7 @@ class OwnQuery(Mutable):
     body: bytes
     signature: bytes
     ttl: int
-    """The TTL; 0 for everyone."""
+    """The query's TTL; 0 for a query to all members."""
     asked_us: Micros
     deadline: Micros
     reader: AnswerReader
@@ -95,7 +97,7 @@ class OwnQuery(Mutable):
     has_text: bool
     answers: dict[NodeId, MemberAnswer] = field(default_factory=dict)
     recalling: bool = False
-    """Whether the second phase has begun."""
+    """Whether the second phase has begun, in which members without an answer are recalled."""
     failed: bool = False
     """Whether the flood had a failure, so that members without an answer may be within the TTL."""
     not_reached: dict[NodeId, None] = field(default_factory=dict)
@@ -103,9 +105,9 @@ class OwnQuery(Mutable):
     waiting: deque[NodeId] = field(default_factory=deque)
     """Members to recall when fewer recalls are open."""
     recalls: dict[int, NodeId] = field(default_factory=dict)
-    """The member by token, for each open recall."""
+    """The open recalls: the recalled member for each token."""
     holders: dict[NodeId, None] = field(default_factory=dict)
-    """Members whose receipts say that they have rows, until these have arrived."""
+    """Members whose receipts say that they have rows, and whose rows have not arrived yet."""
     searching: dict[NodeId, None] = field(default_factory=dict)
     """Members that have acknowledged a recall."""
     missed: list[NodeId] = field(default_factory=list)
@@ -134,8 +136,9 @@ class OwnQueries:
     ) -> None:
         """Begin without queries.
 
-        `boot` is higher than at every start before, so that no counter is used twice. `new_token`
-        is the flood's, because answers to its copies and to recalls arrive over the same links.
+        `boot` must be higher than at any earlier start, so that no counter is used twice.
+        `new_token` is shared with the flood, because answers to its copies and to recalls arrive
+        over the same links.
         """
         self._mesh = mesh
         self._boot = boot
@@ -153,7 +156,7 @@ class OwnQueries:
         self._by_token: dict[int, QueryId] = {}
         """The query of each open recall."""
         self._sought: set[NodeId] = set()
-        """Members that a second flood has not found either, until they answer."""
+        """Members that even a second flood did not reach. They stay listed until they answer."""
         self.deadlines: Timers[QueryId] = Timers()
         self.flood_timeouts: Timers[QueryId] = Timers()
         """When to begin the second phase though the flood has not closed."""
@@ -276,7 +279,10 @@ class OwnQueries:
         unindexed: int = 0,
         hung_us: Micros = 0,
     ) -> list[Effect]:
-        """Add the answer of this node's own archive, once. `hung_us`: for how long it hangs."""
+        """Add the answer of this node's own archive, unless the query has it already.
+
+        `hung_us` is how long the archive has been hung.
+        """
         if self._member_list.node in query.answers:
             return []
         answer = MemberAnswer(
@@ -292,7 +298,7 @@ class OwnQueries:
         return self._account(query, answer, rows)
 
     def add_remote(self, query: OwnQuery, verified: VerifiedAnswer, now: Micros) -> list[Effect]:
-        """Add another member's answer. A second one, by flood and recall, is dropped."""
+        """Add another member's answer. If it arrives by both flood and recall, the first counts."""
         done = verified.done
         self._failure_detector.heard(done.responder, now)
         if not self._member_list.answers(done.responder) or done.responder in query.answers:
@@ -399,7 +405,7 @@ class OwnQueries:
         return self._finish_if_over(query, now)
 
     def flood_timed_out(self, query_id: QueryId, now: Micros) -> list[Effect]:
-        """Begin the second phase though the flood has not closed, so something in it failed."""
+        """Begin the second phase although the flood is still open: a branch has failed."""
         return self.flood_closed(self._open[query_id], now, failed=True)
 
     def _ping_silent(self, silent: list[NodeId], now: Micros) -> list[Effect]:
@@ -444,14 +450,14 @@ class OwnQueries:
         return query if query is not None and query.recalls.get(token) == peer else None
 
     def recall_acknowledged(self, peer: NodeId, token: int) -> None:
-        """A recall has arrived: the member may search until the query's deadline."""
+        """Handle the Got for a recall: the member may now search until the query's deadline."""
         query = self.recalled(peer, token)
         if query is not None:
             query.searching[peer] = None
             self.recall_timeouts.set(token, query.deadline)
 
     def recall_closed(self, peer: NodeId, token: int, now: Micros) -> list[Effect]:
-        """A member has closed a recall, without an answer if none came before."""
+        """Handle the Closed of a recall. A member that has not answered counts as not reached."""
         query = self.recalled(peer, token)
         if query is None:
             return []
@@ -459,7 +465,7 @@ class OwnQueries:
         return self._end_recall(query, token, now)
 
     def recall_timed_out(self, token: int, now: Micros) -> list[Effect]:
-        """A recall was not acknowledged in time."""
+        """Handle a recall that was not acknowledged in time."""
         query = self._open[self._by_token[token]]
         self._note_late(query, query.recalls[token], now)
         return self._end_recall(query, token, now)
@@ -505,7 +511,10 @@ class OwnQueries:
         return self._finish(query, now)
 
     def _note_late(self, query: OwnQuery, peer: NodeId, now: Micros) -> None:
-        """A member is hung if it has acknowledged its recall and had time; else it is silent."""
+        """Record a member that has not answered in time, as hung or as silent.
+
+        It is hung if it has acknowledged its recall and has had `hung_us` to search.
+        """
         took_us = now - query.asked_us
         is_searching = peer in query.searching and peer not in query.holders
         if is_searching and took_us >= self._settings.hung_us:

@@ -24,7 +24,7 @@ FULL_EVERY = 32
 """Every 32nd query of an origin takes all links, which makes the tree's paths short again."""
 
 STALE_US: Micros = 600 * SECOND
-"""An origin that has not asked for so long takes over the tree of the newest query."""
+"""Time without a query of its own after which a node takes over the newest query's tree."""
 
 PREFIX_BYTES = 4
 """Length of an origin's id prefix in `Graft`. A collision only costs some duplicates."""
@@ -37,9 +37,9 @@ class _Tree(Mutable):
     boot: int = 0
     counter: int = 0
     missed: bool = False
-    """A flood has missed this node, and no query has come first from the origin since."""
+    """Whether a flood has missed this node, and no query has since come first from the origin."""
     pruned: list[NodeId] = field(default_factory=list)
-    """Neighbours that have another parent."""
+    """Neighbours that get this origin's queries from another parent, and are skipped."""
 
 
 class Pruning:
@@ -53,9 +53,10 @@ class Pruning:
         self._asked_us: Micros | None = None
 
     def tree_to_take(self, now: Micros) -> NodeId | None:
-        """The origin whose tree the query that this node begins now is to start with.
+        """Return the origin whose tree this node's new query takes over; None to use its own.
 
-        Else each origin would find each new link by duplicates, and most links are new each day.
+        Without this, each origin would have to prune each new link by sending duplicates, and most
+        links are new each day.
         """
         is_stale = self._asked_us is None or now - self._asked_us > STALE_US
         newest, self._newest, self._asked_us = self._newest, None, now
@@ -81,7 +82,7 @@ class Pruning:
                 tree.pruned = [each for each in other.pruned if other.parent not in (each, None)]
 
     def is_parent(self, origin: NodeId, peer: NodeId) -> bool:
-        """Whether a neighbour must go on sending an origin's queries."""
+        """Whether this neighbour is the parent for an origin, and must keep sending its queries."""
         tree = self._trees.get(origin)
         return peer == origin or tree is None or tree.parent in (peer, None)
 
@@ -91,7 +92,7 @@ class Pruning:
         return self._graft([origin])
 
     def _graft(self, origins: Collection[NodeId]) -> list[Effect]:
-        """Ask all neighbours for the queries of these origins again."""
+        """Ask all neighbours to send the queries of these origins again."""
         for origin in origins:
             self._tree(origin).parent = None
         message = Graft(b"".join(origin[:PREFIX_BYTES] for origin in origins))

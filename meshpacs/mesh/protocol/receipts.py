@@ -26,7 +26,7 @@ RECEIPT_BYTES = _FIELDS.size + 64 + 48
 
 
 class Receipt(Frozen):
-    """The fields of `Done`, with a flag for whether there are rows instead of their digest."""
+    """The fields of `Done`, but instead of the rows' digest only whether there are any rows."""
 
     responder: NodeId
     status: Status

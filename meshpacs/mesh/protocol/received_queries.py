@@ -97,9 +97,9 @@ class AnswerStore:
         self.deadlines.set(query_id, evaluation.deadline)
 
     def add_receiver(self, query_id: QueryId, receiver: Receiver) -> list[Receiver] | None:
-        """Add a receiver to an open evaluation; None if there is none.
+        """Add a receiver to a query's open evaluation; return None if no evaluation is open.
 
-        Only the last Recall of a peer is answered, so the earlier ones are removed and returned.
+        Only the last Recall of a peer is answered, so its earlier ones are removed and returned.
         """
         evaluation = self._open.get(query_id)
         if evaluation is None:
@@ -143,7 +143,7 @@ class AnswerStore:
 
 
 class ReceivedQueries:
-    """Decides about the queries of others and answers them."""
+    """Admits, forwards and answers the queries of other members."""
 
     def __init__(
         self,
@@ -264,7 +264,7 @@ class ReceivedQueries:
         return effects
 
     def _budget_ms(self, body: AskBody) -> int:
-        """Return how long the origin can wait for answers at most."""
+        """Return the longest time for which the origin can still wait for answers."""
         return min(body.budget_ms, self._settings.budget_most_us // MILLISECOND)
 
     def _decide(

@@ -29,7 +29,7 @@ class Settings(Frozen):
     query is complete within 3 s though one member does not respond."""
 
     relayed_ack_us: Micros = 4 * SECOND
-    """The same for a member that is called through a relay, which takes three handshakes."""
+    """`recall_ack_us` for a member that is called through a relay, which takes three handshakes."""
 
     keepalive_us: Micros = 30 * SECOND
     """Mean time between pings on a link. PROTOCOL 2.5, from memberlist."""
@@ -60,16 +60,20 @@ class Settings(Frozen):
     """Number of neighbours in a larger mesh: HyParView's active view + 1. PROTOCOL 7."""
 
     self_dialled: int = 2
-    """Of the neighbours, how many a node dials itself, against eclipse attacks. PROTOCOL 7."""
+    """How many of its neighbours a node dials itself, against eclipse attacks. PROTOCOL 7."""
 
     neighbours_most: int = 512
-    """Number of neighbours above which a larger mesh's node refuses links: half of
-    `limits.MAX_LINKS`. If few members can be dialled, these have the links of all others. PROTOCOL
-    7."""
+    """Number of neighbours above which a node in a larger mesh refuses links. PROTOCOL 7.
+
+    It is half of `limits.MAX_LINKS`. If few members can be dialled, they carry the links of all
+    others.
+    """
 
     dial_us: Micros = 3 * SECOND
-    """A larger mesh's node dials another member if a dial takes longer; the first goes on. PROTOCOL
-    7."""
+    """Time after which a node in a larger mesh dials a further member. PROTOCOL 7.
+
+    The slow dial continues.
+    """
 
     dials_most: int = 16
     """Maximum number of concurrent dials, not counting those slower than `dial_us`. PROTOCOL 7."""
@@ -88,5 +92,7 @@ class Settings(Frozen):
     """Keep the links that the driver makes, and dial nobody: for simulations and counts."""
 
     frozen_neighbours: tuple[NodeId, ...] = ()
-    """With a frozen overlay: dial these members, also when their links fail, and refuse all others.
-    If empty, dial nobody and refuse nobody."""
+    """With a frozen overlay, the only members that are dialled, redialled and accepted.
+
+    If it is empty, nobody is dialled and nobody is refused.
+    """

@@ -58,7 +58,7 @@ class Timers(Generic[K]):
                 self.group.changed = True
 
     def pop(self, now: Micros) -> K | None:
-        """Remove and return the first key that is due; of equal deadlines the one set first."""
+        """Remove and return the first key that is due. Equal deadlines come in the order set."""
         if self.earliest is None or self.earliest > now:
             return None
         _, _, key = heapq.heappop(self._heap)

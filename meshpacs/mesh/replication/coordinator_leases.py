@@ -14,7 +14,7 @@ from meshpacs.mesh.replication.lease_schema import EXCLUDED
 
 
 class OwedStudy(Frozen):
-    """A study of which copies must be made."""
+    """A study that lacks copies."""
 
     study: LeasedStudy
     lacking: int
@@ -26,7 +26,7 @@ class OwedStudy(Frozen):
     allowed: tuple[NodeId, ...] = ()
     """The members that may hold the study; empty: all."""
     fetch_back: bool = False
-    """The study has enough copies, but this node owns it and has lost its own."""
+    """Whether the study has enough copies, but this node owns it and has lost its own."""
     users: tuple[NodeId, ...] = ()
     """The members that have used the study."""
     cached: tuple[NodeId, ...] = ()
@@ -43,7 +43,7 @@ class CoordinatorLeases(LeaseRows):
     """The studies whose copies this node coordinates."""
 
     def owed(self, most: int, skip: int = 0) -> tuple[OwedStudy, ...]:
-        """Studies of which copies must be made: first those with fewest copies, then the newest.
+        """The studies that lack copies: first those with the fewest copies, then the newest.
 
         The first `skip` of them are left out.
         """
@@ -83,7 +83,7 @@ class CoordinatorLeases(LeaseRows):
         return tuple(owed)
 
     def set_wanted(self, study_uid: str, wanted: int) -> None:
-        """Set how many clinics shall hold a study."""
+        """Set the number of clinics that should hold a study."""
         number = self._number(study_uid)
         if number is not None:
             self._con.execute(
@@ -121,7 +121,7 @@ class CoordinatorLeases(LeaseRows):
     def release(
         self, holder: NodeId, studies: Iterable[LeasedStudy], now_s: int
     ) -> tuple[str, ...]:
-        """The studies of which this holder may remove its copy; they are no longer counted.
+        """Decide which copies a holder may remove; return their studies, and stop counting them.
 
         `studies` are the versions that it holds. They are recorded first, because one may be newer
         than any known here: then no other lease covers it, and the removal is refused. A released
@@ -145,9 +145,10 @@ class CoordinatorLeases(LeaseRows):
         return tuple(released)
 
     def confirm(self, asker: NodeId, studies: Iterable[LeasedStudy], now_s: int) -> tuple[str, ...]:
-        """The studies of which a member may drop its cached copy: enough others lease this version.
+        """Return the studies whose cached copy a member may drop, as enough others have leases.
 
-        A member that has lost its records may take a leased copy for a cached one, and is refused.
+        A member that has lost its records may mistake a leased copy for a cached one, and is
+        refused.
         """
         confirmed = []
         for study in studies:
@@ -177,9 +178,9 @@ class CoordinatorLeases(LeaseRows):
     def differences(
         self, holder: NodeId, until_s: int, digests: tuple[bytes, ...], now_s: int
     ) -> list[int]:
-        """Compare a holder's leases with what is recorded; return the groups that differ.
+        """Compare a holder's leases with the recorded ones; return the groups that differ.
 
-        Its leases for all other groups are renewed.
+        Its leases in all other groups are renewed.
         """
         count = len(digests)
         own = self.digests(holder, self._node, count)

@@ -43,12 +43,12 @@ class StudyDemand(Frozen):
 
 
 class DemandTable:
-    """The uses that one node knows of."""
+    """The recorded uses of studies, and the number of copies that follows from them."""
 
     def __init__(
         self, con: sqlite3.Connection, node: NodeId, table: LeaseTable, policy: Policy = POLICY
     ) -> None:
-        """`table` uses the same connection."""
+        """`table` must use the same database connection."""
         self._con = con
         self._node = node
         self._table = table
@@ -92,7 +92,8 @@ class DemandTable:
     def resume(self, study_uid: str, most: int, today: int) -> None:
         """Recompute the wanted number of copies after a restriction or erasure has ended.
 
-        Each clinic that had hidden its copy gives it a lease, also if it was only cached.
+        Each clinic that had hidden its copy gives it a lease, even if it was only cached. So the
+        study is marked as one that may have surplus leases.
         """
         self.decide(study_uid, most, today)
         self._con.execute("INSERT OR IGNORE INTO lowered VALUES (?)", (study_uid,))
@@ -105,7 +106,7 @@ class DemandTable:
         )
 
     def update_wanted(self, most: int, today: int) -> None:
-        """Recompute the wanted copies of all studies, as their uses have aged; once a day."""
+        """Recompute the wanted copies of all studies, as their uses have aged. Call it daily."""
         self._con.execute(  # a later day than tomorrow comes from a wrong clock
             "DELETE FROM retrievals WHERE day NOT BETWEEN ? AND ?"
             " OR study_uid NOT IN (SELECT study_uid FROM studies)",
@@ -134,7 +135,7 @@ class DemandTable:
         return None if found is None else (found[0], NodeId(found[1]))
 
     def decide(self, study_uid: str, most: int, today: int) -> bool:
-        """Set how many clinics shall hold a study; returns whether the number has risen."""
+        """Set the number of clinics that should hold a study; return whether it has risen."""
         found, least = self._wanted(study_uid), self._table.least
         if found is None or found[1] != self._node:
             return False
@@ -162,7 +163,7 @@ class DemandTable:
             self._con.execute("DELETE FROM shortages WHERE node = ?", (member,))
 
     def surplus(self, holder: NodeId, hours: Mapping[NodeId, int]) -> tuple[str, ...]:
-        """The studies whose leases this holder shall end: demand has fallen, or it lacks space.
+        """The studies whose leases this holder is to end, as demand has fallen or it lacks space.
 
         `hours` has the usual hours of this node, and of the members that can end surplus leases.
         """

@@ -14,7 +14,10 @@ class DiskPlan:
     def __init__(
         self, receiver: NodeId, members: Iterable[Candidate], hours: Mapping[NodeId, int]
     ) -> None:
-        """`members` can take copies, the receiver among them. `hours` has their usual hours."""
+        """`members` are those that can take copies, including the disk's receiver.
+
+        `hours` has their usual hours.
+        """
         self._receiver = receiver
         self._members = {member.node: member for member in members}
         self._hours = hours

@@ -45,7 +45,7 @@ def _renew(
 
 
 def report_copies(table: LeaseTable, to: NodeId, study_uids: Iterable[str]) -> Conversation:
-    """Tell the member that has offered studies which of them this node holds and keeps."""
+    """Send this node's leases of these studies to the member that has offered them."""
     found = [table.lease(study_uid) for study_uid in study_uids]
     leases = [lease for lease in found if lease is not None]
     for at in range(0, len(leases), MAX_COPIES_PER_MESSAGE):
@@ -68,7 +68,7 @@ def _send_leases(table: LeaseTable, to: NodeId, leases: messages.Promises) -> Co
 def ask_release(
     table: LeaseTable, study_uids: Sequence[str], released: list[str], now_s: int
 ) -> Conversation:
-    """Ask which copies may be removed, and add them to `released`. The others must stay."""
+    """Ask the coordinator which copies may be removed, and add their studies to `released`."""
     for at in range(0, len(study_uids), MAX_COPIES_PER_MESSAGE):
         asked = study_uids[at : at + MAX_COPIES_PER_MESSAGE]
         answer = yield messages.ReleaseCopies(table.held(asked))

@@ -105,7 +105,7 @@ class HolderLeases(LeaseRows):
     def set_holders(self, by: NodeId, study_uid: str, holders: Collection[NodeId]) -> None:
         """Store a study's holders, as the member `by` has listed them in reply to a lease.
 
-        If it named nobody, it neither holds nor coordinates the study.
+        An empty list means that `by` neither holds nor coordinates the study.
         """
         number = self._number(study_uid)
         if number is None:
@@ -120,7 +120,10 @@ class HolderLeases(LeaseRows):
         self._update([number])
 
     def stop_renewing(self, study_uids: Iterable[str]) -> None:
-        """Stop renewing this node's leases, the first step of a removal; not if it coordinates."""
+        """Stop renewing this node's leases of these studies, as the first step of a removal.
+
+        Studies that this node coordinates are skipped.
+        """
         for study_uid in study_uids:
             for (number,) in self._con.execute(
                 "SELECT study FROM studies WHERE study_uid = ? AND decider != ?",
@@ -170,7 +173,7 @@ class HolderLeases(LeaseRows):
         return found is not None
 
     def resume_renewing(self, study_uids: Iterable[str], now_s: int) -> None:
-        """Renew the leases of copies whose removal was refused a day after the leases ended."""
+        """Renew the leases of copies whose removal is still refused a day after the lease ended."""
         for study_uid in study_uids:
             resumed = self._con.execute(
                 "UPDATE copies SET leaving = 0, until_s = ? WHERE holder = ? AND leaving"

@@ -64,9 +64,9 @@ class LeaseRows:
     def set_owners(
         self, successors: Mapping[NodeId, NodeId], allowed: Mapping[NodeId, Collection[NodeId]]
     ) -> bool:
-        """Set, by origin, its successor and the members that may hold its studies.
+        """Set each origin's successor, and the members that may hold its studies.
 
-        Returns whether anything changed. If so, `set_gone` counts the copies anew.
+        Returns whether anything changed. If so, the next `set_gone` recounts the copies.
         """
         changed = False
         for table, rows in (
@@ -94,8 +94,8 @@ class LeaseRows:
     def set_gone(self, gone: Collection[NodeId], at_once: int = ALL_STUDIES) -> bool:
         """Set the members whose copies count as lost.
 
-        It counts the copies of up to `at_once` of their studies anew, and returns whether it must
-        be called again for the others.
+        One call recounts the copies of up to `at_once` of their studies. It returns True if it must
+        be called again for the rest.
         """
         before = {node for (node,) in self._con.execute("SELECT node FROM gone")}
         changed = sorted(before.symmetric_difference(gone))
@@ -162,7 +162,10 @@ class LeaseRows:
         return tuple(one.digest()[:8] for one in hashes)
 
     def _leases_of(self, holder: NodeId) -> str:
-        """The SQL join, smaller table first: most of this node's copies are its own studies."""
+        """The SQL join of `copies` and `studies` for a holder, with the smaller side first.
+
+        For this node that is `studies`, because most of its copies are of its own studies.
+        """
         tables = ["copies", "studies"]
         if holder == self._node:
             tables.reverse()
@@ -227,7 +230,7 @@ class LeaseRows:
             self._con.execute("DELETE FROM absent WHERE study = ?", (number,))
 
     def _add_holders(self, number: int, holders: Iterable[NodeId]) -> None:
-        """Add holders that others have named. This node has no leases of them."""
+        """Add holders that other members have named. This node has no lease from them yet."""
         self._con.executemany(
             "INSERT OR IGNORE INTO copies"
             " SELECT study, ?1, root, instances, bytes, 0, 0, 0 FROM studies WHERE study = ?2"
@@ -308,7 +311,7 @@ class LeaseRows:
 
 
 class _Copy(NamedTuple):
-    """A row of `copies`. In tuple order the largest has the newest version."""
+    """A row of the table `copies`. Compared as tuples, the largest has the newest version."""
 
     instances: int
     of_owner: bool

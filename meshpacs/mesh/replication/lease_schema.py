@@ -88,7 +88,7 @@ CREATE TABLE IF NOT EXISTS shortages (node BLOB PRIMARY KEY, bytes INTEGER NOT N
 """
 
 RESTRICTED = -1
-"""`wanted` of a study that only its owner may hold."""
+"""The value of the column `wanted` for a study that only its owner may hold."""
 
 EXCLUDED = (
     "(origin IN (SELECT origin FROM allowed) AND NOT EXISTS (SELECT 1 FROM allowed"

@@ -72,10 +72,10 @@ class LeaseTable(CoordinatorLeases, HolderLeases):
     def forget_own(
         self, study_uid: str, *, declined: bool = False, cached_at: Iterable[NodeId] = ()
     ) -> None:
-        """Note that this node's copy was removed or lost.
+        """Record that this node's copy was removed or lost.
 
-        `declined`: a user deleted it, so that this node shall not fetch it again by itself.
-        The members `cached_at` have the study, perhaps without a lease.
+        `declined` means that a user deleted it, so this node must not fetch it again by itself. The
+        members in `cached_at` have the study, perhaps without a lease.
         """
         number = self._number(study_uid)
         if number is not None:
@@ -124,7 +124,7 @@ class LeaseTable(CoordinatorLeases, HolderLeases):
         return bool(wanted == RESTRICTED and not restricted)
 
     def lost(self) -> dict[str, bool]:
-        """Own studies that no member is known to keep, and whether each is restricted."""
+        """This clinic's studies that no member is known to keep, and whether each is restricted."""
         rows = self._con.execute(
             "SELECT study_uid, wanted FROM studies INDEXED BY studies_uncounted"  # noqa: S608
             f" WHERE good = 0 AND {self._owned} AND NOT EXISTS (SELECT 1 FROM copies"

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from meshpacs.common.structs import Frozen
 
 IN_USE_S = 60
-"""Seconds after its last use in which a copy stays: a user may still be reading it."""
+"""Seconds for which a copy stays after its last use, as a user may still be reading it."""
 
 
 class CachedCopy(Frozen, order=True):

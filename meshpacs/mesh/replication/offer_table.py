@@ -116,7 +116,7 @@ class OfferTable:
     def __init__(
         self, con: sqlite3.Connection, node: NodeId, table: LeaseTable, policy: Policy = POLICY
     ) -> None:
-        """`table` uses the same connection."""
+        """`table` must use the same database connection."""
         con.executescript(SCHEMA + _KEPT.format(node=f"x'{node.hex()}'", owned=owned_by(node)))
         self._con = con
         self._node = node
@@ -235,7 +235,7 @@ class OfferTable:
     def _choose(
         self, owed: OwedStudy, able: Collection[Candidate], hours: Mapping[NodeId, int]
     ) -> Candidate | None:
-        """The holder of the next copy: first a member that has some of the study, or had it."""
+        """Choose the holder of the next copy, preferring one that has or had some of the study."""
         covered = [hours.get(holder, 0) for holder in owed.settled]
         first = [one for one in able if one.node == self._node or one.node in owed.holders]
         users = [one for one in able if one.node in owed.users]
@@ -263,7 +263,7 @@ class OfferTable:
     def offers_answered(
         self, holder: NodeId, answers: Iterable[tuple[str, OfferAnswer]], now_s: int
     ) -> bool:
-        """Note what a member has answered; returns whether it has refused any study."""
+        """Record a member's answers to offers; return whether it has refused any study."""
         refused = False
         for study_uid, answer in answers:
             no = answer in {OfferAnswer.NO_SPACE, OfferAnswer.REFUSED}
@@ -284,16 +284,19 @@ class OfferTable:
         )
 
     def offers_fulfilled(self, holder: NodeId, study_uids: Iterable[str]) -> None:
-        """Note a member's leases of copies. If it loses one, it is offered again at once."""
+        """Close the offers for which a member has sent leases.
+
+        If it then loses such a copy, the study can be offered to it again at once.
+        """
         self._con.executemany(
             "DELETE FROM offers WHERE study_uid = ? AND holder = ?",
             [(study_uid, holder) for study_uid in study_uids],
         )
 
     def repeat_offers(self, holder: NodeId | None = None) -> None:
-        """Offer again in the next round what this member, or any, has not copied yet.
+        """Repeat the open offers to this member, or to all members, in the next round.
 
-        A member that could not be reached can get those studies again.
+        Studies that a member missed because it was unreachable can be offered to it again.
         """
         self._con.execute(
             "DELETE FROM offers WHERE refused AND heard_s = 0 AND (?1 IS NULL OR holder = ?1)",
@@ -383,7 +386,7 @@ class OfferTable:
         now_s: int,
         refused: Mapping[str, OfferAnswer] = MappingProxyType({}),
     ) -> tuple[OfferAnswer, ...]:
-        """Accept the studies that fit into the bytes offered to others, also if they have grown.
+        """Answer offers: accept the new or grown studies that fit into the offered space.
 
         `offerer` is this node itself if its own copy is damaged. `refused` has the answer for
         studies that must not be copied now.
@@ -437,7 +440,7 @@ class OfferTable:
         )  # fmt: skip
 
     def next_accepted(self, most: int, now_s: int) -> tuple[AcceptedStudy, ...]:
-        """Accepted studies to be copied now: those with fewest holders, then the newest offers."""
+        """The accepted studies to copy now: those with the fewest holders, then the newest."""
         rows = self._con.execute(
             f"{_ACCEPTED} WHERE due_s NOT BETWEEN ? AND ?"  # later only if the clock was wrong
             " ORDER BY length(holders), offered_s DESC, place LIMIT ?",
@@ -453,7 +456,7 @@ class OfferTable:
     def copy_made(self, done: AcceptedStudy, held: LeasedStudy, now_s: int) -> None:
         """Give a complete copy a lease. A newer version of the study stays accepted.
 
-        `held` is what the archive has of the study, which may be more than was accepted.
+        `held` is the version in the archive, which may have more instances than the accepted one.
         """
         more = held.instances > done.study.instances
         copy = held if more else replace(done.study, bytes=held.bytes)
@@ -480,7 +483,7 @@ class OfferTable:
         return False
 
     def drop_excluded(self) -> None:
-        """Do not copy accepted studies whose owners no longer allow it."""
+        """Drop the accepted studies whose owners no longer allow this node to hold them."""
         self._con.execute(
             "DELETE FROM accepted WHERE origin IN"
             " (SELECT origin FROM allowed EXCEPT SELECT origin FROM allowed WHERE holder = ?)",
@@ -488,7 +491,7 @@ class OfferTable:
         )
 
     def drop_accepted(self, study_uid: str) -> None:
-        """Do not copy a study that was accepted."""
+        """Drop an accepted study, so that it is not copied."""
         self._con.execute("DELETE FROM accepted WHERE study_uid = ?", (study_uid,))
 
 

@@ -11,11 +11,14 @@ from meshpacs.common.ids import NodeId
 from meshpacs.common.structs import Frozen
 
 NEARLY_BEST = 0.95
-"""Share of the best coverage that is good enough."""
+"""A candidate is good enough if it covers this share of the best candidate's online hours."""
 
 NEARLY_FULL = 0.95
-"""Share of the offered space above which a member is no new partner. If members without room for a
-whole study stay partners, copies wait although others have space (13 % of them, simulated)."""
+"""Share of its offered space above which a member is not chosen as a partner.
+
+If members without space for a whole study stayed partners, copies would wait although others have
+space (13 % of them, simulated).
+"""
 
 
 class Candidate(Frozen):
@@ -37,9 +40,9 @@ class Candidate(Frozen):
 def choose_holder(
     candidates: Iterable[Candidate], holders_hours: Sequence[int], size_bytes: int
 ) -> Candidate | None:
-    """Choose who shall hold the next copy of a study of this size; None if nobody can.
+    """Choose the holder of the next copy of a study of this size; None if it fits nowhere.
 
-    `holders_hours` are the usual hours of those who hold it already.
+    `holders_hours` are the usual hours of the study's current holders.
     """
     covered = union(holders_hours)
     able = [one for one in candidates if one.free_bytes > size_bytes]
@@ -62,10 +65,10 @@ def union(all_hours: Iterable[int]) -> int:
 def coordinator_of(
     study_uid: str, origin: NodeId, holders: Collection[NodeId], gone: Collection[NodeId]
 ) -> NodeId:
-    """The coordinator of a study's copies: its owner.
+    """Return the coordinator of a study's copies, which is normally its owner.
 
     If the owner is gone, the other holders agree on one of them by rendezvous hashing (Thaler and
-    Ravishankar 1998). If all are gone, it stays the origin.
+    Ravishankar 1998). If all are gone, the owner remains the coordinator.
     """
     present = [node for node in holders if node not in gone]
     if origin not in gone or not present:

@@ -21,13 +21,18 @@ PER_ROOT = 1.4
 three within a week always do (at least 2.17), and five within a day or two give a fourth."""
 
 LOWER_BELOW = 0.7
-"""Hysteresis: the number of copies falls only when this share of the lower number would do. Three
-clinics keep the third copy for two to three weeks."""
+"""Hysteresis: the number of copies falls only when this share of the lower number is enough.
+
+A study that three clinics have used keeps its third copy for two to three weeks.
+"""
 
 
 PARTNERS = 8
-"""Members that a node asks for space. With few of them, it is rare that two lost disks have had the
-only two copies of a study (copysets: Cidon et al. 2013)."""
+"""Number of members at which a node places its copies.
+
+With few of them, two lost disks rarely hold the only two copies of a study (copysets: Cidon et al.
+2013).
+"""
 
 
 class Study(Frozen):
@@ -35,14 +40,14 @@ class Study(Frozen):
 
     uid: str
     demand: float
-    """The clinics that have used the study, each weighted by the age of its latest use."""
+    """The number of clinics that have used the study, each weighted by the age of its last use."""
     wanted: int
     """The number of copies that was wanted until now."""
     least: int
     most: int
 
     def limited(self, copies: float) -> int:
-        """A number of copies, rounded down and kept between `least` and `most`."""
+        """Round a number of copies down, and keep it between `least` and `most`."""
         return int(max(self.least, min(copies, self.most)))
 
 
@@ -52,7 +57,7 @@ class Policy:
     per_root = PER_ROOT
 
     def wanted_copies(self, study: Study) -> float:
-        """How many clinics shall hold a study; the caller applies `study.limited`.
+        """Return how many clinics should hold a study. The caller applies `study.limited`.
 
         The square root of the demand minimises the expected size of a blind search (Cohen and
         Shenker, "Replication strategies in unstructured peer-to-peer networks", 2002).
@@ -64,9 +69,10 @@ class Policy:
     def choose_partners(
         self, node: NodeId, hours: int, members: Mapping[NodeId, int]
     ) -> list[NodeId]:
-        """Choose the members that this node asks for space, by its and their usual hours.
+        """Choose the members that this node asks for space: those that best complement its hours.
 
-        Leave out members that are gone, away or nearly full: others take their places.
+        The caller leaves out members that are gone, away or nearly full, so that others take their
+        places.
         """
         coverage = {one: (hours | its).bit_count() for one, its in members.items() if one != node}
         best = sorted(coverage.values(), reverse=True)[:PARTNERS]
@@ -81,11 +87,11 @@ class Policy:
         holders_hours: Sequence[int],
         size_bytes: int,
     ) -> Candidate | None:
-        """Choose who shall hold the next copy of a study; None if nobody can.
+        """Choose the holder of a study's next copy; None if no candidate can take it.
 
         `users` have used the study, and those in `cached` have all of it. These come first, as
-        their leases cost no transfer. A user that would need one and adds no online hours is passed
-        over for a partner that does.
+        their leases cost no transfer. A user that would need a transfer and adds no online hours is
+        passed over for a partner that does add some.
         """
         with_copy = [one for one in users if one.node in cached]
         if (chosen := choose_holder(with_copy, holders_hours, size_bytes)) is not None:
@@ -110,8 +116,8 @@ class Policy:
     ) -> list[NodeId]:
         """Choose the holders whose leases end, because a study needs `count` fewer copies.
 
-        `holders` has their usual hours, `staying_hours` are those of the owner. The fewest online
-        hours are lost. Of equal holders a user goes first, as it keeps a cached copy.
+        `holders` has their usual hours, and `staying_hours` are the owner's. The choice loses the
+        fewest online hours. Among equal holders a user goes first, as it keeps a cached copy.
         """
         left, chosen = dict(holders), list[NodeId]()
 
@@ -125,7 +131,7 @@ class Policy:
         return chosen
 
     def drop_order(self, cached: Iterable[CachedCopy]) -> Iterable[CachedCopy]:
-        """The order in which a full cache drops copies. They come least recently used first."""
+        """Return the order in which a full cache drops copies. `cached` is in LRU order."""
         return cached
 
 

@@ -23,13 +23,13 @@ GONE_HOURS = 36
 """Expected hours of absence after which a member's copies count as lost: four working days."""
 
 REMEMBERED = 0.25
-"""Weight of the newest week in what is learnt about an hour of the week."""
+"""Weight of the newest week in the moving average of each hour of the week."""
 
 HOUR_S = 3600
 
 
 def hour_of_week(hour: int) -> int:
-    """The bit of this hour. The Unix epoch was a Thursday."""
+    """The index of this hour's bit in the usual hours. The Unix epoch was a Thursday."""
     return (hour + 72) % WEEK
 
 
@@ -61,7 +61,7 @@ class OwnHours:
     def note(self, hour: int) -> None:
         """Record that this node is online in this hour, and was offline since `last_hour`.
 
-        However long it was, an absence counts as one week, so that a vacation changes little.
+        An absence of any length counts as at most one week, so that a vacation changes little.
         """
         if self.last_hour - WEEK < hour <= self.last_hour:  # else the clock was wrong
             return
@@ -78,7 +78,7 @@ class OwnHours:
 
     @property
     def hours(self) -> int:
-        """The usual hours. An hour that was never observed is like the same hour of other days."""
+        """This node's usual hours. An hour never observed follows the same hour of other days."""
         hours = 0
         for at, share in enumerate(self.shares):
             if share < 0:
@@ -112,7 +112,7 @@ class Attendance(Mutable):
 def absent_members(
     members: Mapping[NodeId, Attendance], online: Collection[NodeId], hour: int
 ) -> list[NodeId]:
-    """The members against which an hour counts; `online` answered in it."""
+    """The members for which this hour counts as an absence. `online` are those that answered."""
     expected = [node for node, member in members.items() if member.expected(hour)]
     likely = [node for node in expected if not members[node].gone]
     missing = sum(node not in online for node in likely)
@@ -121,7 +121,7 @@ def absent_members(
 
 
 def count_hour(members: Mapping[NodeId, Attendance], online: Collection[NodeId], hour: int) -> None:
-    """Count one hour in which these members were observed; `online` answered in it."""
+    """Update these members' hours of absence by one hour. `online` are those that answered."""
     for node in absent_members(members, online, hour):
         members[node].absent_hours += 1
     for node in online:

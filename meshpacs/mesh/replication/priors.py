@@ -45,11 +45,11 @@ def regions_in(text: str) -> frozenset[str]:
 
 
 class Prior(Frozen):
-    """Another study that is certainly the patient's."""
+    """Another study that certainly belongs to the same patient."""
 
     study_uid: str
     moment: str
-    """Date and time as 14 digits; zeros if unknown."""
+    """The study's date and time as 14 digits; zeros if unknown."""
     regions: frozenset[str]
 
 
@@ -66,7 +66,7 @@ def choose_priors(regions: frozenset[str], priors: Iterable[Prior], count: int) 
 
 
 def next_fetches(waiting: Iterable[T], holders: Callable[[T], Collection[object]]) -> list[T]:
-    """The priors to fetch now, of those that wait in the order of their appointments.
+    """Choose the priors to fetch now, from those that wait, in the order of their appointments.
 
     Each holder sends one at a time, so the first is complete soon, and a slow holder delays only
     its own priors.

@@ -25,14 +25,19 @@ MOST_STUDIES = 140
 """Maximum number of studies in a batch, so that it stays within `MOST_NOTE_BYTES`."""
 
 PREFIX_BYTES = 6
-"""The digest of a study's erasure begins with these bytes of its batch's, so an id finds both."""
+"""Bytes that the digest of a study's erasure shares with its batch's, so one id finds both."""
 
 ASKS_APPROVAL = Digest(bytes(32))
-"""`about` of a batch that its signer knows to be beyond the hourly limit. It then uses up none of
-that limit, in whatever order a member gets the batches."""
+"""The `about` field of a batch that its signer knows to exceed the hourly limit.
+
+Such a batch uses up none of that limit, in whatever order a member receives the batches.
+"""
 
 Progress = Mapping[int, tuple[Act, int]]
-"""A member's copies, by their position in a batch: one of `RECEIPTS`, and their instances."""
+"""A member's progress with a batch: by a study's position, one of `RECEIPTS` and a count.
+
+The count is the number of instances in the member's copy.
+"""
 
 _ENTRY = struct.Struct(">BBH")
 
@@ -90,9 +95,10 @@ def progress_of(receipt: StudyNote) -> Progress:
 
 
 def receipt_in(receipt: SignedNote, position: int | None) -> SignedNote | None:
-    """A receipt for one study of a batch, as if it had a note of its own; None without a copy.
+    """The receipt for one study of a batch, as if it had a note of its own.
 
-    Without a `position` it is for all studies, and has the step of the one that is least advanced.
+    Returns None if the signer had no copy of the study. Without a `position` the receipt is for all
+    studies, and has the step of the least advanced one.
     """
     entries = [each for at, each in progress_of(receipt.note).items() if position in (None, at)]
     if not entries:

@@ -39,14 +39,17 @@ SCHEMA = (
 )
 
 Query = Callable[[str, Sequence[object]], list[Any]]
-"""Runs a statement that reads, and returns its rows."""
+"""Runs a read-only SQL statement, and returns its rows."""
 
 _SELECT = "SELECT signed, by_founder, learnt_s, over FROM notes"
 _ABOUT = "JOIN subjects USING (number) WHERE subject = ? AND act = ?"
 
 
 class DiskNotes:
-    """Methods that write are for the thread of the transaction; the others for any thread."""
+    """The notes that are kept only in the database.
+
+    Call methods that write from the thread of the transaction, and the others from any thread.
+    """
 
     def __init__(self, con: sqlite3.Connection, query: Query | None = None) -> None:
         """`query` reads committed rows in any thread; without it, `con` is used."""
@@ -58,7 +61,7 @@ class DiskNotes:
         for statement in SCHEMA:
             con.execute(statement)
         self.totals: dict[tuple[bytes, str], tuple[int, int]] = {}
-        """By signer and act: the number of notes, and when the last one came."""
+        """By signer and act: the number of notes, and when the last one arrived."""
         self._read_totals()
 
     def _query_own(self, statement: str, values: Sequence[object]) -> list[Any]:
@@ -76,7 +79,7 @@ class DiskNotes:
     # ------------------------------------------------------------ writing
 
     def index(self, number: int, signed: SignedNote, learnt_s: int, *, over: bool) -> None:
-        """Make row `number` of the table `notes` one of these notes."""
+        """Index row `number` of the table `notes` as a note that stays on disk."""
         con, note = self._con, signed.note
         is_batch, is_receipt = note.act == Act.BATCH, note.act == Act.BATCH_RECEIPT
         subject = note.by if note.act == Act.RECORDED else note.about
@@ -113,7 +116,7 @@ class DiskNotes:
         self._read_totals()
 
     def counted(self, signer: bytes, after_s: int, until_s: int) -> int:
-        """The studies in a signer's batches of this time that needed no approval."""
+        """Count the studies in a signer's batches of this period that needed no approval."""
         query = (
             "SELECT total(studies) FROM notes WHERE studies AND counted_s > ? AND counted_s <= ?"
             " AND signer = ? AND NOT over"
@@ -158,7 +161,7 @@ class DiskNotes:
         return [each for each in found if each.note.act in acts]
 
     def learnt_s(self, digest: Digest) -> int:
-        """When this node got a note."""
+        """The Unix time at which this node received a note."""
         return int(self._query("SELECT learnt_s FROM notes WHERE digest = ?", (digest,))[0][0])
 
     def batch_receipt(
@@ -178,7 +181,7 @@ class DiskNotes:
     def batches(
         self, *, since_s: int = 0, signer: bytes | None = None, most: int = -1
     ) -> list[SignedNote]:
-        """The batches that this node has got at `since_s` or later, the newest first."""
+        """The batches that this node has received at `since_s` or later, the newest first."""
         condition = (
             "WHERE studies AND learnt_s >= ?1 AND (?2 IS NULL OR signer = ?2)"
             " ORDER BY learnt_s DESC, number DESC LIMIT ?3"
@@ -191,7 +194,7 @@ class DiskNotes:
         return self._select(condition, prefix, prefix + b"\xff" * 32, Act.BATCH)
 
     def batches_of(self, keys: Iterable[bytes]) -> list[SignedNote]:
-        """The batches that have one of these studies."""
+        """The batches that contain one of these studies."""
         query = f"SELECT number FROM notes {_ABOUT}"  # noqa: S608
         numbers = {number for key in keys for (number,) in self._query(query, (key, Act.BATCH))}
         return [
@@ -199,13 +202,13 @@ class DiskNotes:
         ]
 
     def unfinished(self) -> list[SignedNote]:
-        """The batches that lack an approval, or of which some member has not deleted its copies."""
+        """The batches that lack an approval, or whose copies some member has not deleted yet."""
         pending = self._select("WHERE pending") if self.has_batches else []
         digests = (each.digest if each.batch else each.note.about for each in pending)
         return [each for one in dict.fromkeys(digests) for each in self.batches_beginning(one)]
 
     def recorded(self, signer: NodeId) -> list[SignedNote]:
-        """The digests of a member's audit log."""
+        """The notes in which a member has signed digests of its audit log."""
         return self._select(f"{_ABOUT} AND signer = ?", signer[:KEY_BYTES], Act.RECORDED, signer)
 
 

@@ -38,8 +38,10 @@ DELETE_OFFSET_S = 24 * 3600
 clock, the week in which an erasure can be stopped may not be over."""
 
 UNCONFIRMED_HOURS = 40
-"""Hours, a week's in a small clinic, that a node must have run before it deletes hidden instances
-by a clock which no neighbour confirms."""
+"""Hours that a node must run before it deletes hidden instances by an unconfirmed clock.
+
+That is a working week of a small clinic. A clock is confirmed if neighbours agree with it.
+"""
 
 
 def notes_needed_since(now_s: float, links_since_s: Iterable[float]) -> float:
@@ -52,7 +54,7 @@ def notes_needed_since(now_s: float, links_since_s: Iterable[float]) -> float:
 
 
 def is_clock_right(offsets_us: Collection[Micros], within_s: int) -> bool:
-    """Whether this node's clock agrees with those of half its neighbours, or more."""
+    """Whether this node's clock agrees with those of at least half of its neighbours."""
     return 2 * sum(abs(each) <= within_s * SECOND for each in offsets_us) >= len(offsets_us)
 
 
@@ -86,9 +88,10 @@ def hidden_step(table: NoteTable, study: Digest, now_s: int, *, is_current: bool
 
 
 def delete_s(table: NoteTable, erasures: Collection[SignedNote], now_s: int) -> int:
-    """When hidden instances are deleted: a week after this node got the last note needed.
+    """When to delete hidden instances: a week after this node received the last required note.
 
-    That note may be an approval or the end of a legal hold. A later retention period wins.
+    That note may be an approval or the end of a legal hold. If a retention period ends later, its
+    end applies.
     """
     notes = table.notes
     needed = [*erasures, *(a for e in erasures for a in notes.approvals(e))]
@@ -114,8 +117,8 @@ def due_receipts(
 ) -> list[DueReceipt]:
     """The receipts that a node has yet to sign for its copies of erased studies.
 
-    `postponed` are the studies that could not be hidden yet, `hidden` those that are, with the
-    number of instances. A node that never had a copy signs nothing.
+    `postponed` are the studies that could not be hidden yet. `hidden` has the hidden studies, each
+    with its number of instances. A node that never had a copy signs nothing.
     """
     due = []
     for erasure in chain.from_iterable(map(notes.all, WITHDRAWALS)):
@@ -139,7 +142,10 @@ def due_receipts(
 def due_batch_receipts(
     table: NoteTable, node: NodeId, postponed: Collection[Digest], hidden: Mapping[Digest, int]
 ) -> list[tuple[SignedNote, batches.Progress]]:
-    """Like `due_receipts`: the batches for which a node has news, with its whole progress."""
+    """The batches for which a node must sign a new receipt, each with its whole progress.
+
+    The arguments are as in `due_receipts`.
+    """
     if not table.disk.has_batches:
         return []
     here = {study[:KEY_BYTES]: (Act.HIDDEN, count) for study, count in hidden.items()}
@@ -159,7 +165,7 @@ def due_batch_receipts(
 
 
 def _applying(notes: StudyNotes, batch: SignedNote) -> Iterator[tuple[int, bytes]]:
-    """Position and key of a batch's studies whose erasure applies."""
+    """Yield the position and key of each study in a batch whose erasure applies."""
     applies = notes.hides(batch)  # read from the disk once for all
     for at, each in enumerate(batches.erasures_in(batch)):
         if not notes.ends(each) if applies else notes.hides(each):
@@ -167,7 +173,7 @@ def _applying(notes: StudyNotes, batch: SignedNote) -> Iterator[tuple[int, bytes
 
 
 def not_due_yet(table: NoteTable, studies: Iterable[Digest], now_s: int) -> list[Digest]:
-    """Those hidden studies that a batch keeps hidden, and whose week is not over."""
+    """Those of the studies that a batch keeps hidden, and that are not due for deletion yet."""
     keys = {
         key
         for batch in table.disk.unfinished()

@@ -23,10 +23,13 @@ GROUP_NOTES = 64
 MOST_GROUPS = 4096
 
 MOST_ROUNDS = 3
-"""Comparisons in one conversation. The other side may sign receipts for the notes that it gets."""
+"""Maximum comparisons in one conversation.
+
+One is not enough, because the other side may sign receipts for the notes that it gets.
+"""
 
 MOST_CUT_ROUNDS = 200
-"""Further comparisons, while the answers cannot name all notes that differ."""
+"""Maximum further comparisons if an answer is too short to name all notes that differ."""
 
 ReadNote = Callable[[bytes], SignedNote | None]
 """Verifies a received note; see `study_notes.read_note`."""
@@ -48,7 +51,7 @@ def _group_digest(names: bytes) -> bytes:
 
 
 def _differences(table: NoteTable, theirs: Sequence[bytes]) -> tuple[tuple[int, bytes], ...]:
-    """The groups whose digests differ from the peer's, until they have `MAX_NOTE_NAMES`."""
+    """The groups whose digests differ from the peer's, up to `MAX_NOTE_NAMES` notes in all."""
     found, most = [], MAX_NOTE_NAMES * NAME_BYTES
     size = 0
     for number, names in enumerate(table.groups(len(theirs))):
@@ -61,7 +64,7 @@ def _differences(table: NoteTable, theirs: Sequence[bytes]) -> tuple[tuple[int, 
 def _lacking(
     table: NoteTable, count: int, theirs: Iterable[tuple[int, bytes]]
 ) -> tuple[list[bytes], list[bytes]]:
-    """Compare the peer's names of notes; return those that it lacks, and those to fetch."""
+    """Compare the peer's note names with ours; return the notes that it lacks, and that we lack."""
     groups = table.groups(count)
     lacked: list[bytes] = []
     wanted: list[bytes] = []

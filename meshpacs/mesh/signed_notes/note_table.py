@@ -35,7 +35,7 @@ NAME_BYTES = 16
 """Length of the digest prefix that names a note in comparisons."""
 
 GROWS_SINCE_S = 1_798_761_600
-"""1 January 2027, from when the limit of a signer's notes grows."""
+"""The Unix time from which the limit on a signer's notes grows: 1 January 2027."""
 
 YEAR_S = 365 * 24 * HOUR_S
 
@@ -65,7 +65,7 @@ CREATE TABLE IF NOT EXISTS studies (digest BLOB PRIMARY KEY, study_uid TEXT NOT 
 
 
 def most_notes(now_s: int) -> int:
-    """How many notes of one signer are stored at this time."""
+    """The maximum number of notes that are stored for one signer at this time."""
     grown = limits.MAX_NOTES_PER_YEAR * max(0, now_s - GROWS_SINCE_S) // YEAR_S
     return limits.MAX_NOTES_PER_MEMBER + grown
 
@@ -85,7 +85,7 @@ class NoteTable:
         self._con = con
         self._arguments = spares, has_left, query
         self._learnt: dict[Digest, int] = {}
-        """When this node got each note that is in memory."""
+        """When this node received each note that is in memory."""
         self._last_learnt_s = 0
         self._counted: dict[bytes, list[int]] = {}
         """By member, the sorted times of its withdrawals that needed no founder's approval."""
@@ -95,7 +95,7 @@ class NoteTable:
         """Notes beyond the limit of their signers. They count as known in comparisons, so that
         other members do not send them again and again."""
         self._groups: list[bytes] = []
-        """The last result of `groups`, until a note is added."""
+        """The cached result of `groups`, which is valid until a note is added."""
         # One transaction: notes that an earlier release has stored may be indexed here.
         con.execute("SAVEPOINT loading")
         self.disk = DiskNotes(con, query)
@@ -135,7 +135,10 @@ class NoteTable:
         self.notes.add(signed, over=over)
 
     def _counts(self, signed: SignedNote) -> bool:
-        """Whether a new note counts for the hourly limit. Those of one erasure count once."""
+        """Whether a new note counts towards the hourly limit.
+
+        The notes of one erasure count once.
+        """
         note = signed.note
         return note.act in WITHDRAWALS and not any(
             (each.note.by, each.note.at_s) == (note.by, note.at_s)
@@ -225,7 +228,7 @@ class NoteTable:
         self.disk.correct_times(now_s)
 
     def compared_s(self, node: bytes) -> int:
-        """When this node last had all notes of a member; 0: never."""
+        """When this node last had all notes that a member had; 0 for never."""
         return self._compared.get(node, 0)
 
     def compare_again(self, now_s: int) -> None:
@@ -246,7 +249,7 @@ class NoteTable:
         )
 
     def hidden_hours(self, study: Digest) -> int:
-        """For how many hours this node has run since it hid instances of a study."""
+        """The number of hours that this node has run since it hid instances of a study."""
         query = "SELECT coalesce(max(hours), 0) FROM hidden_hours WHERE study = ?"
         return int(self._con.execute(query, (study,)).fetchone()[0])
 
@@ -287,9 +290,9 @@ class NoteTable:
                 yield from self._con.execute(query, (name, name + b"\xff" * NAME_BYTES))
 
     def in_order(self, names: Iterable[bytes]) -> list[bytes]:
-        """The names of stored notes in the order in which these came.
+        """Sort the names of stored notes by the order in which the notes arrived.
 
-        Notes are sent in it, so that members agree on which are beyond the hourly limit.
+        Notes are sent in this order, so that members agree on which exceed the hourly limit.
         """
         return [name for _, name in sorted(self._rows("number", set(names)))]
 

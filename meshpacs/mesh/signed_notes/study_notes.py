@@ -44,7 +44,7 @@ ERASURES_AN_HOUR = 20
 stolen key does not destroy a clinic's studies everywhere."""
 
 ALL_VERSIONS = 2**63 - 1
-"""`number` of a restriction: it withdraws all manifests of its signer, also later ones."""
+"""The `number` of a restriction: it withdraws all manifests of its signer, even later ones."""
 
 STOPPABLE_S = 7 * 24 * HOUR_S
 """How long erased copies are only hidden, and an erasure or handover can be stopped."""
@@ -55,7 +55,7 @@ MOST_PARTS = 200
 """Maximum number of instances that one note withdraws."""
 
 KEEPS_HIDDEN = 1
-"""`number` of a legal hold that leaves erased instances hidden. Release 0.2.0 signs 0."""
+"""The `number` of a legal hold that leaves erased instances hidden. Release 0.2.0 signs 0."""
 
 
 class Act(StrEnum):
@@ -64,8 +64,10 @@ class Act(StrEnum):
     ERASE = "erase"
     """Erases a study. `number` is the newest version of the signer's manifest that it covers."""
     WITHDRAW = "withdraw"
-    """Erases what `sealed` names: some instances, or all of another origin; see `erasure_scope`.
-    They are only hidden until the Unix time `number`."""
+    """Erases some instances, or all instances of another origin, as named in `sealed`.
+
+    See `erasure_scope`. Until the Unix time `number` the instances are only hidden.
+    """
     BATCH = "batch"
     """Erases many whole studies of one origin; see `batches.py`."""
     BATCH_APPROVE = "batch-approve"
@@ -81,7 +83,7 @@ class Act(StrEnum):
     ACCEPT = "accept"
     """The designated successor accepts the handover in `about`."""
     PATIENT = "patient"
-    """The signer has restricted a patient, whom only it can read in `sealed`."""
+    """The signer has restricted a patient. Only the signer can read which one, in `sealed`."""
     APPROVE = "approve"
     """A founder agrees to an erasure that is beyond `ERASURES_AN_HOUR`."""
     POSTPONED = "postponed"
@@ -93,15 +95,15 @@ class Act(StrEnum):
     CORRECT = "correct"
     """Corrects the metadata of a study; `sealed` has the old and the new values."""
     RESTRICT = "restrict"
-    """Erases all copies but that of the signer, until it is ended."""
+    """Restricts a study: erases all copies except the signer's, until the note is ended."""
     OPT_OUT = "opt-out"
-    """No member may use the study for research or teaching, until this is ended."""
+    """No member may use the study for research or teaching, until this note is ended."""
     PATIENT_OPT_OUT = "patient-opt-out"
     """Like `PATIENT`, for an opt-out."""
     OPT_IN = "opt-in"
     """The signer shares only the studies of patients who have consented."""
     LIST = "list"
-    """A part of version `number` of a setting that lists who gets the signer's studies."""
+    """One part of a setting that lists who gets the signer's studies. `number` is its version."""
     RELEASED = "released"
     """The signer has released studies of a collection to the reader in `about`."""
     REMOVE = "remove"
@@ -111,7 +113,7 @@ class Act(StrEnum):
 
 
 RECEIPTS = (Act.POSTPONED, Act.HIDDEN, Act.DELETED)
-"""A member's receipts for its copy of an erased study. Its newest receipt counts."""
+"""The acts that are a member's receipts for its copy of an erased study. The newest counts."""
 
 ERASURES = (Act.ERASE, Act.WITHDRAW)
 
@@ -133,16 +135,19 @@ class StudyNote(Frozen):
     about: Digest
     """`study_digest` of the study, or the digest of another note."""
     at_s: int
-    """Unix time."""
+    """The Unix time at which the note was signed."""
     number: int = 0
     reason: str = ""
     """One of a few fixed words. Free text is not allowed, as it could contain patient data."""
     sealed: bytes = b""
-    """For a correction or restriction: see `seal`."""
+    """The note's further content, as for a correction or restriction; see `seal`."""
 
 
 class InBatch(Frozen):
-    """The batch that a stored erasure is, or is a part of."""
+    """Links a stored erasure to its batch.
+
+    The erasure is the whole batch, or one of its studies.
+    """
 
     digest: Digest
     learnt_s: int
@@ -170,7 +175,7 @@ class Erasure(Frozen):
     at_s: int = 0
     """Unix time of the erasure that withdrew `version`."""
     whole: bool = False
-    """All versions are withdrawn: by a restriction, or by whoever decides for the origin."""
+    """Whether all versions are withdrawn, by a restriction or by whoever decides for the origin."""
     parts: frozenset[bytes] = frozenset()
     """The `part_name` of instances that are withdrawn from all versions."""
 
@@ -223,7 +228,7 @@ def origin_of(erasure: StudyNote) -> NodeId:
 
 
 def parts_of(erasure: StudyNote) -> tuple[bytes, ...]:
-    """The names of the instances that an erasure withdraws; none if it is about all."""
+    """The names of the instances that an erasure withdraws; empty if it withdraws all."""
     names = erasure.sealed[SIGNER_BYTES:] if erasure.act == Act.WITHDRAW else b""
     return tuple(names[at : at + PART_BYTES] for at in range(0, len(names), PART_BYTES))
 
@@ -239,7 +244,7 @@ def seal(key: bytes, study_uid: str, content: bytes) -> bytes:
 
 
 def unseal(key: bytes, study_uid: str, sealed: bytes) -> bytes | None:
-    """The plain text of `seal`; None if it is not about this study."""
+    """Decrypt the result of `seal`; None if it was not sealed for this study."""
     secret = hmac.digest(key, b"sealed\0" + study_uid.encode(), "sha256")
     try:
         return SecretBox(secret).decrypt(sealed)
@@ -347,7 +352,7 @@ class StudyNotes:
         """The newest receipt for each erasure and member."""
 
     def add(self, signed: SignedNote, *, over: bool = False) -> None:
-        """Add a note. `over`: it is an erasure beyond `ERASURES_AN_HOUR`."""
+        """Add a note. `over` says that it is an erasure beyond `ERASURES_AN_HOUR`."""
         if over:
             self._over[signed.digest] = None
         note = signed.note
@@ -364,7 +369,7 @@ class StudyNotes:
         return len(self._notes) + len(self._disk or ())
 
     def all(self, act: Act) -> tuple[SignedNote, ...]:
-        """The notes in memory with this act, in the order in which they came."""
+        """The notes in memory with this act, in the order in which they arrived."""
         return tuple(self._by_act.get(act, ()))
 
     def receipt(self, erasure: SignedNote, member: NodeId) -> SignedNote | None:
@@ -413,13 +418,13 @@ class StudyNotes:
             yield first
 
     def line_of(self, origin: bytes) -> tuple[NodeId, ...]:
-        """A node and its successors. The last one owns its studies."""
+        """A node and its successors, in order. The last of them owns the node's studies."""
         return NodeId(origin), *(NodeId(each.note.sealed) for each in self.handovers(origin))
 
     # ------------------------------------------------------------ what applies
 
     def ends(self, signed: SignedNote) -> tuple[SignedNote, ...]:
-        """The valid notes that end another one, or its whole batch."""
+        """The valid notes that end the given note, or its whole batch."""
         ends = self.about(signed.digest, Act.END)
         if signed.batch and signed.batch.position is not None:
             ends += self.about(signed.batch.digest, Act.END)
@@ -437,11 +442,14 @@ class StudyNotes:
         return min((end.note.at_s for end in self.ends(signed)), default=None)
 
     def holds(self, study: Digest) -> tuple[SignedNote, ...]:
-        """The present legal holds of a study."""
+        """The legal holds that currently apply to a study."""
         return tuple(hold for hold in self.about(study, Act.HOLD) if self.ended_s(hold) is None)
 
     def state(self, erasure: SignedNote) -> ErasureState:
-        """The state of an erasure or restriction. A stopped handover stops the successor's, too."""
+        """The state of an erasure or restriction.
+
+        If a handover is stopped, the successor's erasures of those studies are stopped too.
+        """
         if self.ends(erasure) or not self._is_entitled(erasure):
             return ErasureState.STOPPED
         if self._is_void(erasure.note):
@@ -489,7 +497,7 @@ class StudyNotes:
         return tuple(filter(self.hides, self.about(study, *WITHDRAWALS)))
 
     def restrictions(self, study: Digest) -> tuple[SignedNote, ...]:
-        """The present restrictions of a study, also those that spare this node."""
+        """The current restrictions of a study, including those that have no effect at this node."""
         return tuple(each for each in self.about(study, Act.RESTRICT) if not self.ends(each))
 
     def erased(self, study: Digest, origin: NodeId, *, restricted: bool = True) -> Erasure | None:

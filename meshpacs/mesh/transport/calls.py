@@ -39,23 +39,28 @@ MAX_CALLS = 32
 """Maximum calls accepted at the same time. A relay could otherwise keep a member busy."""
 
 DIALLED_ONLY = frozenset({LinkPurpose.CONTROL, LinkPurpose.RELAY})
-"""Links of the overlay and with relays are never relayed: that would only add load."""
+"""The purposes of links that are never relayed, as that would only add load: overlay and relay."""
 
 FOR_USERS = frozenset({LinkPurpose.BULK, LinkPurpose.DELIVERY})
-"""Links that wait for a holder's new relays. Copies are tried again when its record changes."""
+"""The purposes of links that wait for a holder's new relays.
+
+Links for copies do not wait: they are tried again when the holder's record changes.
+"""
 
 SLOW_DIAL_S = 2.0
 """Seconds after which a holder that is being dialled is asked to check its reachability."""
 
 RELAYS_S = 20.0
-"""Seconds to wait for its relays then. Releases before 0.4.0 ignore the request, and publish theirs
-up to 19 s after their start."""
+"""Seconds to wait for a holder's new relays after asking it to check its reachability.
+
+Releases before 0.4.0 ignore the request, and publish their relays up to 19 s after their start.
+"""
 
 CALL_AGAIN_S = 0.25
-"""Seconds between two attempts meanwhile."""
+"""Seconds between two attempts to connect while waiting for a holder's relays."""
 
 ASK_AGAIN_S = 60.0
-"""Seconds after a wait in vain in which dials of the same holder do not wait."""
+"""Seconds after an unsuccessful wait for relays in which dials of that holder do not wait."""
 
 REFUSED: Mapping[int, str] = {
     CallResult.ABSENT: "has no link with it now",
@@ -65,7 +70,7 @@ REFUSED: Mapping[int, str] = {
 
 
 class Holders(Protocol):
-    """What this node's queries show of other members. `EngineDriver` implements it."""
+    """Information about other members that comes from queries. `EngineDriver` implements it."""
 
     def has_just_answered(self, node: NodeId) -> bool:
         """Whether a query has just brought rows of this member."""
@@ -120,9 +125,9 @@ class Connector(Component):
         return link
 
     async def _await_relays(self, tried: Member, purpose: LinkPurpose) -> Link:
-        """Ask a holder to check its reachability, and connect in the ways that it then publishes.
+        """Ask a holder to check its reachability, and try the ways that it then publishes.
 
-        Relays that it had before are called again, since it may only now connect to them.
+        Its earlier relays are called again, since it may only now connect to them.
 
         Raises:
             MeshError: the holder is offline, a relay is busy, or no way has worked in time.
@@ -157,7 +162,7 @@ class Connector(Component):
         return link
 
     def _ways(self, member: Member, purpose: LinkPurpose) -> Ways:
-        """The member's addresses, then its relays."""
+        """The ways to connect to a member: first its addresses, then its relays."""
         if member.relays:  # it is on another host, or its relays could dial it
             elsewhere = (a for a in member.addresses if not is_loopback(parse_address(a)[0]))
             member = replace(member, addresses=tuple(elsewhere))
@@ -300,7 +305,7 @@ class CallAcceptor(Component):
                 log.exception("link_failed", caller=short(caller))
 
     async def _connect_to(self, caller: Member, relay: NodeId, token: bytes) -> trio.SocketStream:
-        """A connection to the caller itself, or else through the relay."""
+        """Connect to the caller directly, or else through the relay."""
         if caller.node == relay or (caller.addresses and not caller.relays):
             try:
                 with trio.fail_after(DIAL_BACK_S):

@@ -50,8 +50,10 @@ query. The other side closes it after twice that, so that the dialer never sends
 being closed."""
 
 DIRECT_MARGIN_S = 5.0
-"""The other side stops using a direct link this long before the dialer may close it. This covers a
-round trip and clocks of different speed."""
+"""Seconds by which the accepting side stops using an idle direct link before it may be closed.
+
+This covers a round trip, and clocks that run at different speeds.
+"""
 
 YIELD_S = 1.0
 """Seconds that a node waits for a member's call before its own; see `_yields_to`."""
@@ -69,7 +71,7 @@ class DialFunction(Protocol):
     """Connects to a member, handshake and `Hello` included."""
 
     async def __call__(self, member: Member, purpose: LinkPurpose) -> Link:
-        """Try the member's addresses.
+        """Try the member's addresses, and return the first link that is ready.
 
         Raises:
             Unavailable: none of them could be reached.
@@ -88,30 +90,30 @@ class Watcher(Protocol):
     """Follows the condition of members (PROTOCOL 2.7). No method waits."""
 
     def links_changed(self) -> None:
-        """A link was established, or a dial has failed."""
+        """Called when a link was established, or a dial has failed."""
 
     def neighbour_lost(self, peer: NodeId, *, stopped: bool) -> None:
-        """A control link has failed, or its peer has said that it stops."""
+        """Called when a control link has failed, or its peer has said that it is stopping."""
 
     def receive_hints(self, peer: NodeId, hints: Hints) -> None:
-        """A neighbour has sent hints."""
+        """Called when a neighbour has sent hints."""
 
 
 class ManagedLink(Mutable):
-    """A link and its state here."""
+    """A link, and the connection manager's state for it."""
 
     link: Link
     peer: NodeId
     active_s: float
     """When a message was last sent or received, in trio's clock."""
     ended: bool = False
-    """This node has ended the link, and the engine knows it or has caused it."""
+    """Whether this node has ended the link, and the engine knows that or has caused it."""
     broken: bool = False
-    """The peer broke the protocol, so its other messages are ignored."""
+    """Whether the peer broke the protocol, so that its further messages are ignored."""
     incomplete: dict[int, None] = field(default_factory=dict)
-    """Tokens of `Part` messages that were dropped, until their `Closed`."""
+    """The tokens for which a `Part` was dropped. Each is kept until its `Closed`."""
     pings: int = 0
-    """Pings that were sent since the peer's last message."""
+    """Number of pings sent since the peer's last message."""
     goodbye: Goodbye | None = None
     """Why either side has closed a control link on purpose."""
     removed: trio.Event = field(default_factory=trio.Event)
@@ -177,7 +179,7 @@ class ConnectionManager:
         return tuple(self._control)
 
     async def say_goodbye(self) -> None:
-        """Tell the neighbours that this node stops in order, and close their links."""
+        """Tell the neighbours that this node is shutting down cleanly, and close their links."""
         links = list(self._control.values())
         for managed in links:
             _say_goodbye(managed, stops=True)
@@ -199,7 +201,8 @@ class ConnectionManager:
     def send_direct(self, peer: NodeId, message: Message) -> None:
         """Send a message over a direct link, and dial one if needed.
 
-        A control link is not used, because the engine calls this if a neighbour's is silent.
+        A control link is never used: the engine calls this when a neighbour's control link is
+        silent.
         """
         managed = self._direct.get(peer)
         if managed is not None and _stays_open(managed):
@@ -250,13 +253,13 @@ class ConnectionManager:
         meter.set_error(what, "Compare the versions of both nodes.", self.meters.wall())
 
     def unreachable_since(self, node: NodeId) -> Micros | None:
-        """When a member was last seen (0: never), if a dial has failed since; else None."""
+        """When a member was last seen (0: never), or None unless a dial has failed since then."""
         meter = self.meters.of(node)
         is_off = meter.is_unreached and not self.links_with(node)
         return meter.last_seen_us if is_off else None
 
     def runs_twice(self, node: NodeId) -> bool:
-        """Whether two processes have this node's home."""
+        """Whether two processes run with the home (data directory) of the given node."""
         return node in self.duplicates.found
 
     def _post(self, managed: ManagedLink, message: Message) -> None:
@@ -313,7 +316,8 @@ class ConnectionManager:
     def _yields_to(self, peer: NodeId) -> bool:
         """Whether to let this member call first, so that both share one link.
 
-        A relay before 0.4.0 carries 16 by default, and five clinics that ask at once would need 20.
+        A relay before 0.4.0 carries 16 connections by default, and five clinics that query each
+        other at once would need 20.
         """
         members, own = self._members(), self._precedence.node
         if not (peer < own and self._is_called(own) and self._is_called(peer)):
@@ -401,7 +405,7 @@ class ConnectionManager:
     # ------------------------------------------------------------ serving
 
     async def serve(self, link: Link) -> bool:
-        """Serve a link of any purpose but JOIN until it ends. False: it was refused at once."""
+        """Serve a link of any purpose but JOIN until it ends. Return False if it is refused."""
         of_one = len(self._links.get(link.peer, ()))
         if self._count >= MAX_LINKS or of_one >= MAX_LINKS_PER_MEMBER:
             log.warning("links_full", peer=short(link.peer), links=self._count, of_one=of_one)
@@ -576,7 +580,7 @@ class ConnectionManager:
                 self.meters.of(peer).set_error(error.what, error.mend, self.meters.wall())
 
     def _receive_monitoring(self, managed: ManagedLink, message: Message) -> bool:
-        """Handle a message that is not for the engine; False for all others."""
+        """Handle a monitoring message. Return False for a message that is for the engine."""
         if isinstance(message, Goodbye):
             managed.goodbye = message
         elif isinstance(message, Hints) and self.watcher is not None:
@@ -590,7 +594,7 @@ def _say_goodbye(managed: ManagedLink, *, stops: bool) -> None:
 
 
 def _stays_open(managed: ManagedLink) -> bool:
-    """Whether the dialer of a direct link will not close it soon, because it is idle."""
+    """Whether a direct link is safe to use: its dialer will not soon close it as idle."""
     return managed.link.outbound or (
         managed.active_s + DIRECT_IDLE_S - DIRECT_MARGIN_S > trio.current_time()
     )

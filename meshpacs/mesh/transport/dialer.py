@@ -35,10 +35,10 @@ Ways = Sequence[Callable[[], Awaitable[Link]]]
 
 
 class Dialer(Component):
-    """Dials the addresses of members, as the authenticator's node.
+    """Dials the addresses of members, and authenticates as this node.
 
-    `_further` returns addresses of a node that its record does not have, `_own` those at which this
-    node itself answers.
+    `_further` returns a node's addresses that are not in its record. `_own` returns the addresses
+    at which this node itself answers.
     """
 
     _authenticator: Authenticator
@@ -79,7 +79,7 @@ class Dialer(Component):
 
 
 async def dial_invite(invite: Invite, identity: Identity, version: str, further: Ways = ()) -> Link:
-    """Connect to the first member in an invite that answers, or in one of the further ways.
+    """Connect to a member by the addresses in an invite, or by one of the further ways.
 
     Raises:
         Unavailable: none of the addresses could be reached, or none answered.
@@ -105,9 +105,10 @@ class RelayBusy(Unavailable):
 
 
 async def first_link(ways: Ways, name: str, stagger_s: float | None = None) -> Link:
-    """The first link that is ready; others are closed.
+    """Try several ways to connect, return the first link that is ready, and close the others.
 
-    Each way begins when the one before has failed, or `stagger_s` after it (default: `STAGGER_S`).
+    Each way begins when the previous one has failed, or `stagger_s` after that one began (default:
+    `STAGGER_S`).
 
     Raises:
         Unavailable: no way leads to a member that answers.
@@ -185,7 +186,7 @@ def _cause(error: OSError) -> str:
 
 
 def _combined_error(errors: Sequence[MeshError], name: str) -> MeshError:
-    """One error for all ways: that another node answered, or else all of them."""
+    """Combine the errors of all ways into one. If a wrong node answered, that error wins."""
     if not errors:
         return Unavailable(
             "No address of {name} is known.", "It may still dial this node; else advertise one."

@@ -1,8 +1,8 @@
 """Recognizes a home that runs twice: its folder was copied, and both are in use (PROTOCOL 2.6).
 
-Both processes have the same identity, so the mesh takes the later one for a restart, and does not
-find studies that the other one receives any more. But after a restart nobody answers over the old
-link.
+Both processes have the same identity. So the mesh mistakes the later one for a restart, and no
+longer finds the studies that the earlier one receives. A ping over the old link tells the cases
+apart: after a real restart nobody answers it.
 """
 
 import ipaddress
@@ -20,10 +20,10 @@ from meshpacs.common.structs import Frozen
 from meshpacs.mesh.protocol.messages import LinkPurpose, Message, Ping, Pong, RunsTwice
 
 NONCE = 2**63 - 1
-"""The nonce of the ping. The engine counts its own from 1."""
+"""The nonce of this check's ping. It cannot collide, as the engine's nonces start at 1."""
 
 ANSWER_S = 3.0
-"""Seconds in which a process answers over the old link, if there is one."""
+"""Seconds within which a process that still runs answers the ping over the old link."""
 
 
 class PeerLink(Protocol):
@@ -49,7 +49,7 @@ class Duplicate(Frozen):
 
 
 class DuplicateNodes:
-    """Members whose home runs twice, and this node if its own does."""
+    """The nodes, possibly including this one, whose home runs twice."""
 
     def __init__(self, node: NodeId, wall: Callable[[], Micros]) -> None:
         """`node` is this node; `wall` gives Unix microseconds."""
@@ -59,7 +59,7 @@ class DuplicateNodes:
         self.found: dict[NodeId, Duplicate] = {}
 
     def note_start(self, peer: NodeId, boot: int) -> None:
-        """Forget a duplicate whose later process was started again, perhaps to end this."""
+        """Forget a duplicate when the member starts again, as that may have fixed the problem."""
         if peer in self.found and boot > self.found[peer].boot:
             del self.found[peer]
 
@@ -99,7 +99,7 @@ class DuplicateNodes:
 
 
 def _host(link: PeerLink) -> str:
-    """Where a process runs; empty if it is reached through a relay."""
+    """The host at the other end of a link; empty if the link passes through a relay."""
     try:
         return parse_address(link.address)[0]
     except LocalFault:

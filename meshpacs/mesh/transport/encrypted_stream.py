@@ -33,12 +33,11 @@ BULK_UNSENT_BYTES = 2 * 1024 * 1024
 that a program can still choose what it sends next. Leaves have a fixed order, so larger writes cost
 nothing and wake the task less often."""
 POOL_BYTES = 20 * 1024 * 1024
-"""Reused memory of a bulk link: the leaves of a fetch that wait for the disk, and the frame that is
-being read."""
+"""Memory that a bulk link reuses: for leaves that wait for the disk, and the frame being read."""
 WRITE_BYTES = 1088 * 1024
 """Bytes encrypted per write: a chunk and its tags. Measured: with 256 KiB a tenth slower."""
 STEP_BYTES = MAX_NOISE_RECORD_BYTES + 2
-"""Copies are sent and read in steps of one record."""
+"""Bytes that a paced link for copies sends or reads in one step: one record."""
 RECEIVE_BUFFER_S = 0.1
 """Size of the receive buffer for a copy with a limited speed, in seconds at that speed: enough for
 a round trip of this time. The buffer is filled at the full bandwidth, so a larger one would exceed
@@ -61,7 +60,7 @@ class EncryptedStream:
         limit_bytes: int,
         received: bytes = b"",
     ) -> None:
-        """Accept frames of up to `limit_bytes`. `received` was read with the handshake's end."""
+        """Accept frames of up to `limit_bytes`. `received` are bytes read past the handshake."""
         self._stream = stream
         self._send_cipher = send
         self._receive_cipher = receive
@@ -70,14 +69,17 @@ class EncryptedStream:
         """Bytes that were received and not decrypted."""
         self._ready: deque[Buffer] = deque()
         self._broken = False
-        """Whether a record may have been sent in part, so that nothing can follow."""
+        """Whether a record may have been sent only in part, so that no more can be sent."""
         self.bytes_in = 0
         """Bytes read from the socket."""
         self.bytes_out = 0
         self.has_bbr = False
         self.bandwidth = Speed()
-        """How fast frames arrive once they have begun. Neither a sender that pauses between them
-        nor a receiver that is busy lowers it; relays and speed limits do."""
+        """The measured bandwidth: how fast the bytes of a frame arrive once it has begun.
+
+        Neither a sender that pauses between frames nor a busy receiver lowers it. Relays and speed
+        limits do.
+        """
         self._socket: trio.socket.SocketType | None = None
         """The socket of a bulk link; None for others, and for streams in memory."""
         self._read_buffer = memoryview(b"")
@@ -147,7 +149,7 @@ class EncryptedStream:
         self._broken = False
 
     def _batches(self, payloads: Iterable[Payload]) -> Iterator[memoryview]:
-        """Encrypted records, several in a batch. The next batch overwrites the previous one."""
+        """Yield batches of encrypted records. Each batch overwrites the previous one's buffer."""
         records = list(_records(payloads))
         sizes = [sum(map(len, record)) + TAG_BYTES for record in records]
         out = self._buffer(min(self._write_bytes, sum(sizes) + 2 * len(sizes)))
@@ -218,7 +220,7 @@ class EncryptedStream:
                 self._socket.setsockopt(trio.socket.SOL_SOCKET, trio.socket.SO_RCVBUF, size)
 
     async def _read(self) -> int:
-        """Append to the incomplete record that is left, and return the number of new bytes."""
+        """Read more bytes after the remaining incomplete record, and return their number."""
         rest = len(self._unread)
         if self._socket is None:
             data = await self._stream.receive_some(READ_BYTES)
@@ -275,10 +277,10 @@ class EncryptedStream:
 
 
 def _records(payloads: Iterable[Payload]) -> Iterator[list[Buffer]]:
-    """The frames as contents of records, each a list of pieces.
+    """Split frames into the plain contents of records, each a list of pieces.
 
-    Small frames share a record. A piece that does not fit into the rest of one starts a new record,
-    so that large pieces are encrypted without being copied.
+    Small frames share a record. A piece that does not fit into the rest of a record starts a new
+    one, so that large pieces are encrypted without being copied.
     """
     record: list[Buffer] = []
     free = PLAIN_BYTES
@@ -300,7 +302,7 @@ def _records(payloads: Iterable[Payload]) -> Iterator[list[Buffer]]:
 
 
 def _is_readable(socket: trio.socket.SocketType) -> bool:
-    """Whether a read would end at once, as it does on a closed socket."""
+    """Whether a read would return at once, as it does on a closed socket."""
     return socket.fileno() < 0 or socket.is_readable()
 
 
@@ -326,7 +328,7 @@ class BufferPool:
         self._lock = Lock()
 
     def allocate(self, size: int) -> memoryview:
-        """A buffer with any content. It is not used again while any part of it is viewed."""
+        """Return an uninitialized buffer. It is not reused while a memoryview refers to it."""
         if 2 * size < ROUNDED_BYTES:
             # All buffers would be much too large for it, and it would displace one of them.
             return memoryview(bytearray(size))
@@ -358,7 +360,7 @@ class BufferPool:
 
 
 def _is_free(buffer: bytearray) -> bool:
-    """Whether nobody views the buffer: only then can it be resized."""
+    """Whether no memoryview refers to the buffer. Only then does Python let it be resized."""
     try:
         del buffer[-1]
     except BufferError:

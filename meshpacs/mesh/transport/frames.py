@@ -11,8 +11,10 @@ Buffer = bytes | bytearray | memoryview
 LENGTH_BYTES = 4
 
 FIRST_BUFFER_BYTES = LEAF_BYTES + 1024
-"""Largest first buffer of a frame: a leaf fits into it. When the buffer grew to that size instead,
-it took a tenth of the time that a fetched leaf takes (measured)."""
+"""Maximum initial size of a frame's buffer. A chunk fits into it.
+
+Growing the buffer to that size instead took a tenth of the time of a fetched chunk (measured).
+"""
 
 REUSED_BUFFER_BYTES = 64 * 1024
 """Smallest frame for which memory is reused."""
@@ -28,7 +30,7 @@ class FrameTooLarge(PeerFault):
 
 
 def frame(payload: Buffer) -> bytes:
-    """Length and payload as one piece."""
+    """Return a payload with its length in front, as one byte string."""
     return b"".join((len(payload).to_bytes(LENGTH_BYTES, "big"), payload))
 
 
@@ -54,7 +56,7 @@ class FrameReader:
 
     @property
     def buffered_bytes(self) -> int:
-        """Bytes buffered of the incomplete frame."""
+        """The number of bytes of the incomplete frame that are buffered."""
         return len(self._head) + self._received
 
     def feed(self, data: Buffer) -> Iterator[Buffer]:
@@ -95,9 +97,10 @@ class FrameReader:
             yield payload
 
     def space(self, size: int) -> memoryview | None:
-        """The buffer for the next `size` bytes, if all of them belong to the incomplete frame.
+        """Return the buffer for the next `size` bytes, if they all belong to the incomplete frame.
 
-        So they can be decrypted to where they belong. Then release the view and call `written`.
+        The caller can then decrypt them in place. Afterwards it releases the view and calls
+        `written`.
         """
         return self._space(size) if size <= self._length - self._received else None
 

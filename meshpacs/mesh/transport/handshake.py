@@ -26,13 +26,13 @@ from meshpacs.mesh.transport.link import Link
 from meshpacs.mesh.transport.noise import MESSAGE_BYTES, Forged, Handshake, is_aes_faster
 
 HELLO_BYTES = 1024
-"""Largest frame before both `Hello` were exchanged."""
+"""Maximum size of a frame until both sides have sent their `Hello`."""
 
 READ_BYTES = 4096
 
 
 class _HandshakeStream(Mutable):
-    """Handshake messages, each after a u16 length."""
+    """Reads and writes handshake messages, each preceded by its length as u16."""
 
     stream: trio.abc.Stream
     buffer: bytes = b""

@@ -39,7 +39,7 @@ BATCH_MESSAGES = 128
 """Maximum number of messages in one write."""
 
 BATCH_BYTES = 64 * limits.KIB
-"""A write with several messages ends at this size, so that a `Ping` waits for little before it."""
+"""Size at which a write of several messages ends, so that a `Ping` never waits for long."""
 
 OVERLAP_S = limits.HANDSHAKE_TIMEOUT_S + 2
 """Two links that became ready within this time were dialled at the same time: a handshake takes at
@@ -74,12 +74,12 @@ class LinkMeter(Mutable):
     by_type_in: dict[int, Count] = field(default_factory=dict)
     by_type_out: dict[int, Count] = field(default_factory=dict)
     bytes_in: int = 0
-    """Bytes of the socket after the handshake."""
+    """Bytes read from the socket since the handshake."""
     bytes_out: int = 0
     messages_in: int = 0
     messages_out: int = 0
     messages_dropped: int = 0
-    """Messages for which the outbox was full."""
+    """Number of messages that were dropped because the outbox was full."""
     last_heard_s: float = 0.0
     """When the last message arrived, in trio's clock."""
 
@@ -154,11 +154,11 @@ class Link:
     # ------------------------------------------------------------ control and direct links
 
     def post(self, message: Message) -> bool:
-        """Put a message into the outbox without waiting. False: it was full or closed.
+        """Put a message into the outbox without waiting. Return False if it is full or closed.
 
-        Then the message is lost, and no other peer has to wait. `Part` leaves some slots free for
+        The message is then lost, but no other peer has to wait. `Part` leaves some slots free for
         the messages that close a query (PROTOCOL 5.2). `Ping` and `Pong` overtake a long queue, so
-        that a slow connection is not taken for a dead one (PROTOCOL 2.5).
+        that a slow connection is not mistaken for a dead one (PROTOCOL 2.5).
         """
         payload = encode(message)
         slots = limits.MAX_OUTBOX_MESSAGES
@@ -234,7 +234,7 @@ class Link:
             self._count_sent((payload,))
 
     def close(self, reason: str) -> None:
-        """Start to close the link. All its other calls end."""
+        """Start to close the link. All running calls of its methods end."""
         if self._close_reason is None:
             self._close_reason = reason
             self._writing.deadline = trio.current_time() + CLOSE_S
@@ -243,7 +243,10 @@ class Link:
                 scope.cancel()
 
     def detach(self) -> trio.SocketStream:
-        """The connection, for another use. The link must still be closed, which does not end it."""
+        """Take over the link's connection for another use.
+
+        The link must still be closed, which leaves the connection open.
+        """
         return self._channel.detach()
 
     async def aclose(self) -> None:
@@ -291,7 +294,7 @@ class Link:
             self._count_sent(payload)
 
     async def peek(self) -> Message:
-        """Wait for the next message, and leave it to `receive`."""
+        """Wait for the next message and return it, but leave it for the next `receive`."""
         self._peeked = await self.receive()
         return self._peeked
 
@@ -338,7 +341,10 @@ class Link:
     # ------------------------------------------------------------ all links
 
     async def _receive(self) -> Message | None:
-        """Wait for the next message. None: its type is unknown, and the outbox has any answer."""
+        """Wait for the next message; None if its type is unknown.
+
+        If an unknown message needs a reply, that reply is put into the outbox.
+        """
         payload = await self._channel.receive()
         self._meter.last_heard_s = trio.current_time()
         self._meter.messages_in += 1

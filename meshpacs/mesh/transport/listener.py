@@ -33,8 +33,8 @@ REFUSALS_COUNTED = 1000
 class RefusalLog:
     """Logs refused connections, up to `REFUSALS_LOGGED` in a minute.
 
-    For each host and reason it logs the 1st, 2nd, 4th, 8th and so on: a member in another network
-    can dial a private address again and again that is this node's here.
+    For each host and reason it logs the 1st, 2nd, 4th, 8th and so on. A member may keep dialling
+    another member's private address that, in this network, belongs to this node.
     """
 
     def __init__(self) -> None:
@@ -133,7 +133,7 @@ class Listener:
             log.exception("link_failed", address=address)
 
     async def _handshake(self, stream: trio.SocketStream, address: str) -> Link:
-        """Perform the handshake, unless it takes too long or newer callers need its place."""
+        """Perform a handshake. It is aborted if it is too slow, or newer callers need its slot."""
         with self._callers.enter(address) as caller, caller.scope:
             caller.scope.deadline = trio.current_time() + HANDSHAKE_TIMEOUT_S
             on_valid = partial(self._callers.known, caller)

@@ -1,7 +1,7 @@
 """`LocalNetwork`: finds nodes of the same mesh on the local network by mDNS (RFC 6762).
 
-Nodes announce their port, and keyed digests of mesh and node: who does not know their ids learns
-only that meshpacs runs there, and recognizes the same node again.
+Nodes announce their port, and keyed digests of their mesh and node ids. An observer without these
+ids learns only that meshpacs runs there, and can recognize the same node again.
 """
 
 import hashlib
@@ -15,13 +15,13 @@ from meshpacs.common.ids import MeshId, NodeId
 from meshpacs.common.logger import log
 
 CLOSE_S = 1.0
-"""Seconds that a stop of the node waits for its goodbye to be sent."""
+"""Seconds that a stopping node waits for its mDNS goodbye to be sent."""
 
 MAX_ADDRESSES = 16
-"""Addresses of one node."""
+"""Maximum addresses that are kept for one node."""
 
 MAX_FOUND = 1000
-"""Nodes that are remembered, because anybody on the local network can announce some."""
+"""Maximum nodes that are remembered, because anybody on the local network can announce some."""
 
 
 def mesh_tag(mesh: MeshId) -> str:
@@ -30,7 +30,7 @@ def mesh_tag(mesh: MeshId) -> str:
 
 
 def node_tag(mesh: MeshId, node: NodeId) -> str:
-    """The tag that this node announces in its mesh."""
+    """The tag that the given node announces in its mesh."""
     return hashlib.sha256(b"meshpacs/mdns/1\0" + mesh + node).hexdigest()[:16]
 
 
@@ -40,12 +40,15 @@ class LocalNetwork:
     def __init__(self, mesh: MeshId) -> None:
         self._mesh = mesh
         self._found: dict[tuple[str, str], Sequence[str]] = {}
-        """By the own address at which a node was heard, and its name, which begins with its tag."""
+        """The addresses found, by the local interface address and the announced name.
+
+        The name begins with the node's tag.
+        """
         self.changed = trio.Event()
-        """Set, and replaced, when a node has been found."""
+        """An event that is set, and replaced, when a node has been found."""
 
     def addresses(self, node: NodeId) -> tuple[str, ...]:
-        """Where this node is on the local network."""
+        """The addresses at which the given node was found on the local network."""
         return self.all_addresses(node_tag(self._mesh, node))[:MAX_ADDRESSES]
 
     def all_addresses(self, tag: str = "") -> tuple[str, ...]:
@@ -54,9 +57,9 @@ class LocalNetwork:
         return tuple(dict.fromkeys(address for each in found for address in each))
 
     async def run(self, node: NodeId | None, port: int, own: Sequence[str]) -> None:
-        """Look for nodes until cancelled, over the interfaces with these own IPv4 addresses.
+        """Look for nodes until cancelled, on the interfaces with these local IPv4 addresses.
 
-        Announce this node with its port, unless it is None.
+        Unless the port is None, this node is announced too.
         """
         token, opened = trio.lowlevel.current_trio_token(), ExitStack()
 

@@ -14,9 +14,10 @@ SERVICE = "_meshpacs._tcp.local."
 
 
 class Interface(ServiceListener):
-    """Finds the nodes of one mesh over one own address, and announces only that address (6.2).
+    """Finds the nodes of one mesh on one local address, and announces only that address (6.2).
 
-    `found` is called in another thread, with a node's name and addresses: none once it has left.
+    `found` is called in another thread, with a node's name and its addresses. These are empty once
+    the node has left.
     """
 
     def __init__(
@@ -54,7 +55,7 @@ class Interface(ServiceListener):
         self._zeroconf.close()
 
     def add_service(self, zc: Zeroconf, type_: str, name: str) -> None:
-        """Report a node of this mesh. Its announcement has all records, so none is asked for."""
+        """Report a node of this mesh. Its announcement has all DNS records, so none is queried."""
         try:
             info = ServiceInfo(type_, name)
         except Error:  # a malformed name must not end the thread that reports all others

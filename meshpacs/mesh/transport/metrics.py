@@ -21,12 +21,12 @@ class CounterView(Frozen):
     """Messages of one type on all links of one purpose, since this node started."""
 
     purpose: str
-    """`control`, `bulk`, `direct` or `join`."""
+    """The purpose of the links, such as `control`, `bulk`, `direct` or `join`."""
     message: str
     """The type's name in docs/protocol.md."""
     messages_in: int
     bytes_in: int
-    """Size of their frames before encryption, including the length fields."""
+    """Size of the received frames without encryption, including their length fields."""
     messages_out: int
     bytes_out: int
 
@@ -53,7 +53,7 @@ Kind = tuple[int, int]
 
 
 class Counters:
-    """Message counts by purpose and type. It stores those of ended links."""
+    """Message counts by purpose and type. It keeps the counts of links that have ended."""
 
     def __init__(self) -> None:
         self._ended: dict[Kind, Traffic] = {}
@@ -107,7 +107,7 @@ class Meter(Mutable):
     last_error_us: Micros = 0
     mend: str = ""
     unreached_s: float = -inf
-    """When the last failed dial began, or keepalives failed, in trio's clock."""
+    """When the last failed dial began, or when keepalives last failed, in trio's clock."""
     is_unreached: bool = False
     """Whether a dial has failed since the peer was last seen on a link."""
 
@@ -122,7 +122,10 @@ class Meter(Mutable):
         self.mend = remedy
 
     def clear_error(self) -> None:
-        """Forget the error, because a link is up, unless the peer ever broke the protocol."""
+        """Forget the last error because a link is up.
+
+        It stays if the peer ever broke the protocol.
+        """
         if not self.blamed:
             self.last_error = self.mend = ""
 

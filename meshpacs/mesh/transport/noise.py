@@ -32,19 +32,19 @@ Buffer = bytes | bytearray | memoryview
 PROTOCOL_NAME = b"Noise_XXpsk0_25519_ChaChaPoly_SHA256"
 
 KEY_BYTES = 32
-"""DHLEN, HASHLEN and the cipher's key alike. Sections 12.1, 12.5."""
+"""Size of keys and hashes: DHLEN, HASHLEN and the cipher's key. Sections 12.1, 12.5."""
 
 TAG_BYTES = 16
-"""The tag of both ciphers. Sections 12.3, 12.4."""
+"""Size of the authentication tag of both ciphers. Sections 12.3, 12.4."""
 
 MESSAGE_BYTES = 65_535
 """The longest Noise message. Section 3."""
 
 MAX_NONCE = 2**64 - 1
-"""Reserved for REKEY. Section 5.1."""
+"""The largest nonce, which is reserved for REKEY. Section 5.1."""
 
 REKEY_RECORDS = 2**16
-"""Records under one key: 4 GiB. PROTOCOL 2.2."""
+"""Number of records that are encrypted with one key: 4 GiB. PROTOCOL 2.2."""
 
 
 class Forged(PeerFault):
@@ -79,14 +79,14 @@ class Cipher:
     __slots__ = ("_aead", "_byte_order", "n")
 
     def __init__(self, key: bytes) -> None:
-        """InitializeKey. There is no Cipher without a key."""
+        """Set the key (InitializeKey). Unlike a CipherState, a `Cipher` always has one."""
         self._aead: ChaCha20Poly1305 | AESGCM = ChaCha20Poly1305(key)
         self._byte_order: Literal["little", "big"] = "little"
         self.n = 0
         """The nonce of the next message."""
 
     def encrypt(self, plain: bytes, ad: bytes = b"") -> bytes:
-        """EncryptWithAd. The result is `TAG_BYTES` longer.
+        """Encrypt a message (EncryptWithAd). The result is `TAG_BYTES` longer.
 
         Raises:
             Exhausted: the nonces are used up.
@@ -107,7 +107,7 @@ class Cipher:
         self._advance()
 
     def decrypt(self, sealed: Buffer, ad: bytes = b"") -> bytes:
-        """DecryptWithAd. An error changes nothing.
+        """Decrypt a message (DecryptWithAd). An error leaves the state unchanged.
 
         Raises:
             Forged: the tag does not fit.
@@ -146,7 +146,7 @@ class Cipher:
         return self._aead.encrypt(b"\0\0\0\0" + b"\xff" * 8, bytes(KEY_BYTES), b"")[:KEY_BYTES]
 
     def _nonce(self) -> bytes:
-        """32 zero bits, then n as 64 bits."""
+        """The nonce as bytes: 32 zero bits, then `n` as 64 bits."""
         if self.n >= MAX_NONCE:
             raise Exhausted("The key of a link cannot encrypt more messages.", "Dial again.")
         return b"\0\0\0\0" + self.n.to_bytes(8, self._byte_order)
@@ -179,7 +179,7 @@ def hkdf(chaining_key: bytes, material: bytes, count: int) -> tuple[bytes, ...]:
 
 
 def agree(private: bytes, public: bytes) -> bytes:
-    """X25519 of a private key and a peer's public key.
+    """The X25519 shared secret of a private key and a peer's public key.
 
     Raises:
         Forged: the result is zero, because the public key has a low order.
@@ -326,20 +326,20 @@ class Handshake:
         self._cipher = Cipher(key)
 
     def _mix_psk(self) -> None:
-        """MixKeyAndHash."""
+        """Mix the pre-shared key into the state (MixKeyAndHash)."""
         self._ck, middle, key = hkdf(self._ck, self._psk, 3)
         self._mix_hash(middle)
         self._cipher = Cipher(key)
 
     def _seal(self, plain: bytes) -> bytes:
-        """EncryptAndHash. With psk0 there is a key from the first token on."""
+        """Encrypt and hash data (EncryptAndHash). With psk0 there is a key from the first token."""
         assert self._cipher is not None
         sealed = self._cipher.encrypt(plain, self._h)
         self._mix_hash(sealed)
         return sealed
 
     def _open(self, sealed: bytes) -> bytes:
-        """DecryptAndHash."""
+        """Decrypt and hash data (DecryptAndHash)."""
         assert self._cipher is not None
         plain = self._cipher.decrypt(sealed, self._h)
         self._mix_hash(sealed)

@@ -1,7 +1,7 @@
-"""Slows down the links that carry copies, so that nobody notices them (PROTOCOL 9.4).
+"""Slows down the links that carry copies, so that users do not notice them (PROTOCOL 9.4).
 
-All these links of a node share one token bucket for each direction. While a user's transfer runs
-on this node, they only move enough to stay alive.
+All these links of a node share one token bucket for each direction. While a user's transfer runs on
+this node, they carry only enough bytes to stay alive.
 """
 
 import math
@@ -18,8 +18,10 @@ SMALL_BYTES = 4 * 1024
 """Size up to which a message is counted but not delayed, as its answer may have a deadline."""
 
 SLACK_S = 0.05
-"""Seconds of unused speed that can be made up for, because a task never wakes up exactly in time.
-Within 10 s these are 0.5 %."""
+"""Seconds of unused bandwidth that a link may catch up on, as no task wakes exactly on time.
+
+Over 10 s this adds at most 0.5 %.
+"""
 
 RECHECK_S = 0.5
 """Longest pause in seconds until a changed speed is noticed."""
@@ -40,7 +42,7 @@ class TokenBucket:
         self._since_s = trio.current_time()
 
     async def take(self, size_bytes: int) -> None:
-        """Wait until these bytes may be moved."""
+        """Wait until this number of bytes may be transferred."""
         if size_bytes > SMALL_BYTES:
             async with self._turn:
                 while (pause_s := self._pause_s()) > 0.001:
@@ -59,7 +61,7 @@ class TokenBucket:
 
 
 class CopyPacer:
-    """The speed of all copies of one node."""
+    """Limits the total bandwidth of all copies that one node sends and receives."""
 
     def __init__(self, limit: Callable[[], float] = lambda: math.inf) -> None:
         """`limit` returns the configured bytes per second at this time; infinity: no limit."""
@@ -73,7 +75,7 @@ class CopyPacer:
 
     @contextmanager
     def slowed(self) -> Iterator[None]:
-        """Let copies be slow during the block, because a user waits for a transfer."""
+        """Slow down copies during the block, because a user waits for a transfer."""
         self.transfers += 1
         try:
             yield
@@ -86,7 +88,7 @@ class CopyPacer:
         return min(self._limit(), TRICKLE_BYTES_S) if yields else self._limit()
 
     def for_prefetches(self) -> "CopyPacer":
-        """A pacer without the limit of copies, which yields to the same users."""
+        """A pacer for prefetches: it ignores the limit for copies, but also yields to users."""
         return CopyPacer(lambda: TRICKLE_BYTES_S if self.transfers else math.inf)
 
     @contextmanager

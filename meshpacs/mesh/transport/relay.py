@@ -1,6 +1,6 @@
-"""`Relay`: connects two members of which neither can dial the other (PROTOCOL 14).
+"""`Relay`: connects two members when neither can dial the other (PROTOCOL 14).
 
-It passes on what they encrypt for each other, and cannot read or change it.
+It forwards the bytes that they encrypt for each other, and cannot read or change them.
 """
 
 import math
@@ -48,7 +48,7 @@ PIECE_BYTES = 256 * 1024
 """Maximum bytes per read; each direction of a connection has such a buffer."""
 
 QUERY_PIECE_BYTES = 16 * 1024
-"""The same for direct links, of which there are many more."""
+"""`PIECE_BYTES` for direct links. It is smaller, as there are many more of them."""
 
 QUERY_BYTES_S = 2_500_000
 """Bandwidth of all relayed direct links together: 20 Mbit/s."""
@@ -97,10 +97,10 @@ class _Quota(Mutable):
     day_bytes: int = 0
 
     def has_capacity(self, caller: NodeId) -> bool:
-        """Whether this member gets another connection.
+        """Whether this member may open another relayed connection.
 
-        It must have fewer than are free, so that one member alone can use half of them, and others
-        are still served ("dynamic thresholds", Choudhury and Hahne 1998).
+        It must have fewer connections than are still free. So one member alone can use half of
+        them, and others are still served ("dynamic thresholds", Choudhury and Hahne 1998).
         """
         free = self.limits().connections - self.callers.total()
         return self.callers[caller] < free and self.has_day_bytes()
@@ -125,11 +125,14 @@ class Relay(Component):
         self._transfers = _Quota(self._limits, TokenBucket(self._speed), PIECE_BYTES)
         bucket = TokenBucket(lambda: QUERY_BYTES_S)
         self._queries = _Quota(self._query_limits, bucket, QUERY_PIECE_BYTES)
-        """Separate, so that answers stay complete while images use up the other quota."""
+        """The quota for direct links.
+
+        It is separate, so that image transfers cannot block queries.
+        """
         self._waiting: dict[NodeId, Link] = {}
         """Links of the members that wait for calls."""
         self._waiting_changed = trio.Event()
-        """Set, and replaced, when a member begins to wait."""
+        """An event that is set, and replaced, when a member begins to wait for calls."""
         self._expected: dict[bytes, ExpectedCall] = {}
         """Calls of this node and of others, by token."""
         self.relayed_bytes = 0
@@ -197,8 +200,9 @@ class Relay(Component):
                 del self._waiting[peer]
 
     async def _try_addresses(self, link: Link) -> str:
-        """Where this node can dial the member that has dialled it: its own addresses, and the host
-        from which the link came. Empty: nowhere.
+        """Dial a member back, and return the address that answered; empty if none did.
+
+        It tries the member's published addresses, and the host from which its link came.
         """
         member = self._members().get(link.peer)
         seen_host = parse_address(link.address)[0]
@@ -231,7 +235,7 @@ class Relay(Component):
                 call.stream.socket.close()
 
     async def notify(self, target: NodeId, caller: NodeId, token: bytes) -> Link | None:
-        """Tell a member that waits here of a call, and return its link; None: it does not wait."""
+        """Notify a member of a call, and return its link; None if it is not waiting here."""
         link = self._waiting.get(target)
         if link is None:
             return None
@@ -242,9 +246,9 @@ class Relay(Component):
         return link
 
     async def notify_again(self, told: Link, caller: NodeId, token: bytes) -> None:
-        """Tell the same member again on each new link that it has, until cancelled.
+        """Repeat a notification on each new link of the called member, until cancelled.
 
-        If its address has changed, it has not received what was sent over the old link.
+        If the member's address has changed, it has not received the one sent over the old link.
         """
         target = told.peer
         while True:
@@ -336,9 +340,9 @@ class Relay(Component):
 
 
 async def _until_accepted(call: ExpectedCall, link: Link) -> None:
-    """Wait until the target has accepted, or the caller has closed its link.
+    """Wait until the target has accepted the call, or the caller has closed its link.
 
-    It does so if the target has dialled it, or another relay was faster.
+    The caller closes it if the target has dialled it directly, or another relay was faster.
     """
 
     async def wait_for_end() -> None:
