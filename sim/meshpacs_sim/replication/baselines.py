@@ -1,4 +1,4 @@
-"""The model of years for a `Placement` or a `Replication`, whose copies take no time."""
+"""The fast model of `years.py` for a `Placement` or `Replication`, whose copies take no time."""
 
 from collections.abc import Sequence
 
@@ -21,13 +21,13 @@ REMOVED = 0.05
 def simulation_of(
     table: CopiesTable, calendar: Calendar, seed: int, contents: int = 0
 ) -> CopySimulation:
-    """The model of years that suits the table's policy."""
+    """Create the variant of the fast model (`years.py`) that suits the table's policy."""
     kind = Baseline if isinstance(table.policy, Placement | Replication) else CopySimulation
     return kind(table, calendar, seed, contents)
 
 
 class Baseline(CopySimulation):
-    """Copies at random clinics, or only where studies are retrieved, or none."""
+    """A baseline that puts copies at random clinics, or where fetches leave them, or nowhere."""
 
     def _make_copies(self, hour: int) -> None:
         new = np.arange(*self.studies.starts[hour : hour + 2])

@@ -1,4 +1,4 @@
-"""When each clinic is online: its usual hours without holidays, vacations, outages and lost disks.
+"""When each clinic is online: its usual hours, less holidays, vacations, outages and lost disks.
 
 Everything is decided for whole hours. The first two weeks only serve to learn the usual hours. Then
 come the days of `[copies]`, and then the searches, in which only churn and crashes count.
@@ -66,7 +66,7 @@ class Calendar:
             for each in self._absences(1, 24 * table.replaced_days + 1, size)
             if self._random.random() < share
         ]
-        """Lost disks; the clinic is back at the end."""
+        """The absences caused by lost disks. At the end of each, the clinic is back."""
         for each in self.losses:
             self.online[each.start : each.end, each.clinic] = False
         self.online = np.concatenate(
@@ -107,7 +107,7 @@ class Calendar:
         return announced
 
     def _absences(self, a_year: int, hours: int, size: int) -> list[Absence]:
-        """Absences of each clinic at random times after the learning, in the order of time."""
+        """Random absences of each clinic after the weeks of learning, in time order."""
         first, found = 24 * LEARNING_DAYS, []
         for clinic in range(size):
             for year_start in range(first, self.start, 24 * YEAR_DAYS):

@@ -1,7 +1,7 @@
 """`Clinic`: a node with the lease tables of real nodes, which works on their schedule.
 
-`CopyHost` and `UsingHost` have the conversations. This adds what the verification leaves to chance:
-usual hours, partners, the hourly contact, and the time that images take.
+`CopyHost` and `UsingHost` exchange the messages. This class adds the details that the verification
+leaves to chance: usual hours, partners, the hourly contact, and the time that images take.
 """
 
 from collections.abc import Iterable, Mapping
@@ -28,14 +28,17 @@ from meshpacs_sim.replication.copy_hosts import (
 from meshpacs_sim.replication.using_hosts import UsingHost
 
 CONTACTS = 20
-"""Up to this many members are all contacted, as in `node/replication/hourly_contacts.py`."""
+"""In a mesh with up to this many members, a node contacts all of them.
+
+The value is that of `node/replication/hourly_contacts.py`.
+"""
 
 COPIES_AT_ONCE = 4
 """Maximum concurrent copies of a node, as in `node/replication/copy_maker.py`."""
 
 
 class Surroundings(Protocol):
-    """What a clinic needs of `ClinicMesh`, besides the links of a `CopyMesh`."""
+    """The part of `ClinicMesh` that a clinic uses, besides the links of a `CopyMesh`."""
 
     hours: dict[NodeId, int]
     away_until_hour: dict[NodeId, int]
@@ -48,7 +51,7 @@ class Surroundings(Protocol):
 
 
 class Clinic(UsingHost):
-    """One node. A study has an instance for each megabyte."""
+    """One simulated node. Each megabyte of a study counts as one instance."""
 
     def __init__(self, world: CopyMesh, index: int, rules: CopyChecks, mesh: Surroundings) -> None:
         """The node is down until `start`."""
@@ -73,13 +76,13 @@ class Clinic(UsingHost):
         self._space = (-1, Space(0, 0))
 
     def usual_hours(self) -> Mapping[NodeId, int]:
-        """The hours that the members have published."""
+        """The usual online hours that the members have published."""
         return self._mesh.hours
 
     # ------------------------------------------------------------ users
 
     def store(self, uid: str, instances: int) -> None:
-        """Receive a new study, also while the node is down."""
+        """Receive a new study, even while the node is down."""
         self._mesh.add(self, uid, instances)
         self.disk.owned.add(uid)
         if self.running:
@@ -123,7 +126,7 @@ class Clinic(UsingHost):
         return self.disk.renewed_s.get(peer.node, 0) < max(self.now_s - RENEW_S, peer.started_s)
 
     def _prove(self, peer: CopyHost) -> None:
-        """Proofs are not modelled."""
+        """Do nothing: proofs are not modelled."""
 
     # ------------------------------------------------------------ tasks
 
@@ -150,7 +153,7 @@ class Clinic(UsingHost):
         mesh.wake(self)
 
     def work(self) -> Task:
-        """Do what has become due: contacts, reports of uses, offers, copies and the cache."""
+        """Do the work that is due: contacts, reports of uses, offers, copies and the cache."""
         owners = (self.world.by_node[self.world.origins[uid]] for uid in self.disk.unreported)
         due, self._due = self._due | {each: None for each in owners if each is not self}, {}
         for peer in due:
@@ -167,7 +170,10 @@ class Clinic(UsingHost):
                 yield from self.trim_cache()
 
     def _used_here(self) -> Iterable[str]:
-        """Other clinics' studies that were used here: more than the cache has, but found fast."""
+        """Other clinics' studies that were used here and are still in the archive.
+
+        This is a superset of the cache that is quick to compute.
+        """
         return (self.disk.used_s.keys() - self.disk.owned) & self.disk.archive.keys()
 
     def _contacts(self) -> list[CopyHost]:
@@ -224,7 +230,7 @@ class Clinic(UsingHost):
                 self.offers.copy_failed(accepted, self.now_s)
 
     def copied(self, accepted: AcceptedStudy) -> Task:
-        """Give a lease for an accepted study that is here now."""
+        """Give a lease for an accepted study whose transfer has finished."""
         uid = accepted.study.study_uid
         self._mesh.add(self, uid, accepted.study.instances)
         self._mesh.wake(self)

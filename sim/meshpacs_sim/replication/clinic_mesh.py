@@ -58,7 +58,7 @@ class ClinicMesh(CopyMesh):
         bandwidths: Sequence[Bandwidth],
         seed: int,
     ) -> None:
-        """Begin without studies. A connection without a limit has `line_mbit`."""
+        """Begin without studies. A connection without a limit gets the speed `line_mbit`."""
         super().__init__(0)
         self._table, self._calendar, self._workload = table, calendar, workload
         self.policy: PolicyRunner = PolicyRunner(table, len(bandwidths), workload.study_count, seed)
@@ -81,7 +81,7 @@ class ClinicMesh(CopyMesh):
         self._copied: set[int] = set()
         """Studies that have had a leased copy at another clinic."""
         self._searched: tuple[int, list[int], Copies | None] = (-1, [], None)
-        """An hour, the keys that are searched for in it, and their holders."""
+        """A cache for one hour: the hour, the keys that are searched for, and their holders."""
         self._events = workload.events()
         self._event = next(self._events, None)
         self._begin: Micros = -table.days * DAY * HOUR
@@ -121,7 +121,7 @@ class ClinicMesh(CopyMesh):
         progress(days, days)
 
     def follow(self, world: World, on_sent: Callable[[Message], None]) -> None:
-        """Go on with the time, the nodes and the partitions of a simulation of the protocol."""
+        """From now on, take time, online nodes and partitions from a simulation of the protocol."""
         self._world, self._on_sent = world, on_sent
         self.away_until_hour.clear()
 
@@ -215,7 +215,11 @@ class ClinicMesh(CopyMesh):
             self._count(request.kinds, served=served)
 
     def retrieve(self, index: int, key: int, found: Collection[int]) -> None:
-        """A search has found these holders: open the latest study of another clinic among them."""
+        """Open a study after a search has found these holders.
+
+        The clinic opens the latest study with this key that another clinic owns and that is
+        available.
+        """
         clinic, found = self.clinics[index], {index, *found}
         studies = [each for each in self._by_key[key] if self._studies[each].clinic != index]
         if clinic.running:
@@ -323,11 +327,11 @@ class ClinicMesh(CopyMesh):
                 self._forget(clinic, uid)
 
     def wake(self, clinic: Clinic) -> None:
-        """Let a clinic do soon what has become due."""
+        """Mark a clinic as having work that is due, which it will do soon."""
         self._awake[clinic] = None
 
     def note_hour(self, clinic: Clinic, hour: int) -> None:
-        """A clinic is online in this hour. It publishes its usual hours daily."""
+        """Record that a clinic is online in this hour. It publishes its usual hours daily."""
         is_new_day = clinic.own_hours.last_hour // DAY != hour // DAY
         clinic.own_hours.note(hour)
         if is_new_day:

@@ -12,7 +12,7 @@ from meshpacs_sim.strategies.placement import PLACEMENTS
 from meshpacs_sim.strategies.replication import REPLICATIONS
 
 MAX_STUDIES = 100_000_000
-"""Studies of one run. Each needs 20 bytes, and 8 for every 64 clinics."""
+"""Maximum studies of one run. Each needs 20 bytes, and 8 for every 64 clinics."""
 
 MAX_CLINICS = 2_000
 
@@ -45,7 +45,7 @@ class CopiesTable:
     least: Annotated[int, Meta(ge=1, le=16)] = 2
     """Number of clinics that shall hold each study."""
     most: Annotated[int, Meta(ge=1, le=16)] = 4
-    """The same for studies that many clinics use."""
+    """Upper limit of that number, for studies that many clinics use."""
     even_copies: Annotated[float, Meta(ge=1, le=16)] = 2.0
     """With the strategy `even`: mean number of clinics that hold a study."""
     cache_gb: Annotated[float, Meta(ge=0, le=1_000_000)] = 2_000.0
@@ -62,18 +62,18 @@ class CopiesTable:
     """Studies that a clinic looks up, on average over all days. The n-th latest is chosen about n
     times less often than the latest."""
     elsewhere_percent: Percent = 30
-    """Share of these that another clinic owns."""
+    """Share of these lookups that are for studies of other clinics."""
     popular_percent: Percent = 20
-    """Share of those from elsewhere that are popular."""
+    """Share of the lookups of other clinics' studies that are for popular ones."""
     popular_one_in: Annotated[int, Meta(ge=2, le=100_000)] = 1_000
-    """One of so many studies is popular."""
+    """One study in this many is popular."""
     zipf: Annotated[float, Meta(ge=0, le=2)] = 0.0
     """Above 0, this exponent s replaces `popular_percent`: each study has a random rank i, and is
     requested from elsewhere in proportion to 1 / i^s at any age. The first ranks are popular."""
     holidays: Annotated[int, Meta(ge=0, le=100)] = 10
-    """Public holidays a year, others in each time zone. Nodes that are always on stay on."""
+    """Public holidays a year, different in each time zone. Nodes that are always on stay on."""
     vacation_days: Annotated[int, Meta(ge=0, le=100)] = 14
-    """Vacation of each clinic a year, at one time. Nodes that are always on stay on."""
+    """Yearly vacation of each clinic, in one block. Nodes that are always on stay on."""
     announced_percent: Percent = 80
     """Share of the vacations that the clinic announces to the others."""
     outages: Annotated[int, Meta(ge=0, le=365)] = 4
@@ -81,7 +81,7 @@ class CopiesTable:
     outage_hours: Annotated[int, Meta(ge=1, le=1_000)] = 6
     """Duration of an interruption."""
     lost_disks_percent: Percent = 2
-    """Share of the clinics whose disk is lost, a year."""
+    """Share of the clinics that lose their disk each year."""
     replaced_days: Annotated[int, Meta(ge=0, le=100)] = 3
     """Days until the node is back, with an empty disk."""
 
@@ -99,7 +99,7 @@ class CopiesTable:
         return name.rpartition(":")[2].replace("_", " ")
 
     def search_hours(self, clinics: int, hours: int) -> int:
-        """For how many of these hours of searches the clinics can go on, within `MAX_STUDIES`."""
+        """How many of these hours of searches can be simulated without exceeding `MAX_STUDIES`."""
         days = min(MAX_DAYS, MAX_STUDIES // (clinics * self.studies_a_day) - self.days)
         return min(hours, 24 * days)
 

@@ -1,8 +1,8 @@
-"""Simulated nodes that make and keep copies, with the decisions of real ones.
+"""Simulated nodes that make and keep copies, using the decision code of real nodes.
 
-What a node does for copies is a set of tasks that run at the same time. Here a task is a generator
-that pauses after each transaction and message. So the tasks of all nodes mix in any order, and a
-node can crash between any two steps. What it has on its disk survives that.
+A node's replication work is a set of tasks that run at the same time. Here a task is a generator
+that pauses after each transaction and message. So the tasks of all nodes interleave in any order,
+and a node can crash between any two steps. The state on its disk survives a crash.
 """
 
 import hashlib
@@ -45,7 +45,7 @@ RENEW_S = 20 * HOUR_S
 INSTANCE_BYTES = 1_000_000
 
 ANY_BYTES = 1 << 50
-"""Space for copies of a node's own studies."""
+"""Practically unlimited space, as a node has for copies of its own studies."""
 
 Task = Generator[None, None, None]
 
@@ -72,9 +72,9 @@ class Disk:
     con: sqlite3.Connection = field(default_factory=database)
     """The node's database for copies."""
     notes: sqlite3.Connection | None = None
-    """The node's database for notes about studies, if its users erase some."""
+    """The node's database for notes about studies, if the simulation includes erasures."""
     archive: dict[str, int] = field(default_factory=dict)
-    """Number of instances by study. A state with more includes all with fewer."""
+    """Number of instances by study. A version with more instances includes all those with fewer."""
     owned: set[str] = field(default_factory=set)
     """Studies that the node owns."""
     hidden: dict[str, int] = field(default_factory=dict)
@@ -87,7 +87,7 @@ class Disk:
     used_s: dict[str, int] = field(default_factory=dict)
     """When a user here last used each study. Released copies of these stay, as cached ones."""
     unreported: dict[str, int] = field(default_factory=dict)
-    """The days of the uses that the coordinators have not heard of."""
+    """By study, the day of a use that has not been reported to the coordinator yet."""
 
     def copy(self) -> "Disk":
         """A deep copy of the disk, as a backup."""
@@ -103,7 +103,7 @@ class CopyChecks(Protocol):
 
 
 class CopyHost:
-    """One node."""
+    """One simulated node that makes and keeps copies."""
 
     def __init__(self, world: "CopyMesh", index: int, rules: CopyChecks) -> None:
         """The node is down until `start`."""
@@ -121,7 +121,7 @@ class CopyHost:
         self.lying = False
         """Whether the node has removed the studies of others, and still renews their leases."""
         self.lied_until_s = 0
-        """Until when others may still believe its lies."""
+        """The time until which others may still believe this node's lies."""
         self.deleted: set[str] = set()
         """Studies that a user has deleted here."""
         self.spaces: dict[NodeId, Space] = {}
@@ -146,7 +146,7 @@ class CopyHost:
     # ------------------------------------------------------------ the archive
 
     def compare_archive(self) -> None:
-        """Note what has changed in the archive. Before this, no lease is renewed."""
+        """Record the archive's changes in the lease table. No lease is renewed before this."""
         if self.lying:
             return
         archive = self.disk.archive
@@ -161,7 +161,7 @@ class CopyHost:
     # ------------------------------------------------------------ what the rules look at
 
     def leases_until(self, until_s: int) -> list[tuple[str, int]]:
-        """The studies that this node keeps until then or longer, with the number of instances."""
+        """The studies that this node's leases cover until `until_s`, with their instance counts."""
         return self.disk.con.execute(
             "SELECT study_uid, held FROM copies JOIN studies USING (study)"
             " WHERE holder = ? AND until_s >= ?",
@@ -169,14 +169,14 @@ class CopyHost:
         ).fetchall()
 
     def coordinator(self, uid: str) -> NodeId | None:
-        """The coordinator of a study, as this node believes."""
+        """The member that this node believes to be the coordinator of a study."""
         found = self.disk.con.execute(
             "SELECT decider FROM studies WHERE study_uid = ?", (uid,)
         ).fetchone()
         return None if found is None else NodeId(found[0])
 
     def counts(self, holder: "CopyHost", uid: str, until_s: int) -> bool:
-        """Whether this node has a lease of a holder that lasts until then."""
+        """Whether this node knows a lease of `holder` for a study that lasts until `until_s`."""
         found = self.disk.con.execute(
             "SELECT 1 FROM copies JOIN studies USING (study) WHERE study_uid = ? AND holder = ?"
             " AND copies.root = studies.root AND NOT leaving AND NOT failed"
@@ -188,7 +188,7 @@ class CopyHost:
     # ------------------------------------------------------------ other members
 
     def ask(self, peer: "CopyHost", request: Message) -> Generator[None, None, Message]:
-        """Send a request and wait for the answer. Each can be lost."""
+        """Send a request and wait for the answer. Either message can be lost."""
         yield
         self.world.check_link(self, peer)
         answer = peer.answer(self, request)
@@ -369,7 +369,7 @@ class CopyHost:
         return self.disk.archive.get(uid, 0)
 
     def is_erased(self, _uid: str, _instances: int) -> bool:
-        """Whether this state of a study is erased. Users of this node never do that."""
+        """Whether this version of a study is erased: never, as users of this class do not erase."""
         return False
 
     def _make_space(self) -> Task:
@@ -411,11 +411,11 @@ class CopyMesh:
         """The owner of each study."""
         self.round_hours = 0
         self.news = Counter[str]()
-        """Messages of the last round that a mesh in order does not need."""
+        """Counts of the last round's messages that a settled mesh would not need to send."""
         self._linked_since_s: dict[tuple[NodeId, NodeId], int] = {}
         """When two nodes could reach each other again after a partition."""
         self._sides: dict[CopyHost, int] = {}
-        """While the mesh is partitioned, on which side a node is."""
+        """While the mesh is partitioned, the side that each node is on."""
         self._tasks: list[tuple[CopyHost, Task]] = []
 
     @property
@@ -442,7 +442,7 @@ class CopyMesh:
             raise Unreached
 
     def count(self, message: Message) -> None:
-        """Note a message."""
+        """Count a message in `news`, unless it is routine upkeep."""
         if not isinstance(message, AskSpace | RenewPromises | CompareNotes | ExchangeNotes):
             self.news[type(message).__name__] += 1
 

@@ -21,7 +21,7 @@ from meshpacs_sim.strategies.strategy import Bools, Int64s
 
 
 class PolicyRunner(Policy):
-    """Checks what a policy returns, and draws the random numbers that it needs."""
+    """Wraps a policy: checks its return values, and draws the random numbers that it needs."""
 
     def __init__(self, table: CopiesTable, clinics: int, studies: int, seed: int) -> None:
         self._policy = policy = table.policy
@@ -31,7 +31,10 @@ class PolicyRunner(Policy):
         self.pushed = 0
         """Copies that the `rule` has sent to clinics that did not fetch them."""
         self.planned: Int64s | None = None
-        """The copies of each study by a `Placement`, which knows the future; the array repeats."""
+        """Each study's number of copies according to a `Placement`, which knows future demand.
+
+        The array repeats if there are more studies than entries.
+        """
         if isinstance(policy, Placement):
             rates = request_rates(table, studies, seed + 1)
             self.planned = policy.divide(rates, table.least * len(rates), clinics)
@@ -95,7 +98,8 @@ class PolicyRunner(Policy):
     def kept(self, fetches: Requests, owners: Int64s, found: Int64s, online: Bools) -> Requests:
         """The copies that `rule` leaves after fetches of studies with `found` holders online.
 
-        A path leads over as many random clinics as the rule's walkers would need steps.
+        The path of a fetch passes one random clinic for each step that the rule's walkers would
+        need.
         """
         assert self.rule is not None
         steps = -(-online.sum() // (self.rule.walkers * found)) - 1

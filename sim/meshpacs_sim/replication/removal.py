@@ -50,7 +50,10 @@ class Removal:
         return {(study, each.clinic) for each in self._leaving for study in each.studies.tolist()}
 
     def finish(self, hour: int, online: Bools, gone: Bools) -> list[tuple[int, Int64s]]:
-        """The copies that may be removed now, by clinic. `gone`: by observer and member."""
+        """Remove the copies that may go now, and return them by clinic.
+
+        `gone[observer, member]` says whether the observer counts the member as gone.
+        """
         removed, leaving = [], self._leaving
         for number, each in enumerate(leaving):
             if hour < each.hour or not online[each.clinic]:

@@ -29,11 +29,14 @@ TOTALS = (
 """Results of a simulation of copies. docs/simulator.md explains them."""
 
 Progress = Callable[[int, int], None]
-"""Is called with the number of simulated days and of all days."""
+"""A progress callback, which receives the numbers of simulated days and of all days."""
 
 
 def count_lost_disk(totals: dict[str, int], lost: int, copied: int) -> None:
-    """Count a disk with the last copy of `lost` studies, of which `copied` once had another."""
+    """Count a lost disk that had the last copy of `lost` studies.
+
+    `copied` of these studies once had another copy.
+    """
     totals["studies_lost"] += copied
     totals["studies_lost_before_copy"] += lost - copied
     totals["disks_lost"] += 1
@@ -81,7 +84,7 @@ class Studies:
         return len(self.origins)
 
     def is_popular(self, studies: Int64s) -> Bools:
-        """Which of these studies are popular."""
+        """A mask that marks the popular ones among these studies."""
         popular: Bools = studies % self._table.popular_one_in == 0
         return popular
 
@@ -108,7 +111,7 @@ class Studies:
         return Requests(clinics[exists], studies[exists].astype(np.int64))
 
     def kinds(self, requests: Requests, hour: int) -> dict[str, Bools]:
-        """Which requests count in the totals `all`, `rare` and `popular`."""
+        """Masks of the requests that count in the totals `all`, `rare` and `popular`."""
         clinics, studies = requests
         popular = self.is_popular(studies)
         old = studies < self.starts[hour - DAY]
@@ -118,8 +121,8 @@ class Studies:
     def searched(self, count: int, hour: int) -> Int64s:
         """The studies that are searched for in an hour: older than a day, rare and popular in turn.
 
-        The rare ones are as old as the popular ones. The latest studies of all would be those of
-        the clinics that were online last, which are found more often.
+        The rare ones are as old as the popular ones. Simply taking the latest studies would favour
+        the clinics that were online last, whose studies are found more often.
         """
         random = np.random.Generator(np.random.PCG64((self._seed, hour)))
         every = self._table.popular_one_in
@@ -133,7 +136,10 @@ class Studies:
 
 
 def request_rates(table: CopiesTable, count: int, seed: int) -> npt.NDArray[np.float64]:
-    """How often other clinics request each of `count` studies. A shorter array repeats."""
+    """The relative rate at which other clinics request each of `count` studies.
+
+    If the result is shorter than `count`, its pattern repeats.
+    """
     share, every = table.popular_percent / 100, table.popular_one_in
     if not table.zipf:
         return np.array([share] + [(1 - share) / (every - 1)] * (every - 1))

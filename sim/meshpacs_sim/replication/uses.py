@@ -1,4 +1,4 @@
-"""Which clinics have used which studies, and their caches, for the model of years."""
+"""Which clinics have used which studies, and their caches, for the fast model in `years.py`."""
 
 from collections.abc import Collection, Iterable
 from itertools import islice
@@ -13,21 +13,24 @@ from meshpacs_sim.replication.studies import Int16s, Requests
 from meshpacs_sim.strategies.strategy import Bools, Int64s
 
 FORGET_EVERY = 28
-"""Days between two searches for forgotten uses."""
+"""Days between two clean-ups of uses that are too old to count."""
 
 
 class Uses:
     """The day of each clinic's latest use of each study."""
 
     def __init__(self, owners: Int16s) -> None:
-        """Begin without uses of the studies of these owners."""
+        """Begin without any uses. `owners` has the owner of each study."""
         self._owners = owners
         self._by_owner = np.zeros(len(owners), np.int32)
-        """Most uses are those of the owners."""
+        """The day of the owner's latest use of each study.
+
+        It is an array of its own because most uses are by owners.
+        """
         self._by_others: dict[int, dict[int, int]] = {}
 
     def note(self, uses: Requests, day: int) -> list[int]:
-        """Note uses; returns those of these studies that several clinics have used."""
+        """Record uses, and return the studies among them that several clinics have used."""
         clinics, studies = uses
         own = self._owners[studies] == clinics
         self._by_owner[studies[own]] = day

@@ -87,7 +87,7 @@ class UsingHost(CopyHost):
         disk.used_s[uid] = self.now_s
 
     def update_wanted(self) -> None:
-        """Let the demand for all studies age, if a new day has begun."""
+        """Once a day, age the demand for all studies and update their wanted numbers of copies."""
         if self._decided_day != (today := self.now_s // DAY_S):
             self._decided_day = today
             self.demand.update_wanted(self.most, today)
@@ -127,7 +127,7 @@ class UsingHost(CopyHost):
     # ------------------------------------------------------------ the cache
 
     def cached(self) -> list[CachedCopy]:
-        """The cached copies, first the least recently used."""
+        """The cached copies, the least recently used first."""
         return sorted(
             CachedCopy(used_s, uid, self.size_of(uid))
             for uid, used_s in self.disk.used_s.items()
@@ -143,7 +143,7 @@ class UsingHost(CopyHost):
         )
 
     def trim_cache(self) -> Task:
-        """Drop the copies that exceed `cache_bytes`, if their coordinators confirm others."""
+        """Drop the copies that exceed `cache_bytes`, if their coordinators confirm other copies."""
         tried = set[str]()
         while self.cache_bytes < ANY_BYTES:
             cached = self.cached()

@@ -1,4 +1,4 @@
-"""What clinics store and request while they replicate, for `clinic_mesh.py`.
+"""The studies that clinics store and request while they replicate, for `clinic_mesh.py`.
 
 Times are those of the scenario: the searches begin at 0, and the days of `[copies]` are negative.
 """
@@ -25,7 +25,7 @@ class Stored(NamedTuple):
     study: int
     size_bytes: int
     key: int
-    """What a query must name to find it: the study itself, or its patient."""
+    """The key by which a query finds the study: the study itself, or its patient."""
 
 
 class Requested(NamedTuple):
@@ -42,10 +42,10 @@ Event = Stored | Requested
 
 
 class StudyWorkload:
-    """The studies and requests of `[copies]`, the same as in the model of years."""
+    """The studies and requests of `[copies]`, the same as in the fast model (`years.py`)."""
 
     def __init__(self, table: CopiesTable, calendar: Calendar, seed: int, contents: int) -> None:
-        """Searches are for `contents` of the studies."""
+        """`contents` is the number of studies that are searched for."""
         self._calendar, self._contents = calendar, contents
         self._studies = Studies(table, calendar, seed + 1)
         self.study_count = len(self._studies)

@@ -45,12 +45,12 @@ from meshpacs_sim.strategies.strategy import Copies, Int64s
 
 
 class CopySimulation:
-    """The clinics, their studies and who holds copies."""
+    """The fast model of the clinics, their studies and the holders of copies."""
 
     def __init__(
         self, table: CopiesTable, calendar: Calendar, seed: int, contents: int = 0
     ) -> None:
-        """Begin without studies. Searches are for `contents` of them."""
+        """Begin without studies. `contents` is the number of studies that are searched for."""
         size, self._contents = calendar.online.shape[1], contents
         self._table, self._size = table, size
         self._hour = 0
@@ -91,13 +91,13 @@ class CopySimulation:
         self._online: list[bool] = []
         """The clinics that are online in this hour."""
         self._candidates: list[Candidate] = []
-        """All clinics with their space, as they tell it once an hour."""
+        """All clinics with their space, as they report it once an hour."""
         self._offered = round(table.space_gb * 1000 / table.study_mb)
         self.used = np.zeros(size, np.int64)
         """Studies that each clinic holds for others."""
         self._hourly = max(1, round(table.line_mbit * 3600 / 8 / table.study_mb))
         self._lines: list[list[int]] = []
-        """Studies that each clinic can still send, and receive, in this hour."""
+        """How many studies each clinic can still send, and still receive, in this hour."""
         self._removal = Removal(self.held, self.studies.origins, size, table.least)
         self._totals = dict.fromkeys(TOTALS, 0)
 
@@ -173,7 +173,7 @@ class CopySimulation:
                 self._examine(self._missing.pop(loss.clinic))
 
     def _observe(self, hour: int) -> None:
-        """Learn who is online, and who is gone."""
+        """Update which clinics are online, and which members each clinic counts as gone."""
         now, day = self.calendar.first_hour + hour, hour // DAY
         self._online = self.calendar.online[hour].tolist()
         online = np.flatnonzero(self._online)
@@ -308,7 +308,7 @@ class CopySimulation:
         return studies[decides]
 
     def _copy(self, clinic: int, studies: Int64s, holders: Sequence[int], hour: int) -> Int64s:
-        """Copy studies that have the same holders to one more; returns those not copied."""
+        """Copy studies with the same holders to one more clinic; return those not copied."""
         online, (sends, receives) = self._online, self._lines
         sources = [holder for holder in holders if online[holder]]
         hours = [self._members[self._nodes[holder]].hours for holder in holders]
@@ -484,7 +484,7 @@ class CopySimulation:
         self._caches.remove(oldest.studies[confirmed], oldest.clinics[confirmed])
 
     def _decide(self, study: int, day: int) -> bool:
-        """Set how many clinics shall hold a study; returns whether they are more than before."""
+        """Set how many clinics should hold a study, and return whether that number has grown."""
         before, policy = int(self._wanted[study]), self._policy
         facts = Study(str(study), self._uses.demand(study, day), before, policy.least, policy.most)
         wanted = self._wanted[study] = policy.wanted_copies(facts)
