@@ -64,7 +64,7 @@ class Clinic(UsingHost):
         self._due: dict[CopyHost, None] = {}
         """Members to be contacted at once."""
         self._space = (-1, Space(0, 0))
-        """The number of changes of the database, and the answer to `AskSpace` then."""
+        """The database's change count, and the answer to `AskSpace` cached at that count."""
         self._counted_hour = 0
         self._trim_s: int | None = None
         """When a cached copy that was just fetched can be dropped."""
