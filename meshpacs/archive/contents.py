@@ -248,7 +248,8 @@ class Contents:
         if correction and content.size_bytes > MAX_CONVERTED_BYTES:
             raise Refused(
                 Reason.TOO_LARGE,
-                "It has {bytes} bytes; more than {limit} are not corrected.",
+                "The instance has {bytes} bytes; instances of more than {limit} bytes cannot be "
+                "corrected.",
                 "`meshpacs conflicts --use first` withdraws the study's correction.",
             ).format(bytes=content.size_bytes, limit=MAX_CONVERTED_BYTES)
         syntax = content.transfer_syntax
@@ -347,7 +348,7 @@ class Contents:
             return _not_stored()
         self._storage.unreadable.remove([(found.name.root, found.name.transfer_syntax)])
         return Damaged(
-            "A stored content cannot be read as it was written: {why}; {lost} instances lost.",
+            "A stored file cannot be read as it was written: {why}. Instances lost: {lost}.",
             "Check the disk. The instances can be fetched or sent again.",
         ).format(why=why, lost=lost)
 
@@ -355,9 +356,11 @@ class Contents:
 def _leaf_size(found: StoredContent, index: int) -> int:
     size = found.content.size_bytes
     if not 0 <= index < leaf_count(size):
-        raise LocalFault("The content has no chunk {index}.").format(index=index)
+        raise LocalFault(
+            "Chunk {index} was requested, but it is beyond the end of the instance."
+        ).format(index=index)
     return min(LEAF_BYTES, size - index * LEAF_BYTES)
 
 
 def _not_stored() -> Unavailable:
-    return Unavailable("This archive does not have the content.", "Ask another member.")
+    return Unavailable("This archive does not have the requested instance.", "Ask another member.")

@@ -36,7 +36,7 @@ def remove_study(
     con = tx.con
     if set(entries(con, study_uid)) != set(expected):
         raise LocalFault(
-            "The study {uid} has changed meanwhile; nothing was removed.", "Look again."
+            "The study {uid} has changed in the meantime; nothing was removed.", "Check it again."
         ).format(uid=study_uid)
     if manifest is not None:
         save_manifest(tx, study_uid, manifest)

@@ -165,5 +165,6 @@ def _slow(sync_us: int) -> Problem:
     return Problem(
         Health.DEGRADED,
         "The archive's disk is slow: one in twenty writes takes {n:.1f} s or more to be durable.",
-        "Storing an instance waits for it. Check whether other programs use it or it is failing.",
+        "This slows down storing. Check whether other software uses the disk, or whether it is "
+        "failing.",
     ).format(n=sync_us / 1000000.0)

@@ -47,8 +47,8 @@ def export_study(
         present += 1
     if different:
         raise LocalFault(
-            f"{len(different)} files exist with other content, the first is {different[0]}; "
-            f"{present} files were written or existed already.",
+            f"{different[0]} already exists with different content (such files: "
+            f"{len(different)}). Files written or already there: {present}.",
             "Move them, or choose an empty folder.",
         )
     return present

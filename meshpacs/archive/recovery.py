@@ -71,16 +71,22 @@ class RepairReport(Mutable):
         """The report in words; empty if nothing was repaired."""
         facts = (
             (self.index_rebuilt, "The index was missing or damaged and was rebuilt."),
-            (self.recovered, f"{self.recovered} instances that a crash interrupted were stored."),
+            (
+                self.recovered,
+                f"Instances stored after a crash had interrupted them: {self.recovered}.",
+            ),
             (
                 self.temporary_removed,
-                f"{self.temporary_removed} partly received files were removed.",
+                f"Partly received files removed: {self.temporary_removed}.",
             ),
-            (self.fetched_removed, f"{self.fetched_removed} partly fetched files were removed."),
-            (self.removed, f"The deletion of {self.removed} instances was finished."),
-            (self.stages_removed, f"{self.stages_removed} abandoned fetches were removed."),
-            (self.lost, f"The disk has lost instances ({self.lost} in all), listed as lost."),
-            (self.damaged, f"{self.damaged} damaged files were moved to `damaged/`."),
+            (self.fetched_removed, f"Partly fetched files removed: {self.fetched_removed}."),
+            (self.removed, f"Instances whose deletion was finished: {self.removed}."),
+            (self.stages_removed, f"Abandoned fetches removed: {self.stages_removed}."),
+            (
+                self.lost,
+                f"Instances missing from the disk, and listed as lost: {self.lost}.",
+            ),
+            (self.damaged, f"Damaged files moved to `damaged/`: {self.damaged}."),
         )
         return tuple(sentence for happened, sentence in facts if happened)
 
@@ -385,7 +391,7 @@ def _remove_lost(
             tx.con.execute("DELETE FROM local_files WHERE content = ?", (found.number,))
             continue
         exists = path.exists()
-        why = "its file is of another size" if exists else "its file is missing"
+        why = "its file has the wrong size" if exists else "its file is missing"
         # Not after the commit: the same transaction may store the content again.
         blobs.move_to_damaged(path)
         lost.append((remove_lost_content(tx, found.number, why), exists))
@@ -470,7 +476,7 @@ def examine_blob(
     announced = AnnouncedInstance(preface.media_class, preface.media_uid, name.transfer_syntax)
     header = scan_file(storage, file, preface.offset, content, announced)
     if root != name.root:
-        raise Refused(Reason.MISMATCH, "A stored file is not what its name says.")
+        raise Refused(Reason.MISMATCH, "A stored file does not match its name.")
     return WrittenInstance(
         header, content, leaves, preface.offset, path,
         own=not name.fetched, came_from=preface.source or "recovered",

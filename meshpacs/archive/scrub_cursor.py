@@ -81,5 +81,5 @@ class ScrubCursor:
                 if (found := find_content(con, *content)) and found.number <= last
             ]
             lost = [each.not_done() for each in losses(con)]
-        new = NotDone("", "Stored since the check has ended.", total - int(read), is_fault=False)
+        new = NotDone("", "Stored after the check ended.", total - int(read), is_fault=False)
         return Tally.of(total + len(lost), int(read) - len(failed), [*failed, *lost, new])

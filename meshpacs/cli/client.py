@@ -187,7 +187,8 @@ class Client:
         # The node would close the connection before all is sent, and its refusal would be lost.
         if isinstance(content, bytes) and len(content) > MAX_ADMIN_BODY_BYTES:
             raise LocalFault(
-                f"The request has {len(content):,} bytes; a node takes {MAX_ADMIN_BODY_BYTES:,}.",
+                f"The request has {len(content):,} bytes; a node accepts at most "
+                f"{MAX_ADMIN_BODY_BYTES:,}.",
                 "Nothing was changed. Split the table or list, and send the parts one by one.",
             )
         connection = HTTPConnection(self._host, self._port, timeout=ANSWER_S)

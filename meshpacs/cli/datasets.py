@@ -23,10 +23,12 @@ EXPORT_NOTES = {
 FINDINGS = {
     "missing": "Missing files",
     "changed": "Changed files",
-    "extra": "Files that are not of the export",
-    "not_as_signed": "Studies that are not as a clinic has signed them",
+    "extra": "Files that do not belong to the export",
+    "not_as_signed": "Studies that differ from what a clinic signed",
     "absent": "Released studies that the export lacks",
-    "withdrawn": "Studies that were withdrawn since. Export into this folder again to remove them",
+    "withdrawn": (
+        "Studies that have since been withdrawn. Export into this folder again to remove them"
+    ),
 }
 
 
@@ -79,8 +81,8 @@ def export(name: str, folder: Path, home: Home) -> Output:
 def verify(folder: Path, home: Home) -> Output:
     """Check the digests and signatures of an exported data set.
 
-    It needs no node. If one runs and has the collection, it also names the studies that were
-    withdrawn since. Exits with 1 if it finds anything.
+    It needs no node. If one runs and has the collection, it also names the studies that have since
+    been withdrawn. Exits with 1 if it finds anything.
     """
     from meshpacs.features.research.datasets import folder as files
     from meshpacs.features.research.datasets.lists import folder_name
@@ -110,13 +112,13 @@ def _verification_lines(found: Json) -> Lines:
         yield f"{release} is signed by node {each['node']}"
     yield from _headed_lists(FINDINGS | {"silent": EXPORT_NOTES["silent"]}, found)
     if found["has_ended"]:
-        yield f"The collection has ended on {found['until']}. Delete this folder."
+        yield f"The collection ended on {found['until']}. Delete this folder."
     if found["is_valid"]:
-        yield "All digests and signatures are right."
+        yield "All digests and signatures are valid."
     if not found["is_known"]:
         yield "Withdrawals were not checked: no running node has this collection."
     elif not found["withdrawn"] and not found["silent"]:
-        yield "No study was withdrawn since."
+        yield "No study has been withdrawn since the export."
 
 
 def _headed_lists(headings: dict[str, str], found: Json) -> Lines:

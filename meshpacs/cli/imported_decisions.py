@@ -91,7 +91,7 @@ class ImportedDecisions:
             answer = Client(self._home).post("/v1/import/decisions", body, answer_s=None)
         except NodeNotRunning:
             raise LocalFault(
-                f"Only a running node can take over the decisions in {file}.",
+                f"Only a running node can import the decisions in {file}.",
                 f"Start this node, and repeat the import: `{self._home.start_command}`.",
             ) from None
         return list(answer["reasons"])
@@ -105,7 +105,7 @@ class ImportedDecisions:
         if self.tally()["expected"]:
             yield from tally_lines(self.tally(), "taken over")
         if self._done:
-            yield f"Taken over: {', '.join(f'{kind} ({n})' for kind, n in self._done.items())}."
+            yield f"Imported: {', '.join(f'{kind} ({n})' for kind, n in self._done.items())}."
 
 
 def _has_table_name(path: Path) -> bool:

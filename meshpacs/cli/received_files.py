@@ -64,8 +64,8 @@ def receive_study(client: "Client", study_uid: str, folder: Path) -> int:
         raise disk_fault(error, folder) from error
     if different:
         raise LocalFault(
-            f"{len(different)} files exist with other content, the first is {different[0]}; "
-            f"{present} files were written or existed already.",
+            f"{different[0]} already exists with different content (such files: "
+            f"{len(different)}). Files written or already there: {present}.",
             "Move them, or choose an empty folder.",
         )
     return present
@@ -104,7 +104,7 @@ def receive_medium(
     is_zip = target.suffix.lower() == ".zip"
     for path in (target,) if is_zip or target.is_file() else (target / name for name in MEDIUM):
         if os.path.lexists(path):
-            raise LocalFault(f"{path} exists already.", "Remove it, or choose another place.")
+            raise LocalFault(f"{path} already exists.", "Remove it, or choose another place.")
     written = 0
     try:
         with (

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 POLL_S = 0.2
 
 REMARKS = {
-    "two_people_one_id": "Two people may have one Patient ID, as names or birth dates differ",
+    "two_people_one_id": "Two patients may share one Patient ID, as names or birth dates differ",
     "one_study_two_ids": "One study has two Patient IDs",
     "original_not_here": "The Patient ID is unknown, as the original is not in this archive",
 }
@@ -48,7 +48,10 @@ class ReviewOptions:
 
 def word_options(command: Callable[..., Any]) -> Callable[..., Any]:
     """Add `--tick` and `--untick`."""
-    for name, does in (("--untick", "Replace these words by X."), ("--tick", "Keep these words.")):
+    for name, does in (
+        ("--untick", "Replace these words with X."),
+        ("--tick", "Keep these words."),
+    ):
         command = click.option(name, multiple=True, metavar="WORDS", help=does)(command)
     return command
 
@@ -155,7 +158,7 @@ def remark_lines(rows: list[Json]) -> Lines:
 def aside_lines(names: list[str]) -> Lines:
     """Yield the names under which edited tables were kept, if new tables have replaced them."""
     if names:
-        yield f"The tables are written anew. Your edited ones are kept as {' and '.join(names)}."
+        yield f"The tables were rewritten. Your edited ones are kept as {' and '.join(names)}."
 
 
 def _left_out(row: Json) -> str:

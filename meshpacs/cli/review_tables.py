@@ -294,7 +294,7 @@ def _boxes(cell: str, series: Json) -> set[tuple[int, ...]]:
     for box in boxes:
         if len(box) != 4 or min(box) < 0 or box[0] >= series["columns"] or box[1] >= series["rows"]:
             raise LocalFault(
-                f"{cell!r} are no masks in this image.",
+                f"{cell!r} does not describe masks within this image.",
                 "Write left, top, width and height of each, as in 0 0 200 40 | 10 300 80 20.",
             )
     return boxes

@@ -89,7 +89,7 @@ def amount(_ctx: click.Context, _option: click.Parameter, text: str | None) -> f
     except LocalFault as fault:
         raise click.BadParameter(str(fault)) from None
     except ValueError:
-        raise click.BadParameter(f"{text!r} is no number.") from None
+        raise click.BadParameter(f"{text!r} is not a number.") from None
 
 
 def read_query(text: str) -> str:

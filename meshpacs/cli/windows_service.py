@@ -52,7 +52,7 @@ def _manager(doing: str, *, changes: bool = True) -> Iterator[Any]:
     except OSError as error:
         raise LocalFault(
             f"Windows could not {doing} the service: {error}",
-            "Close the window Services, and repeat the command. The event log System may say more.",
+            "Close the Services window, and repeat the command. The System event log may say more.",
         ) from error
 
 
@@ -105,7 +105,7 @@ def install(home: Home, *, start: bool) -> None:
                 pass
             services.start()
         _wait_ready(home)
-        print_lines("The node runs, and starts at boot.")
+        print_lines("The node is running, and starts at boot.")
 
 
 def _require_shared_program() -> None:
@@ -184,7 +184,7 @@ def _wait_ready(home: Home) -> None:
                 f"The node does not start: {reason}", f"The service tries again. Its log: {log}"
             )
         if status()[0]["state"] in ("inactive", "failed"):
-            raise LocalFault("The service has ended at once.", f"Its log may say why: {log}")
+            raise LocalFault("The service stopped immediately.", f"Its log may say why: {log}")
         time.sleep(POLL_S)
     raise Unavailable(f"The node is still starting after {WAIT_S:.0f} s.", f"See its log: {log}")
 

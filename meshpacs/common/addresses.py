@@ -116,7 +116,9 @@ def _is_ipv6(host: str) -> bool:
     return True
 
 
-AE_TITLE_RULE = "It has 1 to 16 characters of ASCII, no backslash and no spaces at its ends."
+AE_TITLE_RULE = (
+    "It must have 1 to 16 ASCII characters, no backslash, and no leading or trailing spaces."
+)
 
 
 def is_ae_title(text: str) -> bool:

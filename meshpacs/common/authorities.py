@@ -62,7 +62,7 @@ def tls_failure(error: BaseException | None, server: str) -> MeshError | None:
         ).format(server=server)
     if code in OTHER_HOST or _is_of_urllib3(error):
         return Unavailable(
-            "The certificate of {server} is for another host name.",
+            "The certificate of {server} is for a different host name.",
             "Use the host name in its certificate.",
         ).format(server=server)
     if code in UNKNOWN_AUTHORITY:

@@ -223,7 +223,7 @@ async def open_listeners(
                 await trio.aclose_forcefully(listener)
             raise LocalFault(
                 "{service} cannot be served on {address}: {cause}.",
-                "Stop what uses that port, or choose another with {option}.",
+                "Stop the process that uses that port, or choose another with {option}.",
             ).format(
                 service=service,
                 address=address,

@@ -165,7 +165,7 @@ def check_count(file: Path, rows: int) -> None:
     """Raise `LocalFault` if the table of an export has fewer rows than the export has written."""
     if rows < (written := _rows_written(_readme(file.parent)) or 0):
         raise LocalFault(
-            f"The export has written {written} decisions into {file}, and {rows} are left.",
+            f"The export wrote {written} decisions into {file}, and {rows} are left.",
             "Copy it again. If rows were removed on purpose, name the table beside the folder.",
         )
 
@@ -219,4 +219,6 @@ def _kind(word: str) -> Kind:
     for kind in Kind:
         if re.sub(r"[\W_]", "", kind) == re.sub(r"[\W_]", "", word.lower()):
             return kind
-    raise LocalFault(f"{word!r} is no decision.", f"Write one of: {', '.join(Kind)}.")
+    raise LocalFault(
+        f"{word!r} is not a known kind of decision.", f"Write one of: {', '.join(Kind)}."
+    )

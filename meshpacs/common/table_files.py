@@ -65,7 +65,7 @@ class TableFile(Frozen):
         name = next((each for each in names if _plain(each) in plain), names[0])
         if (found := plain.count(_plain(name))) != 1:
             raise LocalFault(
-                "{file} needs one column {name}, and has {n}.", "Correct its row of headings."
+                "{file} needs one column {name}, and has {n}.", "Correct its header row."
             ).format(file=self.file, name=name, n=found)
         return plain.index(_plain(name))
 
@@ -172,7 +172,7 @@ def _find_headings(text: str, ids: Sequence[str], file: Path) -> tuple[int, str]
             if _plain(name) in (plain := list(map(_plain, cells))) and sum(map(bool, plain)) > 1:
                 return above, delimiter
     raise LocalFault(
-        "{file} has no row of headings.", "It needs the column {name}, and at least one more."
+        "{file} has no header row.", "It needs the column {name}, and at least one more."
     ).format(file=file, name=ids[0])
 
 

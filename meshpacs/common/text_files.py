@@ -16,7 +16,7 @@ from meshpacs.common.limits import MAX_TYPED_BYTES
 
 _OTHER_FORMATS = {
     b"PK\x03\x04": "a workbook or another zip file",
-    b"\xd0\xcf\x11\xe0": "a document of Microsoft Office",
+    b"\xd0\xcf\x11\xe0": "a Microsoft Office document",
     b"{\\rtf": "a formatted document (RTF)",
 }
 """Formats that editors and spreadsheets save by default, by their first bytes."""
@@ -157,7 +157,7 @@ def _remedy(message: str, text: str) -> str:
     if _TYPOGRAPHIC_QUOTES & set(line):
         return 'Write straight quotation marks ("), not typographic ones.'
     if "\N{NO-BREAK SPACE}" in line:
-        return "Replace the no-break space in that line by a space."
+        return "Replace the no-break space in that line with an ordinary space."
     if line.startswith("```"):
         return "Remove the lines that begin with ```."
     if "\\" in line:

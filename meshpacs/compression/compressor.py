@@ -130,13 +130,13 @@ class Codecs:
     async def _run(self, job: Encode | Decode, data: Buffer) -> bytearray:
         async with self._turn:
             if trio.current_time() < self._failed_s + RESTART_S:
-                raise Unavailable("The process for JPEG-LS has just failed.")
+                raise Unavailable("The JPEG-LS process has just failed.")
             try:
                 answer = await self._pool.run(job, [bytes(data)])
             except MeshError as fault:
                 log.warning("jpeg_ls_failed", job=type(job).__name__, cause=fault.what)
                 self._answered_s, self._failed_s = -math.inf, trio.current_time()
-                raise Unavailable("The process for JPEG-LS has failed.") from fault
+                raise Unavailable("The JPEG-LS process has failed.") from fault
             except trio.Cancelled:  # the pool has ended the process
                 self._answered_s = -math.inf
                 raise

@@ -166,7 +166,7 @@ class InflatedWindow(FileWindow):
         if self._inflated_bytes > limit:
             raise Refused(
                 Reason.TOO_LARGE,
-                "The deflated data set grows more than {limit} times: a decompression bomb.",
+                "The deflated data set expands more than {limit} times: a decompression bomb.",
             ).format(limit=MAX_COMPRESSION_RATIO)
 
     def skip(self, count: int) -> None:

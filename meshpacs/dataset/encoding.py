@@ -298,7 +298,7 @@ class _Reader:
             start = at + 8
         if length != UNDEFINED and length > end - start:
             raise MalformedIdentifier(
-                f"The element ({group:04X},{number:04X}) is longer than what holds it."
+                f"The element ({group:04X},{number:04X}) is longer than its container."
             )
         return _Header(tag, vr.decode("latin_1"), start, length)
 

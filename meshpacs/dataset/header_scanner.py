@@ -131,7 +131,7 @@ class HeaderScanner(Mutable):
                 break
             if position.end is not None and self.window.at >= position.end and position is not top:
                 if self.window.at > position.end:
-                    raise self._malformed(phrase("an element is longer than what encloses it"))
+                    raise self._malformed(phrase("an element is longer than its container"))
                 self.stack.pop()
             elif isinstance(position, _Items):
                 self._item(position)
@@ -304,7 +304,7 @@ class HeaderScanner(Mutable):
         if position.end is not None and self.window.at + length > position.end:
             if position is self.stack[0]:
                 raise Truncated(self.window.at)
-            raise self._malformed(phrase("an element is longer than what encloses it"))
+            raise self._malformed(phrase("an element is longer than its container"))
 
     def _skip(self, position: _Elements, length: int) -> None:
         self._check_fits(position, length)

@@ -101,7 +101,7 @@ def read_file_meta(head: Head, *, whole: bool, directory: bool = False) -> FileM
         return None
     syntax = _syntax_of_first_elements(head)
     if syntax is None:
-        raise Refused(Reason.NOT_DICOM, "It is no DICOM file.")
+        raise Refused(Reason.NOT_DICOM, "It is not a DICOM file.")
     if head[:2] != b"\2\0":
         return FileMeta(syntax, 0, usable=False)
     # File meta information without preamble.

@@ -56,7 +56,7 @@ class Folders:
         """
         source, target, folder = self._source, self._target, self.review.file.parent
         if target.is_relative_to(source) or source.is_relative_to(target):
-            raise LocalFault(f"{source} and {target} overlap.", "Choose a folder beside it as OUT.")
+            raise LocalFault(f"{source} and {target} overlap.", "Choose a separate folder as OUT.")
         for private in (folder, key_file):
             if private and private.resolve().is_relative_to(target):
                 what = f"{private} identifies patients, and must not be in {target}."
@@ -141,7 +141,7 @@ class Folders:
             path = self._base / os.fsdecode(name)
             try:
                 if not path.is_file():
-                    raise Refused(Reason.UNREADABLE, f"{path} is no file.")
+                    raise Refused(Reason.UNREADABLE, f"{path} is not a file.")
                 if path.stat().st_size > MAX_CONVERTED_BYTES:
                     raise Refused(Reason.TOO_LARGE, f"{path} is too large.")
                 content = path.read_bytes()

@@ -98,7 +98,9 @@ def clean(data: bytes, job: Cleaning, check: CheckSize) -> bytes:
     """
     source, pixels, why = _read(data, job, check)
     if why is not None or (pixels and _may_have_text(source, pixels) and not job.is_checked):
-        raise Refused(Reason.LEFT_OUT, "An instance is not as it was reviewed.", "Review it again.")
+        raise Refused(
+            Reason.LEFT_OUT, "An instance has changed since it was reviewed.", "Review it again."
+        )
     pseudonyms = Pseudonyms(job.key)
     cleaner = Cleaner(source, job.key, job.patient, job.ticked, job.unticked)
     pseudonym = pseudonyms.patient(job.patient)

@@ -43,7 +43,7 @@ class Pixels:
             or not self._stored <= self._high + 1 <= self.bits
             or (self.is_paired and (self.columns % 2 or self.is_planar))
         ):
-            raise Refused(Reason.MALFORMED, "Its pixels are not as its attributes describe them.")
+            raise Refused(Reason.MALFORMED, "Its pixels do not match its attributes.")
         self.data = bytearray(source[tag].raw[:size])
         if self._stored < self.bits and tag == TAG["PixelData"]:
             self._clear_unused_bits()

@@ -65,8 +65,8 @@ class AccessControl(Mutable):
         note = Problem(
             Health.FINE,
             "Every account of this host can retrieve all images by DICOM.",
-            "List the programs that need that with `meshpacs dicom ae add TITLE 127.0.0.1`. "
-            "Then run `meshpacs config set dicom.trust_host=false`.",
+            "List the AEs that need this with `meshpacs dicom ae add TITLE 127.0.0.1`. Then run "
+            "`meshpacs config set dicom.trust_host=false`.",
         )
         return (note,) if self.trusts_host() else ()
 
@@ -108,7 +108,7 @@ class AccessControl(Mutable):
         elif 0 < request.user.max_length < MIN_PDU_BYTES:
             reject = pdu.NO_REASON_GIVEN
             mend = phrase(
-                "Set its maximum PDU length to at least {n}; 0 is no limit.", n=MIN_PDU_BYTES
+                "Set its maximum PDU length to at least {n}; 0 means no limit.", n=MIN_PDU_BYTES
             )
         elif not self.services(request.calling, host, account):
             reject = pdu.CALLING_TITLE_NOT_RECOGNIZED

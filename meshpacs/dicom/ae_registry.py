@@ -238,7 +238,7 @@ def check_entry(entry: RemoteAe, where: str) -> None:
         )
 
     if not addresses.is_ae_title(entry.title):
-        raise LocalFault("{where}: {title!r} is no AE title.", addresses.AE_TITLE_RULE).format(
+        raise LocalFault("{where}: {title!r} is not an AE title.", addresses.AE_TITLE_RULE).format(
             where=where, title=entry.title
         )
     unknown = next((name for name in entry.services if name not in SERVICES), None)
@@ -250,13 +250,13 @@ def check_entry(entry: RemoteAe, where: str) -> None:
     if entry.prefer and syntax_uid(entry.prefer) is None:
         near = difflib.get_close_matches(entry.prefer, SYNTAX_KEYWORDS, n=1, cutoff=0.3)
         raise invalid(
-            phrase("{prefer!r} is no transfer syntax.", prefer=entry.prefer),
+            phrase("{prefer!r} is not a transfer syntax.", prefer=entry.prefer),
             phrase("Did you mean {near}?", near=near[0])
             if near
             else phrase("Use one of {keywords}.", keywords=", ".join(SYNTAX_KEYWORDS)),
         )
     if not 0 <= entry.port <= 65535:
-        raise invalid(phrase("{port} is no port.", port=entry.port), "Use 1 to 65535.")
+        raise invalid(phrase("{port} is not a port number.", port=entry.port), "Use 1 to 65535.")
     if entry.shared and not entry.port:
         raise invalid(
             phrase("without a port nothing can be sent there for others."),
@@ -392,7 +392,9 @@ class AeRegistry:
                 self._addresses[name] = found
             elif name not in self._addresses:
                 self._addresses[name] = found
-                log.warning("ae_host_unknown", host=name, mend="It is looked up again and again.")
+                log.warning(
+                    "ae_host_unknown", host=name, mend="The node keeps trying to resolve it."
+                )
 
     def entries_for(self, title: str, host: str) -> tuple[RemoteAe, ...]:
         """Entries that apply to a caller with this title and address."""

@@ -158,7 +158,7 @@ class TlsTransport(TcpTransport):
                 await self._flush()
             if self._outgoing.pending > MAX_UNSENT_BYTES:
                 raise ConnectionAbortedError(
-                    "It requests new keys again and again, and reads none."
+                    "It keeps requesting new keys, and does not read them."
                 )
             await self._receive()
 
@@ -287,7 +287,7 @@ _REASONS = {
 _ALERTS = {
     "PROTOCOL_VERSION": ("It refuses TLS 1.2 and 1.3.", _UPDATE_TLS),
     "HANDSHAKE_FAILURE": (
-        "It finds no cipher suite in common with us, or no certificate that it can use.",
+        "It has no cipher suite in common with this node, or no certificate that it can use.",
         "Set it to DICOM's BCP 195 profile (PS3.15 B.12).",
     ),
     "CERTIFICATE_EXPIRED": (
@@ -305,7 +305,7 @@ _ALERTS = {
 """Faults of this node, by the alert that the peer sent (RFC 8446 6.2)."""
 
 _WRONG_NAME = (
-    "Its certificate is valid for other names than the one dialled.",
+    "Its certificate is not valid for the name that was dialled.",
     "Dial a name in it, or trust it by its AE title: meshpacs dicom tls trust TITLE FILE.",
 )
 

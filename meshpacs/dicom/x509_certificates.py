@@ -243,7 +243,7 @@ def _general_name(host: str) -> x509.GeneralName:
         return x509.DNSName(host.encode("idna").decode("ascii"))
     except UnicodeError as error:
         raise LocalFault(
-            "{host!r} is no host name or address.", "Write it like pacs.example.org."
+            "{host!r} is not a host name or address.", "Write it like pacs.example.org."
         ).format(host=host) from error
 
 

@@ -62,7 +62,7 @@ class _Reader:
     def elements(self, document: Json, depth: int) -> dict[int, list[Piece]]:
         """The pieces of each element of a data set or item, by tag."""
         if not isinstance(document, Mapping):
-            raise _malformed("a data set that is no object")
+            raise _malformed("a data set that is not an object")
         if depth > MAX_SEQUENCE_DEPTH:
             raise too_deep()
         found: dict[int, list[Piece]] = {}
@@ -88,7 +88,7 @@ class _Reader:
             raise _malformed(f"no VR for {tag:08X}")
         values = attribute.get("Value", [])
         if not isinstance(values, list):
-            raise _malformed(f"values of {tag:08X} that are no list")
+            raise _malformed(f"values of {tag:08X} that are not a list")
         if "BulkDataURI" in attribute:
             yield BulkElement(tag, vr, str(attribute["BulkDataURI"]))
         elif vr == "SQ":

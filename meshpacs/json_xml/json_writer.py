@@ -336,7 +336,7 @@ class _Writer:
                 self._write_address(name, "OB", "<", start, window.at - 8 - start)
             return None
         if limit is not None and start + length > limit:
-            raise self._malformed("an element is longer than what encloses it")
+            raise self._malformed("an element is longer than its container")
         if vr == "SQ":
             if stated == b"SQ" or not length or window.peek(4) == header_scanner.ITEM_HEAD:
                 self._sequence(state, name, start + length, limit)
@@ -493,7 +493,7 @@ class _Writer:
 
     def _take(self, count: int, limit: int | None) -> bytes:
         if limit and self._window.at + count > limit:
-            raise self._malformed("an element is longer than what encloses it")
+            raise self._malformed("an element is longer than its container")
         return self._window.take(count)
 
     def _skip_fragments(self, order: str, limit: int | None) -> None:

@@ -29,7 +29,9 @@ def read_xml(data: bytes) -> Json:
             raise Refused(Reason.MALFORMED, "The metadata has a document type declaration.")
         return _data_set(ET.fromstring(text), 0)  # noqa: S314 - without entities, see above
     except (ET.ParseError, ValueError) as error:
-        raise Refused(Reason.MALFORMED, "The metadata is no XML of the DICOM model.") from error
+        raise Refused(
+            Reason.MALFORMED, "The metadata is not XML in the Native DICOM Model."
+        ) from error
 
 
 def _data_set(parent: ET.Element, depth: int) -> Json:

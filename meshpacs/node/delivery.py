@@ -216,7 +216,7 @@ class DeliveryService:
             )
         except (PeerFault, Unavailable) as fault:
             raise Unavailable(
-                "{title} is reached through {name}, and that node not: {cause}", fault.mend
+                "{title} is reached through {name}, which cannot be reached: {cause}", fault.mend
             ).format(title=title, name=view.name, cause=fault.what) from fault
         if not result.succeeded:
             comment = result.comment.rstrip(".")
@@ -354,7 +354,8 @@ async def _receive_result(pipe: MessageChannel, tally: SubOperationCounts) -> De
                 return result
             case messages.Unsupported():
                 raise Unavailable(
-                    "The member's version has no delivery orders.", "Update meshpacs there."
+                    "The member's version of meshpacs does not support delivery orders.",
+                    "Update meshpacs there.",
                 )
             case _:
                 raise PeerFault(f"A {type(message).__name__} came on a link for a delivery.")
@@ -376,7 +377,7 @@ def _update_tally(tally: SubOperationCounts, progress: messages.Delivering) -> N
     tally.total, tally.completed = progress.total, progress.completed
     tally.warning = progress.warning
     for sop_uid in progress.failed:
-        tally.fail(sop_uid, "The member that sends has failed; its log says why.")
+        tally.fail(sop_uid, "The sending member has failed; its log says why.")
 
 
 # ---------------------------------------------------------------- the sending member

@@ -41,9 +41,9 @@ class DeliveryOrder(Frozen):
         """Why the order is invalid, as a sentence; empty if it is valid."""
         uids = (*self.studies, *self.series, *self.instances)
         if not is_ae_title(self.destination):
-            return "An order's destination is no AE title."
+            return "An order's destination is not an AE title."
         if self.originator and not is_ae_title(self.originator):
-            return "An order's originator is no AE title."
+            return "An order's originator is not an AE title."
         if self.originator_id > MAX_MESSAGE_ID or self.priority >= PRIORITIES:
             return "An order has a message ID or a priority that DICOM does not have."
         if len(uids) > MAX_DELIVERY_UIDS:

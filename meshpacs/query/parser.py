@@ -151,7 +151,7 @@ def parse_query(
     query = Query(level, keys, rules=granted, purpose=purpose, limit=limit)
     excess = beyond_limits(query)
     if excess:
-        raise LocalFault(f"This query has {excess}.", "Ask several smaller questions.")
+        raise LocalFault(f"This query has {excess}.", "Send several smaller queries.")
     return query
 
 
@@ -175,7 +175,7 @@ def _path(text: str, word: str) -> list[Attribute | Element]:
             )
         if number and elements[-1].vr != "SQ":
             raise LocalFault(
-                f"{elements[-1].keyword} is no sequence, so nothing lies inside it.",
+                f"{elements[-1].keyword} is not a sequence, so it has no nested attributes.",
                 f"Write {elements[-1].keyword}=VALUE.",
             )
         elements.append(_named(matched["name"].strip(), elements[-1] if number else None))
@@ -230,13 +230,14 @@ def _values(known: Attribute | Element, text: str) -> Value:
             raise LocalFault(f"{value!r} is not {form}, as {known.keyword} needs.", mend)
         if known.keyword == "PatientSex" and value.strip() not in _SEXES and value.strip("*?"):
             raise LocalFault(
-                f"{value!r} is no sex as images have it.",
+                f"{value!r} is not a DICOM value for sex.",
                 "Write M, F or O for male, female, other.",
             )
         if known.vr in ("DA", "TM") and _backward(known.vr, value.strip()):
             # It would match nothing, which would look as if there were no such study.
             raise LocalFault(
-                f"{value!r} for {known.keyword} ends before it begins.", "Write the earlier first."
+                f"{value!r} for {known.keyword} ends before it begins.",
+                "Write the earlier value first.",
             )
     return values
 

@@ -246,7 +246,7 @@ class _Parser:
             return self._range(tag, low, high)
         typed = text.replace('"', "")
         if "*" in typed.rstrip("*"):
-            raise self.error("A * can only stand at the end of a word.")
+            raise self.error("A * is allowed only at the end of a word.")
         if not (words := split_words(typed)):
             raise self.error("A word is missing.")
         if tag is not None and vr_of(tag) == "DA" and not moment_in(typed) and typed[-1] != "*":

@@ -34,7 +34,7 @@ def read_name(text: str) -> str:
         raise LocalFault("The name is empty.", "Write it like 'Muster, Eva'.")
     groups = name.split("=")
     if len(groups) > GROUPS or any(len(group) > MOST_CHARACTERS for group in groups):
-        raise LocalFault("The name is too long.", "Write up to {limit} characters.").format(
+        raise LocalFault("The name is too long.", "Use at most {limit} characters.").format(
             limit=MOST_CHARACTERS
         )
     return check_characters(name)
@@ -57,9 +57,9 @@ def read_sex(text: str) -> str:
     """
     found = SEXES.get(text.strip().casefold())
     if found is None:
-        raise LocalFault("{text!r} is no sex that DICOM has.", "Write F, M or O (other).").format(
-            text=text
-        )
+        raise LocalFault(
+            "{text!r} is not a DICOM value for sex.", "Write F, M or O (other)."
+        ).format(text=text)
     return found
 
 

@@ -122,7 +122,7 @@ class ElementReader:
             self.at = after
             yield Element(tag, vr, Kind.VALUE, value, order, explicit, after)
         if self.at > limit:
-            raise self._malformed("an element is longer than what encloses it")
+            raise self._malformed("an element is longer than its container")
 
     def _only_zeros_follow(self) -> bool:
         rest = self._data[self.at : self.at + 8]

@@ -129,7 +129,7 @@ class FrameIndex:
         self.count = self._number(0x00280008, 1) or 1
         """Number of frames."""
         if not 0 < self.count <= MAX_FRAMES:
-            raise Refused(Reason.MALFORMED, f"The instance has {self.count} frames.")
+            raise Refused(Reason.MALFORMED, f"The instance's number of frames is {self.count}.")
         self.representative = min(self._number(0x00286010, 0) or (self.count + 1) // 2, self.count)
         """The Representative Frame Number, or else that of the frame in the middle."""
         self.pixels = self._number(0x00280010, 0) * self._number(0x00280011, 0)
@@ -158,7 +158,7 @@ class FrameIndex:
         try:
             return int(str(values[0])) if values else default
         except ValueError as error:
-            what = f"({tag >> 16:04X},{tag & 0xFFFF:04X}) is no number."
+            what = f"({tag >> 16:04X},{tag & 0xFFFF:04X}) is not a number."
             raise Refused(Reason.MALFORMED, what) from error
 
     def frame(self, read: Read, number: int) -> Frame:
@@ -185,7 +185,7 @@ class FrameIndex:
         if not bits or bits * self.count > pixels.length * 8:
             raise Refused(
                 Reason.MALFORMED,
-                f"Its {pixels.length} bytes of pixels do not fit its rows, columns and frames.",
+                f"Its {pixels.length} bytes of pixels do not match its rows, columns and frames.",
                 "Retrieve the whole instance.",
             )
         big_endian = pixels.vr if pixels.order == ">" and pixels.vr in WORDS else b""
@@ -290,7 +290,7 @@ class FrameIndex:
         scanner = _DisplayScanner(FileWindow(read, self._size))
         scanner.run(_DISPLAY, self._syntax)
         if sum(length for _, length in scanner.pieces) > MAX_HEADER_BYTES:
-            what = "The attributes of its pixels are too large to render them."
+            what = "The attributes of its pixels are too large to render."
             raise Refused(Reason.TOO_LARGE, what, "Retrieve its frames.")
         stored = b"".join(read(*piece) for piece in scanner.pieces)
         header = bytes(rewrite(stored, self._syntax, uids.EXPLICIT_LITTLE))

@@ -55,7 +55,10 @@ def convert(data: bytes, source: str, target: str) -> bytes | bytearray:
         raise Refused(Reason.MALFORMED, f"{source} is not converted to {target}.")
     data = inflate(data, source)
     if len(data) > MAX_CONVERTED_BYTES:
-        raise Refused(Reason.TOO_LARGE, f"More than {MAX_CONVERTED_BYTES} bytes are not converted.")
+        raise Refused(
+            Reason.TOO_LARGE,
+            f"Instances of more than {MAX_CONVERTED_BYTES} bytes are not converted.",
+        )
     written = rewrite(data, source, target)
     return deflate(written) if target in uids.DEFLATED_SYNTAXES else written
 

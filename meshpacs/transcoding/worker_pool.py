@@ -155,7 +155,7 @@ class Transcoder:
         """
         if not self.renderable:
             raise LocalFault(
-                "This node cannot read photos.", "`pip install 'meshpacs[pixel]'` enables it to."
+                "This node cannot read photos.", "`pip install 'meshpacs[pixel]'` enables that."
             )
         return bytes(await self._decoders.run(job, [file]))
 

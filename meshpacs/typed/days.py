@@ -101,7 +101,7 @@ def read_birth_day(text: str, today: date) -> date:
             raise LocalFault("The birth date {text!r} is in the future.", "Check its year.").format(
                 text=text
             )
-        raise LocalFault("{text!r} is no birth date.", "Write it like 1964-02-29.").format(
+        raise LocalFault("{text!r} is not a birth date.", "Write it like 1964-02-29.").format(
             text=text
         )
     return _only_day(text, days)
@@ -109,7 +109,7 @@ def read_birth_day(text: str, today: date) -> date:
 
 def _only_day(text: str, days: tuple[date, ...]) -> date:
     if not days:
-        raise LocalFault("{text!r} is no date.", "Write it like 2026-01-31.").format(text=text)
+        raise LocalFault("{text!r} is not a date.", "Write it like 2026-01-31.").format(text=text)
     if days[1:]:
         raise LocalFault(
             "{text!r} can mean several days: {days}.", "Write it like 2026-01-31."

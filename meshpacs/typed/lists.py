@@ -29,9 +29,9 @@ def read_list(text: str, separators: str = ",;", names: Iterable[str] = ()) -> t
     entries = []
     for *whole, plain in re.findall(entry, text, re.IGNORECASE):
         if len(re.findall('["“”„]', plain)) % 2:
-            raise LocalFault("{text!r} has a quote without a partner.", "Close the quotes.").format(
-                text=text
-            )
+            raise LocalFault(
+                "{text!r} has an unmatched quotation mark.", "Close the quotes."
+            ).format(text=text)
         entries.append("".join((*whole, plain)).strip())
     return tuple(filter(None, entries))
 

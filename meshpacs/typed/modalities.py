@@ -74,6 +74,6 @@ def unusual_modality(code: str) -> LocalFault | None:
     if code in MODALITIES:
         return None
     return LocalFault(
-        "{code} is no modality of DICOM, so only a device that asks for {code} gets the entry.",
+        "{code} is not a DICOM modality, so only a device that asks for {code} gets the entry.",
         "Write it like CT, MR or US, unless your device has this code.",
     ).format(code=code)

@@ -23,6 +23,6 @@ def read_number(number: str, within: str = "", *, strict: bool = True) -> float:
     if has_group(number) and strict:
         raise LocalFault(
             "In {text!r}, the number can mean {whole} or {decimal}.",
-            "Write it without a separator of thousands, or with fewer decimals.",
+            "Write it without a thousands separator, or with fewer decimals.",
         ).format(text=within or number, whole=whole, decimal=f"{float(decimal):g}")
     return float(decimal)

@@ -71,8 +71,8 @@ def read_limits(texts: tuple[str, ...], *, strict: bool = False) -> tuple[SpeedL
                 del limits[position + 1 :]  # releases have read this text as one limit
                 break
             raise LocalFault(
-                "{text!r} never applies, because {other!r} comes before it and applies always.",
-                "The first limit that fits applies: put the general one last.",
+                "{text!r} never applies, because {other!r} comes before it and always applies.",
+                "The first limit that matches applies: put the general one last.",
             ).format(text=str(limits[position + 1][1]), other=str(limit))
     return tuple(limit for _, limit in limits)
 

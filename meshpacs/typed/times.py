@@ -51,7 +51,7 @@ def read_time(text: str) -> str:
 
 
 def no_time(text: str) -> LocalFault:
-    return LocalFault("{text!r} is no time of day.", "Write it like 14:30 or 2:30pm.").format(
+    return LocalFault("{text!r} is not a time of day.", "Write it like 14:30 or 2:30pm.").format(
         text=text
     )
 

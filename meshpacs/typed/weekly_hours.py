@@ -198,6 +198,6 @@ def _day(word: str) -> int:
     for number, names in enumerate(_NAMES):
         if len(name) >= 2 and f" {name}" in f" {names}":
             return number
-    raise LocalFault("{text!r} is no day.", 'Write it like "mon-fri" or "sat,sun".').format(
-        text=word
-    )
+    raise LocalFault(
+        "{text!r} is not a day of the week.", 'Write it like "mon-fri" or "sat,sun".'
+    ).format(text=word)

@@ -55,7 +55,7 @@ class AccessMiddleware:
             return (
                 421,
                 "This API does not serve web pages.",
-                "Use the meshpacs command, or an HTTP client that is no browser.",
+                "Use the meshpacs command, or an HTTP client that is not a browser.",
             )
         authorization = headers.get("authorization", "").encode()
         if not hmac.compare_digest(authorization, self._authorization):

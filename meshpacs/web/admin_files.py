@@ -94,7 +94,7 @@ async def _export_medium(node: WholeNode, body: MediumBody) -> object:
     """Give `studies`, `patient` or `review`. Returns a tar file, which ends with `result.json`."""
     if body.language not in languages():
         raise LocalFault(
-            f"There are no texts in {body.language!r}.", f"Use {' or '.join(languages())}."
+            f"The language {body.language!r} is not available.", f"Use {' or '.join(languages())}."
         )
     exports = node.exports
     medium = await (

@@ -88,7 +88,7 @@ def add_token(file: Path, name: str, role: TokenRole, days: int | None = None) -
         tokens = document.tokens
         if any(token.name == name for token in tokens):
             raise LocalFault(
-                "{name!r} has a token already.",
+                "{name!r} already has a token.",
                 "Remove it with `meshpacs token remove {name}`, or choose another name.",
             ).format(name=name)
         if len(tokens) >= MAX_TOKENS:

@@ -135,7 +135,7 @@ def add_user(
     if not 1 <= len(name) <= MAX_NAME_CHARACTERS or not name.isprintable() or name != name.strip():
         raise LocalFault(
             "{name!r} cannot be the name of a user.",
-            "Use 1 to {limit} printable characters without blanks around them.",
+            "Use 1 to {limit} printable characters without leading or trailing spaces.",
         ).format(name=name, limit=MAX_NAME_CHARACTERS)
     if _key(name).startswith(TOKEN_PREFIX):
         raise LocalFault(
@@ -146,7 +146,7 @@ def add_user(
     with _edited(file) as users:
         if (known := _find(users, name)) is not None:
             raise LocalFault(
-                "There is a user {name!r} already.",
+                "The user {name!r} already exists.",
                 "Remove it with `meshpacs user remove {name}`, or choose another name.",
             ).format(name=known.name)
         if len(users) >= MAX_USERS:
@@ -215,7 +215,7 @@ def change_user(
 def _with_signer_name(user: User, name: str) -> User:
     if len(name.encode()) > MAX_NAME_CHARACTERS or not name.isprintable():
         raise LocalFault(
-            "{name!r} cannot be the name under a report.",
+            "{name!r} cannot be used to sign reports.",
             "Use a shorter one, without control characters.",
         ).format(name=name)
     if name and not user.role.includes(UserRole.STAFF):
@@ -276,7 +276,7 @@ def _digest(password: str, name: str) -> str:
     if _is_common(password, name):
         raise LocalFault(
             "This password is common or easy to guess.",
-            "Use four words that do not belong together.",
+            "Use four unrelated words.",
         )
     return _argon2id(password)
 

@@ -139,7 +139,7 @@ def _examine(file: BufferedIOBase) -> ViewerPackage:
                 tested=tested_version()
             ) from error
     if not version or "index.html" not in files:
-        raise LocalFault("The file is no package of the OHIF viewer.", GET_IT).format(
+        raise LocalFault("The file is not a package of the OHIF viewer.", GET_IT).format(
             tested=tested_version()
         )
     return ViewerPackage(version, frozenset(files), digest)

@@ -48,7 +48,7 @@ class OneOf:
         if self.members:
             in_script = kind.__module__ in SCRIPT
             return f"{script_module() if in_script else kind.__module__}:{kind.__qualname__}"
-        raise ValueError(f"{kind.__name__} is none of {', '.join(self.classes)}")
+        raise ValueError(f"{kind.__name__} is not one of {', '.join(self.classes)}")
 
 
 def script_module() -> str:

@@ -73,7 +73,7 @@ def test_a_study_that_has_changed_is_not_removed(tmp_path: Path) -> None:
         filled(archive)
         seen = archive.study_entries(ONE)
         take(archive, instance("1.3"))
-        with pytest.raises(LocalFault, match="changed meanwhile"):
+        with pytest.raises(LocalFault, match="changed in the meantime"):
             archive.remove_study(ONE, seen)
         assert len(archive.study_entries(ONE)) == 3
         assert len(blobs(tmp_path)) == 4
@@ -90,7 +90,7 @@ def test_a_start_finishes_a_removal_that_a_crash_interrupted(
         assert len(blobs(tmp_path)) == 3
     with Archive.open(tmp_path) as archive:
         assert archive.repaired == RepairReport(removed=2)
-        assert archive.repaired.sentences == ("The deletion of 2 instances was finished.",)
+        assert archive.repaired.sentences == ("Instances whose deletion was finished: 2.",)
         assert archive.study_entries(ONE) == ()
         assert len(blobs(tmp_path)) == 1
     with Archive.open(tmp_path) as archive:

@@ -118,7 +118,7 @@ async def test_a_check_while_the_archive_is_in_use_logs_what_it_repairs(
     executor = await ArchiveExecutor.open(folder, "ISO_IR 100")
     with structlog.testing.capture_logs() as logs:
         await executor.check()
-    assert [line["what"] for line in logs] == ["1 damaged files were moved to `damaged/`."]
+    assert [line["what"] for line in logs] == ["Damaged files moved to `damaged/`: 1."]
     await executor.close()
 
 

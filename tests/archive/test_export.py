@@ -53,7 +53,7 @@ def test_files_with_other_content_are_never_overwritten(
     mine = tmp_path / "out" / entries[0].series_uid / f"{entries[0].sop_uid}.dcm"
     precious = b"mine" if change == "shorter" else mine.read_bytes()[:-1] + b"?"
     mine.write_bytes(precious)
-    with pytest.raises(LocalFault, match="1 files exist with other content"):
+    with pytest.raises(LocalFault, match=r"different content \(such files: 1\)"):
         export_study(Contents(archive), entries, tmp_path / "out")
     assert mine.read_bytes() == precious
 

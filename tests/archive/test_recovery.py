@@ -61,8 +61,8 @@ def test_partly_received_files_are_removed_and_stages_kept(tmp_path: Path) -> No
     assert (report.temporary_removed, report.stages_removed) == (1, 1)
     assert report.unfinished == ("kept",)
     assert report.sentences == (
-        "1 partly received files were removed.",
-        "1 abandoned fetches were removed.",
+        "Partly received files removed: 1.",
+        "Abandoned fetches removed: 1.",
     )
     assert len(list((tmp_path / "staging").rglob("*.part"))) == 1
     assert list((tmp_path / "arriving").iterdir()) == []
@@ -187,7 +187,7 @@ def test_damaged_leaves_are_never_returned(tmp_path: Path, what: str) -> None:
             path.unlink()
         if what != "gone":
             assert Contents(archive).read_leaf(only.root, 0) == LARGE[:LEAF_BYTES]
-        with pytest.raises(Damaged, match="1 instances lost"):
+        with pytest.raises(Damaged, match="Instances lost: 1"):
             Contents(archive).read_leaf(only.root, 1)
         with pytest.raises(Unavailable):
             Contents(archive).read_leaf(only.root, 0)

@@ -152,7 +152,7 @@ class DiskCampaign(TwoNodes):
         large = self.import_whole(self.member, {SIDE: 40})
         self._check_refusal(
             "a fetch that needs more space",
-            f"no room for what is lacking of the study {large.uid}",
+            f"no room for the missing part of the study {large.uid}",
             lambda: self.fetch(self.founder, large),
         )
         first, second, *_, last = self._studies

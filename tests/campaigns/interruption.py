@@ -136,7 +136,7 @@ class Interruptions:
         acknowledged.boot = boot
         check(status["archive"]["conflicts"] == 0, f"{node.name} has an unexplained conflict")
         for sentence in status["archive"]["repaired"]:
-            kind = " ".join(word for word in sentence.split() if not word.isdigit())
+            kind = sentence.partition(":")[0]
             self._outcome.counts[f"start reported: {kind}"] += 1
             check(not any(word in sentence for word in BAD_REPAIRS), f"{node.name}: {sentence}")
 

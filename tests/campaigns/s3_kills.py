@@ -145,8 +145,8 @@ def run(options: argparse.Namespace, context: CampaignContext) -> Outcome:
 
 EXPECTED = (
     Expected("the store is away", text="The S3 store"),
-    Expected("a start has repaired the archive", "archive_repaired", "partly received"),
-    Expected("a start has repaired the archive", "archive_repaired", "a crash interrupted"),
+    Expected("a start has repaired the archive", "archive_repaired", "Partly received"),
+    Expected("a start has repaired the archive", "archive_repaired", "a crash had interrupted"),
 )
 
 S3_KILLS = Campaign(

@@ -196,7 +196,9 @@ class Clinic:
         self.check_study(OURS, "after a boot")
 
     def update_and_stop(self) -> None:
-        self.check("The node runs" in self.command("service", "install"), "It has not restarted.")
+        self.check(
+            "The node is running" in self.command("service", "install"), "It has not restarted."
+        )
         self.command("restart")
         self.program("net", "stop", "meshpacs")
         until("the service stops", lambda: self.state() == "inactive")

@@ -53,7 +53,7 @@ def contents(folder):
 async def test_labels_are_set_whole_or_not_at_all_and_go_with_their_study(found, tmp_path):
     (_, one), (_, two), table = released(found.nodes, 1), released(found.nodes, 2), tmp_path / "t"
     await found.run("label", "lungs", one, "Side=left", "size=1")
-    assert "one key" in (await found.run("label", "lungs", one, "a/b=1", "A.b=2")).err
+    assert "the same key" in (await found.run("label", "lungs", one, "a/b=1", "A.b=2")).err
     await found.run("label", "lungs", one, "--remove", "size")
     table.write_text(f"series_uid;side\n{two};right\n1.2.3;left\n")
     refused = await found.run("label", "lungs", "--from", table)

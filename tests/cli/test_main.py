@@ -123,10 +123,13 @@ def test_an_interrupted_command_exits_130(
 @pytest.mark.parametrize(
     ("command", "words"),
     [
-        ("export out --all", "Exported: at least 2 studies, 5.0 kB. The same command continues."),
-        ("migrate OLD", "The node goes on (copying: 2 of 3 studies). `meshpacs migrate --home"),
-        ("s3 move --back", "The node goes on (1 image left, 5.0 kB). `meshpacs s3 status --home"),
-        ("restore folder --archive", "The same command continues."),
+        (
+            "export out --all",
+            "Exported: at least 2 studies, 5.0 kB. Repeat the command to continue.",
+        ),
+        ("migrate OLD", "The node continues (copying: 2 of 3 studies). `meshpacs migrate --home"),
+        ("s3 move --back", "The node continues (1 image left, 5.0 kB). `meshpacs s3 status --home"),
+        ("restore folder --archive", "Repeat the command to continue."),
         ("status", ""),
     ],
 )

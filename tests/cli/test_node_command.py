@@ -63,8 +63,10 @@ def test_a_question_and_its_lines_are_safe_and_on_standard_error() -> None:
 
 
 def test_commands_in_backticks_get_the_home_and_those_for_other_clinics_do_not() -> None:
-    told = run([Answer({}), "See `meshpacs status`.", "Type there: meshpacs up"], "--home", "x")
-    assert told.stdout == "See `meshpacs status --home x`.\nType there: meshpacs up\n"
+    told = run(
+        [Answer({}), "See `meshpacs status`.", "At that clinic, run: meshpacs up"], "--home", "x"
+    )
+    assert told.stdout == "See `meshpacs status --home x`.\nAt that clinic, run: meshpacs up\n"
 
 
 def test_a_terminal_breaks_lines_at_spaces_but_not_within_a_command(

@@ -35,7 +35,7 @@ def receive(files, target):
 def test_a_folder_and_a_zip_file_get_the_same_files_once(tmp_path):
     for target in (tmp_path / "stick", tmp_path / "images.ZIP"):
         assert receive(WHOLE, target) == {"instances": 1, "bytes": 14}
-        with pytest.raises(LocalFault, match="exists already"):
+        with pytest.raises(LocalFault, match="already exists"):
             receive(WHOLE, target)
     with zipfile.ZipFile(tmp_path / "images.ZIP") as packed:
         assert {name: packed.read(name) for name in packed.namelist()} == FILES

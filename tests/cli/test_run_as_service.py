@@ -109,7 +109,7 @@ async def test_files_go_to_the_service_and_back_as_the_caller(
         assert pydicom.dcmread(file).StudyInstanceUID == "1.2.826.0.1.1"
         file.write_bytes(b"changed")
         refused = await trio.to_thread.run_sync(lambda: run(*line))
-        assert "exist with other content" in str(refused.exception)
+        assert "exists with different content" in str(refused.exception)
         assert file.read_bytes() == b"changed"
         assert not list((service_home / "archive" / "blobs" / "arriving").glob("*"))
         nursery.cancel_scope.cancel()

@@ -190,7 +190,7 @@ def test_no_certificate_is_valid_longer_than_the_authority_that_signs_it(
 
 def test_an_invalid_host_name_is_refused(files: TlsFiles, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(certificates, "KEY_BITS", 2048)
-    with pytest.raises(LocalFault, match="no host name"):
+    with pytest.raises(LocalFault, match="not a host name"):
         make_certificate(authority_of(files), "X", ["a" * 64 + ".example"])
 
 

@@ -460,7 +460,7 @@ async def test_the_error_says_why_an_ae_cannot_be_used_over_tls(files: TlsFiles)
     # For CT1 one certificate is trusted: no other is accepted, although its signer is trusted.
     assert "not trusted" in await error(machine(files.ward), "CT1")
     assert "hung up instead" in await error(machine(files.ct1), "CT1", "localhost")
-    assert "for other names" in await error(machine(files.ward), "WARD", "localhost")
+    assert "not valid for the name" in await error(machine(files.ward), "WARD", "localhost")
     assert "hung up instead" in await error(machine(files.ward), "WARD")
     old = machine(files.ward)
     old.set_ciphers("ALL:@SECLEVEL=0")

@@ -68,7 +68,7 @@ async def test_the_ordering_member_receives_progress_and_result(autojump_clock):
         )
         ordering.cut()
     assert tally == SubOperationCounts(
-        3, 1, 1, ["1.2.3"], reasons={"The member that sends has failed; its log says why.": 1}
+        3, 1, 1, ["1.2.3"], reasons={"The sending member has failed; its log says why.": 1}
     )
     assert (tally.remaining, tally.failures) == (0, 1)
 
@@ -204,7 +204,7 @@ IMPOSSIBLE = [
     ([Delivered(DeliveryResult(0x10000))], PeerFault, "invalid status"),
     ([Delivered(DeliveryResult(0, "x" * 257))], PeerFault, "long comment"),
     ([Ping(1)], PeerFault, "Ping"),
-    ([Unsupported(19)], Unavailable, "no delivery orders"),
+    ([Unsupported(19)], Unavailable, "not support delivery orders"),
 ]
 
 
@@ -220,7 +220,7 @@ async def test_impossible_reports_are_protocol_errors(messages, fault, words):
 
 
 async def test_another_message_or_an_invalid_order_is_a_protocol_error(autojump_clock):
-    for message, words in ((Ping(1), "Ping"), (Deliver(DeliveryOrder("A\\B")), "no AE title")):
+    for message, words in ((Ping(1), "Ping"), (Deliver(DeliveryOrder("A\\B")), "not an AE title")):
         ordering, sending = pipe()
         await ordering.send(message)
         with pytest.raises(PeerFault, match=words):

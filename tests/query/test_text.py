@@ -51,7 +51,7 @@ def test_a_text_is_parsed(text: str, query: object) -> None:
         ('secret "b', "character 8. Close the quotes"),
         ("(secret", "Close the parenthesis"),
         ("secret)", "not opened"),
-        ("*secret", "only stand at the end"),
+        ("*secret", "allowed only at the end"),
         ("secret:1", "No attribute has this name"),
         ("Modalty:secret", "Did you mean Modality"),
         ("ContentSequence:secret", "within this sequence"),

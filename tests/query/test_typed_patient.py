@@ -52,9 +52,9 @@ def test_a_birth_date_has_the_usual_forms(typed: str) -> None:
 @pytest.mark.parametrize(
     ("typed", "problem"),
     [
-        ("1965-02-29", "no birth date"),
+        ("1965-02-29", "not a birth date"),
         ("2027-01-01", "in the future"),
-        ("yesterday", "no birth date"),
+        ("yesterday", "not a birth date"),
         ("3/4/1964", "several days"),
         ("3.4.20", "several days"),
     ],
@@ -66,5 +66,5 @@ def test_an_impossible_or_unclear_birth_date_is_refused(typed: str, problem: str
 
 def test_sexes_are_those_of_dicom() -> None:
     assert [read_sex(typed) for typed in ("f", "Male", "O", "")] == ["F", "M", "O", ""]
-    with pytest.raises(LocalFault, match="no sex"):
+    with pytest.raises(LocalFault, match="not a DICOM value for sex"):
         read_sex("X")

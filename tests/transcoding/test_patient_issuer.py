@@ -88,7 +88,7 @@ def test_a_deflated_file_that_is_damaged_is_refused():
 
 
 def test_other_files_are_refused():
-    with pytest.raises(Refused, match="no DICOM"):
+    with pytest.raises(Refused, match="not a DICOM file"):
         read_patient(b"hello" * 100, whole=True, default=LATIN)
 
 

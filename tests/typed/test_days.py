@@ -32,12 +32,12 @@ def test_a_missing_year_or_century_is_the_nearest_or_the_next(text, near, ahead)
     [
         ("7/1/2027", "several days: 2027-01-07, 2027-07-01"),
         ("28-12-26", "several days: 2026-12-28, 2028-12-26"),
-        ("29 February", "is no date"),
-        ("31.2.2027", "is no date"),
-        ("Dec 2026", "is no date"),
-        ("12.26", "is no date"),
-        ("3 Decimal 2026", "is no date"),
-        ("soon", "is no date"),
+        ("29 February", "is not a date"),
+        ("31.2.2027", "is not a date"),
+        ("Dec 2026", "is not a date"),
+        ("12.26", "is not a date"),
+        ("3 Decimal 2026", "is not a date"),
+        ("soon", "is not a date"),
     ],
 )
 def test_what_is_not_exactly_one_day_is_refused(text, cause):

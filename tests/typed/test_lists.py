@@ -24,5 +24,5 @@ def test_the_brackets_of_addresses_are_no_list():
 
 
 def test_a_quote_that_is_not_closed_is_refused():
-    with pytest.raises(LocalFault, match="quote without a partner"):
+    with pytest.raises(LocalFault, match="unmatched quotation mark"):
         read_list('"North, South')

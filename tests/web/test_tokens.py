@@ -35,7 +35,7 @@ def test_the_file_has_no_token_and_is_private(tmp_path):
 def test_names_are_unique_and_printable(tmp_path):
     file = tmp_path / "tokens.json"
     add_token(file, "ohif", TokenRole.VIEWER)
-    with pytest.raises(LocalFault, match="has a token already"):
+    with pytest.raises(LocalFault, match="already has a token"):
         add_token(file, "ohif", TokenRole.STAFF)
     for name in ("", " ", "a\nb"):
         with pytest.raises(LocalFault, match="cannot be the name"):

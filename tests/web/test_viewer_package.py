@@ -63,7 +63,7 @@ def test_a_version_that_was_not_tried_is_refused_unless_the_administrator_trusts
 )
 def test_a_package_without_a_built_viewer_changes_nothing(tmp_path, files):
     add_viewer(tmp_path / "viewer", npm_package(tmp_path / "a.tgz"), untried=True)
-    with pytest.raises(LocalFault, match="no package of the OHIF viewer"):
+    with pytest.raises(LocalFault, match="not a package of the OHIF viewer"):
         add_viewer(tmp_path / "viewer", npm_package(tmp_path / "b.tgz", files), untried=True)
     assert ViewerFiles(tmp_path / "viewer").package.version == "3.99.0"
 
@@ -73,9 +73,9 @@ def test_a_refusal_says_what_is_wrong_with_the_file(tmp_path, monkeypatch):
     noise = {"package/dist/noise": random.Random(0).randbytes(50_000)}
     other = npm_package(tmp_path / "a.tgz", FILES | noise).read_bytes()
     for content, cause in (
-        (b"", "no package"),
-        (b"<html>Not found</html>", "no package"),
-        (gzip.compress(b"text" * 200), "no package"),
+        (b"", "not a package"),
+        (b"<html>Not found</html>", "not a package"),
+        (gzip.compress(b"text" * 200), "not a package"),
         (good[:30], "incomplete"),
         (other[:30_000], "incomplete"),
         (gzip.decompress(good), "has been unpacked"),

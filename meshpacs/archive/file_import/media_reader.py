@@ -373,7 +373,7 @@ def _grows(member: zipfile.ZipInfo) -> bool:
 
 def _too_large() -> Refused:
     return Refused(
-        Reason.TOO_LARGE, "It would grow more than {limit} times: a zip bomb, or damaged."
+        Reason.TOO_LARGE, "It would expand more than {limit} times, so it is a zip bomb or damaged."
     ).format(limit=limits.MAX_COMPRESSION_RATIO)
 
 

@@ -54,7 +54,7 @@ def read_compressed(path: Path, size: int) -> Iterator[bytes]:
                 raise Refused(Reason.NOT_DICOM, "It is Orthanc's copy of an image's header.")
             if size > max(MAX_HEADER_BYTES, MAX_COMPRESSION_RATIO * file_size):
                 raise Refused(
-                    Reason.TOO_LARGE, f"It would grow more than {MAX_COMPRESSION_RATIO} times."
+                    Reason.TOO_LARGE, f"It would expand more than {MAX_COMPRESSION_RATIO} times."
                 )
             yield from _inflated(file, size)
     except OSError as error:

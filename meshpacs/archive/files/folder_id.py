@@ -204,9 +204,9 @@ class FolderId:
         return ArchiveMissing(
             "{folder} is not the archive that this node has used: its disk is not mounted, or the "
             "folder was replaced.",
-            "Mount the disk; the node then uses it. If this folder shall be the archive from now "
-            "on, create an empty file {accept}, and start the node again. `meshpacs restore FOLDER "
-            "--archive` then brings the images back from a backup.",
+            "Mount the disk; the node then uses it. If this folder is to be the archive from now "
+            "on, create an empty file {accept}, and start the node again. `meshpacs restore "
+            "FOLDER --archive` then brings the images back from a backup.",
         ).format(folder=self._folder, accept=self._accept)
 
 

@@ -78,7 +78,10 @@ class BucketKey:
             data = b""
         key = cls(data[:KEY_BYTES])
         if len(data) <= KEY_BYTES or data != key._checked():
-            raise LocalFault("This is no key of a backup or bucket.", "Compare it with the paper.")
+            raise LocalFault(
+                "This is not a backup key or a bucket key.",
+                "Compare it with the key that you wrote down.",
+            )
         return key
 
     @property

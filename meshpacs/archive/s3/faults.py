@@ -52,7 +52,7 @@ def _refusal(code: str, status: int, message: str, skew_s: float) -> BucketUnava
             "The clocks of this host and of the S3 store differ by {minutes} minutes."
             if skew_s > 60
             else "The clocks of this host and of the S3 store differ.",
-            "Set the clock that is wrong, best by NTP.",
+            "Correct the clock that is wrong, preferably with NTP.",
         ).format(minutes=round(skew_s / 60))
     if code in FULL or status == 507:
         return BucketUnavailable(

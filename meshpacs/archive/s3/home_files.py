@@ -76,7 +76,10 @@ class S3HomeFiles(HomeLayout):
             except LocalFault:
                 is_right = self.bucket(self.address(), key).is_marked()
             if not is_right:
-                raise LocalFault("The images in the bucket have another key.", "Check the paper.")
+                raise LocalFault(
+                    "The images in the bucket are encrypted with a different key.",
+                    "Check the key that you wrote down.",
+                )
         with suppress(LocalFault):  # an encrypted backup may need the key that is replaced
             if (old := self.key()).text != key.text:
                 self._write(self.former / f"key.{old.fingerprint}", old.text)

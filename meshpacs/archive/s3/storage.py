@@ -273,8 +273,8 @@ class S3Storage:
             return self._downloads.fault or LocalFault(
                 "This node only reads the S3 bucket, because another home may write there. New "
                 "images stay on the local disk, and deleted ones in the bucket.",
-                "If this is no trial, and the other node never runs again, run "
-                "`meshpacs s3 move --take-over`.",
+                "If this is not a trial, and the other node will never run again, run `meshpacs "
+                "s3 move --take-over`.",
             )
         return self._downloads.fault if self.is_on else None
 

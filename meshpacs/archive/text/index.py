@@ -229,7 +229,7 @@ class TextIndex:
                 raise disk_fault(error, self.path) from error
             self.remove()
             raise _Damaged(
-                "The text index was damaged, and is built anew.", "Ask again."
+                "The text index was damaged, and is being rebuilt.", "Ask again."
             ) from error
 
     def remove(self) -> None:

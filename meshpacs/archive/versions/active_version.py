@@ -258,7 +258,7 @@ def remove_versions(storage: Storage, study_uid: str) -> int:
         settled = set(tx.con.execute("SELECT sop_uid, root FROM settled"))
         if not settled.issuperset((each.sop_uid, each.aside.content.root) for each in conflicts):
             raise LocalFault(
-                "The study {uid} has images without a decision.",
+                "The study {uid} has duplicate instances for which no version was chosen.",
                 "Choose first, with `--use newer` or `--use first`.",
             ).format(uid=study_uid)
         numbers = [(each.number,) for each in conflicts]

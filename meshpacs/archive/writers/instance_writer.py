@@ -267,7 +267,10 @@ class InstanceWriter:
                 "Its sender is at fault; send it again from another system.",
             )
         if self._study_uid not in ("", header.study_uid):
-            raise Refused(Reason.MISMATCH, "It belongs to another study than the request names.")
+            raise Refused(
+                Reason.MISMATCH,
+                "It belongs to a different study from the one that the request names.",
+            )
         if self._offset == 0:
             self._prepend(
                 part10.make_file_meta(header.sop_class, header.sop_uid, self._transfer_syntax)

@@ -264,7 +264,7 @@ class PartialInstance:
             len(leaves) != self._count * DIGEST_BYTES
             or content_root(entry.size_bytes, leaves) != entry.root
         ):
-            raise WrongLeaf("The chunk hashes do not fit the content's root.")
+            raise WrongLeaf("The chunk hashes do not match the instance's root hash.")
         self._leaves = leaves
         self._missing = set(range(self._count))
         """The numbers of the chunks that are not written yet."""
@@ -306,7 +306,7 @@ class PartialInstance:
             WrongLeaf: the content has no such leaf; nothing was written.
         """
         if index not in self._missing or not self._is_leaf(index, data):
-            raise WrongLeaf(f"Chunk {index} does not fit the content's root.")
+            raise WrongLeaf(f"Chunk {index} does not match the instance's root hash.")
         with self._lock:
             with disk_faults(self._blobs.folder):
                 if self._file is None:

@@ -41,7 +41,7 @@ def attach(
     title: str | None,
     home: Home,
 ) -> Output:
-    """Add PDF, JPEG or PNG FILES to a study or a patient, also of another clinic.
+    """Add PDF, JPEG or PNG FILES to a study or a patient, even one of another clinic.
 
         meshpacs attach referral.pdf --study 1.2.826.0.1.17
 

@@ -72,9 +72,11 @@ def who(patient: str, study: str, *, everywhere: bool, holders: bool | None, hom
 
 
 NO_ACCESSES = {
-    "not shared": "does not allow this for studies of others: access.share in its config.toml "
-    "does not name this clinic.",
-    "unsupported": "cannot answer this: an older version runs there.",
+    "not shared": (
+        "does not allow this for other clinics' studies: access.share in its config.toml does not "
+        "name this clinic."
+    ),
+    "unsupported": "cannot answer this, because it runs an older version.",
     "no answer": "did not answer.",
 }
 """Explanations of why a clinic has returned no audit entries."""
@@ -84,17 +86,17 @@ NO_ACCESSES = {
 def check(home: Home) -> Output:
     """Check that no entry was removed or changed. Exits with 1 if one was.
 
-    Once a day all clinics get a digest of the audit log. Those are compared, too, so that a log
-    which was written anew is found.
+    Once a day all clinics get a digest of the audit log. Those are compared, too, so that a
+    rewritten log is detected.
     """
     checked = Client(home).get("/v1/access/check", may_take_long=True)
     yield Answer(checked, incomplete=checked["broken_us"] or checked["lost_us"])
     for at_us in checked["broken_us"]:
-        yield f"Before the entry of {clock(at_us)} something was removed or changed."
+        yield f"Something was removed or changed before the entry of {clock(at_us)}."
     for at_us in checked["lost_us"]:
         yield (
-            f"Entries before {clock(at_us)} are not those of which the other clinics have the "
-            "digest. They were removed, changed, or lost with a disk."
+            f"Entries before {clock(at_us)} do not match the digest that the other clinics have. "
+            "They were removed, changed, or lost with a disk."
         )
     entries = plural(checked["entries"], "entry", "entries")
     digests = plural(checked["found"], "daily digest", "daily digests")

@@ -20,7 +20,9 @@ COMMANDS = {"Mesh": {"away": "Announce that this node will be off for some days.
     callback=DAY_AHEAD,
     help="The first day on which the node runs again, such as 2027-01-07, 7.1.2027 or '7 January'.",
 )
-@click.option("--off", is_flag=True, help="The node is not away, or is back earlier.")
+@click.option(
+    "--off", is_flag=True, help="Withdraw the announcement, for example if the node is back early."
+)
 def away(until: str | None, *, off: bool, home: Home) -> Output:
     """Tell the other clinics that this node will be off, for example during a vacation.
 
@@ -41,6 +43,8 @@ def away(until: str | None, *, off: bool, home: Home) -> Output:
     else:
         yield "This node is not away."
     if view["told"]:
-        yield f"{plural(view['told'], 'clinic')} heard it now, and will tell the others."
+        yield (
+            f"{plural(view['told'], 'clinic')} received the announcement, and will tell the others."
+        )
     else:
-        yield "No other clinic is connected: they hear it as soon as one is."
+        yield "No other clinic is connected: the announcement is sent as soon as one is."

@@ -53,24 +53,24 @@ is none, check these after the start, and repeat what is missing:
 Changes of passwords, AEs and other settings since then are lost in any case."""
 
 NEWER = """\
-`meshpacs fetch --own` gets newer studies back that other clinics have. The modalities must send
+`meshpacs fetch --own` gets back newer studies that other clinics have. The modalities must send
 the others again: those of restricted patients, and those that were not copied yet."""
 
 READS_BUCKET = """\
 This node only reads the S3 bucket {bucket}, and keeps new images on its disk.
-If it replaces the former node and is no trial, run `meshpacs s3 move --take-over`."""
+If it replaces the former node and this is not a trial, run `meshpacs s3 move --take-over`."""
 
-CONTINUES = "The same command continues."
+CONTINUES = "Repeat the command to continue."
 
 
 @node_command()
 @click.argument("folder", type=FOLDER)
 @click.option("--encrypt", is_flag=True, help="Encrypt a new backup. Later runs need no option.")
-@click.option("--new", is_flag=True, help="Begin anew in a folder that has lost its backup.")
+@click.option("--new", is_flag=True, help="Start again in a folder that has lost its backup.")
 @click.option(
     "--verify",
     is_flag=True,
-    help="Also read the images that the backup has already, and replace damaged ones.",
+    help="Also read the images that are already in the backup, and replace damaged ones.",
 )
 @click.option(
     "--forget",
@@ -81,7 +81,7 @@ CONTINUES = "The same command continues."
 def backup(
     folder: Path, forget: tuple[str, ...], *, encrypt: bool, new: bool, verify: bool, home: Home
 ) -> Output:
-    """Back up this node into FOLDER, also while it runs.
+    """Back up this node into FOLDER, even while it runs.
 
         meshpacs backup /media/disk/north
 
@@ -135,7 +135,9 @@ def backup(
 
 
 @click.command("backup-key")
-@click.option("--enter", is_flag=True, help="Type the key from paper, as this host has lost it.")
+@click.option(
+    "--enter", is_flag=True, help="Enter the key that you wrote down, if this host has lost it."
+)
 @home_option
 def backup_key(*, enter: bool, home: Home) -> None:
     """Write the key of encrypted backups on paper.
@@ -162,8 +164,8 @@ def paper_key(home: Home, *, enter: bool, take_over: bool) -> None:
     print_lines(f"Write this key on paper, and lock it away:\n\n  {setup.key()}\n")
     click.pause("Then press any key.")
     click.clear()
-    setup.confirm_key(ask_secret("Type it from the paper", shown=True))
-    print_lines("The paper has the right key.")
+    setup.confirm_key(ask_secret("Type the key as you wrote it down", shown=True))
+    print_lines("The key that you wrote down is correct.")
 
 
 def _backup_lines(done: "BackupDone", folder: Path, *, is_whole: bool) -> Lines:
@@ -214,12 +216,12 @@ def _missing_studies(done: "BackupDone") -> list[str]:
     "--study",
     "study_uid",
     metavar="STUDY_UID",
-    help="Restore one study into the running node, also one that was deleted.",
+    help="Restore one study into the running node, even one that was deleted.",
 )
 @click.option(
     "--archive",
     is_flag=True,
-    help="Restore all images that the running node has lost, such as with its archive's disk.",
+    help="Restore all images that the running node has lost, for example after a disk failure.",
 )
 @click.option(
     "--images",
@@ -314,10 +316,10 @@ def _key_of(folder: Path, home: Home) -> "BackupKey | None":
 def _typed_key() -> "BackupKey":
     from meshpacs.node.backup.coding import BackupKey
 
-    if not (typed := ask_secret("Backup key, from the paper", shown=True).strip()):
+    if not (typed := ask_secret("Backup key, as you wrote it down", shown=True).strip()):
         raise LocalFault(
             "This backup is encrypted, and no key was typed.",
-            "Type the key that `meshpacs backup-key` or the page has shown, or pipe it in.",
+            "Type the key that `meshpacs backup-key` or the page showed, or pipe it in.",
         )
     return BackupKey.parse(typed)
 
@@ -364,7 +366,7 @@ def image_lines(done: Json, study_uid: str) -> Lines:
         amount = f"{images} of {count_studies(done['studies'])} ({size(done['bytes'])})"
     yield f"{amount} restored from the backup of {clock(done['made_us'])}."
     if done["present"]:
-        yield f"  {plural(done['present'], 'image')} here already."
+        yield f"  {plural(done['present'], 'image')} already here."
     yield from tally_lines(done["tally"], "in the archive")
     if done["hidden"]:
         hidden = plural(done["hidden"], "erased or restricted image")

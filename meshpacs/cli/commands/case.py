@@ -38,7 +38,11 @@ def case() -> None:
     "--series", multiple=True, callback=LIST, metavar="UID", help="Only this series. Default: all."
 )
 @click.option(
-    "--key-image", "image", default="", metavar="UID", help="Default: the largest series' middle."
+    "--key-image",
+    "image",
+    default="",
+    metavar="UID",
+    help="Default: the middle image of the largest series.",
 )
 @frame_option
 @review_options
@@ -66,7 +70,7 @@ def publish(*, review: ReviewOptions, yes: bool, home: Home, **draft: Any) -> Ou
 @click.argument("words", nargs=-1)
 @click.option("--like", nargs=2, metavar="STUDY_UID IMAGE_UID", help="Rank by similarity to it.")
 @frame_option
-@click.option("--community", default="", metavar="NAME", help="Only in this one.")
+@click.option("--community", default="", metavar="NAME", help="Search only this community.")
 @click.option("--after", default="", metavar="PLACE", help="Continue an earlier list.")
 def find(
     words: tuple[str, ...], like: tuple[str, str] | None, frame: int, home: Home, **more: str

@@ -102,7 +102,11 @@ collection.add_command(verify)
 @click.option("--purpose", default="", help="What the studies are for.")
 @click.option("--permit", default="", help="The ethics approval or other legal basis.")
 @click.option(
-    "--until", default="", metavar="DATE", callback=DAY_AHEAD, help="It is deleted after this day."
+    "--until",
+    default="",
+    metavar="DATE",
+    callback=DAY_AHEAD,
+    help="The collection is deleted after this day.",
 )
 def new(sources: tuple[str, ...], community: tuple[str, ...], home: Home, **texts: str) -> Output:
     """Ask clinics for the studies that match QUERY, or form a community.
@@ -130,7 +134,7 @@ def list_(home: Home) -> Output:
         state = _own_state(each["own"]) if each["own"] else f"{fetched} of {studies} fetched"
         kind = "community" if each["community"] else "project"
         table.add_row(each["name"], each["id"][:8], kind, each["creator"], each["until"], state)
-    yield table or "This node has no collection, and nobody asks for one."
+    yield table or "This node has no collection, and nobody has requested one."
 
 
 @node_command(collection)
@@ -149,8 +153,10 @@ def accept(name: str, home: Home) -> Output:
 
 @node_command(collection)
 @click.argument("name")
-@click.option("--again", is_flag=True, help="Prepare anew, with the studies that match now.")
-@click.option("--all", "everything", is_flag=True, help="Also those that are released or left out.")
+@click.option("--again", is_flag=True, help="Prepare it again, with the studies that match now.")
+@click.option(
+    "--all", "everything", is_flag=True, help="Include studies that are released or left out."
+)
 @review_options
 def review(
     name: str, *, again: bool, everything: bool, review: ReviewOptions, home: Home
@@ -193,8 +199,8 @@ def release(name: str, *, yes: bool, home: Home) -> Output:
 def pseudonyms(name: str, file: Path, home: Home) -> Output:
     """Write the pseudonym of each released Patient ID to a new CSV file.
 
-    It serves to add clinical data, or to report an incidental finding. Only the clinic that has
-    released the studies gets it, and its audit log notes that.
+    Use it to add clinical data, or to report an incidental finding. Only the clinic that released
+    the studies gets it, and its audit log notes that.
     """
     from meshpacs.common.disk import disk_faults, write_secret
     from meshpacs.deidentification.pseudonym_table import table_file
@@ -212,9 +218,9 @@ def pseudonyms(name: str, file: Path, home: Home) -> Output:
 
 @node_command(collection)
 @click.argument("name")
-@click.option("--reason", required=True, help="The asker reads it.")
+@click.option("--reason", required=True, help="The requester sees this reason.")
 def decline(name: str, reason: str, home: Home) -> Output:
-    """Take no part in a collection, and withdraw all that this clinic has released."""
+    """Decline a collection, and withdraw all that this clinic has released."""
     yield from _answer(_act(Client(home), name, "decline", reason=reason))
 
 

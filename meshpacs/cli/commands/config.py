@@ -64,7 +64,7 @@ def check(file: Path | None, home: Home) -> Output:
 @click.argument("settings", nargs=-1, required=True, metavar="KEY=VALUE...")
 @click.option("--restart", is_flag=True, help="Restart the node if a setting needs that.")
 def set_(settings: tuple[str, ...], *, restart: bool, home: Home) -> Output:
-    """Change settings in config.toml, all or none. Its comments stay.
+    """Change settings in config.toml, either all of them or none. Comments are kept.
 
         meshpacs config set copies.least=3 backup.folder=/media/disk/north
 
@@ -90,7 +90,7 @@ def set_(settings: tuple[str, ...], *, restart: bool, home: Home) -> Output:
     if restarted:
         yield "The node has restarted."
     if waiting:
-        yield f"Used after `meshpacs restart`: {', '.join(waiting)}."
+        yield f"Takes effect after `meshpacs restart`: {', '.join(waiting)}."
 
 
 def _values(settings: tuple[str, ...], home: Home) -> dict[str, "Value"]:

@@ -28,7 +28,7 @@ COMMANDS = {
     type=click.Choice(["newer", "first"]),
     help="Use the newer or the first versions of the study's images.",
 )
-@click.option("--remove", is_flag=True, help="Remove the inactive versions for ever.")
+@click.option("--remove", is_flag=True, help="Remove the inactive versions permanently.")
 def conflicts(study_uid: str | None, *, use: str | None, remove: bool, home: Home) -> Output:
     """List duplicate instances whose contents differ, and choose the active version.
 
@@ -36,8 +36,8 @@ def conflicts(study_uid: str | None, *, use: str | None, remove: bool, home: Hom
 
         meshpacs conflicts 1.2.826.0.1.17 --use newer
 
-    The choice can be changed until --remove. Without a study, exits with 1 if some image waits for
-    a decision.
+    The choice can be changed until --remove. Without a study, exits with 1 if any image is waiting
+    for a decision.
     """
     if (use is not None) + remove != (study_uid is not None):
         raise click.UsageError("Give a study and either --use or --remove; or nothing, for a list.")
@@ -73,8 +73,8 @@ def conflict_lines(documents: list[Json], lost: int = 0) -> Lines:
     studies = [from_json(VersionsView, each) for each in documents]
     if lost:
         yield (
-            f"The disk has lost the active version of {plural(lost, 'image')}; another one is "
-            "kept. `meshpacs status` names the studies. Fetch or send them again, then choose."
+            f"The active version of {plural(lost, 'image')} is missing from the disk; another one "
+            "is kept. `meshpacs status` names the studies. Fetch or send them again, then choose."
         )
     elif not studies:
         yield Line("No conflicts: no duplicate instances differ.", "green")

@@ -90,7 +90,7 @@ def overview_lines(view: Json) -> Lines:
         return
     least, most = view["least"], view["most"]
     more = f", and up to {most} if many use it" if most > least else ""
-    yield f"{plural(least, 'clinic')} shall hold each study{more}."
+    yield f"{plural(least, 'clinic')} should hold each study{more}."
     yield f"This clinic is the coordinator of {count_studies(view['studies'])}."
     if view["popular"]:
         yield f"  More copies for {view['popular']} of them: `meshpacs copies --popular`."
@@ -190,7 +190,7 @@ def _state(member: Json) -> tuple[str, str]:
 
 def study_lines(view: Json) -> Lines:
     """Yield the state of one study: owners, decisions, holders, and planned copies."""
-    wanted = f" {plural(view['wanted'], 'clinic')} shall hold it." if view["wanted"] else ""
+    wanted = f" {plural(view['wanted'], 'clinic')} should hold it." if view["wanted"] else ""
     if view["instances"]:
         yield f"{plural(view['instances'], 'image')}, {size(view['bytes'])}.{wanted}"
     if view["used_by"]:
@@ -210,7 +210,7 @@ def study_lines(view: Json) -> Lines:
             str(copy["instances"]),
             *(clock(copy[key]) if copy[key] else "–" for key in ("confirmed_us", "until_us")),
         )
-    yield listing or "This node knows of no copy."
+    yield listing or "This node does not know of any copy."
     if view["unheard"]:
         yield Line(f"No answer from {', '.join(view['unheard'])}.", "yellow")
     if view["lost"]:

@@ -15,13 +15,17 @@ from meshpacs.node.core.home import Home
 @node_command(name="export")
 @click.argument("folder", type=FOLDER)
 @click.option(
-    "--for", "member", metavar="CLINIC", required=True, help="Who gets the disk: name or id."
+    "--for",
+    "member",
+    metavar="CLINIC",
+    required=True,
+    help="The clinic that gets the disk: its name or id.",
 )
 @click.option(
     "--all",
     "every",
     is_flag=True,
-    help="Also write what other clinics would keep, or another disk has.",
+    help="Also write studies that other clinics would keep, or that are on another disk.",
 )
 def export_copies(folder: Path, member: str, *, every: bool, home: Home) -> Output:
     """Write studies that need copies onto a portable disk, for one other clinic.
@@ -29,8 +33,8 @@ def export_copies(folder: Path, member: str, *, every: bool, home: Home) -> Outp
         meshpacs copies export /media/disk --for South
 
     The newest come first, until the disk is full. Everything is encrypted: only that clinic can
-    read it. After an interruption the same command continues. Exits with 1 if some studies could
-    not be read.
+    read it. After an interruption repeat the command to continue. Exits with 1 if some studies
+    could not be read.
     """
     from meshpacs.node.replication.disks.disk_folder import is_on_own_disk
 
@@ -81,7 +85,7 @@ def export_lines(done: Json) -> Lines:
     lines = [
         (done["studies"], "green", f"written for {name}: {size(done['bytes'])}."),
         (done["present"], "", "on the disk already."),
-        (done["removed"], "", f"removed from the disk: {name} does not need them any more."),
+        (done["removed"], "", f"removed from the disk: {name} no longer needs them."),
         (
             done["left"],
             "yellow",
@@ -98,7 +102,7 @@ def export_lines(done: Json) -> Lines:
     if arriving := done.get("arriving"):
         yield warning("Studies that have just arrived are not included. Repeat this in a minute.")
     if done["studies"] or done["present"]:
-        yield f"At {name} type: meshpacs copies import FOLDER"
+        yield f"At {name}, run: meshpacs copies import FOLDER"
     elif not (done["tally"]["expected"] or done["removed"] or arriving):
         yield Line(f"{name} lacks no study that needs a copy.", "green")
 
@@ -109,7 +113,7 @@ def import_lines(done: Json) -> Lines:
         amount = count_studies(done["studies"])
         yield Line(f"{amount} copied and verified: {size(done['bytes'])}.", "green")
     if done["held"]:
-        yield f"{count_studies(done['held'])} here already."
+        yield f"{count_studies(done['held'])} already here."
     if done["tally"]["expected"]:
         yield from tally_lines(done["tally"], "here")
     if done["no_space"]:

@@ -36,15 +36,15 @@ COMMANDS = {
     help="Only this image; can be repeated.",
 )
 @click.option("--to-study", metavar="UID", help="Move the series or images into this study.")
-@click.option("--name", help="The right name, such as 'Muster, Eva'.")
+@click.option("--name", help="The correct name, such as 'Muster, Eva'.")
 @click.option("--patient-id", "--number", "number", help="The right Patient ID.")
 @click.option(
     "--birth-date",
     metavar="DATE",
     callback=BIRTH_DATE,
-    help="The right birth date, such as 1964-02-29.",
+    help="The correct birth date, such as 1964-02-29.",
 )
-@click.option("--sex", help="The right sex: F, M or O.")
+@click.option("--sex", help="The correct sex: F, M or O.")
 @click.option("--undo", is_flag=True, help="Show the patient as received.")
 @yes_option
 def correct(
@@ -67,7 +67,7 @@ def correct(
 
         meshpacs correct 1.2.826.0.1.17 --series 1.2.826.0.1.17.2 --to-study 1.2.826.0.1.18
 
-    What will change is shown first. The images stay as they were received, so --undo can withdraw
+    The changes are shown first. The images stay as they were received, so --undo can withdraw
     it. With a study and --patient, only this patient's images in the study change.
     """
     typed = {key: value for key, value in values.items() if value is not None}

@@ -28,7 +28,8 @@ COMMANDS = {"Research and teaching": {"deidentify": "Write de-identified copies 
 @click.option(
     "--key",
     type=click.Path(dir_okay=False, path_type=Path),
-    help="A file with the key, which gives the same pseudonyms again. It is made if it is new.",
+    help="A file with the key, which gives the same pseudonyms again. It is created if it does "
+    "not exist.",
 )
 @word_options
 def deidentify(
@@ -63,8 +64,8 @@ def deidentify(
     yield from _lines(done)
     if key and done["is_new_key"]:
         yield warning(
-            f"{key} has a new key: these pseudonyms match no earlier ones. If you meant another "
-            f"file, delete {key} and {target}, and repeat the command with the right name."
+            f"{key} has a new key: these pseudonyms do not match earlier ones. If you meant "
+            f"another file, delete {key} and {target}, and repeat the command with the right name."
         )
 
 

@@ -25,13 +25,13 @@ EXPIRED_AT_ONCE = 2_800
 @node_command()
 @click.argument("study_uid")
 @click.option(
-    "--even-if-last", is_flag=True, help="Delete also images of which no other clinic has a copy."
+    "--even-if-last", is_flag=True, help="Also delete images of which no other clinic has a copy."
 )
 @yes_option
 def delete(study_uid: str, *, even_if_last: bool, yes: bool, home: Home) -> Output:
     """Delete a study from this clinic's archive. It cannot be undone.
 
-    The node first asks all clinics for their copies, and refuses if some image would be lost. The
+    The node first asks all clinics for their copies, and refuses if any image would be lost. The
     other clinics keep theirs. `meshpacs find` shows the UID:
 
         meshpacs delete 1.2.826.0.1.17
@@ -70,8 +70,8 @@ def sentences(view: Json) -> list[str]:
     whole = sum(holder["instances"] == view["instances"] for holder in view["copies"])
     if whole < view["wanted"]:
         lines.append(
-            f"{plural(view['wanted'], 'clinic')} shall hold it; `meshpacs health` reports it until "
-            "they do."
+            f"{plural(view['wanted'], 'clinic')} should hold it; `meshpacs health` reports it "
+            "until they do."
         )
     return lines
 

@@ -40,7 +40,7 @@ RESTRICTION_STATES = {
 @click.option(
     "--reason",
     type=click.Choice([each.value for each in EraseReason]),
-    help="Why. Other clinics see it.",
+    help="The reason. Other clinics see it.",
 )
 @click.option(
     "--series",
@@ -56,7 +56,9 @@ RESTRICTION_STATES = {
     metavar="UID",
     help="Only this image. Can be repeated.",
 )
-@click.option("--all-patients", is_flag=True, help="With --yes: also if it has several patients.")
+@click.option(
+    "--all-patients", is_flag=True, help="With --yes: erase it even if it has several patients."
+)
 @click.option("--list", "list_all", is_flag=True, help="List erasures and what each clinic did.")
 @click.option("--stop", is_flag=True, help="Stop an erasure: hidden copies are shown again.")
 @click.option("--approve", is_flag=True, help="Approve an erasure, as the founding clinic.")
@@ -106,7 +108,7 @@ def erase(
         for erasure in document["erasures"]:
             yield from _erasure_lines(erasure)
         if not document["erasures"]:
-            yield "This node knows of no erasure."
+            yield "This node does not know of any erasure."
         return
     body: Json = {"study_uid": study_uid, "reason": reason}
     if series or instance:
@@ -180,7 +182,7 @@ def _erasure_lines(document: Json) -> Lines:
     type=click.Choice([each.value for each in HoldReason]),
     default=HoldReason.RETENTION.value,
     show_default=True,
-    help="Why. Other clinics see it.",
+    help="The reason. Other clinics see it.",
 )
 @click.option("--off", is_flag=True, help="End the legal hold.")
 @click.option("--list", "list_all", is_flag=True, help="List the studies on legal hold.")
@@ -189,8 +191,8 @@ def hold(study_uid: str | None, *, reason: str, off: bool, list_all: bool, home:
 
         meshpacs hold 1.2.826.0.1.17 --reason legal
 
-    What is erased or restricted already stays hidden, and is not deleted. Only this clinic and the
-    founding one can end the legal hold, with --off.
+    Images that are already erased or restricted stay hidden, and are not deleted. Only this clinic
+    and the founding one can end the legal hold, with --off.
     """
     if (study_uid is None) != list_all:
         raise click.UsageError("Give a study, or only --list.")
@@ -203,7 +205,7 @@ def hold(study_uid: str | None, *, reason: str, off: bool, list_all: bool, home:
     yield Answer(document)
     for held in document["holds"]:
         study = held["study_uid"] or "a study that is not here"
-        words = "is not on legal hold any more" if off else "is on legal hold"
+        words = "is no longer on legal hold" if off else "is on legal hold"
         since = f"{held['name']}, {held['reason']}, {clock(held['at_us'])}"
         yield f"{study} {words} ({since})."
         if held["erased"] and not off:

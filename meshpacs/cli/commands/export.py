@@ -60,7 +60,7 @@ def export(
     With --deidentify, --save only writes the review. Edit it, and export with --load.
 
     With --all, or keys as for `find`, the node writes the studies that this clinic owns, with a
-    table of contents and one of decisions such as opt-outs, and reads each file back. The same
+    table of contents and one of decisions such as opt-outs, and reads each file back. Repeating the
     command continues or updates the export. Exits with 1 if an instance could not be written, is
     lost, or is not in this archive.
     """  # noqa: D301 - click's sign for lines that it must not wrap
@@ -113,7 +113,7 @@ def _export_archive(home: Home, folder: Path, keys: list[str], *, verify: bool) 
         return f"{count_studies(done['studies'])}, {size(done['bytes'])}"
 
     with (
-        if_interrupted(lambda: f"Exported: at least {so_far()}. The same command continues."),
+        if_interrupted(lambda: f"Exported: at least {so_far()}. Repeat the command to continue."),
         progress_text("exporting") as show_progress,
     ):
 

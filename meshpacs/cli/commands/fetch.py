@@ -21,8 +21,8 @@ COMMANDS = {"Studies": {"fetch": "Copy a study from other clinics into this arch
 @click.option(
     "--own",
     is_flag=True,
-    help="Instead of one study: all that this clinic owns, but only others have since this "
-    "node was restored from a backup.",
+    help="After a restore from a backup: fetch all studies that this clinic owns and only others "
+    "have.",
 )
 @click.option("--to", type=FOLDER, help="Also write the files to this folder.")
 @emergency_option
@@ -35,9 +35,9 @@ def fetch(
 
         meshpacs fetch 1.2.826.0.1.17
 
-    Everything is verified. After an interruption, the same command continues. Exits with 0 if the
-    study is complete here, 1 if a part is missing or a clinic that may have more did not answer,
-    and 2 if nothing could be fetched.
+    Everything is verified. After an interruption, repeat the command to continue. Exits with 0
+    if the study is complete here, 1 if a part is missing or a clinic that may have more did not
+    answer, and 2 if nothing could be fetched.
     """
     if own == (study_uid is not None) or (own and (to, emergency) != (None, None)):
         raise click.UsageError("Name one study, or use --own alone.")
@@ -109,7 +109,7 @@ def _result_lines(done: Json) -> Lines:
     instances = plural(done["instances"], "instance")
     if done["already_here"]:
         verb = "is" if done["instances"] == 1 else "are"
-        yield Line(f"{instances} {verb} here already; nothing had to be fetched.", "green")
+        yield Line(f"{instances} {verb} already here; nothing had to be fetched.", "green")
     else:
         took_us = done["took_us"]
         took = milliseconds(took_us) if took_us < 10_000_000 else duration(took_us)
@@ -131,8 +131,8 @@ def _result_lines(done: Json) -> Lines:
         yield Line(f"No answer from {names}. Other clinics may have more of this study.", "yellow")
     if done["conflicts"]:
         yield Line(
-            f"{plural(done['conflicts'], 'instance')} arrived with different content than the one "
-            "here, and kept as inactive version: see `meshpacs conflicts`.",
+            f"{plural(done['conflicts'], 'instance')} arrived with content that differs from the "
+            "stored version, and kept inactive: see `meshpacs conflicts`.",
             "yellow",
         )
     if done["exported_to"]:

@@ -23,7 +23,7 @@ from meshpacs.node.core.home import Home
 
 COMMANDS = {
     "Studies": {"find": "Search the archives of all clinics."},
-    "Monitoring and backup": {"reindex": "Build the text index anew."},
+    "Monitoring and backup": {"reindex": "Rebuild the text index."},
 }
 
 PATIENT = ("Patient", "PatientName", "PatientID")
@@ -89,7 +89,9 @@ NOUNS = {"PATIENT": "patient", "STUDY": "study", "SERIES": "series", "IMAGE": "i
 @click.option(
     "--ttl", "--ball", "ball", type=int, metavar="HOPS", help="Search clinics within 1 to 16 hops."
 )
-@click.option("--limit", type=int, metavar="ROWS", help="Most rows that each clinic returns.")
+@click.option(
+    "--limit", type=int, metavar="ROWS", help="Maximum number of rows that each clinic returns."
+)
 @click.option(
     "--wait",
     "budget_s",
@@ -150,9 +152,9 @@ def find(
 
 @node_command()
 def reindex(home: Home) -> Output:
-    """Build the text index anew.
+    """Rebuild the text index.
 
-    The node does it in the background; `meshpacs status` shows how far it is. Until then, text
+    The node does it in the background; `meshpacs status` shows the progress. Until then, text
     queries say that this clinic's answer is not complete.
     """
     view = Client(home).post("/v1/reindex", {})
@@ -175,7 +177,7 @@ def _advice(keys: Iterable[str]) -> str:
         family = re.split(r"[\s,^]", name.strip())[0]
         if keyword.lower() == "patientname" and family and "*" not in name:
             wider = quoting.quote(f"PatientName={family}*")
-            return f"Names must match whole, as FAMILY^GIVEN. Try {wider}."
+            return f"Names must match in full, as FAMILY^GIVEN. Try {wider}."
     return ""
 
 
@@ -268,7 +270,7 @@ def completeness(report: Json | None) -> list[str]:
     if report["doubtful"]:
         sentences.append("A connection failed, so some of these may be near enough after all.")
     if report["cancelled"]:
-        sentences.append("The search was cancelled before its end.")
+        sentences.append("The search was cancelled before it finished.")
     return sentences
 
 
@@ -302,7 +304,7 @@ def _missing(member: Json) -> str:
     name = str(member["name"])
     match member["status"]:
         case "unreachable" if member["since_us"]:
-            return f"{name} has not been heard since {clock(member['since_us'])}."
+            return f"{name} has not been heard from since {clock(member['since_us'])}."
         case "unreachable":
             return f"This node has never heard from {name}."
         case "skewed":
@@ -310,7 +312,9 @@ def _missing(member: Json) -> str:
             direction = "ahead of" if member["skew_us"] > 0 else "behind"
             return f"The clock of {name} is {minutes:.0f} min {direction} ours; it cannot answer."
         case "truncated":
-            return f"{name} has more rows than it returned; search for less, or use --json for all."
+            return (
+                f"{name} has more rows than it returned; narrow the search, or use --json for all."
+            )
         case status:
             return labels("studies").get(status, f"{{name}}: {status}").format(name=name)
 

@@ -29,7 +29,7 @@ def list_(home: Home) -> Output:
 def restore(home: Home) -> Output:
     """Make this node a founder, with the recovery key of one whose node is lost.
 
-    Asks for the key that `meshpacs init` has printed there. Only one node may use it: if the lost
+    Asks for the key that `meshpacs init` printed there. Only one node may use it: if the lost
     one comes back, delete the file founder.key in its home.
     """
     key = plain_key(ask_secret("Recovery key"))
@@ -40,7 +40,7 @@ def restore(home: Home) -> Output:
 
 @node_command(founder)
 def request(home: Home) -> Output:
-    """Request that this node becomes a further founder.
+    """Request that this node become an additional founder.
 
     Prints a text for a founder, who accepts it with `meshpacs founder add`. Then the mesh does not
     depend on one host.
@@ -48,17 +48,17 @@ def request(home: Home) -> Output:
     requested = Client(home).post("/v1/founders/request", {})
     yield Answer(requested)
     yield requested["request"]  # alone on standard output, for scripts
-    yield warning("Type at a founder's node: meshpacs founder add REQUEST")
-    yield warning("This node's recovery key. Write it on paper; it replaces the one before:")
+    yield warning("At a founder's node, run: meshpacs founder add REQUEST")
+    yield warning("This node's recovery key. Write it on paper; it replaces the previous one:")
     yield warning(f"  {requested['recovery_key']}")
 
 
 @node_command(founder)
 @click.argument("request_text", metavar="REQUEST")
 def add(request_text: str, home: Home) -> Output:
-    """Make another node a founder. It can then invite and revoke clinics, this one too.
+    """Make another node a founder. It can then invite and revoke clinics, including this one.
 
-    REQUEST is the text that `meshpacs founder request` has printed there.
+    REQUEST is the text that `meshpacs founder request` printed there.
     """
     added = Client(home).post("/v1/founders/add", {"request": request_text})
     yield Answer(added)

@@ -68,13 +68,13 @@ def _lines(view: Json) -> Lines:
         return
     new = view["successor_name"]
     if view["state"] == "offered":
-        yield f"Type at {new}: meshpacs handover {view['node'][:8]} --accept"
+        yield f"At {new}, run: meshpacs handover {view['node'][:8]} --accept"
     else:
-        yield f"To get their images, type at {new}:"
+        yield f"To get their images, run at {new}:"
         yield "  meshpacs import OLD_HOME    # if the old home or a backup of it exists"
         yield "  meshpacs fetch --own"
     if view["unsupporting"]:
         yield (
-            f"An older version runs at {', '.join(view['unsupporting'])}: until an "
-            f"update, {new} cannot erase, restrict or correct the copies there."
+            f"An older version runs at {', '.join(view['unsupporting'])}: until it is updated, "
+            f"{new} cannot erase, restrict or correct the copies there."
         )

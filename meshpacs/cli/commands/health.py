@@ -18,7 +18,7 @@ def health(home: Home) -> Output:
     """Show problems that put studies at risk, with remedies.
 
     Studies that exist only once, absent clinics, disk, clocks, certificates, and the problems of
-    `status`. A clinic that is closed as usual is no problem. Exits with 0 if all is fine, 1 if
+    `status`. A clinic that is closed as usual is not reported. Exits with 0 if all is fine, 1 if
     something needs attention, 2 if the node is broken or not running.
     """
     view = Client(home).get("/v1/health")

@@ -44,12 +44,12 @@ def import_(paths: tuple[Path, ...], issuer: str, home: Home) -> Output:
 
         meshpacs import /srv/images
 
-    Finds DICOM files whatever their names are. Can be interrupted and repeated: images that are
-    here already are not stored again. Also reads Orthanc's storage folder, compressed or not.
-    Exits with 1 if it found no instance, or if a file was refused or differs from the stored one.
+    Finds DICOM files regardless of their names. Can be interrupted and repeated: images that are
+    already here are not stored again. Also reads Orthanc's storage folder, compressed or not. Exits
+    with 1 if it found no instance, or if a file was refused or differs from the stored one.
 
-    Of a clinic's old home or its backup, erasures, restrictions and corrections are kept. Of an
-    export, the decisions in decisions.csv are taken over; such a table can also be named alone.
+    From a clinic's old home or its backup, erasures, restrictions and corrections are kept. From an
+    export, the decisions in decisions.csv are imported; such a table can also be named alone.
     """
     if backups := {folder for path in paths if (folder := _own_backup(home, path))}:
         if issuer or len(backups) > 1 or not all(_own_backup(home, path) for path in paths):
@@ -146,7 +146,7 @@ def import_paths(
             if event["event"] != "file":
                 continue
             count, size_bytes = count + 1, size_bytes + event["size_bytes"]
-            show_progress(f"{count} files, {size(size_bytes)}")
+            show_progress(f"{plural(count, 'file')}, {size(size_bytes)}")
             if event["taken"] in ("refused", "conflict"):
                 not_stored.append({key: event[key] for key in ("name", "taken", "reason")})
             elif event["taken"] == "skipped":
@@ -241,7 +241,7 @@ def import_lines(summary: Json, not_stored: list[Json]) -> Lines:
     parts += [
         f"{summary[key]} {words}"
         for key, words in (
-            ("unchanged", "here already"),
+            ("unchanged", "already here"),
             ("conflicts", "in conflict, kept inactive"),
             ("refused", "refused"),
             ("skipped", skipped),
@@ -254,7 +254,7 @@ def import_lines(summary: Json, not_stored: list[Json]) -> Lines:
         yield "The erasures and corrections of the old home stay in force."
     if restricted:
         patients = plural(restricted, "restricted patient")
-        yield f"{patients} taken over: check `meshpacs restrict --list`."
+        yield f"{patients} imported: check `meshpacs restrict --list`."
     if opted_out := summary.get("opted_out"):
-        yield f"{plural(opted_out, 'opt-out')} taken over: check `meshpacs patient opt-out --list`."
+        yield f"{plural(opted_out, 'opt-out')} imported: check `meshpacs patient opt-out --list`."
     yield from listed([f"{file['name']}: {file['reason'] or CONFLICT}" for file in not_stored])

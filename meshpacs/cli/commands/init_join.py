@@ -56,7 +56,7 @@ def copies_options(command: Command) -> Command:
             default=2,
             show_default=True,
             metavar="N",
-            help="How many clinics shall hold each study of this one, itself included. With 1, "
+            help="How many clinics should hold each study of this one, itself included. With 1, "
             "other clinics get no copies. With 0, this node also keeps none for them.",
         ),
         click.option(
@@ -142,8 +142,8 @@ def join(
     through = {"node": node.through.hex(), "name": node.through_name}
     yield Answer(_node_json(home, node) | {"members": node.members, "through": through})
     yield (
-        f"{node.name} has joined the mesh {node.mesh_name}, which has {node.members} "
-        f"members. {node.through_name} has admitted it."
+        f"{node.name} has joined the mesh {node.mesh_name}, which has {node.members} members. "
+        f"{node.through_name} admitted it."
     )
     yield from _node_lines(home, node)
     if node.role is Role.MEMBER:
@@ -233,7 +233,7 @@ def _copies_lines(home: Home, config: "Config") -> Lines:
 
 @node_command()
 def rekey(home: Home) -> Output:
-    """Give this node new keys, after a backup or an old disk got lost. Stop the node first.
+    """Give this node new keys, after a backup or an old disk was lost. Stop the node first.
 
     It stays the same member. The others refuse the old keys once they have heard of the new ones.
     """

@@ -56,15 +56,17 @@ def invite(role: str, expires: str, withdraw: str | None, *, local: bool, home: 
     yield Answer(invitation)
     yield invitation["text"]  # alone on standard output, for scripts
     until = clock(invitation["expires_us"])
-    yield warning(f"Invites one {role} to {invitation['mesh_name']}, until {until}. Type there:")
+    yield warning(
+        f"Invites one {role} to {invitation['mesh_name']}, until {until}. At that clinic, run:"
+    )
     listen = "" if local else " --mesh-listen 0.0.0.0:7117"
     yield warning(f"  meshpacs join 'INVITE' --name NAME{listen}")
     hosts = [parse_address(address)[0] for address in invitation["addresses"]]
     if not local and all(map(is_private, hosts)):
         yield warning(
-            f"It leads to {' and '.join(hosts)}, which only your local network reaches. For a "
-            "clinic elsewhere, first open a port of your router, or add a relay: see Clinics "
-            "behind routers in docs/connect-clinics.md."
+            f"It points to {' and '.join(hosts)}, which can be reached only from your local "
+            "network. For a clinic elsewhere, first open a port of your router, or add a relay: "
+            "see Clinics behind routers in docs/connect-clinics.md."
         )
 
 
@@ -83,7 +85,7 @@ def retire(who: str, *, yes: bool, except_restricted: bool, home: Home) -> Outpu
 
         meshpacs retire South
 
-    From then on its copies do not count, for ever. Run the command again to see what is left. It
+    From then on its copies never count again. Run the command again to see what is left. It
     exits with 0 when nothing is: then revoke the clinic.
     """
     client = Client(home)
@@ -108,12 +110,15 @@ def retire(who: str, *, yes: bool, except_restricted: bool, home: Home) -> Outpu
     elif is_copied:
         yield f"Nothing is lost without it: {revoke_it}"
     elif left["complete"] and not left["only_there"]:
-        yield "Keep that node running, and type this again after the release."
+        yield "Keep that node running, and run this command again after the release."
     elif not left["only_there"]:
-        yield "See that its node runs, and type this again. If the node is lost for ever:"
+        yield (
+            "Make sure that its node is running, and run this command again. If the node is "
+            "permanently lost:"
+        )
         yield f"  {revoke_it}"
     elif left["copied"]:
-        yield "The other clinics copy this now. Keep that node running."
+        yield "The other clinics are now copying these studies. Keep that node running."
     else:
         yield "It makes no copies by itself: fetch its studies at another clinic."
 
@@ -133,7 +138,7 @@ def _only_there_lines(document: Json) -> Lines:
 @click.argument("who")
 @yes_option
 def revoke(who: str, *, yes: bool, home: Home) -> Output:
-    """Remove a clinic from the mesh for ever.
+    """Remove a clinic from the mesh permanently.
 
     WHO is its name, or the beginning of its id, as `meshpacs peers` shows them:
 

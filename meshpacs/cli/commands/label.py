@@ -29,7 +29,9 @@ COMMANDS = {"Research and teaching": {"label": "Label the series of a collection
     metavar="TABLE",
     help="Read a CSV file with the column series_uid, and one for each key.",
 )
-@click.option("--encoding", default="", help="Of the table, if it is not Unicode or Windows-1252.")
+@click.option(
+    "--encoding", default="", help="The table's encoding, if it is not Unicode or Windows-1252."
+)
 def label(
     name: str,
     series_uid: str,
@@ -47,7 +49,7 @@ def label(
         meshpacs label lungs --from labels.csv
         meshpacs label lungs
 
-    A table is applied whole or not at all. Its empty cells change nothing.
+    A table is applied completely or not at all. Its empty cells change nothing.
     """  # noqa: D301
     from meshpacs.features.research.datasets.labels import checked_key, parse_label
 
@@ -55,7 +57,7 @@ def label(
         raise click.UsageError("Give a SERIES_UID before the labels, or else --from.")
     given = dict(map(parse_label, labels))
     if len(given) < len(labels):
-        raise click.UsageError("Two labels have one key: case and punctuation do not count.")
+        raise click.UsageError("Two labels have the same key: case and punctuation are ignored.")
     _tell_rewritten((*remove, *(each.partition("=")[0] for each in labels)))
     typed = dict.fromkeys(map(checked_key, remove), "") | given
     wanted = _read(table, encoding) if table else {series_uid: typed} if series_uid else {}

@@ -50,16 +50,19 @@ LINE_S = 30.0
     multiple=True,
     callback=HOURS,
     metavar="TEXT",
-    help='Copy only then: "mon-fri 19:00-06:00", "sat,sun". Repeatable. Default: daily.',
+    help='Copy only in these hours: "mon-fri 19:00-06:00", "sat,sun". Repeatable. Default: daily.',
 )
 @click.option(
     "--speed",
     multiple=True,
     callback=SPEED,
     metavar="TEXT",
-    help='A limit: "200 Mbit/s", "mon-fri 07:00-19:00 20 Mbit/s". Repeatable. Default: unlimited.',
+    help='A speed limit: "200 Mbit/s", "mon-fri 07:00-19:00 20 Mbit/s". Repeatable. Default: '
+    "unlimited.",
 )
-@click.option("--parallel", type=int, metavar="N", help="Studies at a time. Default: 3.")
+@click.option(
+    "--parallel", type=int, metavar="N", help="Number of studies to copy at a time. Default: 3."
+)
 @click.option(
     "--method",
     type=click.Choice(["auto", "move", "get"]),
@@ -67,13 +70,13 @@ LINE_S = 30.0
 )
 @click.option("--user", metavar="NAME", help="For DICOMweb. Asks for the password.")
 @click.option("--bearer", is_flag=True, help="For DICOMweb. Asks for a bearer token.")
-@click.option("--follow/--no-follow", default=None, help="Go on taking new studies.")
+@click.option("--follow/--no-follow", default=None, help="Keep copying new studies.")
 @click.option(
     "--release-new/--no-release-new",
     default=None,
-    help="Release the studies that are copied from now on at once.",
+    help="From now on, release each study as soon as it is copied.",
 )
-@click.option("--detach", is_flag=True, help="Start, and do not wait for the end.")
+@click.option("--detach", is_flag=True, help="Start, and do not wait until it finishes.")
 @click.option("--verify", is_flag=True, help="Compare both archives, and write a report.")
 @click.option(
     "--report",
@@ -83,7 +86,11 @@ LINE_S = 30.0
 @click.option("--stop", is_flag=True, help="Stop copying and verifying, and forget the password.")
 @click.option("--release", is_flag=True, help="Let other clinics find and keep the studies.")
 @click.option(
-    "--release-study", multiple=True, callback=LIST, metavar="STUDY_UID", help="The same for one."
+    "--release-study",
+    multiple=True,
+    callback=LIST,
+    metavar="STUDY_UID",
+    help="Release only this study.",
 )
 @click.option(
     "--undecided",
@@ -130,9 +137,11 @@ def migrate(
     if bearer and "user" in body:
         raise click.UsageError("Use either --user or --bearer.")
     if report is not None and report.exists():
-        raise LocalFault(f"{report} exists already.", "Name a new file.")
+        raise LocalFault(f"{report} already exists.", "Name a new file.")
     if report is not None and not report.parent.is_dir():
-        raise LocalFault(f"There is no folder {report.parent}.", "Name a file in another one.")
+        raise LocalFault(
+            f"There is no folder {report.parent}.", "Name a file in an existing folder."
+        )
     client = Client(home)
     if release or release_study:
         yield from _release(client, release_study, undecided=undecided, yes=yes)
@@ -177,8 +186,8 @@ def _release(client: Client, studies: tuple[str, ...], *, undecided: bool, yes: 
         if count := state["unreleased"] - (0 if undecided else state["undecided"]):
             ask(
                 f"Other clinics will find, fetch and keep {count_studies(count)}, except those of "
-                "restricted patients. Are the objections from the old PACS entered"
-                f"{', and the patients checked' * undecided}?"
+                "restricted patients. Have the objections from the old PACS been "
+                f"entered{', and the patients checked' * undecided}?"
             )
     body = {"studies": studies or None, "undecided": undecided}
     done = client.post("/v1/migration/release", body, answer_s=None)
@@ -186,7 +195,7 @@ def _release(client: Client, studies: tuple[str, ...], *, undecided: bool, yes: 
     yield f"{count_studies(done['released'])} released."
     if done["undecided"]:
         yield (
-            f"Not released before somebody has checked the patient: "
+            "Not released until somebody has checked the patient: "
             f"{count_studies(done['undecided'])}. `meshpacs migrate` names them."
         )
 
@@ -207,14 +216,14 @@ def _write_report(client: Client, file: Path) -> None:
 def _watch(client: Client, view: "MigrationView", *, verify: bool) -> "MigrationView":
     """Show the progress until the end."""
     if not is_for_script():
-        hint = "The node goes on if you press Ctrl-C. `meshpacs migrate` shows the progress."
+        hint = "The node continues if you press Ctrl-C. `meshpacs migrate` shows the progress."
         print_lines(warning(hint))
     is_logged = not (is_for_script() or sys.stderr.isatty())
     due_s = time.monotonic() + LINE_S
     ends = "following", "finished", "stopped"
     advice = "`meshpacs migrate` shows the progress, and `meshpacs migrate --stop` ends it."
     with (
-        if_interrupted(lambda: f"The node goes on ({_progress(view)}). {advice}"),
+        if_interrupted(lambda: f"The node continues ({_progress(view)}). {advice}"),
         progress_bar("") as update,
     ):
         while view.is_verifying if verify else view.phase not in ends:
@@ -256,7 +265,7 @@ def sentences(view: "MigrationView", tally: Json | None) -> Lines:
             yield "`meshpacs conflicts` shows the values; `meshpacs correct UID --undo` undoes it."
     yield from _verification_sentences(view)
     if view.undecided:
-        title = "Not released before somebody has checked the patient"
+        title = "Not released until somebody has checked the patient"
         yield from _studies(title, view.undecided, view.undecided_studies, reasons=False)
         yield "Compare each with the old PACS, then run `meshpacs migrate --release-study UID`."
     if count := view.unreleased - view.undecided:

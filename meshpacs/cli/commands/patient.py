@@ -16,10 +16,10 @@ from meshpacs.node.core.home import Home
 COMMANDS = {"Patients and corrections": {"patient": "List priors, and confirm or reject matches."}}
 
 RELATIONS = {
-    "same": "The studies are of one person.",
-    "possible": "The studies are possibly of one person.",
-    "rejected": "The studies are of two persons.",
-    "other": "The studies are of two persons.",
+    "same": "The studies belong to one person.",
+    "possible": "The studies may belong to one person.",
+    "rejected": "The studies belong to different persons.",
+    "other": "The studies belong to different persons.",
 }
 
 
@@ -58,7 +58,7 @@ def priors(study_uid: str, home: Home) -> Output:
 @node_command(patient)
 @click.argument("study_uid")
 @click.argument("other_uid")
-@click.option("--undo", is_flag=True, help="Take the decision back.")
+@click.option("--undo", is_flag=True, help="Undo the decision.")
 @yes_option
 def confirm(study_uid: str, other_uid: str, *, undo: bool, yes: bool, home: Home) -> Output:
     """Say that the patients of two studies are one person.
@@ -76,9 +76,9 @@ def confirm(study_uid: str, other_uid: str, *, undo: bool, yes: bool, home: Home
 @node_command(patient)
 @click.argument("study_uid")
 @click.argument("other_uid")
-@click.option("--undo", is_flag=True, help="Take the decision back.")
+@click.option("--undo", is_flag=True, help="Undo the decision.")
 def reject(study_uid: str, other_uid: str, *, undo: bool, home: Home) -> Output:
-    """Say that the patients of two studies are two persons, so that neither is offered again."""
+    """Say that two studies belong to different persons, so that neither is offered again."""
     yield from _decide(home, study_uid, other_uid, "undo" if undo else "reject")
 
 
@@ -140,7 +140,7 @@ def links(home: Home) -> Output:
 @click.option("--off", is_flag=True, help="End the opt-out.")
 @click.option("--list", "listing", is_flag=True, help="List all who have opted out.")
 def opt_out(patient_id: str | None, *, off: bool, listing: bool, home: Home) -> Output:
-    """Keep a patient out of research and teaching, also at holders. Treatment is not affected.
+    """Keep a patient out of research and teaching, at holders too. Treatment is not affected.
 
     Released studies are withdrawn. Exits with 1 if this clinic owns no study of the patient, and
     until all who have received any have confirmed their deletion; repeat it to look again.
@@ -163,7 +163,7 @@ def opt_out(patient_id: str | None, *, off: bool, listing: bool, home: Home) -> 
     yield Answer(found, incomplete=not off and (is_open or is_unknown))
     for view in views:
         who = _named(view.patient, view.names)
-        yield f"{who} has opted out of research and teaching here on {day(view.at_us)}."
+        yield f"{who} opted out of research and teaching here on {day(view.at_us)}."
         yield from indented(finding for finding, _ in opt_out_findings(view))
     if not views:
         ended = "The opt-out has ended. Withdrawn studies wait for a new release."
@@ -177,7 +177,7 @@ def opt_out(patient_id: str | None, *, off: bool, listing: bool, home: Home) -> 
     metavar="DATE",
     callback=DAY,
     default="",
-    help="When the patient has agreed. Default: today.",
+    help="The date on which the patient agreed. Default: today.",
 )
 @click.option("--withdraw", is_flag=True, help="Withdraw it: other clinics hide their copies.")
 @click.option("--list", "listing", is_flag=True, help="List all consents.")
@@ -214,7 +214,7 @@ def consent(
         yield Answer(found)
         view = from_json(ConsentView, found)
         who, studies = _named(view.patient, view.patient_names), count_studies(view.studies)
-        yield f"{who} has consented on {found['consent']['date']}: {studies}, and all future ones."
+        yield f"{who} consented on {found['consent']['date']}: {studies}, and all future ones."
         yield from indented(findings.consent_findings(view))
 
 

@@ -97,7 +97,10 @@ def _findings(entries: list[Json]) -> Lines:
             if peer["mend"]:
                 yield f"  {peer['mend']}"
         if dropped := peer["messages_dropped"]:
-            yield f"{peer['name']}: {dropped} messages dropped, the connection is slow."
+            yield (
+                f"{peer['name']}: {plural(dropped, 'message')} dropped, because the connection is "
+                "slow."
+            )
 
 
 def overlay_lines(view: Json) -> Lines:

@@ -34,7 +34,7 @@ def list_waiting(home: Home) -> Output:
     for host in document["refused_hosts"]:
         yield f"{host} was refused. If it is your practice software, add it to hl7.hosts."
     if not is_waiting:
-        yield "No message waits for staff."
+        yield "No message is waiting for staff."
 
 
 @node_command(practice)
@@ -72,7 +72,7 @@ def confirm(name: str, home: Home) -> Output:
 @click.option("--send", metavar="ID", help='Send this result now, or "all" that are complete.')
 @click.option("--dismiss", "dismissed", metavar="ID", help='Never send this result, or "all".')
 def results(send: str | None, dismissed: str | None, home: Home) -> Output:
-    """List the results that the practice software has not got. Exits with 1 if any are due."""
+    """List the results that the practice software has not received. Exits with 1 if any are due."""
     client, path = Client(home), "/v1/practice/results"
     if send and dismissed:
         raise click.UsageError("Use only one of --send and --dismiss.")

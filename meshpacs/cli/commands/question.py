@@ -22,8 +22,8 @@ id_argument = click.argument("question", metavar="ID")
 def question() -> None:
     """Ask a colleague at another clinic about studies, and answer.
 
-    Commands that change a question exit with 1 while the other clinic has not got the change. The
-    node delivers it later by itself.
+    Commands that change a question exit with 1 while the other clinic has not received the change.
+    The node delivers it later by itself.
     """
 
 
@@ -31,7 +31,7 @@ def question() -> None:
 @click.argument("studies", metavar="STUDY_UID...", nargs=-1, required=True, callback=LIST)
 @click.option("--to", required=True, metavar="CLINIC", help="Its name, or the start of its id.")
 @click.option("--text", required=True, help="The question.")
-@click.option("--urgent", is_flag=True, help="It is listed and fetched first.")
+@click.option("--urgent", is_flag=True, help="The question is listed and fetched first.")
 @click.option("--consent", is_flag=True, help="With opt-in: the patient agrees to this question.")
 def send(home: Home, **body: object) -> Output:
     """Send a question. The other clinic may then read these studies for 30 days."""
@@ -39,7 +39,7 @@ def send(home: Home, **body: object) -> Output:
 
 
 @node_command(question, name="list")
-@click.option("--offset", default=0, type=click.IntRange(0), help="Leave out the first ones.")
+@click.option("--offset", default=0, type=click.IntRange(0), help="Skip this many questions.")
 def list_questions(home: Home, offset: int) -> Output:
     """List received and sent questions, 50 at a time."""
     document = Client(home).get(f"/v1/questions?offset={offset}")
@@ -81,7 +81,7 @@ def decline(home: Home, **body: object) -> Output:
 @node_command(question)
 @id_argument
 def withdraw(home: Home, **body: object) -> Output:
-    """Take a question back, with the access that it has given."""
+    """Withdraw a question, and the access that it granted."""
     return _post(home, "withdraw", body)
 
 

@@ -15,12 +15,12 @@ COMMANDS = {
 
 @node_command()
 @click.option("--accept", metavar="NOTE_UID", help="Hide the note's images at all clinics.")
-@click.option("--dismiss", metavar="NOTE_UID", help="Ignore a note that waits.")
+@click.option("--dismiss", metavar="NOTE_UID", help="Ignore a note that is waiting for a decision.")
 @click.option("--withdraw", metavar="NOTE_UID", help="Show the note's images again.")
 def rejections(home: Home, **decisions: str | None) -> Output:
     """List the rejection notes (IHE IOCM) that this clinic has received, and decide about them.
 
-    A note hides images at all clinics if it comes from the AE that has sent them, or from one that
+    A note hides images at all clinics if it comes from the AE that sent them, or from one that
     was added with --may-reject. Others wait for a decision:
 
         meshpacs rejections --accept 1.2.826.0.1.17.9.1

@@ -35,7 +35,7 @@ def _heading(each: Json) -> str:
 @node_command(report)
 @click.argument("study_uid")
 def show(study_uid: str, home: Home) -> Output:
-    """Show the reports and addenda of a study, also of another clinic."""
+    """Show the reports and addenda of a study, even one of another clinic."""
     document = Client(home).post("/v1/reports", {"study_uid": study_uid})
     yield Answer(document)
     for each in document["reports"]:
@@ -63,7 +63,7 @@ def sign(study_uid: str, file: Path, user: str, images: tuple[str, ...], home: H
 
         meshpacs report sign 1.2.826.0.1.17 dictated.txt --user radiologist
 
-    A signed report cannot be changed. The same command again signs nothing more.
+    A signed report cannot be changed. Repeating the command does not sign it twice.
     """
     body = {"study_uid": study_uid, "text": read_text(file), "user": user}
     document = Client(home).post(

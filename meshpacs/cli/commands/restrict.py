@@ -50,7 +50,7 @@ def _emergency_lines(opened: Json) -> Iterator[str]:
 @click.option("--off", is_flag=True, help="Let other clinics find and keep them again.")
 @click.option("--list", "list_all", is_flag=True, help="List all restricted patients.")
 def restrict(patient: str | None, *, off: bool, list_all: bool, home: Home) -> Output:
-    """Keep the studies of a patient inside this clinic, also those received later.
+    """Keep the studies of a patient inside this clinic, including those received later.
 
         meshpacs restrict 4711
 

@@ -50,7 +50,9 @@ def status(home: Home) -> Output:
     "--cache-gib", callback=amount, metavar="GIB", help="The size of the cache. Default: 100."
 )
 @click.option("--access-key", help='The access key ID; "" for the credentials of an AWS role.')
-@click.option("--new", is_flag=True, help="Go on with an empty bucket, as the former one is lost.")
+@click.option(
+    "--new", is_flag=True, help="Continue with an empty bucket, because the former one is lost."
+)
 @click.option(
     "--take-over", is_flag=True, help="Write to the bucket's folder instead of the former node."
 )
@@ -70,7 +72,7 @@ def move(
         meshpacs s3 move https://s3.example.org/north --cache-gib 500
 
     It asks for the credentials, unless it has them or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY
-    are set. The node does the work and goes on serving, also after Ctrl-C or a restart. Exits with
+    are set. The node does the work and keeps serving, even after Ctrl-C or a restart. Exits with
     1 if an image is lost or cannot be moved. A restored node only reads the bucket until
     --take-over, which needs no URL.
     """
@@ -120,7 +122,7 @@ def _follow(client: Client) -> Json:
     worked_s, text = time.monotonic(), "connecting"
     advice = "`meshpacs s3 status` shows the progress."
     with (
-        if_interrupted(lambda: f"The node goes on ({text}). {advice}"),
+        if_interrupted(lambda: f"The node continues ({text}). {advice}"),
         progress_text(text) as show,
     ):
         while True:
@@ -173,7 +175,9 @@ def _answer(state: Json, *, is_move: bool = False) -> Output:
 
 
 @s3.command()
-@click.option("--enter", is_flag=True, help="Type the key from paper, as this host has lost it.")
+@click.option(
+    "--enter", is_flag=True, help="Enter the key that you wrote down, if this host has lost it."
+)
 @home_option
 def key(*, enter: bool, home: Home) -> None:
     """Write the bucket's key on paper. Without it, nobody can read the images there."""

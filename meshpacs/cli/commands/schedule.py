@@ -48,11 +48,15 @@ def entry_options(command: Command) -> Command:
         ),
         click.option("--time", metavar="TIME", callback=TIME, help="Such as 9:30. Default: now."),
         click.option("--modality", callback=MODALITY, help="Such as CT."),
-        click.option("--station", metavar="AE_TITLE", help="The modality that shall do it."),
+        click.option("--station", metavar="AE_TITLE", help="The modality that will perform it."),
         click.option("--description", help="The examination, such as 'CT chest'."),
         click.option("--accession", help="The accession number. Default: a new one."),
         click.option("--referrer", help="The referring physician, such as 'Weber, Jan'."),
-        click.option("--anyway", is_flag=True, help="Also if the numbers are another patient's."),
+        click.option(
+            "--anyway",
+            is_flag=True,
+            help="Proceed even if the Patient ID or accession number is another patient's.",
+        ),
     )
 
 
@@ -138,7 +142,7 @@ def list_day(date: str | None, home: Home) -> Output:
 def _images(step: dict[str, Any]) -> str:
     parts = [f"{step['listed'] - step['missing']} of {step['listed']} received"]
     if step["removed"]:
-        parts.append(f"{step['removed']} removed since")
+        parts.append(f"{step['removed']} removed since then")
     if step["other_patient"]:
         parts.append(f"{step['other_patient']} under another patient")
     return ", ".join(parts)

@@ -84,11 +84,13 @@ def service() -> None:
 
 @service.command()
 @user_option
-@click.option("--print", "only_print", is_flag=True, help="Print the unit file, change nothing.")
+@click.option(
+    "--print", "only_print", is_flag=True, help="Print the unit file, and change nothing."
+)
 @click.option("--no-start", is_flag=True, help="Do not start or restart the service now.")
 @home_option_of_caller
 def install(*, for_user: bool, only_print: bool, no_start: bool, home: Home) -> None:
-    """Install the node as a service of systemd or of Windows, and start it.
+    """Install the node as a systemd or Windows service, and start it.
 
         sudo meshpacs service install
 
@@ -113,7 +115,7 @@ def install(*, for_user: bool, only_print: bool, no_start: bool, home: Home) -> 
     if for_user:
         if home.is_of_service:
             raise LocalFault(
-                "You have no node of your own: this is the one of the host's service.",
+                "You have no node of your own: this one belongs to the host's service.",
                 "Make one with `meshpacs setup --home FOLDER`, and add --home here, too.",
             )
         home.require_node()
@@ -129,7 +131,7 @@ def install(*, for_user: bool, only_print: bool, no_start: bool, home: Home) -> 
     if for_user or _service_has_node():
         if manager.runs and not no_start:
             manager.call("restart", NAME)
-            print_lines("The node runs, and starts at boot.")
+            print_lines("The node is running, and starts at boot.")
     else:
         print_lines(FIRST_NODE)
     if for_user:
@@ -169,7 +171,7 @@ def remove(*, for_user: bool, home: Home) -> None:
 @json_command(service)
 @user_option
 def status(*, for_user: bool) -> Output:
-    """Show whether the service is installed and runs. Exits with 1 if not."""
+    """Show whether the service is installed and running. Exits with 1 if not."""
     if sys.platform == "win32":
         document, log = windows_service.status()
         install_it = "`meshpacs service install` does that, for an administrator."
@@ -189,7 +191,7 @@ def status(*, for_user: bool) -> Output:
 @service.command(hidden=True)
 @home_option_of_caller
 def run(home: Home) -> None:
-    """Be the service of Windows. Only Windows calls this."""
+    """Run as the Windows service. Only Windows calls this."""
     windows_service.run(home)
 
 
@@ -280,5 +282,5 @@ def _write_unit(path: Path, text: str) -> None:
     if path.exists() and path.read_text(encoding="utf-8") != text:
         kept = path.with_name(f"{path.name}.old")
         path.replace(kept)
-        print_lines(f"{path} had other contents. They are in {kept}.")
+        print_lines(f"{path} had different contents, which are now in {kept}.")
     path.write_text(text, encoding="utf-8")

@@ -16,7 +16,7 @@ COMMANDS = {"Studies": {"share": "Make a link that opens a study in any browser.
 STATES = {
     "open": "can be opened",
     "expired": "has expired",
-    "used": "was opened as often as it may be",
+    "used": "has reached its limit of uses",
     "revoked": "was revoked",
     "guessed": "closed: too many wrong codes",
 }
@@ -40,7 +40,7 @@ def list_shares(home: Home) -> Output:
 @node_command(name="revoke")
 @click.argument("which", metavar="LINK_OR_STUDY")
 def revoke_share(which: str, home: Home) -> Output:
-    """End a link, or all links of a study, also for those who are looking at it."""
+    """End a link, or all links of a study, even for visitors who are viewing it."""
     document = Client(home).post("/v1/shares/revoke", {"which": which})
     yield Answer(document)
     yield f"{plural(len(document['shares']), 'link')} revoked."
@@ -52,8 +52,8 @@ def revoke_share(which: str, home: Home) -> Output:
     "--for", "duration", callback=DURATION, default="48h", show_default=True,
     metavar="DURATION", help="How long the link is valid, such as 90m, 48h or 7d.",
 )  # fmt: skip
-@click.option("--uses", type=click.IntRange(1, 1000), help="How often it may be opened.")
-@click.option("--code", is_flag=True, help="Ask for a code, which you tell by telephone.")
+@click.option("--uses", type=click.IntRange(1, 1000), help="How many times it may be opened.")
+@click.option("--code", is_flag=True, help="Ask for a code, which you give by telephone.")
 @click.option(
     "--series",
     multiple=True,
@@ -88,6 +88,6 @@ def share(study: str, uses: int | None, duration: str, home: Home, **options: ob
     if shared["local"]:
         yield "No meeting place is chosen, so it opens only where this node's page does."
     if options["code"]:
-        yield f"Tell the code by telephone: {shared['code']}"
+        yield f"Give the code by telephone: {shared['code']}"
     revoke = typable(f"`meshpacs share revoke {shared['id']}`").replace("`", "")
     yield f"To end it earlier: {revoke}"

@@ -87,9 +87,9 @@ def _details(view: Json) -> Iterator[tuple[str, str]]:
     config = view["config"]
     yield "config", f"{config['file']}, in force since {clock(config['in_force_since_us'])}"
     if config["refused"]:
-        yield "", f"its last change is not used: {config['refused']} {config['mend']}"
+        yield "", f"its last change was not applied: {config['refused']} {config['mend']}"
     if config["waits_for_restart"]:
-        yield "", f"used after a restart: {', '.join(config['waits_for_restart'])}"
+        yield "", f"takes effect after a restart: {', '.join(config['waits_for_restart'])}"
     yield "home", view["home"]
     yield "running", f"meshpacs {view['version']} for {duration(view['uptime_us'])}"
 
@@ -123,7 +123,7 @@ def _copies(least: int) -> str:
         )
     if least == 1:
         return "other clinics keep none of these studies, as copies.least is 1"
-    return f"{least} clinics shall hold each study; `meshpacs health` shows whether they do"
+    return f"{least} clinics should hold each study; `meshpacs health` shows whether they do"
 
 
 def _archive_details(archive: Json) -> Iterator[tuple[str, str]]:

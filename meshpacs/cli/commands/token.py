@@ -30,7 +30,7 @@ def add(name: str, role: str, days: int | None, home: Home) -> Output:
 
         meshpacs token add ohif
 
-    Only its digest is stored, so it is shown only this time.
+    Only its digest is stored, so it is shown only once.
     """
     from meshpacs.web.tokens import TokenRole, add_token
 

@@ -24,7 +24,7 @@ def trails(query: str, *, test: bool, home: Home) -> Output:
 
     A neighbour whose copy was a duplicate leaves this node out next time: the link is pruned.
     QUERY is the beginning of a query's id, from `meshpacs find --json`; without it, all are shown.
-    What was searched for is not stored.
+    The search terms are not stored.
     With --test, exits with 1 if a clinic does not answer.
     """
     if test and query:

@@ -142,7 +142,7 @@ def restart_node(home: Home) -> None:
             continue
         if status["boot"] != boot:
             if reverted := status["config"]["reverted"]:
-                raise LocalFault(reverted, "The node runs with the previous settings.")
+                raise LocalFault(reverted, "The node is running with the previous settings.")
             return
     raise Unavailable(f"The node has not come back within {RESTART_S:.0f} s.", "Its log says why.")
 

@@ -59,7 +59,7 @@ def user() -> None:
     help="viewer: search and look at images. staff: also upload, attach, download, export, send "
     "and share. administrator: also correct patients and manage users, modalities and the mesh.",
 )
-@click.option("--second-factor", is_flag=True, help="Demand a code from an authenticator app.")
+@click.option("--second-factor", is_flag=True, help="Require a code from an authenticator app.")
 def add(name: str, role: str, *, second_factor: bool, home: Home) -> Output:
     """Add the user NAME, and ask for a password.
 
@@ -104,16 +104,19 @@ def list_(home: Home) -> Output:
 @click.option(
     "--second-factor/--no-second-factor",
     default=None,
-    help="Demand a code from an authenticator app, or no longer.",
+    help="Require a code from an authenticator app, or stop requiring it.",
 )
 @click.option(
     "--reset-second-factor",
     "reset",
     is_flag=True,
-    help="Forget the user's app, as for a lost phone. The next sign-in sets up another.",
+    help="Forget the user's app, for example if the phone is lost. The next sign-in sets up "
+    "another.",
 )
 @click.option(
-    "--signs-as", metavar="FULL_NAME", help='Give the right to report under this name; "" takes it.'
+    "--signs-as",
+    metavar="FULL_NAME",
+    help='Give the right to report under this name; "" removes it.',
 )
 def change(
     name: str,
@@ -186,4 +189,4 @@ def filter_(
     for each, fields in kept.items():
         keys = {"where": fields.pop("here") and "here", **fields}
         listing.add_row(each, " ".join(f"{key}={value}" for key, value in keys.items() if value))
-    yield listing or f"{name} keeps no filters."
+    yield listing or f"{name} has no saved filters."

@@ -17,9 +17,9 @@ def viewer() -> None:
 
 @home_command(viewer)
 @click.argument("file", type=click.Path(path_type=Path, exists=True, dir_okay=False))
-@click.option("--untried", is_flag=True, help="Accept a version that was not tried with meshpacs.")
+@click.option("--untried", is_flag=True, help="Accept a version that was not tested with meshpacs.")
 def add(file: Path, *, untried: bool, home: Home) -> Output:
-    """Add the viewer from its npm package FILE, instead of the one that is there.
+    """Add the viewer from its npm package FILE, replacing the current one.
 
         meshpacs viewer add ohif-app-*.tgz
 

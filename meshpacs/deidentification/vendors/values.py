@@ -71,7 +71,7 @@ def checked_text(form: str, text: str, own: Identifiers) -> str:
     if terms := lists().terms.get(form):
         return _WORD.sub(lambda word: word[0] if word[0] in terms else "X", text)
     if not (found := lists().patterns[form].fullmatch(text)):
-        raise ValueError("no listed term")
+        raise ValueError("not a listed term")
     text = found[found.lastgroup or 0]
     _check_runs(text, own)
     return text

@@ -131,7 +131,7 @@ def _level(data_set: DataSet, levels: tuple[Level, ...]) -> Level:
         if values == (level.value,):
             return level
     names = ", ".join(level.value for level in levels)
-    raise IdentifierMismatch(f"Query/Retrieve Level is none of {names}.", QUERY_LEVEL)
+    raise IdentifierMismatch(f"Query/Retrieve Level is not one of {names}.", QUERY_LEVEL)
 
 
 def _single_key(data_set: DataSet, level: Level) -> str:
@@ -193,7 +193,7 @@ def write_request_identifier(
         if len(text.encode(errors="replace")) > MAX_SHORT_VALUE_BYTES:
             raise LocalFault(
                 f"The values of {keyword_of(tag)} are too long for one request.",
-                "Ask for less at a time.",
+                "Ask for fewer values at a time.",
             )
     record[QUERY_LEVEL] = (level.value,)
     return write_data_set(record, explicit=explicit, terms=terms)

@@ -401,7 +401,7 @@ def _text(vr: str, raw: bytes, element: int) -> str:
     text = raw.decode("ascii", "replace").strip(" \0")
     # UIDs and AE titles are stored, shown and sent back; an Error Comment may contain anything.
     if vr != LO and (not raw.isascii() or not text.isprintable() or len(text) > MAX_UID_CHARACTERS):
-        raise MalformedMessage(f"The element (0000,{element:04X}) is no {vr}.")
+        raise MalformedMessage(f"The element (0000,{element:04X}) is not a valid {vr}.")
     return text
 
 
@@ -453,7 +453,7 @@ class MessageReader:
         if fragment.context not in self._contexts:
             raise MalformedMessage(f"The presentation context {fragment.context} is not accepted.")
         if self._context and fragment.context != self._context:
-            raise MalformedMessage("A message began before the one before was complete.")
+            raise MalformedMessage("A message began before the previous one was complete.")
         if fragment.command is self._expects_data:
             raise MalformedMessage("A command set and a data set came in the wrong order.")
         self._context = fragment.context

@@ -151,7 +151,7 @@ class PduReader:
                 ) from None
             raise UnknownPdu(
                 f"DICOM has no PDU of type {number:02X}H.",
-                "Check that that system is set to use DICOM, without TLS, on this port.",
+                "Check that the system is set to use DICOM, without TLS, on this port.",
             ) from None
         if kind is PduType.DATA:
             if length > self._max_length:
@@ -362,7 +362,7 @@ def _uid(raw: memoryview, what: str) -> str:
     # Some programs pad it with a null, which PS3.8 annex F forbids.
     text = _text(raw, what).strip(" \0")
     if not text or len(text) > UID_CHARACTERS:
-        raise MalformedPdu(f"The {what} of an associate PDU is no UID.")
+        raise MalformedPdu(f"The {what} of an associate PDU is not a UID.")
     return text
 
 
@@ -370,5 +370,5 @@ def _text(raw: memoryview, what: str) -> str:
     data = bytes(raw)
     text = data.decode("latin_1")
     if not data.isascii() or not text.strip("\0").isprintable():
-        raise MalformedPdu(f"The {what} of an associate PDU is no ASCII text.")
+        raise MalformedPdu(f"The {what} of an associate PDU is not ASCII text.")
     return text

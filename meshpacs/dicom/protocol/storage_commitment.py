@@ -209,6 +209,6 @@ def _uid(record: Record, tag: int, what: str) -> str:
     # Letters are allowed, because de-identified archives have UIDs with letters.
     if not (text.isascii() and text.isprintable() and 1 <= len(text) <= MAX_UID_CHARACTERS):
         raise encoding.MalformedIdentifier(
-            f"{what} ({tag >> 16:04X},{tag & 0xFFFF:04X}) is no UID."
+            f"{what} ({tag >> 16:04X},{tag & 0xFFFF:04X}) is not a UID."
         )
     return text

@@ -113,7 +113,8 @@ async def serve_association(
             calling=request.calling,
             host=host,
             classes=unknown,
-            mend="If they are a maker's own classes of images, add them to dicom.private_classes.",
+            mend="If they are a manufacturer's private image classes, add them to "
+            "dicom.private_classes.",
         )
     refused = {
         service_of(context.abstract_syntax, private_classes)

@@ -174,7 +174,7 @@ class CommitmentReporter(Component):
             current.transaction = await commitments.waits(
                 current.transaction,
                 f"Fewer than {copies} clinics hold some of its images.",
-                "They are copied by themselves; `meshpacs copies` shows what is planned.",
+                "They are copied automatically; `meshpacs copies` shows what is planned.",
             )
             await trio.sleep(POLL_S)
 
@@ -339,7 +339,7 @@ async def deliver_report(
                 await _send_report(requestor, report)
                 return
     raise Unavailable(
-        "{title} accepts the association, but no reports of storage commitment on it.",
+        "{title} accepts the association, but not storage commitment reports on it.",
         "Check that it receives its reports on this port.",
     ).format(title=entry.title)
 

@@ -135,7 +135,7 @@ def _read(data: bytes, context: Context, codec: str) -> tuple[Record, list[str] 
 
 def _created(record: Record, uid: str, title: str) -> PerformedStep:
     if not is_uid(uid):
-        raise _Refusal(statuses.INVALID_INSTANCE, "The SOP Instance UID is no UID.")
+        raise _Refusal(statuses.INVALID_INSTANCE, "The SOP Instance UID is not a UID.")
     _require(record, STATUS)
     if _text(record, STATUS).upper() != State.IN_PROGRESS:
         raise _invalid(STATUS, "must be IN PROGRESS")
@@ -172,7 +172,7 @@ def _changed(record: Record, title: str, step: PerformedStep) -> PerformedStep:
         raise _invalid(PATIENT_ID, "cannot be changed")
     state = _text(record, STATUS).upper() or step.state
     if state not in (State.IN_PROGRESS, State.COMPLETED, State.DISCONTINUED):
-        raise _invalid(STATUS, "is no status of a performed step")
+        raise _invalid(STATUS, "is not a status of a performed step")
     for code in _items(record, REASONS):
         wrong = (_text(code, CODE_VALUE), _text(code, CODE_SCHEME)) == WRONG_ENTRY
         step = replace(step, reason=_text(code, CODE_MEANING), wrong_entry=wrong)
@@ -198,14 +198,14 @@ def _text(record: Record, tag: int) -> str:
 def _moment(record: Record, tag: int) -> str:
     text, vr = _text(record, tag), vr_of(tag)
     if text and PARSERS[vr](text) is None:
-        raise _invalid(tag, f"is no {vr}")
+        raise _invalid(tag, f"is not a valid {vr}")
     return text.replace(".", "") if vr == "DA" else text.replace(":", "")[:6]
 
 
 def _uid(record: Record, tag: int) -> str:
     _require(record, tag)
     if not is_uid(uid := _text(record, tag)):
-        raise _invalid(tag, "is no UID")
+        raise _invalid(tag, "is not a UID")
     return uid
 
 

@@ -65,10 +65,10 @@ async def _studies_of_patient(
         local, _ = await _find_matches(association, key, local_only=True)
         found = [each for each in local if has_outside_issuer(association, each.record)]
     if len({_issuer(each.record) for each in found}) > 1:
-        comment = "PatientID is of several issuers: add Issuer of Patient ID."
+        comment = "PatientID has several issuers: add Issuer of Patient ID."
         raise RetrievalFailed(statuses.UNABLE_TO_PROCESS, comment, (PATIENT_ID,))
     if not are_one_person(map(association.node_service.patients.person, found)):
-        comment = "PatientID is of several people: retrieve by study."
+        comment = "PatientID matches several patients: retrieve by study."
         raise RetrievalFailed(statuses.UNABLE_TO_PROCESS, comment, (PATIENT_ID,))
     if not found and doubt:
         raise doubt

@@ -77,7 +77,7 @@ async def send_studies(
         images = f"only {sent} of {tally.total} images" if sent else "no images"
         raise Unavailable(
             f"{title} was sent {images}: {result.comment.rstrip('.')}.",
-            "Test the connection on the page Modalities, or with `meshpacs dicom check AE`.",
+            "Test the connection on the Modalities page, or with `meshpacs dicom check AE`.",
         )
     if not tally.total:
         raise Unavailable("No clinic that answers has this study.", "Try again later.")

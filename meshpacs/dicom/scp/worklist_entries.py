@@ -245,7 +245,7 @@ def _check_unique(entry: Entry, identifiers: Identifiers, others: list[EntryFile
         if accession and other.accession.casefold() == accession:
             field = "accession"
             fault = LocalFault(
-                "Another entry has this accession number.", "Leave it empty for a new one."
+                "Another entry has this accession number.", "Leave it empty to generate a new one."
             )
         elif other.study_uid == identifiers.study_uid:
             field, fault = "study_uid", LocalFault("Another patient has this Study Instance UID.")
@@ -357,7 +357,7 @@ def _day(typed: str, today: date) -> str:
 
 def _station(title: str) -> str:
     if not is_ae_title(title):
-        raise LocalFault("{station!r} is no AE title.", AE_TITLE_RULE).format(station=title)
+        raise LocalFault("{station!r} is not an AE title.", AE_TITLE_RULE).format(station=title)
     return title
 
 
@@ -370,6 +370,6 @@ def _text(typed: str, what: str, most: int) -> str:
     text = check_characters(" ".join(typed.split()))
     if not 0 < len(text) <= most:
         raise LocalFault(
-            "The {what} is missing or too long.", "Write up to {most} characters."
+            "The {what} is missing or too long.", "Use at most {most} characters."
         ).format(what=what, most=most)
     return text

@@ -177,7 +177,7 @@ def json_record(tree: Any, path: str = "", depth: int = 0) -> Record:
         LocalFault: it is malformed; the error names the attribute.
     """
     if not isinstance(tree, dict):
-        raise LocalFault(f"{path or 'It'} is no object with attributes.")
+        raise LocalFault(f"{path or 'It'} is not an object with attributes.")
     if depth > MAX_IDENTIFIER_DEPTH:
         raise LocalFault(f"{path} is nested deeper than {MAX_IDENTIFIER_DEPTH}.")
     record: Record = {}
@@ -219,7 +219,7 @@ def _read_moment(vr: str, text: str, path: str) -> str:
     """A date or time as DICOM writes it: 2026-01-31 as 20260131, 9:30 as 0930."""
     if not (found := formed(vr, text)):
         # The value is not repeated, because this is logged and may be a date of birth.
-        raise LocalFault(f"{path} is no {FORMS[vr]}.")
+        raise LocalFault(f"{path} is not a valid {FORMS[vr]}.")
     return found
 
 

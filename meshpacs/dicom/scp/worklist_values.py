@@ -62,14 +62,16 @@ def _values(keyword: str, vr: str, texts: list[str], faults: list[str]) -> Itera
             if max(map(len, groups)) > most:
                 faults.append(f"{keyword} has more than {most} characters.")
             elif vr == "UI" and not re.fullmatch(r"[0-9]+(\.[0-9]+)*", text):
-                faults.append(f"{keyword} is no UID.")
+                faults.append(f"{keyword} is not a UID.")
             elif vr == "AE" and not text.isascii():
-                faults.append(f"{keyword} is no AE title.")
+                faults.append(f"{keyword} is not an AE title.")
             yield text
         elif found := formed(vr, _code(keyword, text, faults)):
             yield found
         else:
-            faults.append(f"{keyword} is no {FORMS.get(vr, 'number of its VR')}, and is left out.")
+            faults.append(
+                f"{keyword} is not a valid {FORMS.get(vr, 'number of its VR')}, and is left out."
+            )
 
 
 def _code(keyword: str, text: str, faults: list[str]) -> str:

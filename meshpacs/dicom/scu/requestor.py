@@ -103,8 +103,8 @@ class Requestor(Mutable):
         for context in self.agreement.of(sop_class):
             return context
         raise Unavailable(
-            "It accepts the association, but no {operation} on it.",
-            "Check that it supports this and allows it to this node.",
+            "It accepts the association, but not {operation} on it.",
+            "Check that it supports this service, and allows this node to use it.",
         ).format(operation=operation)
 
     def next_id(self) -> int:
@@ -221,7 +221,7 @@ async def _connect(host: str, port: int, title: str) -> trio.SocketStream:
         try:
             return await trio.open_tcp_stream(host, port)
         except socket.gaierror:
-            cause = phrase("nobody knows that name")
+            cause = phrase("the name cannot be resolved")
             remedy = "Check the spelling, or use the AE's IP address."
         except OSError as error:
             cause = _reason(error)
@@ -283,7 +283,7 @@ async def _associate(connection: DicomConnection, request: pdu.AssociateRequest)
         if isinstance(answer, pdu.AssociateAccept):
             if 0 < answer.user.max_length < MIN_PDU_BYTES:
                 raise Unavailable(
-                    "{called} takes {length} bytes in a PDU, too few.",
+                    "{called} accepts only {length} bytes in a PDU, which is too few.",
                     "Set its maximum PDU length to at least {bytes}, or 0 for no limit.",
                 ).format(called=request.called, length=answer.user.max_length, bytes=MIN_PDU_BYTES)
             connection.agree(negotiation.read_acceptance(request, answer))
@@ -296,7 +296,7 @@ async def _associate(connection: DicomConnection, request: pdu.AssociateRequest)
             raise _speaks_tls(request.called)
         if connection.fault is not None:
             raise Unavailable(
-                "What answers there does not speak DICOM: {cause}",
+                "The server at that address does not speak DICOM: {cause}",
                 "Check the port, and whether it speaks DICOM without TLS.",
             ).format(cause=connection.fault.what)
         raise NotAnswered(
@@ -337,8 +337,8 @@ async def verify(requestor: Requestor) -> None:
     contexts = requestor.agreement.of(VERIFICATION)
     if not contexts:
         raise Unavailable(
-            "It accepts the association, but no C-ECHO on it.",
-            "Other services may work nevertheless.",
+            "It accepts the association, but not C-ECHO on it.",
+            "Other services may still work.",
         )
     request = messages.EchoRequest(message_id=requestor.next_id(), sop_class=VERIFICATION)
     with trio.move_on_after(ANSWER_S):

@@ -144,7 +144,7 @@ async def _receive_reports(
         while True:
             _, request, data = await requestor.receive(MAX_COMMITMENT_BYTES)
             if not isinstance(request, EventReportRequest):
-                raise MalformedMessage("A message came that is no report.")
+                raise MalformedMessage("A message arrived that is not a report.")
             response = await take_report(requests, context, request, data, "")
             # Shielded, because the report has ended the wait for it.
             with trio.move_on_after(ACKNOWLEDGE_S, shield=True):

@@ -103,7 +103,7 @@ class Attachments(Component):
         if not found.matches and is_owner:  # it was deleted here
             found = await self._finder.find_quickly(query)
         if len(found.matches) != 1:
-            raise LocalFault("The study has changed meanwhile.", "Search for it again.")
+            raise LocalFault("The study has changed in the meantime.", "Search for it again.")
         study = dicom_json(found.matches[0].record)
         if not is_owner and person.numbers[0].number and not text_in(study, "IssuerOfPatientID"):
             raise LocalFault(

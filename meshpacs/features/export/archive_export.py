@@ -55,12 +55,14 @@ MODALITIES = tag_of("ModalitiesInStudy")
 
 REASONS = {
     OmissionKind.LOST: "The archive has lost instances; `meshpacs status` says what to do.",
-    OmissionKind.ABSENT: "Instances were deleted here, or have not come yet. Use `meshpacs fetch`.",
+    OmissionKind.ABSENT: (
+        "Instances were deleted here, or have not arrived yet. Use `meshpacs fetch`."
+    ),
     OmissionKind.ERASED: "Erased at all clinics.",
     OmissionKind.INACTIVE: "Other versions of exported instances; see `meshpacs conflicts`.",
 }
 
-KEPT = "The files of an earlier run stay unchanged: the archive cannot give all of them again."
+KEPT = "The files of an earlier run stay unchanged: the archive can no longer supply all of them."
 
 NOT_FOUND = "The index lists the study, but a search does not find it. Repeat the export."
 
@@ -153,7 +155,9 @@ class ArchiveExport:
         with trio.move_on_after(FREE_S) as waiting:
             await lock.acquire()
         if waiting.cancelled_caught:
-            raise Unavailable("Another export of the archive is running.", "Wait for its end.")
+            raise Unavailable(
+                "Another export of the archive is running.", "Wait until it has finished."
+            )
         try:
             with faults(self._path), noted_as("export of the archive"):
                 folder = await trio.to_thread.run_sync(self._open)

@@ -149,7 +149,7 @@ class ArchiveFolder:
             tables = "contents.csv", "left-out.csv", decision_rows.FILE
             for name in ("README.txt", *tables, "unfinished", _part_name(1), _part_name(REUSED)):
                 if os.path.lexists(path / name):
-                    raise LocalFault(f"{path / name} exists already.", "Choose an empty folder.")
+                    raise LocalFault(f"{path / name} already exists.", "Choose an empty folder.")
             (path / DATABASE).touch(0o600)
         # Network shares refuse SQLite's locks. Only this node writes here, one export at a time.
         address = disk.sqlite_uri(path / DATABASE, "nolock=1")
@@ -245,7 +245,7 @@ class ArchiveFolder:
             disk.sync_file(opened.fileno())
         if _digest_on_disk(self.unfinished / file.path) != file.sha256:
             raise Damaged(
-                f"The disk of {self.path} returns other bytes than were written.",
+                f"The disk of {self.path} returns different bytes from those written.",
                 "Export to another disk.",
             )
 
@@ -408,7 +408,7 @@ def faults(folder: Path) -> Iterator[None]:
             "Give the node's user write access. A service cannot write below /home.",
         ) from error
     except (FileExistsError, NotADirectoryError) as error:
-        raise LocalFault(f"{error.filename} is no folder.", "Choose another place.") from error
+        raise LocalFault(f"{error.filename} is not a folder.", "Choose another place.") from error
     except (OSError, sqlite3.OperationalError) as error:
         raise disk.disk_fault(error, folder) from error
     except (sqlite3.DatabaseError, zlib.error, msgspec.DecodeError) as error:

@@ -275,13 +275,13 @@ class ExportedDecisions(Component):
         is_described = patient.patient_name or patient.birth_date or row.study_uid
         if is_described and not all(are_same_at_one_issuer(each, patient) for each in here):
             return OtherPerson(
-                f"At this clinic, Patient ID {patient.number} has another name and birth date.",
+                f"At this clinic, Patient ID {patient.number} has a different name and birth date.",
                 "Import the patients of another clinic with --issuer NAME. If it is the same "
                 "person, correct patient_name in the table.",
             )
         only_keeps_inside = is_described and row.decision in (*OBJECTIONS, Kind.NO_CONSENT)
         if (studies or here) and not (is_named or only_keeps_inside):
-            return LocalFault("This clinic has studies of that Patient ID already.", BY_NAME)
+            return LocalFault("This clinic already has studies with that Patient ID.", BY_NAME)
         if row.decision is Kind.CONSENT and not (is_named or row.study_uid):
             return LocalFault("The export has no study with that Patient ID.", BY_NAME)
         return None
@@ -319,7 +319,7 @@ class ExportedDecisions(Component):
             return
         if not await executor.read(executor.archive.absent_studies, [uid]):
             raise LocalFault(
-                "The study is here already, and is released.",
+                "The study is already here, and is released.",
                 "To keep it inside, use `meshpacs restrict PATIENT_ID`.",
             )
         wait = Wait.DECISION if row.decision is Kind.UNDECIDED else None

@@ -97,7 +97,7 @@ class Exports(Component):
         """
         view = await self._reviews.view(_own(name))
         if not view.instances:
-            raise LocalFault("The review lets no instance leave.", "Look at the review again.")
+            raise LocalFault("The review has left out all instances.", "Look at the review again.")
         _, subjects = await self._reviews.subjects(name)
         missing, unheard = await self._fetch([each.study_uid for each in subjects])
         await self._context.executor.read(self._recipients.check_deidentified_export, missing)
@@ -129,7 +129,7 @@ class Exports(Component):
             first, *others = [await self._patients.person_of(each) for each in study_uids]
             if not all(first.has(each.study) for each in others):
                 raise LocalFault(
-                    "The studies are of different patients.",
+                    "The studies belong to different patients.",
                     "Export each patient alone, or link the Patient IDs if they are one person's.",
                 )
         missing: dict[str, int] = {}
@@ -175,7 +175,7 @@ class Exports(Component):
         entries = await self._context.executor.read(study.entries)
         entries = tuple(each for each in entries if not series or each.series_uid in series)
         if not entries:
-            raise Unavailable("A study is not in the archive any more.", "Search for it again.")
+            raise Unavailable("A study is no longer in the archive.", "Search for it again.")
         return SelectedStudy(study, entries, missing)
 
     def _medium(self, selected: Sequence[SelectedStudy], unheard: Collection[str]) -> Medium:

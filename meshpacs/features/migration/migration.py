@@ -288,9 +288,7 @@ class Migration:
             return await self.release(self.undecided()) + await self.release()
         for uid in study_uids or ():
             if uid not in self._unreleased:
-                raise LocalFault("{uid} is no migrated study that waits for its release.").format(
-                    uid=uid
-                )
+                raise LocalFault("{uid} is not a migrated study awaiting release.").format(uid=uid)
         count = await self._context.executor.write(self._unreleased.release, study_uids)
         self._releases.wake()
         for uid in study_uids or ():

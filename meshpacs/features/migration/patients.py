@@ -65,7 +65,9 @@ class Differences(Mutable):
     @property
     def detail(self) -> str:
         names = ", ".join(name for tag, name in KEYWORDS.items() if tag in self.values)
-        differs = phrase("The source lists another {names} than the files have.", names=names)
+        differs = phrase(
+            "These attributes differ between the source and the files: {names}.", names=names
+        )
         return joined(differs if names else "", *self.unusable)
 
 
@@ -208,7 +210,9 @@ class PatientCheck(Component):
         signers = [each.note.by for each in self._notes.table.notes.all(Act.CORRECT)]
         if signers.count(self._context.node) >= MAX_MIGRATION_CORRECTIONS:
             limit = MAX_MIGRATION_CORRECTIONS
-            return phrase("A migration corrects no more once a node has {n} corrections.", n=limit)
+            return phrase(
+                "A migration makes no more corrections once a node has {n} corrections.", n=limit
+            )
         return ""
 
     async def compare(self, store: MigrationStore, session: Session, uid: str) -> list[Compared]:

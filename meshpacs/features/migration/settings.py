@@ -66,9 +66,14 @@ class Settings(Frozen):
         if self.method not in (METHODS[:1] if self.is_web else METHODS):
             raise LocalFault("The method can be move or get, and only for an AE.")
         if ":" in self.user or not (self.user + self.secret).isprintable():
-            raise LocalFault("The user has a colon, or it or the password a control character.")
+            raise LocalFault(
+                "The user name contains a colon, or the user name or password contains a control "
+                "character."
+            )
         if not self.user and not self.secret.isascii():
-            raise LocalFault("A token has only ASCII characters.", "A password needs a user.")
+            raise LocalFault(
+                "A token may contain only ASCII characters.", "A password needs a user."
+            )
         if not 1 <= self.parallel <= MAX_MIGRATION_PARALLEL:
             raise LocalFault("1 to {limit} studies can be copied at a time.").format(
                 limit=MAX_MIGRATION_PARALLEL

@@ -26,7 +26,7 @@ PART_SIZES = (100, 1)
 FUTILE_REQUESTS = 20
 """Requests for instances that fail in a row, after which an attempt ends."""
 
-CUT_OFF = "The source cuts the list of its instances off, and does not count them."
+CUT_OFF = "The source truncates the list of its instances, and does not count them."
 MAY_BE_ERASED = "Images of it were erased here, and it is not known which of the source's they are."
 GONE = "The source has listed it, but no longer returns it."
 

@@ -220,7 +220,7 @@ class Work(Component):
         if await self._context.executor.read(space_left, self._context) <= 0:
             raise Unavailable(
                 "The disk is almost full, and the rest is kept for the modalities.",
-                "Make space, or move the images to a larger disk.",
+                "Free some space, or move the images to a larger disk.",
             )
 
     async def _verify(self, study: ListedStudy) -> None:

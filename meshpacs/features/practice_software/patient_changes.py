@@ -114,7 +114,7 @@ async def confirm(node: NodeService, name: str) -> Proposal:
         if _spelling(each) == (old, proposal.old_sex)
     }
     if not uids:
-        raise LocalFault("No study has this patient's former data any more.", "Dismiss this one.")
+        raise LocalFault("No study still has this patient's former data.", "Dismiss this one.")
     if proposal.kind == "link":
         await node.patients.keep_decision(old, proposal.new, acting_user().name, same=True)
     else:

@@ -96,7 +96,9 @@ class Arrivals(Component):
             """No member may fill the disk that the modalities need, unless a user waits, too."""
             free = await self._context.executor.read(archive.free_bytes) - archive.keep_free_bytes
             if size > free - LOW_DISK_BYTES and handle.fetch.callers == 1:
-                raise LocalFault("The disk is low, so the images come only when they are opened.")
+                raise LocalFault(
+                    "Disk space is low, so the images are fetched only when they are opened."
+                )
 
         async with self._fetcher.fetch(Selection(uid), holders=holders) as handle:
             handle.fetch.on_size = check_space

@@ -307,7 +307,7 @@ def _refusal(refusal: QuestionRefusal, clinic: str) -> str:
         case QuestionRefusal.BLOCKED:
             return phrase("{clinic} has blocked this clinic.", clinic=clinic)
         case QuestionRefusal.TOO_MANY:
-            return phrase("{clinic} has too many questions of this clinic.", clinic=clinic)
+            return phrase("{clinic} has too many questions from this clinic.", clinic=clinic)
         case QuestionRefusal.ERASED:
             return phrase("At {clinic}, a study counts as erased or restricted.", clinic=clinic)
         case QuestionRefusal.UNSUPPORTED:

@@ -19,5 +19,5 @@ ROUTES.call("POST /v1/questions/withdraw", "questions", Questions.withdraw)
 async def _list(questions: Questions, *, offset: str = "") -> object:
     """50 at a time."""
     if not re.fullmatch("[0-9]{0,9}", offset):
-        raise LocalFault("`offset` is no whole number.")
+        raise LocalFault("`offset` is not a whole number.")
     return await questions.page(int(offset or 0))

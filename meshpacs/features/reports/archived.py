@@ -68,7 +68,7 @@ class ArchivedReports(Component):
         for each in await self.of_study(study_uid):
             if each.uid == uid:
                 return each
-        raise Unavailable("The report is not in this archive any more.")
+        raise Unavailable("The report is no longer in this archive.")
 
 
 def _predecessor(earlier: list[ReportView], *, is_pdf: bool) -> str:

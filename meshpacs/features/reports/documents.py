@@ -50,14 +50,14 @@ def check_size(text: str, key_images: KeyImages) -> None:
     if len(text) > MAX_REPORT_CHARACTERS or len(key_images) > MAX_KEY_IMAGES:
         raise LocalFault(
             "A report can have {characters} characters and {n} key images.",
-            "Shorten it, and put the rest into an addendum.",
+            "Shorten it, and put the rest in an addendum.",
         ).format(characters=MAX_REPORT_CHARACTERS, n=MAX_KEY_IMAGES)
     if not all(len(uid) <= 64 and 0 <= frame < 2**31 for uid, frame in key_images):
         raise unknown_key_image()
 
 
 def unknown_key_image() -> LocalFault:
-    return LocalFault("A key image is no image of this study.", "Remove it from the report.")
+    return LocalFault("A key image does not belong to this study.", "Remove it from the report.")
 
 
 def report_text(typed: str) -> str:

@@ -83,7 +83,7 @@ class Reports(Component):
             Withheld: no clinic shows the study, and this one has written nothing about it.
         """
         if not is_uid(study_uid):
-            raise LocalFault("This is no Study Instance UID.", "Copy one from a search.")
+            raise LocalFault("This is not a Study Instance UID.", "Copy one from a search.")
         waiting, found = await self.store.signed(study_uid), []
         has_written = bool(await self.store.origins(study_uid))
         try:
@@ -150,7 +150,8 @@ class Reports(Component):
                 return earlier[uid]
             if seen is not None and earlier.keys() - {*seen}:
                 raise LocalFault(
-                    "The study has got another report meanwhile.", "Read it, and then sign again."
+                    "Another report was added to the study in the meantime.",
+                    "Read it, and then sign again.",
                 )
             origin = await self._origin(study_uid)
             entries = await context.executor.read(self._archived.entries, study_uid)
@@ -166,7 +167,7 @@ class Reports(Component):
             elif self._ownership.has_left(self._ownership.owner_of(origin.origin)):
                 raise LocalFault(
                     "The clinic that owns this study has left the mesh.",
-                    "A clinic must take its studies over first.",
+                    "A clinic must first take over its studies.",
                 )
             else:
                 await self.store.sign(report, acting_user().name, origin)
@@ -202,7 +203,7 @@ class Reports(Component):
         text, pdf = (report_text(content), b"") if isinstance(content, str) else ("", content)
         check_size(text, ())
         if not text and not is_pdf_file(pdf):
-            raise LocalFault("The report is no PDF document.")
+            raise LocalFault("The report is not a PDF document.")
         kind = status.value + " addendum" * is_addendum
         uid = uid_from(ascii((study_uid, key, kind, text, sha256(pdf).hexdigest())))
         at_us = round(signed_at.timestamp() * SECOND) if signed_at else wall_us()

@@ -198,6 +198,6 @@ class BulkClient:
 
     def _stalled(self) -> Unavailable:
         return Unavailable(
-            "Nothing has moved for {seconds:.0f} s.",
+            "No data has been transferred for {seconds:.0f} s.",
             "Check whether that node is overloaded or suspended.",
         ).format(seconds=self._stall_s)

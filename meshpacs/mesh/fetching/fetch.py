@@ -188,7 +188,9 @@ class Fetch:
             self.fault = fault
         finally:
             if self.done is None and self.fault is None:
-                self.fault = Unavailable("The fetch was stopped.", "What has come stays staged.")
+                self.fault = Unavailable(
+                    "The fetch was stopped.", "The data received so far stays staged."
+                )
             self.ended.set()
             self._note_change()
         if self.scope.cancelled_caught:  # nobody waits for it any more, which is no failure
@@ -341,7 +343,7 @@ class Fetch:
         self._present = instances, size + sum(entry.size_bytes for entry in self.stored)
         if missing_bytes:
             self._services.archive.require_space(
-                missing_bytes, f"what is lacking of the study {uid}"
+                missing_bytes, f"the missing part of the study {uid}"
             )
         return present
 
@@ -453,13 +455,13 @@ class Fetch:
         ]:
             raise Unavailable(
                 "{count} could not be fetched: {names} cannot read them from the S3 store now.",
-                "Fetch again later. If it lasts, ask that clinic: its status says why.",
+                "Fetch again later. If the problem persists, ask that clinic: its status says why.",
             ).format(count=count, names=", ".join(unable))
         if lost:
             raise Unavailable(
-                "{count} could not be fetched: lost {names} on the way.",
-                "What has come is staged and will not be sent again; fetch once more when they are "
-                "back.",
+                "{count} could not be fetched: the connection to {names} was lost.",
+                "The data received so far is kept and will not be sent again; fetch again when "
+                "they are back.",
             ).format(count=count, names=self._names(lost))
         if not self.stored and not self._present[0]:
             self._check_not_lost()
@@ -468,8 +470,8 @@ class Fetch:
                 phrase("; not reached: {names}", names=self._names(unreached)) if unreached else ""
             )
             raise Unavailable(
-                "{count} could not be fetched: nobody who can be reached holds them{who}.",
-                "See `meshpacs peers`; fetch once more when the others are back.",
+                "{count} could not be fetched: no reachable clinic holds them{who}.",
+                "See `meshpacs peers`; fetch again when the others are back.",
             ).format(count=count, who=who)
 
     def _check_not_lost(self) -> None:
@@ -489,7 +491,7 @@ class Fetch:
     def _nobody_has_it(self) -> NoHolderFound:
         located = self._located
         unlisted = {
-            holder: "its index was built anew"
+            holder: "its index was rebuilt"
             for holder, (received, _) in self._sessions.manifests.items()
             if not received.signed
         }
@@ -524,8 +526,8 @@ class Fetch:
                 silent=0,
             ).format(uid=self.selection.study_uid)
         return NoHolderFound(
-            "No member that can be reached has the study {uid}; not heard: {names}.",
-            "See `meshpacs peers`; fetch once more when they are back.",
+            "No member that can be reached has the study {uid}; no answer from {names}.",
+            "See `meshpacs peers`; fetch again when they are back.",
             silent=len(silent),
         ).format(uid=self.selection.study_uid, names=self._names(silent))
 

@@ -220,7 +220,8 @@ class FetchManager:
         """
         if self.is_fetching(study_uid):
             raise LocalFault(
-                "The study {uid} is being fetched just now.", "Wait until that is done, or stop it."
+                "The study {uid} is being fetched right now.",
+                "Wait until that is done, or stop it.",
             ).format(uid=study_uid)
 
     async def stop_fetches(self, study_uid: str) -> None:
@@ -281,7 +282,7 @@ class FetchManager:
         """Start a fetch instead of the previous one, which is stopped if it still runs."""
         if selection.study_uid in self._blocked:
             raise LocalFault(
-                "The study {uid} is being deleted here just now.",
+                "The study {uid} is being deleted here right now.",
                 "Fetch it again once that is done.",
             ).format(uid=selection.study_uid)
         if self._nursery is None:

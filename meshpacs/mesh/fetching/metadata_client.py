@@ -33,7 +33,11 @@ async def request_metadata(
             message = await link.receive()
             waiting.deadline = trio.current_time() + stall_s
             if isinstance(message, Unsupported):
-                raise Unavailable("Its version sends no metadata.", "Update it.")
+                raise Unavailable(
+                    "The other clinic's version of meshpacs cannot send metadata without the "
+                    "images.",
+                    "Ask that clinic to update meshpacs.",
+                )
             if not isinstance(message, FoundMetadata) or message.request != len(found):
                 raise PeerFault(f"A {type(message).__name__} came instead of metadata.")
             size += len(message.data)
@@ -45,6 +49,6 @@ async def request_metadata(
                 data.clear()
         return found
     raise Unavailable(
-        "No metadata has come for {seconds:.0f} s.",
+        "No metadata has arrived for {seconds:.0f} s.",
         "Check whether that node is overloaded or suspended.",
     ).format(seconds=stall_s)

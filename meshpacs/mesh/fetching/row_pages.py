@@ -60,7 +60,10 @@ class RowPages(Component):
             while True:
                 message = await link.receive()
                 if isinstance(message, Unsupported):
-                    raise Unavailable("Its version sends no long lists.", "Update it.")
+                    raise Unavailable(
+                        "The other clinic's version of meshpacs cannot send long lists of results.",
+                        "Ask that clinic to update meshpacs.",
+                    )
                 if not isinstance(message, FoundRows) or message.request != self._request:
                     raise PeerFault(f"A {type(message).__name__} came instead of rows.")
                 rows += (await trio.to_thread.run_sync(unpack, Rows, message.rows)).rows
@@ -68,6 +71,6 @@ class RowPages(Component):
                     self._after = message.end
                     return ReceivedPage(tuple(rows), message.end == START, message.truncated)
         raise Unavailable(
-            "No rows have come for {seconds:.0f} s.",
+            "No rows have arrived for {seconds:.0f} s.",
             "Check whether that node is overloaded or suspended.",
         ).format(seconds=self._stall_s)

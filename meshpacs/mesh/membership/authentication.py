@@ -290,7 +290,7 @@ class Authenticator:
             raise HandshakeRefused(f"{short(keys.node)} answered instead of {short(expected)}.")
         if keys.link != static:
             raise HandshakeRefused(
-                f"Somebody sent the public keys of {short(keys.node)}, but has others."
+                f"Somebody sent the public keys of {short(keys.node)}, but has different keys."
             )
         self._require_member(keys.node)
         self._require_newest(keys)
@@ -339,7 +339,7 @@ class Authenticator:
             raise HandshakeRefused(f"{name} is not valid. {reason}")
         used = self.roster.redeemers(invite)
         if used and any(join_tag(invite, node) != claim.tag for node in used):
-            raise HandshakeRefused(f"{name} was used already, by {short(used[0])}.")
+            raise HandshakeRefused(f"{name} was already used, by {short(used[0])}.")
         if used:  # the same node repeats its request
             self._require_member(used[0])
         if not self._replays.first_time(ephemeral):
@@ -356,7 +356,7 @@ class Authenticator:
         keys = read_chain(unpack(HandshakeCredentials, payload).chain)
         if keys.link != static:
             raise HandshakeRefused(
-                f"A joiner sent the public keys of {short(keys.node)}, but has others."
+                f"A joiner sent the public keys of {short(keys.node)}, but has different keys."
             )
         if join_tag(invite, keys.node) != tag:
             raise HandshakeRefused(

@@ -254,21 +254,21 @@ def read_invite(text: str) -> Invite:
         raise BadInvite("There is no invite here: the text is empty.", REMEDY)
     for position, character in enumerate(text, start=len(PREFIX) + 1):
         if character not in ALPHABET and not has_prefix:
-            raise BadInvite("This is no invite: it does not begin with `{prefix}`.", REMEDY).format(
-                prefix=PREFIX
-            )
+            raise BadInvite(
+                "This is not an invite: it does not begin with `{prefix}`.", REMEDY
+            ).format(prefix=PREFIX)
         if character not in ALPHABET:
             raise BadInvite(
-                "This is no invite: its character {position} is {character!r}.", REMEDY
+                "This is not an invite: its character {position} is {character!r}.", REMEDY
             ).format(position=position, character=character)
     if len(text) <= LENGTH_CHARACTERS:
-        raise BadInvite("This is no invite: it is too short.", REMEDY)
+        raise BadInvite("This is not an invite: it is too short.", REMEDY)
     high, low = (ALPHABET.index(character) for character in text[:LENGTH_CHARACTERS])
     expected, length = high * len(ALPHABET) + low, len(PREFIX) + len(text)
     if length > MAX_INVITE_CHARACTERS:
-        raise BadInvite("This is no invite: it is too long.", REMEDY)
+        raise BadInvite("This is not an invite: it is too long.", REMEDY)
     if expected > MAX_INVITE_CHARACTERS:
-        raise BadInvite("This is no invite, or its beginning was mistyped.", REMEDY)
+        raise BadInvite("This is not an invite, or its beginning was mistyped.", REMEDY)
     if length < expected:
         raise BadInvite(
             "This invite was cut off: it has {length} of {expected} characters.", REMEDY

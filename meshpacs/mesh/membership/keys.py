@@ -331,7 +331,7 @@ class FounderKey:
         seed = _from_paper(RECOVERY_PREFIX, text)
         if seed is None:
             raise LocalFault(
-                "This is no recovery key: it is incomplete or mistyped.",
+                "This is not a recovery key: it is incomplete or mistyped.",
                 "Type all of its groups of letters, from {prefix} on.",
             ).format(prefix=RECOVERY_PREFIX)
         return cls(seed)
@@ -355,7 +355,7 @@ def read_founder_request(text: str) -> bytes:
     public = _from_paper(REQUEST_PREFIX, text)
     if public is None:
         raise LocalFault(
-            "This is no request of a new founder: it is incomplete or mistyped.",
+            "This is not a request to become a founder: it is incomplete or mistyped.",
             "Copy the whole line that begins with {prefix}.",
         ).format(prefix=REQUEST_PREFIX)
     return public

@@ -152,7 +152,7 @@ def read_record(packed: bytes, mesh: MeshId) -> KnownRecord:
     if len(titles) > limits.MAX_SHARED_DESTINATIONS or list(titles) != sorted(set(titles)):
         raise BadRecord("A node record has too many destinations, or they are not sorted.")
     if not all(is_ae_title(title) for title in titles):
-        raise BadRecord("A node record has a destination that is no AE title.")
+        raise BadRecord("A node record has a destination that is not an AE title.")
     if record.issuer and not readable(record.issuer, limits.MAX_NAME_CHARACTERS):
         raise BadRecord("A node record has an Issuer of Patient ID that cannot be shown.")
     if record.meeting_place and not readable(

@@ -89,7 +89,7 @@ class Roster:
         """Why a node is not a member, as a sentence; empty if it is one."""
         if node in self.state.members:
             return ""
-        return self.state.reasons.get(node, "It is no member of this mesh.")
+        return self.state.reasons.get(node, "It is not a member of this mesh.")
 
     def keys(self, node: NodeId) -> Keys | None:
         """The newest keys of a member or former member."""

@@ -87,7 +87,7 @@ def answer(table: LeaseTable, peer: NodeId, message: Message, now_s: int) -> Mes
     match message:
         case messages.RenewPromises(until_s, digests):
             if not digests or len(digests) & len(digests) - 1:
-                raise PeerFault("The number of groups of leases is no power of two.")
+                raise PeerFault("The number of groups of leases is not a power of two.")
             return messages.DifferingGroups(tuple(table.differences(peer, until_s, digests, now_s)))
         case messages.Promises(until_s, studies, group, groups):
             if groups & groups - 1 or group >= max(groups, 1):

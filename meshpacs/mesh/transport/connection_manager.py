@@ -382,7 +382,7 @@ class ConnectionManager:
         member, began_s = self._members().get(peer), trio.current_time()
         try:
             if member is None:
-                raise Unavailable("{peer} is no member any more.").format(peer=short(peer))
+                raise Unavailable("{peer} is no longer a member.").format(peer=short(peer))
             return await self._dial_link(member, purpose)
         except MeshError as error:
             if purpose is LinkPurpose.CONTROL and member is not None and member.relays:
@@ -412,7 +412,7 @@ class ConnectionManager:
             await link.aclose()
             return False
         if link.peer not in self._members():  # revoked during the handshake (PROTOCOL 1.6)
-            log.info("link_refused", peer=short(link.peer), reason="it is no member any more")
+            log.info("link_refused", peer=short(link.peer), reason="it is no longer a member")
             await link.aclose()
             return False
         managed = self._add(link)

@@ -91,7 +91,7 @@ async def dial_invite(invite: Invite, identity: Identity, version: str, further:
             return await joiner_handshake(stream, invite, identity, version, address)
         except Unavailable as error:
             raise Unavailable(
-                "{address} was reached but does not answer to this invite.",
+                "{address} was reached but does not respond to this invite.",
                 "Perhaps it was used before or withdrawn, or has expired by the clock there, whose "
                 "log has the reason. Ask for a new invite.",
             ).format(address=address) from error
@@ -159,7 +159,7 @@ async def _connect(address: str, handshake: Handshake) -> Link:
             ).format(address=address, cause=_cause(error)) from error
         except UnicodeError as error:  # only IDNA checks the names that members publish
             raise Unavailable(
-                "{address} is no name that can be looked up.",
+                "{address} is not a name that can be resolved.",
                 "Set mesh.advertise at that member to a name or an IP address.",
             ).format(address=address) from error
         try:
@@ -189,7 +189,8 @@ def _combined_error(errors: Sequence[MeshError], name: str) -> MeshError:
     """Combine the errors of all ways into one. If a wrong node answered, that error wins."""
     if not errors:
         return Unavailable(
-            "No address of {name} is known.", "It may still dial this node; else advertise one."
+            "No address of {name} is known.",
+            "It may still dial this node; otherwise set mesh.advertise there.",
         ).format(name=name)
     for error in errors:
         if isinstance(error, PeerFault):

@@ -291,7 +291,7 @@ async def _answer_joiner(
     channel = messages.encrypted(handshake)
     hello = await _receive_hello(channel)
     if hello.purpose != LinkPurpose.JOIN:
-        raise PeerFault("A joiner dialled for another purpose than to join.")
+        raise PeerFault("A joiner dialled for a purpose other than joining.")
     return await _answer_hello(channel, authenticator, keys.node, hello, address, invite)
 
 

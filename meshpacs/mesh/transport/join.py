@@ -122,7 +122,7 @@ def admit_joiner(
     grant = unpack(Grant, granted.body)
     keys = read_chain((message.statement,))
     if grant.invite != invite or keys.node != joiner:
-        raise HandshakeRefused("The request has another invite or node than the handshake.")
+        raise HandshakeRefused("The request's invite or node differs from that of the handshake.")
     if not verify_redemption(grant, roster.mesh, message.statement, message.redemption):
         raise HandshakeRefused("The key statement is not signed with the invite.")
     reason = roster.grant_error(granted, at_s)
@@ -130,7 +130,7 @@ def admit_joiner(
     if reason:
         raise HandshakeRefused(reason)
     if used and used != (joiner,):
-        raise HandshakeRefused("The invite was used already.")
+        raise HandshakeRefused("The invite was already used.")
     if not used:
         admission = admit(
             identity,

@@ -100,7 +100,7 @@ class Listener:
                 await self.aclose()
                 raise LocalFault(
                     "The mesh cannot be served on {address}: {cause}.",
-                    "Stop what uses that port, or choose another with --mesh-listen.",
+                    "Stop the process that uses that port, or choose another with --mesh-listen.",
                 ).format(address=address, cause=phrase(error.strerror or str(error))) from error
         return tuple(
             write_address(*listener.socket.getsockname()[:2]) for listener in self._listeners

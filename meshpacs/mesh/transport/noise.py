@@ -160,7 +160,7 @@ class Cipher:
 def _forged(sealed: Buffer) -> Forged:
     if len(sealed) < TAG_BYTES:
         return Forged(f"An encrypted message has {len(sealed)} bytes, less than its tag.")
-    return Forged("An encrypted message does not fit its tag.")
+    return Forged("An encrypted message does not match its tag.")
 
 
 def _hash(*parts: bytes) -> bytes:

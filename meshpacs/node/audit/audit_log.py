@@ -414,7 +414,7 @@ def _decoded(line: bytes, file: Path, form: type[T]) -> T:
         return msgspec.json.decode(line, type=form)
     except msgspec.MsgspecError as error:
         raise Damaged(
-            "{file} has a line that is no audit message.", "Restore it from a backup."
+            "{file} has a line that is not an audit message.", "Restore it from a backup."
         ).format(file=file) from error
 
 

@@ -144,7 +144,7 @@ def only_backup(home: Home) -> Iterator[None]:
             disk.lock_file(file.fileno())
         except OSError as error:
             raise LocalFault(
-                "Another backup or restore of this node is running.", "Wait until it has ended."
+                "Another backup or restore of this node is running.", "Wait until it has finished."
             ) from error
         try:
             yield
@@ -216,7 +216,7 @@ def _prepare(home: Home, folder: Path, *, new: bool, encrypt: bool) -> BackupFol
     if label is None:
         if str(folder) in backups_made(home) and not new:
             raise LocalFault(
-                "The backup in {folder} is not there any more.",
+                "The backup in {folder} is no longer there.",
                 "Mount its disk. To begin a new backup in this folder, add --new.",
             ).format(folder=folder)
         if point := absent_mount(folder):
@@ -238,7 +238,7 @@ def _prepare(home: Home, folder: Path, *, new: bool, encrypt: bool) -> BackupFol
     elif label.node != node:
         raise LocalFault(
             "{folder} has the backup of another node{name}.",
-            "Choose a folder of its own for each node.",
+            "Choose a separate folder for each node.",
         ).format(folder=folder, name=label.name and f", {label.name}")
     elif encrypt and not label.fingerprint:
         raise LocalFault(
@@ -315,8 +315,8 @@ class _Backup(Component):
             before = {*unreadable}
             self._failed |= before
         raise Unavailable(
-            "Images are being deleted all the time, so that no backup could be completed.",
-            "Repeat the command later. It continues.",
+            "The backup could not be completed, because images were continually being deleted.",
+            "Repeat the command later to continue.",
         )
 
     def _hidden(self) -> tuple[dict[BlobName, Path], list[Path]]:

@@ -72,7 +72,7 @@ def decrypt_file(folder: Path, key: BucketKey, target: Path, name: str) -> Path:
     _check_outside(target, folder)
     with disk.disk_faults(target):
         if path.exists():
-            raise LocalFault(f"{path} exists already.", "Move it away first.")
+            raise LocalFault(f"{path} already exists.", "Move it away first.")
         backup.extract(digest, path)
     return path
 

@@ -137,7 +137,8 @@ def key_for(folder: Path, label: Label, home: Home | None) -> BucketKey:
             return key
     raise KeyNeeded(
         "The backup in {folder} is encrypted with a key that this node lacks.",
-        "Type it from the paper with `meshpacs backup-key --enter`, or use another folder.",
+        "Enter the key that you wrote down with `meshpacs backup-key --enter`, or use another "
+        "folder.",
     ).format(folder=folder)
 
 
@@ -231,7 +232,7 @@ class BackupFolder:
             raise disk.disk_fault(error, self.folder) from error
         if label.format > (ENCRYPTED_FORMAT if label.fingerprint else FORMAT):
             raise LocalFault(
-                "A newer version of meshpacs than {version} has written {folder}.",
+                "{folder} was written by a version of meshpacs newer than {version}.",
                 "Install the newest version.",
             ).format(version=__version__, folder=self.folder)
         return label
@@ -258,7 +259,8 @@ class BackupFolder:
             found = key.unseal(RECORD_ID, 0, label.sealed, len(label.sealed))
             if found is None and label.fingerprint != key.fingerprint:
                 raise LocalFault(
-                    "The backup in {folder} has another key.", "Check the paper."
+                    "The backup in {folder} is encrypted with a different key.",
+                    "Check the key that you wrote down.",
                 ).format(folder=self.folder)
             record = self._decoded(found.data if found else b"", BackupRecord)
         elif label.fingerprint:

@@ -202,7 +202,7 @@ def _place(home: Home, saved: str, chosen: str | None) -> FolderId:
     if chosen is None and place.is_marked:
         raise LocalFault(
             "{folder} has the images of a node, which may still use them.",
-            "If that node never runs again, add `--images {quoted}`. {other}",
+            "If that node will never run again, add `--images {quoted}`. {other}",
         ).format(folder=folder, quoted=quoting.quote(folder), other=other)
     if not is_mounted or (chosen is None and not place.is_own_disk):
         raise LocalFault(

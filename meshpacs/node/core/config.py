@@ -154,7 +154,8 @@ class Config(Frozen):
     )] = (DICOM_LISTEN,)
     dicom_tls_listen: Annotated[tuple[str, ...], Setting(
         "dicom.tls_listen", '["0.0.0.0:2762"]',
-        "Where they connect with TLS. `meshpacs dicom tls init` creates the node's certificate.",
+        "Where modalities and workstations connect with TLS. `meshpacs dicom tls init` creates "
+"the node's certificate.",
         restart=True, kind="listen",
     )] = ()
     trust_host: Annotated[bool, Setting(
@@ -196,7 +197,8 @@ class Config(Frozen):
     )] = ()
     hl7_tls_listen: Annotated[tuple[str, ...], Setting(
         "hl7.tls_listen", '["0.0.0.0:2576"]',
-        "Where it does so with TLS. The node shows the certificate of its web page.",
+        "Where practice software sends HL7 with TLS. The node presents the certificate of its web "
+"page.",
         restart=True, kind="listen",
     )] = ()
     hl7_hosts: Annotated[tuple[str, ...], Setting(
@@ -230,7 +232,9 @@ class Config(Frozen):
         'The folder into which practice software writes GDT requests; "" turns GDT off.',
     )] = ""
     gdt_results_folder: Annotated[str, Setting(
-        "gdt.results_folder", '"/srv/gdt/results"', "The folder for results, if it is another one.",
+        "gdt.results_folder", '"/srv/gdt/results"', (
+"The folder for GDT results, if it differs from that for requests."
+),
     )] = ""
     gdt_devices: Annotated[tuple[str, ...], Setting(
         "gdt.devices", '["SONO=US", "ROE1=DX"]',
@@ -262,7 +266,7 @@ class Config(Frozen):
     )] = 100.0
     s3_backup: Annotated[bool, Setting(
         "archive.s3_backup", "false",
-        "Whether backups also have the images that are in the bucket.",
+        "Whether backups also include the images that are in the bucket.",
     )] = True
     ca: Annotated[str, Setting(
         "archive.ca", '"/etc/ssl/clinic-ca.pem"',
@@ -286,8 +290,8 @@ class Config(Frozen):
     )] = CHECK_DAYS
     corrections: Annotated[CorrectionPolicy, Setting(
         "archive.corrections", '"newer"',
-        'What to use if an AE resends a study with corrected attributes: the "newer" or the '
-        '"first" ones. With "ask", the first stay until you decide with `meshpacs conflicts`.',
+        'Which version to use if an AE resends a study with corrected attributes: the "newer" or '
+'the "first" ones. With "ask", the first stay until you decide with `meshpacs conflicts`.',
         restart=True,
     )] = CorrectionPolicy.NEWER
     search_text: Annotated[bool, Setting(
@@ -328,7 +332,9 @@ class Config(Frozen):
         f"{COPIES_LEAST}.", range=(0, MAX_MEMBERS),
     )] = 0
     copies_most: Annotated[int, Setting(
-        "copies.most", "6", "The same for studies that many clinics use.", range=(0, MAX_MEMBERS),
+        "copies.most", "6", (
+"How many clinics store a study that many clinics use."
+), range=(0, MAX_MEMBERS),
     )] = COPIES_MOST
     copies_space_gib: Annotated[int, Setting(
         "copies.space_gib", "100",
@@ -358,11 +364,12 @@ class Config(Frozen):
     )] = False
     prefetch_priors: Annotated[int, Setting(
         "prefetch.priors", "5",
-        "How many priors of each examination: those of its body region first, then the newest.",
+        "How many priors to fetch for each examination: those of its body region first, then the "
+"newest.",
         range=(1, limits.MAX_PREFETCH_PRIORS),
     )] = limits.PREFETCH_PRIORS
     prefetch_days: Annotated[int, Setting(
-        "prefetch.days", "1", "For how many days after today the worklist's entries count.",
+        "prefetch.days", "1", "How many days ahead to prefetch for worklist entries.",
         range=(0, limits.MAX_PREFETCH_DAYS),
     )] = limits.PREFETCH_DAYS
     relay_connections: Annotated[int, Setting(
@@ -371,7 +378,7 @@ class Config(Frozen):
         "at most half. 0: it is not a relay.", range=(0, MAX_LINKS),
     )] = 16
     relay_day_gib: Annotated[int, Setting(
-        "relay.day_gib", "200", "GiB that it relays per day.", range=(0, MAX_SPACE_GIB),
+        "relay.day_gib", "200", "GiB that this node relays per day.", range=(0, MAX_SPACE_GIB),
     )] = 50
     relay_limits: Annotated[tuple[str, ...], Setting(
         "relay.limits", '["mon-fri 08:00-18:00 5 Mbit/s", "20 Mbit/s"]',
@@ -401,11 +408,12 @@ class Config(Frozen):
         "Whether backups in new folders are encrypted. `meshpacs backup-key` shows their key.",
     )] = False
     backup_days: Annotated[tuple[str, ...], Setting(
-        "backup.days", '["tue", "fri"]', "The days on which it does so.", kind="days",
+        "backup.days", '["tue", "fri"]', "The days on which the node backs itself up.", kind="days",
     )] = WEEKDAYS
     backup_time: Annotated[str, Setting(
         "backup.time", '"18:30"',
-        "The local time. If the node is off then, it makes the backup after its next start.",
+        "The local time of the backup. If the node is off then, it makes the backup after its "
+"next start.",
         kind="time",
     )] = "01:30"
     notify_mail: Annotated[tuple[str, ...], Setting(
@@ -421,7 +429,7 @@ class Config(Frozen):
     )] = ""
     notify_webhook: Annotated[str, Setting(
         "notify.webhook", '"https://chat.example.org/hooks/meshpacs"',
-        "An address to which alerts are posted, such as a chat's.",
+        "An address to which alerts are posted, such as a chat webhook.",
     )] = ""
     notify_format: Annotated[WebhookFormat, Setting(
         "notify.format", '"ntfy"',
@@ -444,7 +452,7 @@ class Config(Frozen):
     )] = 0.5
     research_count_budget: Annotated[float, Setting(
         "research.count_budget", "2",
-        "The sum of epsilon that each asker may spend on counts in a calendar month.",
+        "The sum of epsilon that each requester may spend on counts in a calendar month.",
         range=(0, 1000),
     )] = 10.0
     access_share: Annotated[tuple[str, ...], Setting(

@@ -151,7 +151,7 @@ def _check_kind(file: str, setting: Setting, texts: tuple[str, ...]) -> None:
             ip_network(text, strict=False)
         except ValueError:
             raise LocalFault(
-                "{file}: {key}: {text!r} is no IP address or network.", see_example(key)
+                "{file}: {key}: {text!r} is not an IP address or network.", see_example(key)
             ).format(file=file, key=key, text=text) from None
     if kind == "members" and len(texts) > MAX_MEMBERS:
         raise LocalFault("{file}: {key} has {n} entries.", 'Use ["*"] for all members.').format(
@@ -249,7 +249,7 @@ def _check_gdt(file: str, config: Config) -> None:
         with naming_key(file, "gdt.devices"):
             if not re.fullmatch(r"[\w-]{1,32}", name.strip()):
                 raise LocalFault(
-                    "{text!r} is no short name of a device.", see_example("gdt.devices")
+                    "{text!r} is not a valid short name for a device.", see_example("gdt.devices")
                 ).format(text=name)
             if modality:
                 read_modality(modality)

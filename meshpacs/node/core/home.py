@@ -115,8 +115,8 @@ class Home(HomeLayout):
             raise LocalFault(
                 "There is no node in {folder}.",
                 "Make one in the browser with `meshpacs setup`, or with `meshpacs init --name "
-                "NAME` or `meshpacs join INVITE --name NAME`; another home is chosen by --home. If "
-                "its disk is not mounted, mount it.",
+                "NAME` or `meshpacs join INVITE --name NAME`; --home chooses another home. If its "
+                "disk is not mounted, mount it.",
             ).format(folder=self.folder)
 
     def require_no_node(self) -> None:
@@ -240,7 +240,7 @@ class Home(HomeLayout):
             ) from error
         if home_format > HOME_FORMAT:
             raise LocalFault(
-                "A newer version of meshpacs than {version} has used {folder}.",
+                "{folder} was used by a version of meshpacs newer than {version}.",
                 "Install the newest version. An older one could damage what is stored there.",
             ).format(version=__version__, folder=self.folder)
         return facts

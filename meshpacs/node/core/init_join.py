@@ -55,8 +55,9 @@ JOIN_S = 60.0
 
 
 ELSEWHERE = (
-    "The invite has private addresses, which only one local network reaches. For clinics elsewhere "
-    "a router must forward the port, or the mesh needs a relay. Then ask for a new invite."
+    "The invite has private addresses, which can be reached only from one local network. For "
+    "clinics elsewhere a router must forward the port, or the mesh needs a relay. Then ask for a "
+    "new invite."
 )
 
 
@@ -296,7 +297,7 @@ async def join(
     invite = read_invite(invite_text)
     if invite.expires_s < time.time():
         raise LocalFault(
-            "This invite has expired on {day}.",
+            "This invite expired on {day}.",
             "Ask for a new one. If it should not have expired, check this host's clock.",
         ).format(day=time.strftime("%d %B %Y", time.gmtime(invite.expires_s)))
     with home.lock():

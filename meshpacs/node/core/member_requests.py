@@ -95,7 +95,7 @@ async def request(link: Link, message: Message, answer_type: type[M]) -> M:
     await link.send(message)
     answer = await link.receive()
     if isinstance(answer, Unsupported):
-        raise _Unsupported("Its version does not know the request.")
+        raise _Unsupported("The other clinic's version of meshpacs does not support the request.")
     if not isinstance(answer, answer_type):
         raise PeerFault(f"A {type(answer).__name__} came instead of a {answer_type.__name__}.")
     return answer

@@ -9,7 +9,7 @@ from meshpacs.node.corrections.views import PatientCorrectionView, VersionsView
 def correction_findings(view: PatientCorrectionView) -> Iterator[str]:
     """The studies that a correction does not change."""
     if not view.studies:
-        yield phrase("Nothing changes: the patient is shown like this already.")
+        yield phrase("Nothing changes: the patient already has these values.")
     for study in view.elsewhere:
         names, uid = ", ".join(study.names), study.study_uid
         yield phrase("Only {names} can correct the study {uid}.", names=names, uid=uid)

@@ -131,13 +131,13 @@ class SeriesMoves(Component):
         if same_person and escapes(No.OPTED_OUT):
             raise LocalFault(
                 "The patient has opted out of research. That does not cover the study {target}, "
-                "which may be of the same person.",
+                "which may belong to the same person.",
                 "First: `meshpacs patient opt-out PATIENT_ID`.",
             ).format(target=target)
         if same_person and escapes(No.RESTRICTED):
             raise LocalFault(
                 f"The study {source} is restricted to this clinic. The study {target} is not, and "
-                "may be of the same person.",
+                "may belong to the same person.",
                 "First restrict its patient, too: `meshpacs restrict PATIENT_ID`.",
             )
         patients = " and ".join(map(describe_patient, before))
@@ -200,7 +200,7 @@ class SeriesMoves(Component):
             if not found:
                 raise LocalFault(
                     f"These images were not moved from {source} to {target} here.",
-                    "Repeat the command that has moved them, with --undo.",
+                    "Repeat the command that moved them, with --undo.",
                 )
             move = found[-1]
             new_uids = [*map(move.new_uid, move.instances)]
@@ -213,7 +213,7 @@ class SeriesMoves(Component):
                 back = await executor.read(lambda: archive.entries_of(source, move.instances))
                 if len(back) < len(move.instances):
                     raise LocalFault(
-                        "The originals are deleted by now, so the moved images stay.",
+                        "The originals have already been deleted, so the moved images stay.",
                         f"Move them from {target} to the right study.",
                     )
                 if copies:

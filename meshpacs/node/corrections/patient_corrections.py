@@ -119,11 +119,13 @@ class PatientCorrections(Component):
             one_patient = values is not None and not is_listed
             found = await self._studies_here(study_uid, patient_id, part, one_patient=one_patient)
         elif part:
-            raise LocalFault("A series or instance is named without its study.", "Name it, too.")
+            raise LocalFault(
+                "A series or instance is named without its study.", "Name the study, too."
+            )
         elif patient_id is not None:
             found = await self._studies_with(patient_id)
         else:
-            raise LocalFault("No study and no patient is named.", "Name one of them.")
+            raise LocalFault("Neither a study nor a patient is named.", "Name one of them.")
         archive = self._context.archive
         studies: dict[str, Match] = {}
         others: dict[str, tuple[str, ...]] = {}
@@ -190,7 +192,7 @@ class PatientCorrections(Component):
         """A study in this archive, once for each patient in it."""
         if not is_uid(study_uid):
             raise LocalFault(
-                "{uid!r} is no Study Instance UID.", "Copy one from `meshpacs find`."
+                "{uid!r} is not a Study Instance UID.", "Copy one from `meshpacs find`."
             ).format(uid=study_uid)
         found = await self._search(
             _query(attributes.STUDY_INSTANCE_UID, study_uid), local_only=True
@@ -325,8 +327,8 @@ def _two_people(patient_id: PatientId, other: Record, *, moved: bool) -> LocalFa
     if moved:
         return LocalFault(
             "The Patient ID {id} belongs to {person}.",
-            "If the study is of this person, type this name and birth date, too. If one person has "
-            "two Patient IDs, use `meshpacs patient link`.",
+            "If the study belongs to this person, type this name and birth date, too. If one "
+            "person has two Patient IDs, use `meshpacs patient link`.",
         ).format(id=patient_id, person=_person(other))
     return LocalFault(
         "The Patient ID {id} has another study, of {person}.",
@@ -355,7 +357,7 @@ def typed_values(
             values[attributes.ISSUER_OF_PATIENT_ID] = typed_patient.check_characters(typed.issuer)
         if max(map(len, (typed.number, typed.issuer))) > typed_patient.MOST_CHARACTERS:
             raise LocalFault(
-                "The Patient ID is too long.", "Write up to {limit} characters."
+                "The Patient ID is too long.", "Use at most {limit} characters."
             ).format(limit=typed_patient.MOST_CHARACTERS)
     if birth_date is not None:
         values[BIRTH_DATE] = typed_patient.read_birth_date(

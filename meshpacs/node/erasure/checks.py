@@ -52,7 +52,7 @@ def erasure_problems(
         yield Problem(
             Health.DEGRADED,
             "The release at {names} is too old to erase its copies of expired studies.",
-            "Ask there to update. The node then erases them by itself.",
+            "Ask that clinic to update. The node then erases them by itself.",
         ).format(names=", ".join(sorted(older)))
     times: dict[tuple[NodeId, str, ReceiptState], list[Micros]] = {}
     for erasure in erasures:

@@ -67,7 +67,7 @@ class CopiesRemoval:
         own = self._context.roster.members().get(self._context.node)
         if own is None:
             raise LocalFault(
-                "This clinic is no member any more, so it cannot ask for other copies.",
+                "This clinic is no longer a member, so it cannot ask for other copies.",
                 "Agree with the owners, and use `meshpacs delete STUDY_UID --even-if-last`.",
             )
         if not own.retired:
@@ -88,7 +88,7 @@ class CopiesRemoval:
         entries = await read(partial(context.archive.study_entries, study_uid))
         # Checked after reading the entries: the archive refuses the removal if more arrive.
         if await read(partial(self._ownership.owns, study_uid)):
-            raise LocalFault("This clinic has received instances of it meanwhile.")
+            raise LocalFault("This clinic has received instances of it in the meantime.")
         owners = await read(partial(self._ownership.parts, study_uid))
         holdings = await self._ask(study_uid, [each for each in staying if each in owners])
         if not contents_of(entries) <= holdings.elsewhere(context.node):

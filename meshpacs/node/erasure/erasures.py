@@ -153,7 +153,7 @@ class Erasures(Component):
         if not await self.erased_copies.is_clock_right(ERASE_OFFSET_S):
             raise LocalFault(
                 "This node's clock differs from those of other clinics by more than 5 minutes.",
-                "Set the clocks of all hosts by NTP; then try again.",
+                "Synchronize the clocks of all hosts with NTP; then try again.",
             )
         # The present instances must be older than the note's time, which has whole seconds.
         await trio.sleep(1 - self._context.clock.wall() % SECOND / SECOND)
@@ -219,8 +219,7 @@ class Erasures(Component):
                 )
             if not self._is_ours(erasure) and not self._context.is_founder:
                 raise LocalFault(
-                    "Only the clinic that has erased the study, or the founding clinic, can stop "
-                    "this.",
+                    "Only the clinic that erased the study, or the founding clinic, can stop this.",
                     "Ask {name}.",
                 ).format(name=self._context.name_of(erasure.note.by))
         for erasure in found:

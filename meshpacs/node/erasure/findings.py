@@ -11,9 +11,11 @@ RECEIPTS = {
     "hidden": "Copies hidden at {names}.",
     "postponed": "Not hidden yet at {names}.",
     "heard": "No copy reported by {names}.",
-    "open": "No word yet from {names}.",
-    "unsupported": "Ask {names} to update, or to delete the copy: that version does not know this "
-    "erasure.",
+    "open": "No answer yet from {names}.",
+    "unsupported": (
+        "Ask {names} to update, or to delete the copy: that version does not support this kind of "
+        "erasure."
+    ),
 }
 
 
@@ -24,7 +26,7 @@ def laboratory_findings(view: Laboratories) -> Iterator[str]:
     )
     yield from naming(
         "A former owner has released studies to {names}, perhaps this patient's. This clinic "
-        "cannot withdraw them: ask there to end the collection.",
+        "cannot withdraw them: ask the recipients to end the collection.",
         view.unreachable,
     )
 
@@ -78,7 +80,7 @@ def _traces(traces: TracesView, verb: str) -> Iterator[str]:
     if traces.decisions_kept:
         yield phrase(
             "The name stays in {some} about matches, as the patient may have further images. To "
-            "remove it, take them back on the web page of either patient.",
+            "remove it, undo them on the web page of either patient.",
             some=counted(traces.decisions_kept, "decision", "decisions"),
         )
     yield from naming(

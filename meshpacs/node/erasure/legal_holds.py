@@ -99,7 +99,7 @@ class LegalHolds:
     def _held(self, study_uid: str, holds: Collection[SignedNote]) -> LocalFault:
         names = ", ".join(sorted({self._context.name_of(hold.note.by) for hold in holds}))
         return LocalFault(
-            "The study {uid} has a legal hold by {names}.",
+            "The study {uid} is under a legal hold placed by {names}.",
             "That clinic or the founding clinic can end this: `meshpacs hold STUDY_UID --off`.",
         ).format(uid=study_uid, names=names)
 

@@ -195,7 +195,7 @@ def _last_copy(view: DeleteView) -> LastCopy:
     silent = ", ".join(view.names.get(node, short(node)) for node in view.unheard)
     return LastCopy(
         "{last} of the {n} instances of this study are in no other archive that answered{which}.",
-        "Let another clinic fetch the study first, or use --even-if-last to lose them for ever.",
+        "Let another clinic fetch the study first, or use --even-if-last to lose them permanently.",
     ).format(
         last=view.last,
         n=view.instances + view.aside,

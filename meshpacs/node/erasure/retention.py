@@ -75,12 +75,12 @@ class Retention:
             if until is None:
                 raise LocalFault(
                     "This study has no date, so its retention period is unknown.",
-                    "To delete it, set years = 0 under [retention] in config.toml for a moment.",
+                    "To delete it, temporarily set years = 0 under [retention] in config.toml.",
                 )
             if until >= self._today():
                 raise LocalFault(
                     "This study must be kept until {until}.",
-                    "That follows from [retention] in config.toml.",
+                    "The period is set under [retention] in config.toml.",
                 ).format(until=until)
 
     async def kept_until(self, study_uid: str) -> str:

@@ -48,11 +48,13 @@ class PartlyDelivered(Unavailable):
 
 def _lines(new: Sequence[Problem], over: Sequence[Problem], between: str) -> list[str]:
     lines = [f"{problem.what}{between}{problem.mend}".strip() for problem in new]
-    return lines + [f"No longer so: {problem.what}" for problem in over]
+    return lines + [f"Resolved: {problem.what}" for problem in over]
 
 
 def _subject(config: Config, new: Sequence[Problem], over: Sequence[Problem]) -> str:
-    return f"meshpacs at {config.name}: " + (f"{len(new)} to do" if new else f"{len(over)} mended")
+    return f"meshpacs at {config.name}: " + (
+        f"{len(new)} to do" if new else f"{len(over)} resolved"
+    )
 
 
 def _tls(config: Config) -> ssl.SSLContext:
@@ -76,7 +78,7 @@ def _cause(error: object) -> str:
     causes: tuple[tuple[type[Exception], str], ...] = (
         (ssl.SSLCertVerificationError, "its certificate is not trusted"),
         (ssl.SSLError, "no TLS on that port"),
-        (socket.gaierror, "nobody knows that name"),
+        (socket.gaierror, "the name cannot be resolved"),
         (ConnectionRefusedError, "Connection refused"),
         (TimeoutError, "no answer"),
     )
@@ -116,7 +118,8 @@ def send_mail(config: Config, new: Sequence[Problem], over: Sequence[Problem]) -
                 smtp.starttls(context=tls)
             elif server.scheme == "smtp" and server.username and not is_loopback(host):
                 raise Unavailable(
-                    "The mail server {host}:{port} offers no encryption, so it got no password.",
+                    "The mail server {host}:{port} offers no encryption, so the password was not "
+                    "sent.",
                     "Use smtps:// in notify.smtp, or a mail server that supports STARTTLS.",
                 ).format(host=host, port=port)
             if server.username:
@@ -130,7 +133,7 @@ def send_mail(config: Config, new: Sequence[Problem], over: Sequence[Problem]) -
     if refused:
         raise PartlyDelivered(
             "The mail server has refused some recipients: {recipients}.",
-            "The others have got the mail. Check the addresses.",
+            "The others have received the mail. Check the addresses.",
         ).format(recipients=_recipients(refused, server))
 
 

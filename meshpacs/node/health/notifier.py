@@ -84,7 +84,7 @@ class Notifier:
         if self._sent is None:
             # `health` reports some problems late, so their absence proves nothing yet.
             seen_s = now_s + SETTLED_US / SECOND
-            keys = {problem.what: key for key, problem in problems.items()}
+            keys = {problem.in_first_wording: key for key, problem in problems.items()}
             self._sent = {
                 key: (Problem(old.level, old.what, old.mend), seen_s)
                 for old in self._file.read()
@@ -159,7 +159,8 @@ class Notifier:
         faults = [await self._try(channel, alert) for channel in _channels(self._config())]
         if not faults:
             raise LocalFault(
-                "Nobody is notified.", "Set mail or webhook under [notify] in config.toml."
+                "No recipient of alerts is configured.",
+                "Set mail or webhook under [notify] in config.toml.",
             )
         for fault in filter(None, faults):
             raise fault

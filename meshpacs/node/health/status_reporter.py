@@ -321,7 +321,8 @@ class StatusReporter(Component):
         )
         return Problem(
             Health.DEGRADED,
-            "The disk has lost instances ({count} in all) of these studies: {studies}{more}.",
+            "Instances of these studies are missing from the disk ({count} in all): "
+            "{studies}{more}.",
             "Check the disk. `meshpacs fetch STUDY_UID` gets them again from clinics that have "
             "them, `meshpacs restore FOLDER --archive` from a backup. Or send them again. "
             "If it is another clinic's study, `meshpacs delete STUDY_UID` gives up this copy.",
@@ -363,7 +364,7 @@ class StatusReporter(Component):
         if why:
             yield Problem(
                 Health.BROKEN,
-                "This node is no member of the mesh any more. {why}",
+                "This node is no longer a member of the mesh. {why}",
                 "Ask the mesh's founder; a new invite makes a new node, with another --home.",
             ).format(why=why)
         if context.roster_store.problem is not None:
@@ -379,7 +380,7 @@ class StatusReporter(Component):
             yield Problem(
                 Health.DEGRADED,
                 "The node could not start with the changed settings: {reverted}",
-                "It runs with the previous ones. Change them again, and restart it.",
+                "It is running with the previous ones. Change them again, and restart it.",
             ).format(reverted=config.reverted)
         for fork in self._roster().forks:
             yield Problem(

@@ -97,7 +97,9 @@ def _extended(problem: Problem, what: str, mend: str) -> Problem:
 
 
 def _of_copies(hours: int) -> tuple[str, str]:
-    missed = phrase("It has been absent for {n} hours in which it is usually online.", n=hours)
+    missed = phrase(
+        "It has been absent for {n} of the hours in which it is usually online.", n=hours
+    )
     if hours < presence.GONE_HOURS:
         then = phrase(
             "After {hours} such hours its copies are replaced.", hours=presence.GONE_HOURS
@@ -133,13 +135,13 @@ def _finding(
         ).format(name=name),
         Verdict.CLOSED: lambda: Problem(
             Health.FINE,
-            "{name} is closed as usual, since {time}.",
+            "{name} has been closed as usual since {time}.",
             "It is expected again in its usual hours.",
         ).format(name=name, time=time),
         Verdict.AWAY: lambda: Problem(
             Health.FINE,
             "{name} is away until {day}.",
-            "If it is back earlier, 'meshpacs away --off' there withdraws this.",
+            "If it is back early, 'meshpacs away --off' there withdraws this.",
         ).format(name=name, day=day_of(min(member.away_until_s * SECOND, _LATEST_US))),
         Verdict.RELAYED: lambda: Problem(
             Health.FINE,
@@ -153,8 +155,8 @@ def _finding(
         ).format(name=name, version=member.version),
         Verdict.STOPPED: lambda: Problem(
             Health.DEGRADED,
-            "{name} cannot be reached: its node was stopped in order, and has been off "
-            "since {time}.",
+            "{name} cannot be reached: its node was shut down cleanly, and has been off since "
+            "{time}.",
             "Ask that clinic to start it. Before a holiday, 'meshpacs away' there "
             "announces the absence.",
         ).format(name=name, time=time),
@@ -162,7 +164,7 @@ def _finding(
             Health.DEGRADED,
             "{name} cannot be reached: it has been silent since {time}.",
             "Ask that clinic to check its power, host and internet connection. If it has moved, "
-            "`meshpacs peers --address {name!r} HOST:PORT` tells its new address.",
+            "`meshpacs peers --address {name!r} HOST:PORT` sets its new address.",
         ).format(name=name, time=time),
         Verdict.HUNG: lambda: Problem(
             Health.DEGRADED,
@@ -181,8 +183,9 @@ def _finding(
         ).format(name=name, time=time),
         Verdict.WRONG_CLOCK: lambda: Problem(
             Health.DEGRADED,
-            "The clock of {name} is {n} s {direction} this one, since {time}.",
-            "Set the clocks of both hosts by NTP. From 300 s on, searches between them fail.",
+            "The clock of {name} has been {n} s {direction} this one since {time}.",
+            "Synchronize the clocks of both hosts with NTP. At 300 s or more, searches between "
+            "them fail.",
         ).format(name=name, n=round(abs(offset_us) / SECOND), direction=direction, time=time),
         Verdict.SUSPENDED: lambda: Problem(Health.DEGRADED, "{name} is suspended.").format(
             name=name

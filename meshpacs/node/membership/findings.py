@@ -13,7 +13,9 @@ def departure_findings(view: DepartureView) -> Iterator[str]:
         return phrase(template, name=view.name, studies=counted(studies, "study", "studies"))
 
     if not view.complete:
-        yield about("{name} did not answer completely; it may have studies alone.")
+        yield about(
+            "{name} did not answer completely; it may have studies that no other clinic has."
+        )
     if view.restricted:
         yield about("{name} has restricted {studies}, which no other clinic gets.", view.restricted)
     if view.unreleased:
@@ -30,7 +32,7 @@ def departure_findings(view: DepartureView) -> Iterator[str]:
     if view.released_to:
         yield phrase(
             "{name} has released studies to {readers}. Nobody can withdraw them once it has left. "
-            "To do so now, it runs: meshpacs collection decline NAME",
+            "To withdraw them now, it must run: meshpacs collection decline NAME",
             name=view.name,
             readers=", ".join(view.released_to),
         )

@@ -43,12 +43,12 @@ class Founders:
         own = self._context.stored_identity.founder
         if self._context.is_founder and own is not None and own.public != key.public:
             raise LocalFault(  # its own key would be lost
-                "This node is a founder already, with another key.",
+                "This node is already a founder, with a different key.",
                 "It can invite and revoke clinics. Restore the lost founder at another clinic.",
             )
         if key.public not in self._context.roster.state.founders:
             raise LocalFault(
-                "This is the recovery key of no founder of this mesh.",
+                "This recovery key does not belong to a founder of this mesh.",
                 "Check that it was printed for this mesh, and that no founder has removed it.",
             )
         await self._keep(key)
@@ -62,7 +62,7 @@ class Founders:
             LocalFault: this node is a founder already.
         """
         if self._context.is_founder:
-            raise LocalFault("This node is a founder already.")
+            raise LocalFault("This node is already a founder.")
         key = self._context.stored_identity.founder or FounderKey.create()
         await self._keep(key)
         return FounderRequestView(write_founder_request(key.public), key.paper())

@@ -121,7 +121,7 @@ class Membership:
         """
         left_us = until_us - self._context.clock.wall()
         if until_us and left_us <= 0:
-            raise LocalFault("That day has begun already.", "Choose a later one.")
+            raise LocalFault("That day has already begun.", "Choose a later one.")
         if left_us > AWAY_MOST_S * 1_000_000:
             raise LocalFault(
                 "An absence can be announced for {n} days at most.",
@@ -216,7 +216,7 @@ class Membership:
         addresses = on_this_host(context.listening) if local else self.advertised
         if not addresses:
             raise LocalFault(
-                "This node knows no address under which others can reach it.",
+                "This node knows no address at which others can reach it.",
                 "Set mesh.advertise in config.toml, or start it with --advertise HOST:PORT.",
             )
         if only_loopback(addresses) and not local:
@@ -369,8 +369,8 @@ class Membership:
         if founder is None:
             raise LocalFault(
                 "There is no founder's key in this home.",
-                "Only founders can do this: ask the clinic that has founded the mesh. If its node "
-                "is lost, `meshpacs founder restore` takes its recovery key.",
+                "Only founders can do this: ask the clinic that founded the mesh. If its node is "
+                "lost, `meshpacs founder restore` takes its recovery key.",
             )
         if founder.public not in self._context.roster.state.founders:
             raise LocalFault(
@@ -407,9 +407,9 @@ class Membership:
         if len(found) != 1:
             known = ", ".join(f"{names.get(node, '?')} ({short(node)})" for node in found or nodes)
             count = phrase("more than one member") if found else phrase("no member")
-            raise LocalFault("{who!r} is {count}.", "Use the beginning of an id: {known}.").format(
-                who=who, count=count, known=known
-            )
+            raise LocalFault(
+                "{who!r} matches {count}.", "Use the beginning of an id: {known}."
+            ).format(who=who, count=count, known=known)
         if found[0] == context.node:
             raise LocalFault("{who!r} is this node itself.", "Name another clinic.").format(who=who)
         return found[0]

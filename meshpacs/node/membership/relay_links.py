@@ -355,7 +355,7 @@ class RelayLinks:
                 case messages.Pong():
                     pass
                 case None if was_due:
-                    raise Unavailable("The relay does not answer any more.")
+                    raise Unavailable("The relay no longer answers.")
                 case None if self._is_try_due(own):
                     await self._ask_to_try(link, own)
                     own.due_s = self._times.answer_s

@@ -109,6 +109,6 @@ def retirement_note(context: NodeContext) -> Iterator[Problem]:
     if own is not None and own.retired:
         yield Problem(
             Health.FINE,
-            "This clinic is to leave the mesh: the others copy what only it has.",
+            "This clinic is leaving the mesh: the others are copying the studies that only it has.",
             "Keep this node running until the founding clinic revokes it.",
         )

@@ -107,7 +107,9 @@ class InstanceStream:
         if self._part is None:
             return fetch.entries
         if not (entries := self._part.of(fetch.entries)):
-            raise NoHolderFound("Nobody has this image.", "Copy its UIDs from a search.", silent=0)
+            raise NoHolderFound(
+                "No clinic has this image.", "Copy its UIDs from a search.", silent=0
+            )
         return entries
 
     async def is_corrected(self) -> bool:

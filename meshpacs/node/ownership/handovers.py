@@ -137,7 +137,7 @@ class Handovers(Component):
             ).format(name=view.successor_name)
         if view.state is HandoverState.FINAL:
             raise LocalFault(
-                "The handover of {name} is final since {day}.",
+                "The handover of {name} became final on {day}.",
                 "Its studies can move on only when {other} leaves the mesh.",
             ).format(name=name, day=day_of(view.stoppable_until_us), other=view.successor_name)
         await self._store.write(Act.END, offer.digest, as_founder=as_founder)
@@ -210,7 +210,8 @@ class Handovers(Component):
         node = self._find(who, staying, phrase("clinic that stays in the mesh"), "")
         if node in self._context.outdated_members():
             raise LocalFault(
-                "{name} runs a version that knows no handovers.", "Ask that clinic to update."
+                "{name} runs a version that does not support handovers.",
+                "Ask that clinic to update.",
             ).format(name=self._context.name_of(node))
         return node
 
@@ -230,8 +231,12 @@ class Handovers(Component):
         known = ", ".join(f"{chosen.get(node, '?')} ({short(node)})" for node in found or nodes)
         choice = phrase("Use the beginning of an id: {known}.", known=known) if known else ""
         if found:
-            raise LocalFault("{who!r} is more than one {kind}.", choice).format(who=who, kind=kind)
-        raise LocalFault("{who!r} is no {kind}.", joined(fix, choice)).format(who=who, kind=kind)
+            raise LocalFault("{who!r} matches more than one {kind}.", choice).format(
+                who=who, kind=kind
+            )
+        raise LocalFault("{who!r} does not match any {kind}.", joined(fix, choice)).format(
+            who=who, kind=kind
+        )
 
     # ------------------------------------------------------------ the studies here
 

@@ -35,8 +35,8 @@ def shared_issuer(context: NodeContext) -> Iterator[Problem]:
     if others:
         yield Problem(
             Health.FINE,
-            "{others} and this clinic use one Issuer of Patient ID, {own}: people with the same ID "
-            "are shown as one if name or birth date agree.",
+            "{others} and this clinic use one Issuer of Patient ID, {own}: patients with the same "
+            "ID are shown as one if name or birth date agree.",
             "If you do not share your Patient IDs, set another `dicom.issuer`.",
         ).format(others=", ".join(others), own=own)
 

@@ -158,7 +158,7 @@ class PatientLinks:
         if len(links) + 2 > MAX_IDS_OF_PERSON:
             raise LocalFault(
                 "One person would have {n} Patient IDs.",
-                "`meshpacs patient links` shows them. Unlink those of other people.",
+                "`meshpacs patient links` shows them. Unlink those of other patients.",
             ).format(n=len(links) + 2)
 
     def remove(self, is_wanted: Callable[[PatientLink], bool]) -> list[PatientLink]:

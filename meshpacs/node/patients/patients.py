@@ -181,7 +181,7 @@ class Patients(Component):
             NoHolderFound: no member that answers has the study.
         """
         if not is_uid(study_uid):
-            raise LocalFault("This is no Study Instance UID.", "Copy one from a search.")
+            raise LocalFault("This is not a Study Instance UID.", "Copy one from a search.")
         while (match := self._known_match(study_uid)) is None:
             search = self._searches.get(study_uid)
             if search is None:
@@ -269,7 +269,8 @@ class Patients(Component):
             raise LocalFault("No study has this accession number.", _remedy(_silent(result)))
         if not all(map(self.person(found[0]).has, found)):
             raise LocalFault(
-                "Studies of several people have this accession number.", "Name the Patient ID, too."
+                "Studies of several patients have this accession number.",
+                "Name the Patient ID, too.",
             )
         return tuple(found)
 
@@ -303,7 +304,7 @@ class Patients(Component):
                 phrase(
                     "`meshpacs find PatientID=ID IssuerOfPatientID --json` shows the issuer. A "
                     "clinic without `dicom.issuer` has none.{which}",
-                    which=phrase(" {silent} clinics have not answered.", silent=silent)
+                    which=phrase(" Clinics that have not answered: {silent}.", silent=silent)
                     if silent
                     else "",
                 ),
@@ -320,7 +321,7 @@ class Patients(Component):
         for person in map(self.person, {patient_in(m.record): m for m in matches}.values()):
             if all(map(person.has, matches)):
                 return person
-        raise LocalFault("Several people have this Patient ID.", "Search by name.")
+        raise LocalFault("Several patients have this Patient ID.", "Search by name.")
 
     async def _studies_with(self, patient_id: PatientId) -> list[Match]:
         patient_id = replace(patient_id, issuer=patient_id.issuer or self._issuer())
@@ -333,7 +334,7 @@ class Patients(Component):
             silent = _silent(found)
             raise LocalFault(
                 "No study has this Patient ID.",
-                phrase("{silent} clinics have not answered. Try again later.", silent=silent)
+                phrase("Clinics that have not answered: {silent}. Try again later.", silent=silent)
                 if silent
                 else "Check whether the Patient ID belongs to another clinic.",
             )
@@ -391,7 +392,7 @@ class Patients(Component):
             ]
         if len(pairs) != 1:
             raise LocalFault(
-                "Several people have one of these Patient IDs.",
+                "Several patients have one of these Patient IDs.",
                 "Name a study of each: `meshpacs patient confirm STUDY_UID OTHER_UID`.",
             )
         if confirmed:
@@ -477,7 +478,7 @@ class Patients(Component):
         issuer = patient_id.issuer or self._issuer()
         if not issuer:
             raise LocalFault(
-                "This clinic's Patient IDs have no issuer, so they cannot be told from "
+                "This clinic's Patient IDs have no issuer, so they cannot be distinguished from "
                 "those of other clinics.",
                 "An administrator sets an Issuer of Patient ID: `meshpacs status` says how.",
             )

@@ -139,8 +139,8 @@ class MemberActivity(Component):
                 problem = Problem(
                     Health.DEGRADED,
                     "Bulk retrieval: {clinic} has fetched the studies of {n} patients on {day}.",
-                    "See `meshpacs audit who`, and ask that clinic. readers.blocked shuts it out. "
-                    "If so many are normal, raise {key}.",
+                    "See `meshpacs audit who`, and ask that clinic. readers.blocked blocks it. If "
+                    "this many are normal, raise {key}.",
                 ).format(clinic=clinic, n=count, day=day, key=key)
                 found.append(problem)
         return found
@@ -153,8 +153,8 @@ class MemberActivity(Component):
                     Health.DEGRADED,
                     "{clinic} has named too many patients within a day, so this node has refused "
                     "further names.",
-                    "Ask that clinic for the reason. If so many are normal, all clinics must raise "
-                    "readers.names_per_day.",
+                    "Ask that clinic for the reason. If this many are normal, all clinics must "
+                    "raise readers.names_per_day.",
                 ).format(clinic=context.name_of(member))
         for member in context.other_archives():
             grants = self._access.grants
@@ -180,7 +180,7 @@ class MemberActivity(Component):
             if founder is None or roster.founder(admission.grant.founder) != founder.public:
                 yield Problem(
                     Health.FINE,
-                    "{clinic} is a new member since {day}.",
+                    "{clinic} joined on {day}.",
                     "readers.browse and readers.blocked decide which studies of this clinic it "
                     "can read.",
                 ).format(clinic=context.name_of(member), day=day_of(admission.body.at_s * SECOND))

@@ -188,7 +188,7 @@ class Rejections:
         if why or not rest or rejection.dismissed:
             pass
         elif rest & owned:
-            why = "Its sender has not sent these instances, and may not reject those of others."
+            why = "Its sender did not send these instances, and may not reject those of others."
         elif others:
             why = f"Only {', '.join(map(self._context.name_of, others))} can hide its instances."
         else:
@@ -265,7 +265,7 @@ class Rejections:
         async with self._deciding:
             if not self._waits(found := self._find(note_uid)):
                 raise LocalFault(
-                    "The rejection note {note_uid} does not wait for a decision.",
+                    "The rejection note {note_uid} is not waiting for a decision.",
                     "--withdraw shows its images again.",
                 ).format(note_uid=note_uid)
             found = await self._save(replace(found, dismissed=True, why=""))

@@ -30,8 +30,8 @@ def copy_problems(
     if copies.least < 2:
         yield Problem(
             Health.FINE,
-            "Other clinics keep no copies of this clinic's studies, except of those that they have "
-            "fetched.",
+            "Other clinics keep no copies of this clinic's studies, except for those that they "
+            "have fetched.",
             "Set least = 2 and space_gib = 100 (for the studies of others) under [copies] in "
             "config.toml, or make backups.",
         )

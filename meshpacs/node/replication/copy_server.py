@@ -138,7 +138,7 @@ def _check_sizes(message: Message) -> None:
         case _:
             return
     if max(sizes, default=0) > MAX_COPY_BYTES:
-        raise PeerFault("It named a study that is too large to be one.")
+        raise PeerFault("It named a study of an impossible size.")
 
 
 async def _receive(link: Link) -> Message:

@@ -137,7 +137,7 @@ class LinkPool:
                 opened.ended.set()
                 raise
         if opened.link is None:
-            raise opened.fault or Unavailable("This node makes no copies any more.")
+            raise opened.fault or Unavailable("This node no longer makes copies.")
         return opened
 
     async def _keep_open(self, peer: NodeId, opened: _OpenLink) -> None:

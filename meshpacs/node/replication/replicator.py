@@ -414,7 +414,7 @@ class Replicator:
             await self._disk_lock.acquire()
         if self._disk_lock.statistics().owner is not trio.lowlevel.current_task():
             raise Unavailable(
-                "Another export or import of copies is running.", "Wait until it has ended."
+                "Another export or import of copies is running.", "Wait until it has finished."
             )
         try:
             with ungrouped():

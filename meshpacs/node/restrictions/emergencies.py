@@ -108,8 +108,8 @@ class Emergencies(Component):
         if not requests and any(map(is_about_unidentified, queries)):
             raise LocalFault(
                 "Nothing was opened, because many unidentified patients share this name.",
-                "Give the exact Patient ID. If the study is at a separate practice, ask there for "
-                "its UID, and run `meshpacs fetch STUDY_UID --emergency REASON`.",
+                "Give the exact Patient ID. If the study is at a separate practice, ask that "
+                "practice for its UID, and run `meshpacs fetch STUDY_UID --emergency REASON`.",
             )
         if not requests:
             raise LocalFault(
@@ -180,7 +180,7 @@ class Emergencies(Component):
         """
         reason = " ".join(message.reason.split())
         if not reason or len(reason) > REASON_CHARACTERS:
-            raise PeerFault("An emergency has no reason.")
+            raise PeerFault("A request for emergency access has no reason.")
         query, limits = message.query, self._access.lists.limits(node)
         is_limited = limits is not None and self._context.node not in limits.open_origins
         if not identifies(query, is_limited=is_limited):
@@ -246,7 +246,9 @@ async def _ask(messages: Sequence[DeclareEmergency], link: Link) -> list[Emergen
     answers = [await request(link, message, EmergencyAccess) for message in messages]
     for answer in answers:
         if len(answer.studies) > MOST_STUDIES or not all(map(is_uid, answer.studies)):
-            raise PeerFault("Its answer to an emergency has invalid or too many studies.")
+            raise PeerFault(
+                "Its answer to a request for emergency access has invalid or too many studies."
+            )
     return answers
 
 

@@ -11,8 +11,8 @@ def restriction_doubts(view: RestrictionView) -> Iterator[str]:
     """Signs that the Patient ID is not that of the one patient who was meant."""
     if view.restricted and not view.studies and not view.foreign_owners:
         yield phrase(
-            "This clinic owns no study with this Patient ID. Check it, unless the patient is still"
-            " to come."
+            "This clinic owns no study with this Patient ID. Check it, unless the patient has yet "
+            "to be examined."
         )
     if view.restricted and len(view.patient_names) > 1 and not view.linked:
         yield phrase(
@@ -29,8 +29,8 @@ def restriction_findings(view: RestrictionView) -> Iterator[str]:
         return
     yield from naming("This includes the linked Patient IDs: {names}.", view.linked)
     yield from naming(
-        "Studies with this Patient ID that are owned by {names} are still shown. If that is "
-        "the same person, ask there to restrict them.",
+        "Studies with this Patient ID that are owned by {names} are still shown. If that is the "
+        "same person, ask their owners to restrict them.",
         view.foreign_owners,
     )
     absent = "Not in this archive, and restricted wherever a copy turns up: {names}."
@@ -48,13 +48,13 @@ def restriction_findings(view: RestrictionView) -> Iterator[str]:
         "Copies hidden at {names}.", (n for n in view.hidden if n not in view.deleted)
     )
     yield from naming("Copies deleted at {names}.", view.deleted)
-    yield from naming("No word yet from {names}.", view.waiting)
+    yield from naming("No answer yet from {names}.", view.waiting)
     yield from naming(
         "No answer from {names}. Further studies of yours there are restricted once it answers.",
         (name for name in view.unheard if name not in view.waiting),
     )
     yield from naming(
-        "Ask these to update, and to delete their copies: {names}.", view.unsupporting
+        "Ask these clinics to update, and to delete their copies: {names}.", view.unsupporting
     )
     shown = "Also received, and still shown, by {names}. Ask them to restrict the patient, too."
     yield from naming(shown, view.other_owners)
@@ -72,8 +72,8 @@ def consent_findings(view: ConsentView) -> Iterator[str]:
     """Signs that a consent does not have the effect that was meant."""
     if not view.patient_names:
         yield phrase(
-            "This clinic owns no study with this Patient ID. Check it, unless the patient is still"
-            " to come."
+            "This clinic owns no study with this Patient ID. Check it, unless the patient has yet "
+            "to be examined."
         )
     yield from naming(
         "Studies under {names} are not covered. If that is the same person, record a consent for "
@@ -82,6 +82,6 @@ def consent_findings(view: ConsentView) -> Iterator[str]:
     )
     if not view.required:
         yield phrase(
-            "This clinic shares studies also without consent. To change that: `meshpacs config set "
-            "readers.consent=opt-in`."
+            "This clinic shares studies even without consent. To change that: `meshpacs config "
+            "set readers.consent=opt-in`."
         )

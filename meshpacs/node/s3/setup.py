@@ -78,7 +78,9 @@ class S3Setup:
         """Record that the key has been written on paper."""
         key = BucketKey.parse(typed)
         if key.text != self.key():
-            raise LocalFault("This is the key of another archive.", "Write down the shown one.")
+            raise LocalFault(
+                "This is the key of another archive.", "Write down the key that is shown."
+            )
         self._files.note_on_paper(key)
 
     def enter_key(self, typed: str, *, take_over: bool = True) -> None:

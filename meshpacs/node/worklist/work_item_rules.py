@@ -182,9 +182,14 @@ def _assignment(item: Json) -> Iterable[Event]:
 
 def _check_transaction(item: Json, transaction_uid: str) -> None:
     if not transaction_uid:
-        raise WrongTransaction("The Transaction UID is missing.", "Send the one of the start.")
+        raise WrongTransaction(
+            "The Transaction UID is missing.", "Send the one with which the work item was started."
+        )
     if transaction_uid != first_value(item, TRANSACTION_UID):
-        raise WrongTransaction("The Transaction UID is incorrect.", "Send the one of the start.")
+        raise WrongTransaction(
+            "The Transaction UID is incorrect.",
+            "Send the one with which the work item was started.",
+        )
 
 
 def updated(
@@ -238,7 +243,7 @@ def moved(
     state = state_of(item)
     if target is State.IN_PROGRESS:
         if not transaction_uid:
-            raise WrongTransaction("The Transaction UID is missing.", "Make up a new UID.")
+            raise WrongTransaction("The Transaction UID is missing.", "Generate a new UID.")
         if state is not State.SCHEDULED:
             raise WrongState(f"The work item is {state}.", "Choose one that is SCHEDULED.")
         item = _with(item, TRANSACTION_UID, "UI", transaction_uid)

@@ -78,7 +78,7 @@ class WorkItems(SqliteStore):
         def work(con: Connection) -> list[str]:
             _delete_old(con)
             if con.execute("SELECT 1 FROM items WHERE uid = ?", (uid,)).fetchone():
-                raise WorkItemExists(f"There is a work item {uid} already.", "Use a new UID.")
+                raise WorkItemExists(f"The work item {uid} already exists.", "Use a new UID.")
             (count,) = con.execute("SELECT count(*) FROM items").fetchone()
             if count >= MAX_WORK_ITEMS:
                 raise LocalFault(f"There are {count} work items.", "Complete or cancel some first.")

@@ -51,7 +51,7 @@ def _render(data: bytes, rendering: Rendering, check: CheckSize) -> list[bytes]:
     complete_description(image)
     pixels = int(image.Rows) * int(image.Columns)
     if pixels > MAX_PICTURE_PIXELS:
-        what = f"It has {image.Columns} by {image.Rows} pixels, too many to render them."
+        what = f"It has {image.Columns} by {image.Rows} pixels, too many to render."
         raise Refused(Reason.TOO_LARGE, what, "Retrieve it whole.")
     check(len(data) + WORKING_BYTES * pixels)
     image.NumberOfFrames = len(rendering.frames)

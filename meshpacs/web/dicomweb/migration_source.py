@@ -134,7 +134,7 @@ class _Session:
             self.close()
         if response.status == 401:
             raise LocalFault(
-                "{netloc} refuses the access.", "Check user and password, or token."
+                "{netloc} refuses access.", "Check user and password, or token."
             ).format(netloc=self._address.netloc)
         if response.status in TEMPORARY:
             raise Unavailable(self._failure(response))

@@ -26,7 +26,7 @@ class Parameter(Frozen):
     """The parameter's type, as in JSON Schema."""
 
 
-ACCEPT = Parameter("accept", "Replaces the header Accept.")
+ACCEPT = Parameter("accept", "Replaces the Accept header.")
 
 
 class Operation(Frozen):

@@ -46,7 +46,7 @@ async def _answer(endpoint: Endpoint, node: WholeNode, request: Request) -> ASGI
     except NoHolderFound as fault:
         return no_holder(fault)
     if other is not person and not person.has(other.study):
-        what = "The study is of another patient."
+        what = "The study belongs to another patient."
         return JSONResponse({"what": what, "mend": "Open it from the list of studies."}, 404)
     request.scope[PERSON] = person
     return await endpoint(node, request)

@@ -55,7 +55,7 @@ EVENTS = "/subscribers/{aetitle}"
 
 def ups_operations() -> Iterator[Operation]:
     """The operations of UPS-RS, for the table in `app.py`."""
-    search = (Parameter("limit", "Most work items.", "integer"),
+    search = (Parameter("limit", "Maximum number of work items.", "integer"),
               Parameter("offset", "Work items to leave out.", "integer"), ACCEPT)  # fmt: skip
     yield Operation(
         "SearchForWorkitems", "GET", ITEMS, "Search this node's worklist.",
@@ -140,7 +140,7 @@ async def _create(node: WholeNode, request: Request) -> Response:
     )
     uid = uid or new_uid()
     if not is_uid(uid):
-        raise LocalFault("The work item's UID is no UID.", "Leave it out, and one is made.")
+        raise LocalFault("The work item's UID is not a UID.", "Leave it out, and one is made.")
     await node.work_items.add(uid, item, matches_filter)
     address = f"{responses.root_address(request)}{ITEMS}/{quote(uid)}"
     return Response(status_code=201, headers={"Location": address, "Content-Location": address})
@@ -260,7 +260,7 @@ async def _read_item(request: Request, *, may_be_empty: bool = False) -> dict[st
     except Refused as fault:
         raise LocalFault(fault.what, fault.mend) from fault
     except (msgspec.DecodeError, RecursionError, UnicodeDecodeError) as error:
-        raise LocalFault(f"The body is no {name}.", "Send one work item.") from error
+        raise LocalFault(f"The body is not valid {name}.", "Send one work item.") from error
     assert isinstance(document, dict)
     return document
 
@@ -282,7 +282,7 @@ def read_filter(pairs: Iterable[tuple[str, str]]) -> Record:
             known = None if tag is None else dictionary_entry(tag)
             if tag is None or known is None or (known.vr == "SQ") is (number == len(steps)):
                 raise LocalFault(
-                    f"{path!r} is no attribute that can be searched.",
+                    f"{path!r} is not an attribute that can be searched.",
                     "Use a keyword such as ProcedureStepState, or Sequence.Keyword.",
                 )
             if known.vr == "SQ":

@@ -160,7 +160,7 @@ def _filter_of(request: Request) -> KeptFilter:
         return KeptFilter({}, AuditFilter())
     kept = session_of(caller_of(request)).kept(name)
     if not isinstance(kept, KeptFilter):
-        raise LocalFault("This search is not known any more.")
+        raise LocalFault("This search has expired.")
     return kept
 
 
@@ -172,6 +172,6 @@ def _midnight(day: str, days_later: int) -> Micros:
     try:
         return int((midnight + timedelta(days_later)).timestamp()) * SECOND or 1
     except (ValueError, OverflowError, OSError) as error:
-        raise LocalFault("{text!r} is no date.", "Choose one in the calendar.").format(
+        raise LocalFault("{text!r} is not a date.", "Choose one in the calendar.").format(
             text=day
         ) from error

@@ -47,7 +47,7 @@ class ConflictViews(Views):
         elif choice in ("newer", "first"):
             await corrections.use(study, newer=choice == "newer")
         else:
-            raise LocalFault("The form has no choice.", "Choose the newer or the first version.")
+            raise LocalFault("No version was chosen.", "Choose the newer or the first version.")
         return redirect(request, "/conflicts")
 
 

@@ -99,7 +99,9 @@ class ImageDisplay(Views):
         """
         asked = self._asked.get(request.path_params["name"])
         if asked is None:
-            raise LocalFault("This link has expired.", "Open the images again in your program.")
+            raise LocalFault(
+                "This link has expired.", "Open the images again from your practice software."
+            )
         uids = _listed(re.sub(r"[;\s]", ",", asked.get("studyUID", "")))
         if 0 < len(uids) <= 2:
             return redirect(request, _viewer(uids))
@@ -115,7 +117,7 @@ class ImageDisplay(Views):
             selects = len(studies) < len(every)
         else:
             raise LocalFault(
-                "The link names no patient and no study.",
+                "The link names neither a patient nor a study.",
                 "It needs patientID, studyUID or accessionNumber.",
             )
         studies.sort(key=lambda match: moment_of(match.record), reverse=True)
@@ -149,7 +151,7 @@ class ImageDisplay(Views):
         if not studies:
             raise faults[0]
         if not all(map(patients.person(studies[0]).has, studies)):
-            raise LocalFault("The link names studies of several people.", "Open each by itself.")
+            raise LocalFault("The link names studies of several patients.", "Open each by itself.")
         return studies, len(faults)
 
 

@@ -68,5 +68,6 @@ class MemberViews(Views):
             if self._node.membership.find_member(node).hex() == node:
                 return node
         raise LocalFault(
-            "This clinic is no other member of the mesh.", "Choose one in the view Mesh."
+            "This clinic is not one of the other members of the mesh.",
+            "Choose one in the Mesh view.",
         )

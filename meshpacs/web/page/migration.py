@@ -54,7 +54,10 @@ class MigrationViews(Views):
             elif action == "release":
                 await migration.release([form["study"]] if "study" in form else None)
             else:
-                raise LocalFault("The request has no form.", "Send it from the page.")
+                raise LocalFault(
+                    "The submitted form does not say what to do with the migration.",
+                    "Reload the page, and use one of its buttons.",
+                )
         except MeshError as error:
             return await self.show(request, error, form if "source" in form else None)
         return redirect(request, "/settings/migration")

@@ -112,7 +112,10 @@ class ReportViews(Views):
                 await read_body(request.receive, BODY_BYTES), type=EditorBody
             )
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            raise LocalFault("The request has no form.", "Send it from the page.") from error
+            raise LocalFault(
+                "The submitted form does not say what to do with the migration.",
+                "Reload the page, and use one of its buttons.",
+            ) from error
         if body.user != caller_of(request).name:  # another user signed in from another tab
             raise LocalFault("You are not signed in.", "Sign in, and try again.")
         study = check_uid(request.path_params["study"])

@@ -25,7 +25,10 @@ class RequestViews(Views):
     def _collection(self, request: Request) -> Collection:
         collection = self._node.collections.get(request.path_params["name"])
         if not collection.is_source:
-            raise LocalFault("This node is no source of the collection.", "Its sources decide.")
+            raise LocalFault(
+                "This clinic does not contribute studies to the collection.",
+                "Do this at a clinic that does; `meshpacs collection show NAME` lists them.",
+            )
         return collection
 
     @get("/requests/{name}", UserRole.ADMINISTRATOR)

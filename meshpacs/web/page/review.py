@@ -117,7 +117,10 @@ async def table_download(request: Request, rows: list[PseudonymRow]) -> Response
 
 def _number(text: str) -> int:
     if not re.fullmatch("[0-9]{1,9}", text):
-        raise LocalFault("The request has no form.", "Send it from the page.")
+        raise LocalFault(
+            "The submitted form does not say what to do with the migration.",
+            "Reload the page, and use one of its buttons.",
+        )
     return int(text)
 
 

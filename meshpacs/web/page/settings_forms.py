@@ -162,7 +162,7 @@ class NetworkForm(Form):
             elif scope == "off" and (server == "dicom" or not hosts):
                 hosts = []
             else:
-                raise LocalFault("The form has no such choice.", "Choose it again.")
+                raise LocalFault("The form does not offer this choice.", "Choose it again.")
             listen = tuple(
                 f"[{host}]:{port}" if ":" in host else f"{host}:{port}" for host in hosts
             )

@@ -62,7 +62,7 @@ class SetupRestore:
             return restore(Path(folder), self._home, show, place, key)
         except KeyNeeded as error:
             raise LocalFault(
-                "The backup in {folder} is encrypted.", "Type its key from the paper."
+                "The backup in {folder} is encrypted.", "Type its key as you wrote it down."
             ).format(folder=folder) from error
 
     def page(self, request: Request) -> Response:

@@ -226,7 +226,7 @@ async def choose_language(request: Request) -> Response:
     """Remember the language of this browser."""
     form = await read_form(request)
     if form.get("language") not in languages():
-        raise LocalFault("There are no texts in this language.", "Choose another one.")
+        raise LocalFault("This language is not available.", "Choose another one.")
     response = redirect(request, _local_path(form.get("next", "")))
     response.set_cookie(
         LANGUAGE_COOKIE,

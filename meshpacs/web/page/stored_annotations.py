@@ -65,7 +65,7 @@ async def store_states(
         images = [_read(document) for document in documents]
         if {each.image for each in marks} != {image.SOPInstanceUID for image in images}:
             raise LocalFault(
-                "The clinic does not have all marked images any more.", "Load the page again."
+                "The clinic no longer has all of the annotated images.", "Load the page again."
             )
         for image in images:
             if issuer := issuers.get(image.SOPInstanceUID):

@@ -77,7 +77,10 @@ class Studies(Views):
                 return _show(request, replace(search, pages=search.pages[: int(form["back"]) - 1]))
             after = msgspec.json.decode(form.get("after", ""), type=Position)
         except (ValueError, msgspec.DecodeError) as error:
-            raise LocalFault("The request has no form.", "Send it from the page.") from error
+            raise LocalFault(
+                "The submitted form does not say what to do with the migration.",
+                "Reload the page, and use one of its buttons.",
+            ) from error
         key, uid = (text[:MAX_VALUE_CHARACTERS] for text in after)
         return _show(request, replace(search, pages=(*search.pages, (key, uid))))
 
@@ -221,7 +224,7 @@ def _kept_search(request: Request) -> Search | None:
 def _known_search(request: Request) -> Search:
     search = _kept_search(request)
     if search is None:
-        raise LocalFault("This search is not known any more.", "Search for the patient again.")
+        raise LocalFault("This search has expired.", "Search for the patient again.")
     return search
 
 

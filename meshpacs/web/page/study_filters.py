@@ -185,7 +185,7 @@ def keep_filters(file: Path, user: str, name: str, filters: Filters | None) -> N
     """
     name = re.sub(r"\s+", " ", name).strip()
     if not 0 < len(name) <= NAME_CHARACTERS:
-        raise LocalFault("The filter needs a name.", "Write up to {characters} characters.").format(
+        raise LocalFault("The filter needs a name.", "Use at most {characters} characters.").format(
             characters=NAME_CHARACTERS
         )
     stored = JsonFile(file, _Document, "keep the filters again")
@@ -194,6 +194,8 @@ def keep_filters(file: Path, user: str, name: str, filters: Filters | None) -> N
         kept = {each: value for each, value in users.get(user, {}).items() if each != name}
         if filters is not None:
             if len(kept) >= MAX_KEPT_FILTERS:
-                raise LocalFault("You keep {n} filters.", "Remove one first.").format(n=len(kept))
+                raise LocalFault("You have {n} saved filters.", "Remove one first.").format(
+                    n=len(kept)
+                )
             kept[name] = filters
         stored.write(_Document(users | {user: kept}))

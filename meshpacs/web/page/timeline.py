@@ -74,7 +74,10 @@ class TimelineViews(Views):
         """Confirm or reject a match, and return to the view with the form."""
         form, study = await read_form(request), request.path_params["study"]
         if form.get("same") not in ("yes", "no"):
-            raise LocalFault("The request has no form.", "Send it from the page.")
+            raise LocalFault(
+                "The submitted form does not say what to do with the migration.",
+                "Reload the page, and use one of its buttons.",
+            )
         other, same = form.get("other", ""), form["same"] == "yes"
         await self._node.patients.decide(study, other, caller_of(request).name, same=same)
         if form.get("view") == "patient":

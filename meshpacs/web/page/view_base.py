@@ -281,7 +281,10 @@ async def read_form(request: Request) -> ImmutableMultiDict[str, str]:
     try:
         return ImmutableMultiDict(parse_qsl(body.decode("ascii"), keep_blank_values=True))
     except ValueError as error:
-        raise LocalFault("The request has no form.", "Send it from the page.") from error
+        raise LocalFault(
+            "The submitted form does not say what to do with the migration.",
+            "Reload the page, and use one of its buttons.",
+        ) from error
 
 
 def filled(form: ImmutableMultiDict[str, str], name: str) -> tuple[str, ...]:
@@ -297,7 +300,7 @@ def choice(kind: Callable[[str], Choice], text: str) -> Choice:
     try:
         return kind(text)
     except (ValueError, KeyError) as error:
-        raise LocalFault("The form has no such choice.", "Choose it again.") from error
+        raise LocalFault("The form does not offer this choice.", "Choose it again.") from error
 
 
 async def body_pieces(request: Request) -> AsyncGenerator[bytes]:

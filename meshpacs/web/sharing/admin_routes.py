@@ -55,7 +55,9 @@ class ShareRequests:
         """
         study, executor = body.study_uid.strip(), self._node.context.executor
         if not is_uid(study) or not any(map(str.isdigit, study)):
-            raise LocalFault(f"{study!r} is no Study Instance UID.", "`meshpacs find` shows them.")
+            raise LocalFault(
+                f"{study!r} is not a Study Instance UID.", "`meshpacs find` shows them."
+            )
         # First, so that a decision which comes during the checks ends the link.
         decisions = frozenset(self._node.share_rules.decisions(study))
         held = await executor.read(

@@ -80,7 +80,7 @@ class SealedChannel:
         try:
             return self._receive.decrypt(_nonce(self._received), sealed, None)
         except (InvalidTag, ValueError) as error:
-            raise PeerFault("A viewer's message was changed on its way.") from error
+            raise PeerFault("A viewer's message was changed in transit.") from error
 
 
 def _nonce(number: int) -> bytes:
@@ -94,7 +94,7 @@ def requested_share(first: bytes) -> bytes:
         PeerFault: the message is malformed.
     """
     if len(first) != SHARE_ID_BYTES + POINT_BYTES + TAG_BYTES:
-        raise PeerFault("A viewer's first message has a wrong length.")
+        raise PeerFault("A viewer's first message has the wrong length.")
     return first[:SHARE_ID_BYTES]
 
 

@@ -56,7 +56,7 @@ def link_address(node: WholeNode, wanted: str = "", seen_at: str = "") -> LinkAd
     if chosen is None:
         known = ", ".join(f"{names[each]} ({address})" for each, address in others.items())
         raise NoLinkAddress(
-            phrase("{wanted} is no meeting place.", wanted=wanted)
+            phrase("{wanted} is not a meeting place.", wanted=wanted)
             if wanted
             else "Choose a meeting place.",
             "Whoever runs it could read what is shared, so choose one that you trust with "

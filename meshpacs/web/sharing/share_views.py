@@ -86,7 +86,7 @@ class ShareViews(Views):
         """Make a link, and show it as text and as a QR code."""
         form = await read_form(request)
         if form.get("valid") not in VALID_S:
-            raise LocalFault("The form has no such time.", "Choose it again.")
+            raise LocalFault("The form does not offer this period.", "Choose it again.")
         body = ShareBody(
             request.path_params["study"],
             VALID_S[form["valid"]],

@@ -149,7 +149,9 @@ class SharedStudy:
     async def _connect_directly(self, request: Request) -> ASGIApp:
         """Answer the browser's offer of a direct connection (PROTOCOL 15.5)."""
         if not is_installed():
-            return JSONResponse({"what": "This clinic connects with no browser directly."}, 404)
+            return JSONResponse(
+                {"what": "This clinic does not connect directly with browsers."}, 404
+            )
         viewing = _viewing(request)
         body = msgspec.json.decode(await request.body(), type=dict[str, str])
         answer = await viewing.connect_directly(viewing, body.get("offer", ""))
@@ -186,7 +188,7 @@ class SharedStudy:
             if not share.series or first_text(match.record, SERIES_INSTANCE_UID) in series
         )
         if not shared:
-            raise LocalFault("The clinic does not have this study any more.", "Ask the clinic.")
+            raise LocalFault("The clinic no longer has this study.", "Ask the clinic.")
         return replace(found, matches=shared)
 
     async def _annotations(self, request: Request) -> ASGIApp:
@@ -268,7 +270,7 @@ class SharedStudy:
         share = _viewing(request).share
         packed = await self._node.signed_manifests.packed(share.study_uid, share.series)
         if packed is None:
-            return JSONResponse({"what": "The clinic gets its manifests again."}, 404)
+            return JSONResponse({"what": "The clinic is fetching its manifests again."}, 404)
         return Response(packed, media_type="application/zlib")
 
     async def _leaf(self, request: Request) -> ASGIApp:
@@ -321,7 +323,9 @@ def _viewing(request: Request) -> Viewing:
 
 
 def _no_download() -> Response:
-    return JSONResponse({"what": "This link allows no download.", "mend": "Ask the clinic."}, 403)
+    return JSONResponse(
+        {"what": "This link does not allow downloads.", "mend": "Ask the clinic."}, 403
+    )
 
 
 def _not_shared() -> Response:

@@ -178,7 +178,7 @@ class Shares:
             LocalFault: the time is out of range, or there are too many.
         """
         if not 0 < new.for_s <= LONGEST_S:
-            raise LocalFault("A link cannot be valid for so long.", "Choose up to a year.")
+            raise LocalFault("A link cannot be valid for that long.", "Choose up to a year.")
         key, now_us = LinkSecret.new(self._clinic).key, self._now_us()
         code = f"{secrets.randbelow(10**CODE_DIGITS):0{CODE_DIGITS}}" if new.with_code else ""
         share = Share(

@@ -49,7 +49,7 @@ def run(scenario: Path, out: Path | None, form: Format, seed: int | None, *, ane
     if seed is not None:
         wanted = wanted.vary({"seed": seed})
     if runner.has_results(wanted, folder, anew=anew):
-        click.echo(f"{folder} has the results already; --anew runs it again")
+        click.echo(f"{folder} already has the results; --anew runs it again")
         return 0
     noun = "days" if wanted.copies.days else "leaves" if wanted.viewers.count else "queries"
     with progress_of(noun) as progress:
@@ -94,7 +94,7 @@ def run(scenario: Path, out: Path | None, form: Format, seed: int | None, *, ane
     type=click.IntRange(10, 10_000),
     default=100,
     show_default=True,
-    help="Largest number of seeds for --until and --within.",
+    help="Maximum number of seeds for --until and --within.",
 )
 def sweep(
     scenario: Path,
@@ -107,8 +107,8 @@ def sweep(
 ) -> int:
     """Run a scenario with all values and seeds of its table [sweep].
 
-    Each run is written when it ends. After Ctrl-C the same command continues. Runs of the same
-    scenario and program version that the folder has are not repeated. With [copies], it also
+    Each run is written when it ends. After Ctrl-C repeat the command to continue. Runs of the
+    same scenario and program version that the folder has are not repeated. With [copies], it also
     compares the replication policies, and draws their hit rates or the requests served.
 
     With --until or --within, every point is run with 10 seeds, then with half as many more each
@@ -128,7 +128,9 @@ def sweep(
                 summary = f"{result.seeds} seeds of each point, {result.verdict.value}"
     except KeyboardInterrupt:
         count = len(list(Sweep.load(folder).done()))
-        click.echo(f"interrupted; {folder} has {count} runs, the same command continues", err=True)
+        click.echo(
+            f"interrupted; runs in {folder}: {count}; repeat the command to continue", err=True
+        )
         return INTERRUPTED
     for warning in Sweep.load(folder).warnings:
         click.echo(f"warning: {warning}")

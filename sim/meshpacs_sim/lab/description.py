@@ -111,15 +111,14 @@ def _copies(scenario: Scenario) -> str:
         return (
             f"Copies: the studies of the workload are kept by the strategy {strategy}, from "
             f"{table.days:,} days before the searches on. Between {table.least} and {table.most} "
-            "clinics shall hold a study. A clinic fetches the latest study that it has found."
+            "clinics should hold a study. A clinic fetches the latest study that it has found."
         )
     return (
         f"Copies: for {table.days:,} days, and then during the searches, each clinic stores "
-        f"{table.studies_a_day:,} studies "
-        f"of {table.study_mb:g} MB a day; copies are kept by the strategy {strategy}. "
-        f"Between {table.least} and {table.most} clinics shall hold a study. "
-        f"{table.lost_disks_percent} % of the disks are lost in a year. The searches are for "
-        f"{scenario.content.contents:,} of these studies, rare and popular ones in turn."
+        f"{table.studies_a_day:,} studies of {table.study_mb:g} MB a day; copies are kept by the "
+        f"strategy {strategy}. Between {table.least} and {table.most} clinics should hold a "
+        f"study. {table.lost_disks_percent} % of the disks are lost in a year. The searches are "
+        f"for {scenario.content.contents:,} of these studies, rare and popular ones in turn."
     )
 
 

@@ -256,7 +256,7 @@ def has_results(scenario: Scenario, folder: Path, *, anew: bool = False) -> bool
         if is_half_written(folder):
             return False
         raise LocalFault(
-            f"{folder} has files, but no manifest of results.", "Name another folder by --out."
+            f"{folder} has files, but no manifest of results.", "Name another folder with --out."
         )
     if anew:
         return False
@@ -267,8 +267,8 @@ def has_results(scenario: Scenario, folder: Path, *, anew: bool = False) -> bool
             return False  # the program has gained keys since
         raise LocalFault(
             f"{folder} has the results of another scenario, {manifest.get('name')!r}: "
-            f"{changes or 'a file or an own class that it names has changed'}.",
-            "Name another folder by --out, or remove that one; `run --anew` replaces it.",
+            f"{changes or 'a file or a custom class that it names has changed'}.",
+            "Name another folder with --out, or remove that one; `run --anew` replaces it.",
         )
     return is_current and not manifest.get("interrupted")
 

@@ -257,14 +257,14 @@ class Scenario:
             raise ValueError("has faults.bps, which takes links.lines; `[{}]` sets no other limit")
         if isinstance(self.search, SearchProtocol):
             if isinstance(self.adversaries, Liars):
-                raise ValueError("has adversaries.kind lie, which cannot forge an own protocol")  # noqa: TRY004
+                raise ValueError("has adversaries.kind lie, which cannot forge custom protocols")  # noqa: TRY004
         # A kernel strategy from the catalogue is accepted: its name also selects the engine's.
         elif type(self.search) not in (*ENGINE.values(), *KERNEL.values()):
             raise ValueError('has a search.strategy that takes fidelity = "kernel"')
 
     def _check_kernel(self) -> None:
         engine_only = {
-            "an own protocol as search.strategy": isinstance(self.search, SearchProtocol),
+            "a custom protocol as search.strategy": isinstance(self.search, SearchProtocol),
             "the table links": self.links != Conditions(),
             "the table adversaries": self.adversaries != NoAdversaries(),
             "a faults.kind other than crash": any(each.kind != "crash" for each in self.faults),

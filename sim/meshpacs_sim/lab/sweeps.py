@@ -366,10 +366,10 @@ def _write_index(runs: Grid, run_folders: Sequence[Path], folder: Path) -> None:
         if changes:
             raise LocalFault(
                 f"{folder} has the runs of another scenario, {index['name']!r}: {changes}.",
-                "Name another folder by --out, or remove that one.",
+                "Name another folder with --out, or remove that one.",
             )
     if index is None and folder.exists() and any(folder.iterdir()):
-        raise LocalFault(f"{folder} has files, but no sweep.", "Name another folder by --out.")
+        raise LocalFault(f"{folder} has files, but no sweep.", "Name another folder with --out.")
     index = {
         "name": base.name,
         "base": base.digest,
@@ -409,5 +409,5 @@ def _other_code(files: dict[str, bytes], digest: str) -> str:
     if not runner.is_by(manifest, runner.program_version()):
         return "its process has another version of meshpacs; update or restart the older one."
     if manifest["digest"] != digest:
-        return "its process has another version of an own class or a file of the scenario."
+        return "its process has another version of a custom class or a file of the scenario."
     return ""

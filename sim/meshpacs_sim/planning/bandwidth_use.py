@@ -196,7 +196,7 @@ def _opening_hour_warnings(evaluation: Evaluation) -> Iterator[str]:
     ]
     if apart:
         yield (
-            f"Never open at the same time, so that they exchange neither queries nor copies: "
+            "Never open at the same time, so they exchange neither queries nor copies: "
             f"{'; '.join(apart)}. A copy at a third site or a node that is always on helps."
         )
 
@@ -205,8 +205,8 @@ def _relay_warnings(evaluation: Evaluation) -> Iterator[str]:
     plan, week = evaluation.plan, evaluation.planned.week
     if not plan.reachable:
         yield (
-            "Others can dial no site, so that none can search or fetch from another. Open the mesh"
-            " port of one, or rent a small server as a relay (docs/connect-clinics.md)."
+            "No site can be dialled, so none can search or fetch from another. Open the mesh port "
+            "of one, or rent a small server as a relay (docs/connect-clinics.md)."
         )
         return
     apart = sum(
@@ -218,9 +218,9 @@ def _relay_warnings(evaluation: Evaluation) -> Iterator[str]:
     )
     if apart:
         yield (
-            f"In {plain(apart / 60)} hours a week several sites are open, but none that others can"
-            " dial, so that they exchange neither queries nor images. Let one more be reached, or"
-            " rent a small server as a relay (docs/connect-clinics.md)."
+            f"In {plain(apart / 60)} hours a week several sites are open, but none that others "
+            "can dial, so they exchange neither queries nor images. Let one more be reached, or "
+            "rent a small server as a relay (docs/connect-clinics.md)."
         )
     for use in bandwidth_uses(evaluation, evaluation.planned):
         busiest = max(use.relayed_gb())
@@ -266,8 +266,8 @@ def _precision_warnings(evaluation: Evaluation) -> Iterator[str]:
     different = count - evaluation.same_answers
     if different > count * MAX_EXCEPTIONS:
         yield (
-            f"In the first repetition, {plain(different)} of {plain(count)} queries were answered"
-            " by other sites than opening hours predict. Use --thorough."
+            f"In the first repetition, {plain(different)} of {plain(count)} queries were not "
+            "answered by the sites that the opening hours predict. Use --thorough."
         )
     if evaluation.engine.refused:
         yield (

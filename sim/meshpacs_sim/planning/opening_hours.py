@@ -83,7 +83,7 @@ def utc_offset_minutes(zone: str) -> int:
     try:
         offset = ZoneInfo(zone).utcoffset(WINTER)
     except (KeyError, ValueError, OSError) as error:
-        raise ValueError(f"this host knows no time zone {zone!r}") from error
+        raise ValueError(f"this host does not know the time zone {zone!r}") from error
     return (offset or timedelta()) // timedelta(minutes=1)
 
 

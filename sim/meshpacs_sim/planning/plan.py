@@ -222,7 +222,7 @@ class Plan:
 def _check(number: int, site: Site, names: list[str]) -> None:
     path = f"site[{number}]"
     if names.index(site.name) != number:
-        raise InvalidValue(f"{path}.name", f"{site.name!r} is there twice", "Rename one site.")
+        raise InvalidValue(f"{path}.name", f"{site.name!r} is listed twice", "Rename one site.")
     try:
         parse_hours(site.open)
     except ValueError as error:
@@ -239,9 +239,11 @@ def _check(number: int, site: Site, names: list[str]) -> None:
     if site.partner and (site.partner not in names or site.partner == site.name):
         others = ", ".join(name for name in names if name != site.name)
         raise InvalidValue(
-            f"{path}.partner", f"{site.partner!r} is no other site", f"There are {others}."
+            f"{path}.partner",
+            f"{site.partner!r} is not another site of the plan",
+            f"There are {others}.",
         )
     for code in site.studies_a_day if isinstance(site.studies_a_day, dict) else ():
         if code not in CODES:
             known = f"There are {', '.join(CODES)}."
-            raise InvalidValue(f"{path}.studies_a_day.{code}", "is no known modality", known)
+            raise InvalidValue(f"{path}.studies_a_day.{code}", "is not a known modality", known)

@@ -43,7 +43,7 @@ class CopiesTable:
     `owner`, `path`, `random`, `uniform`, `proportional`, `square_root`, `oracle`, your own
     `module:Class`, or a table with parameters. docs/own-policies.md explains them."""
     least: Annotated[int, Meta(ge=1, le=16)] = 2
-    """Number of clinics that shall hold each study."""
+    """Number of clinics that should hold each study."""
     most: Annotated[int, Meta(ge=1, le=16)] = 4
     """Upper limit of that number, for studies that many clinics use."""
     even_copies: Annotated[float, Meta(ge=1, le=16)] = 2.0

@@ -38,7 +38,7 @@ SWEPT_MEASURES = (
     ("messages", "messages per query", "messages"),
     ("latency_p50_ms", "milliseconds to the first copy, median", "latency"),
     ("received_max", "messages of the busiest node for 1,000 queries", "busiest"),
-    ("clinic_sent", "bytes sent by the clinic, in times the study", "sent"),
+    ("clinic_sent", "bytes sent by the clinic, in multiples of the study's size", "sent"),
     ("last_complete_s", "seconds until all browsers had the study", "complete"),
 )
 """Measures drawn over a swept number: key, label, end of the file name."""

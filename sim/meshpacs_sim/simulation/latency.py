@@ -257,7 +257,9 @@ def read_round_trips(file: str, unit: str = "us") -> RoundTrips:
         LocalFault: the file cannot be read, or has a wrong line.
     """
     if unit not in UNITS:
-        raise LocalFault(f"{unit} is no unit of {file}.", f"Use one of {', '.join(UNITS)}.")
+        raise LocalFault(
+            f"{unit} is not a valid unit for {file}.", f"Use one of {', '.join(UNITS)}."
+        )
     reader = _Reader(file, UNITS[unit])
     lines = _without_titles(
         (number, cells)

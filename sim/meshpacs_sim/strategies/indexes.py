@@ -87,7 +87,7 @@ class CentralIndex(CompiledStrategy):
             ValueError: the server is none of the nodes.
         """
         if self.server >= len(arrays.up):
-            raise ValueError(f"server {self.server} is none of the {len(arrays.up)} nodes")
+            raise ValueError(f"server {self.server} is not one of the {len(arrays.up)} nodes")
         _ask_server(arrays, counts, self.server, probability(self.stale))
 
     def upkeep(self, scene: Scene, joins: int, leaves: int, changes: int) -> Upkeep:  # noqa: ARG002

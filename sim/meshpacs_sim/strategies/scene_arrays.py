@@ -76,9 +76,9 @@ def scene_arrays(scene: Scene, searches: Searches) -> SceneArrays:
     if len(origins) != len(contents):
         raise ValueError(f"searches have {len(origins)} origins and {len(contents)} contents")
     if len(origins) and not (origins.min() >= 0 and origins.max() < scene.overlay.size):
-        raise ValueError(f"an origin is none of the {scene.overlay.size} nodes")
+        raise ValueError(f"an origin is not one of the {scene.overlay.size} nodes")
     if len(contents) and not (contents.min() >= 0 and contents.max() < scene.copies.contents):
-        raise ValueError(f"a content is none of the {scene.copies.contents} contents")
+        raise ValueError(f"a content is not one of the {scene.copies.contents} contents")
     if not scene.up[origins].all():
         raise ValueError(f"node {origins[~scene.up[origins]][0]} is offline and cannot search")
     return SceneArrays(

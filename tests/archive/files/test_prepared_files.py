@@ -98,7 +98,9 @@ def test_a_received_instance_waits_only_for_its_own_bytes(archive: Archive, sync
 def test_a_power_cut_takes_no_received_instance(archive: Archive) -> None:
     sent = [f"1.2.{number}" for number in range(10, 15)]
     with power_cut(archive, lambda: [send(archive, sop) for sop in sent]) as left:
-        assert left.repaired.sentences == ("5 instances that a crash interrupted were stored.",)
+        assert left.repaired.sentences == (
+            "Instances stored after a crash had interrupted them: 5.",
+        )
         assert sop_uids(left) == ["1.1", *sent]
         for entry in left.study_entries(STUDY):
             Contents(left).read_leaf(entry.root, 0)

@@ -57,5 +57,5 @@ def test_a_key_is_read_as_people_type_it_and_mistakes_are_noticed():
     typed = " " + KEY.text.lower().replace("-", " ").replace("o", "0").replace("i", "1") + "\n"
     assert BucketKey.parse(typed).fingerprint == KEY.fingerprint
     for wrong in ("", "ü", KEY.text[:-5], "Z" + KEY.text[1:]):
-        with pytest.raises(LocalFault, match="no key"):
+        with pytest.raises(LocalFault, match="not a backup key"):
             BucketKey.parse(wrong)

@@ -435,7 +435,7 @@ def test_a_lost_key_is_never_replaced_by_another_one(site):
     site.restart()
     with pytest.raises(Unavailable, match="s3 key --enter"):
         site.move()
-    with pytest.raises(LocalFault, match="another key"):
+    with pytest.raises(LocalFault, match="a different key"):
         site.files.enter_key(S3HomeFiles(site.home / "other").key(create=True))
     site.files.enter_key(paper)
     assert site.read(root) == image(1)

@@ -178,7 +178,7 @@ def test_an_unusable_file_is_made_anew(archive: Archive, fault: str) -> None:
     if fault == "missing":
         archive.text.path.unlink()
     if fault in ("missing", "document"):
-        with pytest.raises(Unavailable, match="built anew"):
+        with pytest.raises(Unavailable, match="being rebuilt"):
             archive.search(Query(Level.STUDY, text="zebra"))
         assert not archive._storage.index.is_damaged
     archive.close()

@@ -160,7 +160,7 @@ def test_another_device_or_another_image_needs_a_decision(archive: Archive) -> N
     assert [(d.tag, d.used, d.other) for d in study.differences] == [
         (NAME, ("Mutser^Eva",), ("Muster^Eva",))
     ]
-    with pytest.raises(LocalFault, match="without a decision"):
+    with pytest.raises(LocalFault, match="no version was chosen"):
         archive.remove_versions(STUDY)
 
 
@@ -300,7 +300,7 @@ def test_exported_files_have_the_new_name(archive: Archive, tmp_path: Path) -> N
         assert export_study(Contents(archive), entries, tmp_path / "out", correction) == 1
     (file,) = (path for path in (tmp_path / "out").rglob("*") if path.is_file())
     assert file.read_bytes().endswith(delivered(archive, "1.1", whole=True))
-    with pytest.raises(LocalFault, match="exist with other content"):
+    with pytest.raises(LocalFault, match="exists with different content"):
         export_study(Contents(archive), entries, tmp_path / "out")
 
 
@@ -310,7 +310,7 @@ def test_an_image_that_is_too_large_to_correct_is_not_given_with_the_old_name(
     send(archive, "1.1", "Mutser^Eva")
     send(archive, "1.1", "Muster^Eva")
     monkeypatch.setattr("meshpacs.archive.contents.MAX_CONVERTED_BYTES", 10)
-    with pytest.raises(Refused, match="not corrected"):
+    with pytest.raises(Refused, match="cannot be corrected"):
         delivered(archive, "1.1")
 
 

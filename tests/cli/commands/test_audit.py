@@ -21,7 +21,7 @@ def test_who_names_the_clinics_that_have_not_said_everything(node):
     shown = node.run("audit", "who", "--patient", "4711", "--everywhere").stdout
     assert "Clinic 0 " not in shown
     assert "Clinic 1 does not allow this" in shown
-    assert "Clinic 2 cannot answer this: an older version runs there." in shown
+    assert "Clinic 2 cannot answer this, because it runs an older version." in shown
     assert "Clinic 3 did not answer." in shown
     assert "Clinic 4 has older entries, which are not shown." in shown
 

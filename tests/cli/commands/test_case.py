@@ -17,7 +17,7 @@ def test_a_case_is_published_found_by_a_similar_image_and_withdrawn(tmp_path):
             (folder / "image").write_bytes(file)
             node.import_files(folder)
         say(north, "collection", "new", "chest", "--community", south.name)
-        assert "no such community" in say(south, "case", "find", code=2)
+        assert "not take part in such a community" in say(south, "case", "find", code=2)
         say(south, "collection", "accept", "chest")
         publish = "case", "publish", "chest", study, "--yes", "--diagnosis"
         assert "of the patient: Erika" in say(north, *publish, "Bulla of Erika", code=2)

@@ -78,7 +78,7 @@ def test_find_shows_matches_and_which_clinics_answered(node: Served) -> None:
     ):
         assert words in result.stdout
     assert "1 of 2 clinics answered in 12 ms" in result.stdout
-    assert "Süd has not been heard since 2023-11-14" in result.stdout
+    assert "Süd has not been heard from since 2023-11-14" in result.stdout
     assert "This answer is not complete." in result.stdout
 
 
@@ -222,7 +222,7 @@ def test_an_incomplete_fetch_says_what_is_missing_and_exits_1(node: Served) -> N
     result = node.run("fetch", STUDY)
     assert result.return_value == 1
     assert "1 instance could not be fetched" in result.stdout
-    assert "2 instances arrived with different content" in result.stdout
+    assert "2 instances arrived with content that differs" in result.stdout
     assert "1 min 1 s" in result.stdout
 
 
@@ -247,7 +247,7 @@ def test_own_studies_are_fetched_together(node: Served) -> None:
 
 def test_a_second_fetch_says_that_the_study_is_here(node: Served) -> None:
     node.mesh.done = replace(DONE, already_here=True)
-    assert "are here already" in node.run("fetch", STUDY).stdout
+    assert "are already here" in node.run("fetch", STUDY).stdout
     document = json.loads(node.run("fetch", STUDY, "--json").stdout)
     assert document["already_here"] is True
     assert "event" not in document
@@ -266,8 +266,8 @@ def test_status_shows_problems_and_what_to_do_about_them(node: Served) -> None:
         "fine, 100 GB free, of which 268 MB are kept for the node itself; most writes are durable",
         "2 torn files were removed.",
         "A fork.",
-        "its last change is not used: It is wrong. Mend it.",
-        "used after a restart: mesh.listen",
+        "its last change was not applied: It is wrong. Mend it.",
+        "takes effect after a restart: mesh.listen",
         "1 h 1 min",
         "invite was used twice",
     ):
@@ -358,7 +358,10 @@ def test_standard_output_of_invite_is_the_invite_alone(node: Served) -> None:
 def test_invite_says_that_it_leads_to_a_private_address(node: Served, monkeypatch) -> None:
     invitation = InviteView("meshpacs:abc", "Küste", Role.MEMBER, 0, ("192.168.1.5:7117",))
     monkeypatch.setattr(node.mesh.membership, "invite", lambda *_, **__: invitation)
-    assert "192.168.1.5, which only your local network reaches" in node.run("invite").stderr
+    assert (
+        "192.168.1.5, which can be reached only from your local network"
+        in node.run("invite").stderr
+    )
     assert "reaches" not in node.run("invite", "--local").stderr
 
 
@@ -378,7 +381,7 @@ def test_revoke_asks_for_confirmation(node: Served) -> None:
 def test_copies_shows_what_each_clinic_keeps(node: Served) -> None:
     shown = " ".join(node.run("copies").stdout.split())
     for words in (
-        "2 clinics shall hold each study, and up to 4 if many use it.",
+        "2 clinics should hold each study, and up to 4 if many use it.",
         "Its cache has 0 studies: 0 B, without a limit (copies.cache_gib).",
         "3 exist only once.",
         "5 lack copies: 10.0 MB, ready in 1 min 0 s.",
@@ -438,7 +441,7 @@ def test_copies_says_if_there_are_none(capsys: pytest.CaptureFixture[str]) -> No
 def test_away_announces_the_local_day_on_which_the_node_is_back(node: Served) -> None:
     shown = node.run("away", "--until", "2027-01-07").stdout
     assert "away until Thursday, 2027-01-07" in shown
-    assert "1 clinic heard it" in shown
+    assert "1 clinic received the announcement" in shown
     (_, until_us) = node.mesh.asked[0]  # type: ignore[misc]
     back = datetime.fromtimestamp(until_us / 1e6, UTC).astimezone()  # type: ignore[has-type]
     assert (back.day, back.hour, back.minute) == (7, 0, 0)
@@ -567,7 +570,7 @@ def test_empty_lists_say_so(capsys: pytest.CaptureFixture[str]) -> None:
     print_lines(*conflicts.conflict_lines([]))
     assert "No conflicts" in capsys.readouterr().out
     print_lines(*conflicts.conflict_lines([], lost=1))
-    assert "lost the active version of 1 image" in capsys.readouterr().out
+    assert "active version of 1 image is missing" in capsys.readouterr().out
 
 
 def test_peers_shows_problems_only_of_members_that_have_some(
@@ -596,7 +599,7 @@ def test_peers_shows_who_is_away(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 def test_status_says_how_to_switch_copies_on(capsys: pytest.CaptureFixture[str]) -> None:
-    for least, words in ((0, "set least = 2"), (1, "copies.least is 1"), (3, "3 clinics shall")):
+    for least, words in ((0, "set least = 2"), (1, "copies.least is 1"), (3, "3 clinics should")):
         print_lines(*status.status_lines(to_json(replace(STATUS, copies_least=least))))
         assert words in " ".join(capsys.readouterr().out.split())
 
@@ -682,7 +685,7 @@ def test_expired_studies_are_erased_by_one_command(node: Served) -> None:
 
 def test_erasures_are_listed_with_what_each_clinic_has_done(node: Served) -> None:
     listed = node.run("erase", "--list").stdout
-    for words in ("by Nord (wrong-patient)", "hidden at Nord", "No word yet from Süd",
+    for words in ("by Nord (wrong-patient)", "hidden at Nord", "No answer yet from Süd",
                   "a study that was never here", "waits for the founding clinic"):  # fmt: skip
         assert words in listed, words
     assert "was stopped" in node.run("erase", "1.2.3", "--stop").stdout
@@ -717,7 +720,7 @@ def test_health_does_not_say_fine_while_copies_are_missing(node: Served) -> None
 
 def test_hold_begins_ends_and_lists_holds(node: Served) -> None:
     assert "is on legal hold (Süd, legal" in node.run("hold", "1.2.3", "--reason", "legal").stdout
-    assert "is not on legal hold any more" in node.run("hold", "1.2.3", "--off").stdout
+    assert "is no longer on legal hold" in node.run("hold", "1.2.3", "--off").stdout
     assert node.mesh.asked == [("hold", "1.2.3", "legal"), ("end_hold", "1.2.3")]
     assert json.loads(node.run("hold", "--list", "--json").stdout)["holds"][0]["reason"] == "legal"
     assert isinstance(node.run("hold").exception, UsageError)
@@ -728,7 +731,12 @@ def test_retire_says_what_only_that_clinic_has(node: Served) -> None:
     assert node.mesh.asked == [("retire", "Süd", False)]
     retired = node.run("retire", "Süd", answer="y\n")
     assert retired.return_value == 1
-    for words in ("Süd (0b0b0b0b) is retired.", "has all of 1 study", STUDY, "copy this now"):
+    for words in (
+        "Süd (0b0b0b0b) is retired.",
+        "has all of 1 study",
+        STUDY,
+        "are now copying these studies",
+    ):
         assert words in retired.stdout, words
     node.mesh.departure = replace(node.mesh.departure, only_there=())
     ready = node.run("retire", "Süd", "--yes")
@@ -743,7 +751,7 @@ def test_retire_says_what_only_that_clinic_has(node: Served) -> None:
     silent = node.run("retire", "Süd", "--yes")
     assert silent.return_value == 1
     assert "did not answer completely" in silent.stdout
-    assert "See that its node runs" in silent.stdout
+    assert "Make sure that its node is running" in silent.stdout
     node.mesh.departure = replace(node.mesh.departure, only_there=(STUDY,), copied=False)
     assert "fetch its studies at another clinic" in node.run("retire", "Süd", "--yes").stdout
     assert node.run("retire", "Süd", "--yes", "--json").return_value == 1

@@ -32,7 +32,7 @@ def test_export_says_what_is_on_the_disk_and_what_to_do_next(node: Served) -> No
         "4 studies left out, because the disk is full: 8.0 MB.",
         "57 studies expected: 42 on the disk, 15 left out.",
         "15 studies: The disk is full.",
-        "At Süd type: meshpacs copies import FOLDER",
+        "At Süd, run: meshpacs copies import FOLDER",
     ):
         assert words in result.stdout
     assert result.return_value == 0
@@ -43,7 +43,7 @@ def test_import_says_what_was_taken_and_what_was_not(node: Served) -> None:
     assert node.mesh.asked == [("import_from_disk", Path("/media/disk"), True)]
     for words in (
         "39 studies copied and verified: 78.0 MB.",
-        "2 studies here already.",
+        "2 studies already here.",
         "43 studies expected: 41 here, 2 left out.",
         "Study 1.2.3: It was erased.",
     ):

@@ -79,7 +79,7 @@ def test_series_and_instances_reach_the_node(node, corrections):
         (("--sex", "F"), "Name a study"),
         (("1.2",), "Use --name"),
         (("1.2", "--undo", "--sex", "F"), "only --undo"),
-        (("1.2", "--sex", "X"), "no sex"),
+        (("1.2", "--sex", "X"), "not a DICOM value for sex"),
     ],
 )
 def test_what_cannot_be_meant_is_refused(node, corrections, options, problem):

@@ -83,7 +83,7 @@ def test_the_copies_follow_the_tables_and_a_repeated_run_writes_only_changes(fol
 
     assert not run("in", "again", "--key", "key")["is_new_key"]
     told = CliRunner().invoke(deidentify, ["in", "third", "--key", "kye"]).stderr
-    assert "kye has a new key: these pseudonyms match no earlier ones" in told
+    assert "kye has a new key: these pseudonyms do not match earlier ones" in told
     assert copies(folder / "again")["CT"].PatientID == copies(folder / "out")["CT"].PatientID
     (folder / "other").write_text("ab" * 32)
     assert "another key" in run("in", "out", "--key", "other")

@@ -45,7 +45,7 @@ def node(tmp_path):
 def test_each_step_says_the_state_and_the_next_command(node):
     assert "meshpacs handover " in node.run("revoke", "Sued", "--yes").stdout
     offered = node.run("handover", "Sued", "--to", "Ost").stdout
-    assert "Type at Ost: meshpacs handover aaaaaaaa --accept" in offered
+    assert "At Ost, run: meshpacs handover aaaaaaaa --accept" in offered
     assert "An older version runs at Alt" in offered
     accepted = node.run("handover", "Sued", "--accept").stdout
     assert "can be stopped until Sunday, 2001-09-09" in accepted

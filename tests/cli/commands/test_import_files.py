@@ -47,13 +47,13 @@ def test_only_the_first_twenty_files_are_listed(capsys: pytest.CaptureFixture[st
     not_stored = [{"name": f"{n}.dcm", "taken": "conflict", "reason": ""} for n in range(22)]
     print_lines(*import_files.import_lines(summary, not_stored))
     out = capsys.readouterr().out
-    assert "1 here already, 2 in conflict, kept inactive, 3 refused, 4 skipped" in out
+    assert "1 already here, 2 in conflict, kept inactive, 3 refused, 4 skipped" in out
     assert "19.dcm: kept inactive" in out
     assert "20.dcm" not in out
     assert "and 2 more" in out
     assert "restricted" not in out
     print_lines(*import_files.import_lines(summary | {"restricted": 1}, []))
-    assert "1 restricted patient taken over" in capsys.readouterr().out
+    assert "1 restricted patient imported" in capsys.readouterr().out
 
 
 def test_a_missing_path_is_refused_before_the_import_starts(node: Served) -> None:
@@ -145,7 +145,7 @@ def test_decisions_are_checked_first_and_only_holds_come_after_the_images(
         return
     steps = [("opt-out consent", False), ("import", (folder,)), ("legal hold", False)]
     assert node.mesh.asked == steps
-    assert "Taken over: opt-out (1), legal hold (1)." in result.stdout
+    assert "Imported: opt-out (1), legal hold (1)." in result.stdout
     assert "line 4: In use." in result.output
 
 

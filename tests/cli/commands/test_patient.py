@@ -63,8 +63,8 @@ def test_a_possible_prior_is_listed_confirmed_and_rejected(node):
     assert "meshpacs patient confirm 1.4 UID" in node.run("patient", "priors", "1.4").stdout
     assert "K-8^^^SUED" in node.run("patient", "confirm", "1.4", "1.3", answer="n\n").output
     assert relation() == "possible"
-    assert "are of one person" in node.run("patient", "confirm", "1.4", "1.3", "--yes").stdout
+    assert "belong to one person" in node.run("patient", "confirm", "1.4", "1.3", "--yes").stdout
     assert relation() == "same"
-    assert "two persons" in node.run("patient", "reject", "1.3", "1.4").stdout
+    assert "different persons" in node.run("patient", "reject", "1.3", "1.4").stdout
     assert "K-8^^^SUED is not 4711^^^NORD" in node.run("patient", "links").stdout
-    assert "possibly" in node.run("patient", "reject", "1.4", "1.3", "--undo").stdout
+    assert "may belong" in node.run("patient", "reject", "1.4", "1.3", "--undo").stdout

@@ -61,11 +61,11 @@ def test_an_entry_keeps_its_study_uid_unless_it_gets_another_patient(home):
         ({"description": "a\\b"}, "forbids"),
         ({"modality": ""}, "modality is missing"),
         ({"modality": "X-ray"}, "several modalities: CR, DX"),
-        ({"station": "x" * 17}, "no AE title"),
+        ({"station": "x" * 17}, "not an AE title"),
         ({"station": "CT1,CT2"}, "one station"),
-        ({"date": "2999-02-30"}, "is no date"),
+        ({"date": "2999-02-30"}, "is not a date"),
         ({"date": "2001-01-01"}, "days ago"),
-        ({"time": "25:00"}, "is no time"),
+        ({"time": "25:00"}, "is not a time"),
     ],
 )
 def test_an_entry_that_a_modality_could_not_use_is_refused(home, values, words):
@@ -126,7 +126,7 @@ def test_a_command_says_how_it_has_read_values_and_warns_of_an_unknown_modality(
         "Read --time '2:30pm' as '14:30'.",
     ]
     assert [json.loads(done.stdout)[key] for key in ("modality", "time")] == ["MR", "143000"]
-    assert "CTT is no modality of DICOM" in add("--modality", "ctt").stderr
+    assert "CTT is not a DICOM modality" in add("--modality", "ctt").stderr
 
 
 def test_an_entry_keeps_the_id_of_its_step_with_another_accession_number(home):

@@ -48,7 +48,7 @@ def node(tmp_path, sharing):
 def test_a_study_is_shared_by_a_link_and_a_code(node, sharing):
     printed = node.run("share", STUDY, "--for", "7d", "--uses", "2", "--code").output
     assert printed.startswith(f"{LINK}\n")
-    assert "Tell the code by telephone: 0815" in printed
+    assert "Give the code by telephone: 0815" in printed
     assert "meshpacs share revoke ab12" in printed
     (body,) = sharing.bodies
     assert (body.study_uid, body.for_s, body.uses, body.code) == (STUDY, 7 * 86_400, 2, True)

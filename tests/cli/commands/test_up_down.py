@@ -246,9 +246,7 @@ def two_nodes(nord: Path, sued: Path) -> Iterator[tuple[Live, Live]]:
         assert invite.code == 0, invite.err
         joined = meshpacs(sued, "join", invite.out.strip(), "--name", "Süd", *ANYWHERE)
         assert joined.code == 0, joined.err
-        assert (
-            "Süd has joined the mesh Nord, which has 2 members. Nord has admitted it." in joined.out
-        )
+        assert "Süd has joined the mesh Nord, which has 2 members. Nord admitted it." in joined.out
         reused = meshpacs(sued.parent / "x", "join", invite.out.strip(), "--name", "X", *ANYWHERE)
         assert reused.code == 2
         with up(sued) as second:
@@ -313,7 +311,7 @@ def test_two_nodes_find_and_fetch_studies_of_each_other(home: Path, tmp_path: Pa
         missing = meshpacs(home, "find", "ModalitiesInStudy=MR")
         assert missing.code == 1
         assert "1 of 2 clinics answered" in missing.out
-        assert "Süd has not been heard since" in missing.out
+        assert "Süd has not been heard from since" in missing.out
         local = meshpacs(home, "find", "ModalitiesInStudy=MR", "--scope", "local")
         assert local.code == 0
         revoked = meshpacs(home, "revoke", "Süd", "--yes")

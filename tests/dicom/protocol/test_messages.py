@@ -113,7 +113,7 @@ def begun() -> MessageReader:
     ("wrong", "word"),
     [
         (fragment(b"", context=5), "context 5"),
-        (fragment(b"", context=3), "before was complete"),
+        (fragment(b"", context=3), "previous one was complete"),
         (fragment(b"", command=True), "wrong order"),
     ],
 )
@@ -290,8 +290,8 @@ STORE_BYTES = (
         (b"", "Command Field"),
         (element(0x0100, b"\1"), "Command Field"),
         (element(0x0100, b"\1\0"), "Data Set Type"),
-        (STORE_BYTES.replace(b"1.2.4\0", b"1.2\n4\0"), r"0000,1000\) is no UI"),
-        (STORE_BYTES.replace(b"1.2.4\0", b"1.2\xe44\0"), r"0000,1000\) is no UI"),
+        (STORE_BYTES.replace(b"1.2.4\0", b"1.2\n4\0"), r"0000,1000\) is not a valid UI"),
+        (STORE_BYTES.replace(b"1.2.4\0", b"1.2\xe44\0"), r"0000,1000\) is not a valid UI"),
         (STORE_BYTES[:44], r"StoreRequest lacks \(0000,1000\)"),
         (STORE_BYTES.replace(b"\0\x08\2\0\0\0\1\0", b"\0\x08\2\0\0\0\1\1"), "has no data set"),
         (element(0x0100, b"\x50\x81") + element(0x0800, b"\1\1"), "Field 8150"),

@@ -89,7 +89,7 @@ def test_an_unusable_file_does_not_affect_the_others(
     (folder / "2.wl").write_bytes(b"no data set at all" * 20)
     found = Worklist(folder, "ISO_IR 100").listing("MESHPACS")
     assert len(found.steps) == 1
-    assert [(u.file.name, u.what) for u in found.unusable] == [("2.wl", "It is no DICOM file.")]
+    assert [(u.file.name, u.what) for u in found.unusable] == [("2.wl", "It is not a DICOM file.")]
 
 
 def test_an_unusable_file_is_listed_with_the_reason(folder: Path) -> None:
@@ -100,7 +100,7 @@ def test_an_unusable_file_is_listed_with_the_reason(folder: Path) -> None:
     assert "(0040,0100)" in reason(folder)
     write(file, entry())
     file.write_bytes(file.read_bytes()[:-3])
-    assert "longer than what holds it" in reason(folder)
+    assert "longer than its container" in reason(folder)
 
 
 @pytest.mark.parametrize(
@@ -108,7 +108,7 @@ def test_an_unusable_file_is_listed_with_the_reason(folder: Path) -> None:
     [
         ("{", "It is not JSON"),
         ("[" * 100_000, "It is not JSON"),
-        ("[1]", "It is no object"),
+        ("[1]", "It is not an object"),
         ('{"PatientsName": "x"}', "PatientsName is neither"),
         ('{"0010ZZ10": "x"}', "0010ZZ10 is neither"),
         ('{"-0100010": "x"}', "-0100010 is neither"),
@@ -116,11 +116,11 @@ def test_an_unusable_file_is_listed_with_the_reason(folder: Path) -> None:
         ('{"PatientID": {"a": 1}}', "PatientID has a value"),
         ('{"PatientID": true}', "PatientID has a value"),
         ('{"ScheduledProcedureStepSequence": [{"Modality": [[]]}]}', "StepSequence.Modality has"),
-        ('{"ScheduledProcedureStepSequence": "CT"}', "is no object"),
+        ('{"ScheduledProcedureStepSequence": "CT"}', "is not an object"),
         ('{"PatientID": "1"}', "(0040,0100)"),
         ('{"ScheduledProcedureStepSequence": []}', "(0040,0100)"),
-        ('{"PatientBirthDate": "2026-01-30T23:00:00Z"}', "PatientBirthDate is no date"),
-        ('{"PatientBirthDate": "01/02/2026"}', "PatientBirthDate is no date"),
+        ('{"PatientBirthDate": "2026-01-30T23:00:00Z"}', "PatientBirthDate is not a valid date"),
+        ('{"PatientBirthDate": "01/02/2026"}', "PatientBirthDate is not a valid date"),
         ('{"ContentSequence": [' * 12 + "{}" + "]}" * 12, "nested deeper"),
     ],
 )
@@ -348,19 +348,19 @@ def test_a_wrong_entry_does_not_affect_the_others_of_its_file(folder: Path) -> N
     [
         ("PatientWeight", "71,5", ("71.5",), ""),
         ("PatientSize", 1.7000000000000002, ("1.7",), ""),
-        ("PatientWeight", "70 kg", (), "is no number"),
+        ("PatientWeight", "70 kg", (), "is not a valid number"),
         ("PatientSex", "w", ("F",), ""),
-        ("PatientSex", "männlich", (), "is no code"),
+        ("PatientSex", "männlich", (), "is not a valid code"),
         ("PatientAge", "34y", ("034Y",), ""),
-        ("PatientAge", "34", (), "is no age"),
+        ("PatientAge", "34", (), "is not a valid age"),
         ("PregnancyStatus", 4.0, ("4",), ""),
-        ("PregnancyStatus", 70_000, (), "is no number"),
-        ("SeriesNumber", "1,5", (), "is no number"),
+        ("PregnancyStatus", 70_000, (), "is not a valid number"),
+        ("SeriesNumber", "1,5", (), "is not a valid number"),
         ("AcquisitionDateTime", "2026-01-31T09:30:00+01:00", ("20260131093000+0100",), ""),
         ("RequestedProcedureDescription", "a\\" + "b" * 70, ("a/" + "b" * 62,), ""),
         ("AccessionNumber", "7" * 17, ("7" * 17,), "has more than 16 characters"),
         ("PatientID", "7\\8", ("7", "8"), "has several values"),
-        ("StudyInstanceUID", "1.2.x", ("1.2.x",), "is no UID"),
+        ("StudyInstanceUID", "1.2.x", ("1.2.x",), "is not a UID"),
     ],
 )
 def test_values_fit_their_vr_or_are_reported(folder: Path, keyword, written, sent, fault) -> None:

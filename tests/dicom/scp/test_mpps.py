@@ -194,7 +194,7 @@ async def test_the_page_follows_a_modality_from_worklist_to_rejection(node, tmp_
         assert await progress_on(person) == [whole]
 
         assert await ct.store(note()) == 0
-        assert await progress_on(person) == [f"{whole} 1 was rejected, moved or deleted since"]
+        assert await progress_on(person) == [f"{whole} 1 was rejected, moved or deleted later"]
     assert file.read_bytes() == written
     audited = [e for e in await node.service.audit.who("", STUDY) if STEP in e.detail]
     assert [(e.user, e.detail.partition(STEP)[2]) for e in audited] == [

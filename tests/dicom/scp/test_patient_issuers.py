@@ -141,7 +141,7 @@ async def test_a_patient_is_not_retrieved_with_another_persons_cd(tmp_path: Path
         async with running_server(nord.service, issuer="NORTH") as server:
             for keys in ((), NORTH):
                 done = await run_failing_dcmtk("getscu", server, "-d", *words, *keys)
-                assert "several people" in done.stdout
+                assert "several patients" in done.stdout
                 assert not [*folder.iterdir()]
             await nord.service.patients.decide(ANNA, BERT, "Eva", same=True)
             await run_dcmtk("getscu", server, *words)

@@ -251,7 +251,7 @@ async def test_the_status_names_an_ae_that_accepts_no_reports(tmp_path: Path) ->
         async with setup.listening(serves=False):
             await setup.ask(ONE)
             status = await wait_for_unsent(setup, 1)
-        assert "no reports of storage commitment" in status.troubles[0].what
+        assert "not storage commitment reports" in status.troubles[0].what
 
 
 async def test_a_report_waits_until_the_association_is_idle(tmp_path: Path) -> None:
@@ -331,7 +331,7 @@ async def test_damaged_instances_are_not_committed(tmp_path: Path) -> None:
         assert (
             (await setup.nord.service.status.report())
             .troubles[0]
-            .what.startswith("The disk has lost")
+            .what.startswith("Instances of these studies are missing")
         )
 
 

@@ -572,9 +572,9 @@ async def test_a_check_names_the_ae_or_the_member_at_fault(
             return DeliveryResult(0)
 
         await sued.service.delivery.share(("WARD",), lying)
-        with pytest.raises(Unavailable, match="and that node not: A delivery counts 2 of 1"):
+        with pytest.raises(Unavailable, match="which cannot be reached: A delivery counts 2 of 1"):
             await nord.service.delivery.check("WARD")
         assert nord.context.connections.meters.of(sued.service.node).blamed == 1
         await sued.stop()
-        with pytest.raises(Unavailable, match="is reached through Süd, and that node not"):
+        with pytest.raises(Unavailable, match="is reached through Süd, which cannot be reached"):
             await nord.service.delivery.check("WARD")

@@ -177,7 +177,7 @@ async def test_a_disk_that_returns_other_bytes_ends_the_export(mesh, out, monkey
     nord = await mesh.founder()
     await take_in(nord, image(1), image(1, 2))
     monkeypatch.setattr(archive_folder, "_digest_on_disk", lambda _: b"")
-    with pytest.raises(Damaged, match="other bytes"):
+    with pytest.raises(Damaged, match="different bytes"):
         await export(nord, out)
     assert not [*out.rglob("IM*")]
 
@@ -268,8 +268,8 @@ async def test_a_folder_with_other_content_is_refused(mesh, out, tmp_path):
     (tmp_path / "README.txt").write_text("mine")
     for node, folder, reason in (
         (west, out, "another node's export"),
-        (nord, tmp_path, "exists already"),
-        (nord, tmp_path / "README.txt", "is no folder"),
+        (nord, tmp_path, "already exists"),
+        (nord, tmp_path / "README.txt", "is not a folder"),
         (nord, tmp_path / "not mounted" / "x", "Mount its disk"),
         (nord, nord.home.archive / "x", "folder of the node"),
     ):

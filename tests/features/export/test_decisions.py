@@ -108,7 +108,7 @@ async def test_no_decision_reaches_another_person_with_the_same_patient_id(mesh,
     new, decisions = sued.service, sued.service.exported_decisions
     assert all(await decisions.other_people(rows, ""))
     assert all(
-        "another name" in each for each in await decisions.take_over(rows, "", is_named=True)
+        "a different name" in each for each in await decisions.take_over(rows, "", is_named=True)
     )
     assert (new.restrictions.entries(), new.opt_outs.entries()) == ((), ())
     assert (await new.consents.all(), new.patients.decisions.all()) == ([], ())
@@ -151,7 +151,7 @@ def test_a_table_is_read_as_a_spreadsheet_saves_it_or_refused_with_its_line(tmp_
     file.write_text("Decision;Patient ID;Note\r\nOpt Out;'007;x\r\n", "utf-16")
     assert read_decisions(file) == {2: Decision(Kind.OPT_OUT, "007")}
     for row, cause in (
-        ("veto,1", "no decision"),
+        ("veto,1", "not a known kind of decision"),
         ("legal hold,1", "study_uid"),
         ('link,"1', "quot"),
     ):

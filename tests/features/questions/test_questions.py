@@ -229,7 +229,7 @@ async def test_a_question_does_not_fill_the_disk(three, monkeypatch):
     monkeypatch.setattr("meshpacs.features.questions.arrivals.LOW_DISK_BYTES", 2**60)
     await three.west.service.questions.send("Sued", (STUDY,), TEXT)
     await until(lambda: three.sued.service.questions._arrivals.failed)
-    assert "disk is low" in (await shown(three.sued))[0].problem
+    assert "Disk space is low" in (await shown(three.sued))[0].problem
     assert not (await three.sued.fetch(STUDY)).already_here
 
 

@@ -102,7 +102,7 @@ async def test_signing_twice_gives_one_report_and_an_unseen_one_stops_it(nord):
     async with trio.open_nursery() as nursery:
         for _ in range(3):
             nursery.start_soon(lambda: reports.sign("1.1", TEXT, signer=SIGNER, seen=()))
-    with pytest.raises(LocalFault, match="another report"):
+    with pytest.raises(LocalFault, match="Another report"):
         await reports.sign("1.1", "Other", signer="Eva", seen=())
     assert len(await reports.stored("1.1")) == 1
 
@@ -114,11 +114,11 @@ async def test_unusable_reports_are_refused_by_name(nord):
         ("1.1", "a" * (MAX_REPORT_CHARACTERS + 1), (), "characters"),
         ("1.1", "a", (("9.9", 0),), "key image"),
         ("1.2", "a", (), "No clinic shows"),
-        ("", "a", (), "no Study Instance UID"),
+        ("", "a", (), "not a Study Instance UID"),
     ):
         with pytest.raises(MeshError, match=words):
             await reports.sign(study, text, signer=SIGNER, key_images=marked)
-    for study, content, words in (("1.1", b"GIF", "no PDF"), ("1.2", "a", "does not own")):
+    for study, content, words in (("1.1", b"GIF", "not a PDF"), ("1.2", "a", "does not own")):
         with pytest.raises(LocalFault, match=words):
             await reports.receive(study, "k", content)
     assert await reports.stored("1.1") == []

@@ -243,7 +243,7 @@ async def test_a_holder_that_stops_sending_counts_as_lost(
     mine, _theirs = pipe()
     client = BulkClient(mine)
     await client.want_chunks([(NOWHERE, 0, 1)])
-    with pytest.raises(Unavailable, match="Nothing has moved"):
+    with pytest.raises(Unavailable, match="No data has been transferred"):
         await client.next()
 
 
@@ -251,7 +251,7 @@ async def test_a_holder_that_stops_reading_counts_as_lost(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     mine, _theirs = pipe(0)
-    with pytest.raises(Unavailable, match="Nothing has moved"):
+    with pytest.raises(Unavailable, match="No data has been transferred"):
         await BulkClient(mine).want_chunks([(NOWHERE, 0, 1)])
 
 

@@ -187,7 +187,9 @@ async def test_without_holders_nothing_becomes_visible_and_everything_stays_stag
             return data
 
         anna.change = die
-        with pytest.raises(Unavailable, match=r"of 30 instances could not be fetched: lost anna"):
+        with pytest.raises(
+            Unavailable, match=r"of 30 instances could not be fetched: the connection to anna"
+        ):
             await bert.fetch()
         assert bert.entries() == ()
         staged = len(bert.archive.stage(Selection(STUDY).name).entries())
@@ -553,7 +555,9 @@ async def test_a_fetch_fails_if_nobody_has_any_instance(tmp_path: Path) -> None:
         anna, bert = nodes
         anna.take(*series(3))
         anna.change = lambda _root, _index, _data: None
-        with pytest.raises(Unavailable, match="3 of 3 instances could not be fetched: nobody"):
+        with pytest.raises(
+            Unavailable, match="3 of 3 instances could not be fetched: no reachable clinic"
+        ):
             await bert.fetch()
 
 
@@ -878,7 +882,9 @@ async def test_instances_of_unreachable_holders_are_reported_as_missing(tmp_path
         await bert.fetch(wanted)
         anna.kill()
         bert.change = lambda _root, _index, _data: None
-        with pytest.raises(Unavailable, match="5 of 5 instances could not be fetched: nobody"):
+        with pytest.raises(
+            Unavailable, match="5 of 5 instances could not be fetched: no reachable clinic"
+        ):
             await carl.fetch()
 
 

@@ -181,7 +181,7 @@ def test_a_mistyped_recovery_key_is_refused() -> None:
     paper = founder().paper()
     swapped = paper[:6] + ("A" if paper[6] != "A" else "B") + paper[7:]
     for typed in ("", "MPFK", paper[:-5], swapped, paper + "-AAAA", "ÄÖÜ", paper[:-1] + "!"):
-        with pytest.raises(LocalFault, match="no recovery key"):
+        with pytest.raises(LocalFault, match="not a recovery key"):
             FounderKey.from_paper(typed)
 
 

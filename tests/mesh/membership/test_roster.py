@@ -138,7 +138,9 @@ def test_members_are_the_added_and_the_admitted_nodes() -> None:
     assert list(members) == sorted(members)
     assert members[identity("carl").node].role is Role.RELAY
     assert mesh.roster.exclusion_reason(identity("carl").node) == ""
-    assert mesh.roster.exclusion_reason(identity("nobody").node) == "It is no member of this mesh."
+    assert (
+        mesh.roster.exclusion_reason(identity("nobody").node) == "It is not a member of this mesh."
+    )
     assert mesh.roster.keys(identity("nobody").node) is None
 
 
@@ -818,8 +820,8 @@ def test_invalid_records_are_refused_with_the_reason() -> None:
         (made(destinations=("B", "A")), "not sorted"),
         (made(destinations=("A", "A")), "not sorted"),
         (made(destinations=tuple(f"AE{n:03}" for n in range(129))), "too many destinations"),
-        (made(destinations=("A\\B",)), "no AE title"),
-        (made(destinations=("SEVENTEEN LETTERS",)), "no AE title"),
+        (made(destinations=("A\\B",)), "not an AE title"),
+        (made(destinations=("SEVENTEEN LETTERS",)), "not an AE title"),
         (made(hours=b"1"), "not those of a week"),
         (made(node=identity("nobody"), by=identity("nobody")), "unknown node"),
         (made() + bytes(limits.MAX_ROSTER_ITEM_BYTES), "bytes"),

@@ -196,7 +196,7 @@ async def test_hangup_can_close_all_links_of_a_peer(setup: Setup) -> None:
     setup.manager.disconnect(ANNA, "crowded", everything=False)
     await control.closed.wait()
     assert not direct.aclosed
-    setup.manager.disconnect(ANNA, "it is no member any more", everything=True)
+    setup.manager.disconnect(ANNA, "it is no longer a member", everything=True)
     await direct.closed.wait()
 
 

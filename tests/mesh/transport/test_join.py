@@ -131,9 +131,9 @@ async def test_a_second_node_with_the_same_invite_is_refused() -> None:
     invite = mesh.invite()
     async with admitting(authenticator(mesh.anna, mesh.roster)) as (listener, _):
         await join(listener, mesh, invite, identity("bert"), "Bert")
-        with pytest.raises(Unavailable, match="does not answer to this invite") as error:
+        with pytest.raises(Unavailable, match="does not respond to this invite") as error:
             await join(listener, mesh, invite, identity("carl"), "Carl")
-        assert "was used already" in (await listener.refusals.receive()).what
+        assert "was already used" in (await listener.refusals.receive()).what
     assert "Ask for a new invite" in error.value.mend
     assert identity("carl").node not in mesh.roster.members()
 
@@ -160,11 +160,11 @@ async def test_of_two_simultaneous_requests_with_one_invite_the_second_gets_the_
         await request_to_join(
             links[0], invite, identity("bert"), record(mesh, identity("bert"), "Bert")
         )
-        with pytest.raises(Unavailable, match="The invite was used already"):
+        with pytest.raises(Unavailable, match="The invite was already used"):
             await request_to_join(links[1], invite, identity("carl"), b"")
         for link in links:
             await link.aclose()
-    assert [fault.what for fault in errors] == ["The invite was used already."]
+    assert [fault.what for fault in errors] == ["The invite was already used."]
 
 
 # ---------------------------------------------------------------- what a member refuses
@@ -195,8 +195,8 @@ def test_an_invalid_request_is_refused_with_the_reason() -> None:
     invite, other = mesh.invite("one"), mesh.invite("other")
     good = join_request(mesh, invite, bert)
     for message, joiner, link_invite, reason in (
-        (good, carl, invite, "another invite or node"),
-        (good, bert, other, "another invite or node"),
+        (good, carl, invite, "invite or node differs"),
+        (good, bert, other, "invite or node differs"),
         (replace(good, redemption=bytes(64)), bert, invite, "not signed with the invite"),
     ):
         with pytest.raises(PeerFault, match=reason):
@@ -366,7 +366,7 @@ async def test_a_joiner_that_contradicts_its_first_message_is_refused(
             await join(listener, mesh, mesh.invite(), bert, "Bert")
         reason = (await listener.refusals.receive()).what
     assert {
-        "keys": "but has others",
+        "keys": "but has different keys",
         "tag": "does not match its first message",
-        "purpose": "another purpose than to join",
+        "purpose": "a purpose other than joining",
     }[lie] in reason

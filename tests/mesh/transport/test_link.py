@@ -195,7 +195,7 @@ async def test_a_closed_link_is_distinguished_from_a_lost_one() -> None:
     [
         (b"\x00\x10" + bytes(16), "record is empty"),
         (b"\x00\x00", "record is empty"),
-        (b"\x00\x20" + bytes(32), "does not fit its tag"),
+        (b"\x00\x20" + bytes(32), "does not match its tag"),
     ],
 )
 async def test_an_invalid_record_ends_the_link(raw: bytes, fault: str) -> None:

@@ -197,7 +197,7 @@ async def test_an_unreachable_member_is_reported_with_all_addresses_and_causes()
 async def test_an_invalid_host_name_is_reported(host: str) -> None:
     mesh = mesh_of("bert")
     member = Member(mesh.anna.node, "Anna", Role.MEMBER, (f"{host}:7117",))
-    with pytest.raises(Unavailable, match="no name that can be looked up"):
+    with pytest.raises(Unavailable, match="not a name that can be resolved"):
         await Dialer(authenticator(identity("bert"), mesh.copy()))(member, LinkPurpose.CONTROL)
 
 
@@ -256,7 +256,7 @@ async def test_the_third_node_with_one_invite_is_refused_and_changes_nothing() -
             await Dialer(authenticator(identity("dora"), elsewhere))(
                 listener.member(), LinkPurpose.CONTROL
             )
-        assert "no member of this mesh" in (await listener.refusals.receive()).what
+        assert "not a member of this mesh" in (await listener.refusals.receive()).what
     assert mesh.roster.heads() == heads
 
 
@@ -298,7 +298,7 @@ async def test_public_keys_without_the_private_ones_are_refused() -> None:
     async with running_listener(authenticator(mesh.anna, mesh.roster)) as listener:
         with pytest.raises(Unavailable):
             await Dialer(authenticator(thief, mesh.copy()))(listener.member(), LinkPurpose.CONTROL)
-        assert "but has others" in (await listener.refusals.receive()).what
+        assert "but has different keys" in (await listener.refusals.receive()).what
 
 
 async def test_a_dialer_that_claims_to_be_this_node_is_refused() -> None:

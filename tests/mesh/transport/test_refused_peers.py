@@ -127,7 +127,7 @@ async def test_a_node_that_is_no_member_gets_no_answer_even_with_the_secret() ->
         reason, heard, _ = await refused_member(
             listener, authenticator(identity("carl"), mesh.copy())
         )
-    assert "no member of this mesh" in reason
+    assert "not a member of this mesh" in reason
     assert heard == b""
     assert outsider.roster.members()
 
@@ -208,7 +208,7 @@ async def test_nobody_returns_under_another_name_by_an_expired_invite(admitter: 
         mesh.record(carl.rotated(entropy("carl 2", 64)), "carl")
     async with running_listener(authenticator(mesh.anna, mesh.roster)) as listener:
         reason, heard, _ = await refused_member(listener, authenticator(dora, roster))
-    assert "no member of this mesh" in reason
+    assert "not a member of this mesh" in reason
     assert heard == b""
     assert dora.node not in mesh.roster.members()
 
@@ -255,7 +255,7 @@ async def test_a_used_invite_gets_no_answer() -> None:
     mesh.take(mesh.roster.merge(admissions=[mesh.admission(identity("bert"), invite)]))
     async with running_listener(authenticator(mesh.anna, mesh.roster)) as listener:
         reason, heard, _ = await refused_joiner(listener, invite, identity("carl"))
-    assert "was used already" in reason
+    assert "was already used" in reason
     assert heard == b""
 
 
@@ -513,7 +513,7 @@ async def test_a_changed_record_ends_the_link() -> None:
                         await ours.run(deliver)
 
                 nursery.start_soon(dialer)
-                with pytest.raises(PeerFault, match="does not fit its tag"):
+                with pytest.raises(PeerFault, match="does not match its tag"):
                     await theirs.run(deliver)
             assert len(proxied.to_dialer) == heard
 

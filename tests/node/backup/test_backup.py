@@ -354,7 +354,7 @@ async def test_a_folder_that_cannot_have_the_backup_is_refused(tmp_path):
             check(tmp_path / "missing", quiet)
         disk.rename(tmp_path / "unmounted")
         disk.mkdir()
-        with pytest.raises(LocalFault, match="is not there any more"):
+        with pytest.raises(LocalFault, match="is no longer there"):
             await save(nord, disk)
         await save(nord, disk, new=True)
 

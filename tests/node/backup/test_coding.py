@@ -78,7 +78,7 @@ async def test_the_disk_shows_nothing_and_is_restored_with_the_paper_alone(nord)
     shutil.rmtree(home.folder)
     with pytest.raises(KeyNeeded):
         restore(nord.disk, home, quiet)
-    with pytest.raises(LocalFault, match="has another key"):
+    with pytest.raises(LocalFault, match="with a different key"):
         restore(nord.disk, home, quiet, key=OTHER)
     assert not home.folder.exists()
     restore(nord.disk, home, quiet, key=nord.paper)
@@ -153,7 +153,7 @@ async def test_the_last_good_copy_of_a_file_can_be_taken_out(nord):
     nord.home.config.write_text("[")
     (fault,) = (await save(nord, nord.disk)).faults()
     assert "--decrypt HOME --file config.toml" in fault.mend
-    with pytest.raises(LocalFault, match="exists already"):
+    with pytest.raises(LocalFault, match="already exists"):
         decrypt_file(nord.disk, nord.paper, nord.home.folder, "config.toml")
     nord.home.config.unlink()
     decrypt_file(nord.disk, nord.paper, nord.home.folder, "config.toml")

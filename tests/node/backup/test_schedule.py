@@ -52,7 +52,7 @@ async def test_a_due_backup_is_made_and_a_failed_one_is_a_problem(tmp_path, monk
         shutil.rmtree(folder)
         schedule.start()
         await until(lambda: schedule.progress is None)
-        assert "is not there any more" in (await failures())[0]
+        assert "is no longer there" in (await failures())[0]
         assert not folder.exists()
         assert not schedule.is_due(schedule.failure.at_us + 1)
         schedule.start(new=True)

@@ -45,7 +45,7 @@ GOOD = 'name = "Nord"\n'
         ),
         (GOOD + '[web]\npublic_url = "https://p:x"', "not the address of a web site", "https://"),
         (GOOD + '[web]\npublic_url = "https://p/dicomweb/"', "address of DICOMweb", "Leave out"),
-        (GOOD + '[web]\ntrusted_proxies = ["proxy"]', "no IP address", "192.168.1.5"),
+        (GOOD + '[web]\ntrusted_proxies = ["proxy"]', "not an IP address", "192.168.1.5"),
         (GOOD + '[web]\ncors_origins = ["https://v/ohif"]', "web site alone", "Leave out /ohif"),
         (GOOD + '[log]\nlevel = "loud"', "log.level: the value 'loud' is not one of debug", "log"),
         (GOOD + '[log]\nformat = "xml"', "log.format: the value 'xml' is not one of auto", "log"),
@@ -66,7 +66,7 @@ GOOD = 'name = "Nord"\n'
         (GOOD + '[copies]\nleast = "two"', "copies.least: expected a whole number", "least = 2"),
         (
             GOOD + '[copies]\nlimits = ["mon-fry 2 Mbit/s"]',
-            "copies.limits: 'fry' is no day",
+            "copies.limits: 'fry' is not a day",
             "mon-fri",
         ),
         (GOOD + f"[copies]\nmembers = {['x'] * 10_001}", "copies.members has 10001", "all members"),

@@ -70,8 +70,8 @@ def test_the_example_of_each_setting_can_be_typed(file, setting):
         ({"name": "South", "copies.least": -1}, "copies.least is -1"),
         ({"dicom.isuer": "N"}, "Did you mean dicom.issuer"),
         ({"backup.folder": "/a\n[log]"}, "control character"),
-        ({"backup.time": "25:00"}, "no time of day"),
-        ({"backup.days": ("mondey",)}, "is no day"),
+        ({"backup.time": "25:00"}, "not a time of day"),
+        ({"backup.days": ("mondey",)}, "is not a day"),
         ({"backup.folder": "disk"}, "not an absolute path"),
     ],
 )

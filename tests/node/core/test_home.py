@@ -258,7 +258,7 @@ def test_a_home_of_a_newer_version_is_refused_and_not_changed(tmp_path):
     home = Home(tmp_path)
     home.write_mesh_file({"mesh": "ab", "format": str(HOME_FORMAT + 1)})
     before = home.mesh_file.read_bytes()
-    with pytest.raises(LocalFault, match="newer version"):
+    with pytest.raises(LocalFault, match="meshpacs newer than"):
         home.facts()
     assert home.mesh_file.read_bytes() == before
     home.write_mesh_file({"mesh": "ab"})  # as written before formats had numbers

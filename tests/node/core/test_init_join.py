@@ -116,7 +116,7 @@ async def test_an_invite_admits_one_node_only(tmp_path):
         nord = await mesh.founder()
         invite = await nord.invite()
         await mesh.new_node("Sued").join(invite)
-        with pytest.raises(Unavailable, match="does not answer to this invite") as caught:
+        with pytest.raises(Unavailable, match="does not respond to this invite") as caught:
             await mesh.new_node("West").join(invite)
         assert "new invite" in caught.value.mend
         assert not mesh.new_node("West").home.has_node
@@ -154,7 +154,7 @@ async def test_an_expired_invite_is_refused_before_connecting(nord):
     west = LocalNode(nord.home.__class__(nord.home.folder / "west"), "West", nord.nursery)
     with pytest.raises(LocalFault, match="expired on 12 January 1970"):
         await west.join(write_invite(old))
-    with pytest.raises(LocalFault, match="no invite"):
+    with pytest.raises(LocalFault, match="not an invite"):
         await west.join("hello")
 
 

@@ -148,9 +148,9 @@ async def test_a_correction_survives_the_loss_of_the_index(tmp_path) -> None:
 async def test_what_names_no_study_is_refused(tmp_path) -> None:
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
-        with pytest.raises(LocalFault, match="no Study Instance UID"):
+        with pytest.raises(LocalFault, match="not a Study Instance UID"):
             await correct(nord, "1.2\\1.3", name="Muster")
-        with pytest.raises(LocalFault, match="No study and no patient"):
+        with pytest.raises(LocalFault, match="Neither a study nor a patient"):
             await correct(nord, name="Muster")
 
 

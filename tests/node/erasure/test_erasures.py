@@ -232,9 +232,9 @@ async def test_a_hold_outranks_an_erasure_and_a_deletion(tmp_path):
         hold = await sued.service.holds.hold(STUDY, "legal")
         assert (hold.name, hold.study_uid) == ("Sued", STUDY)
         await until(lambda: nord.service.holds.is_held(STUDY))
-        with pytest.raises(LocalFault, match="legal hold by Sued"):
+        with pytest.raises(LocalFault, match="legal hold placed by Sued"):
             await erase(nord)
-        with pytest.raises(LocalFault, match="legal hold by Sued"):
+        with pytest.raises(LocalFault, match="legal hold placed by Sued"):
             await sued.service.deletion.delete(STUDY)
         (known,) = await nord.service.holds.holds()
         assert (known.name, known.study_uid) == ("Sued", STUDY)
@@ -435,7 +435,7 @@ async def test_a_hold_that_comes_while_others_are_asked_prevents_a_deletion(tmp_
             return await look(*study)
 
         deletion._look = look_and_hold
-        with pytest.raises(LocalFault, match="legal hold by Nord"):
+        with pytest.raises(LocalFault, match="legal hold placed by Nord"):
             await deletion.delete(STUDY, even_if_last=True, confirmed=True)
         assert held(nord) == 3
 

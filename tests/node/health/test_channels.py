@@ -26,7 +26,7 @@ NEW = (Problem(Health.BROKEN, "The disk is full.", "Make room."),)
 OVER = (Problem(Health.DEGRADED, "<!channel> cannot be reached."),)
 TEXT = (
     "meshpacs at Süd: 1 to do\nThe disk is full. Make room.\n"
-    "No longer so: <!channel> cannot be reached."
+    "Resolved: <!channel> cannot be reached."
 )
 
 
@@ -166,7 +166,7 @@ def test_a_mail_server_on_this_host_needs_no_trusted_certificate(mail):
     config, mails = mail
     send_mail(config, NEW, ())
     send_mail(config, (), NEW)
-    subjects = ["meshpacs at Nord: 1 to do", "meshpacs at Nord: 1 mended"]
+    subjects = ["meshpacs at Nord: 1 to do", "meshpacs at Nord: 1 resolved"]
     assert [each["Subject"] for each in mails] == subjects
     assert mails[0].get_payload() == "The disk is full.\r\nMake room.\r\n"
 

@@ -193,7 +193,9 @@ async def test_lost_instances_are_reported(tmp_path):
             with pytest.raises(Exception, match="cannot be read"):
                 Contents(archive).read_leaf(entry.root, 0)
         status = await nord.service.status.report()
-        assert any("lost instances (1 in all)" in trouble.what for trouble in status.troubles)
+        assert any(
+            "missing from the disk (1 in all)" in trouble.what for trouble in status.troubles
+        )
 
 
 async def test_repairs_of_the_last_start_are_reported(tmp_path):

@@ -146,7 +146,7 @@ def test_a_long_absence_stays_one_problem_through_nights_and_restarts():
         for seen, hours in ((by_day, 0), (by_night, 5), (by_night, 40))
     )
     assert first.identity == later.identity == gone.identity
-    assert "absent for 5 hours" in later.what
+    assert "absent for 5 of the hours" in later.what
     assert "being replaced" in gone.what
 
 

@@ -41,7 +41,7 @@ async def test_a_further_founder_is_added_on_request(tmp_path):
         south = await mesh.member("Sued", north)
         requested = await south.service.founders.request()
         assert not south.context.is_founder
-        with pytest.raises(LocalFault, match="no request"):
+        with pytest.raises(LocalFault, match="not a request"):
             await north.service.founders.add(requested.recovery_key)
         await north.service.founders.add(requested.request)
         while not south.context.is_founder:
@@ -50,7 +50,7 @@ async def test_a_further_founder_is_added_on_request(tmp_path):
         assert len(north.service.founders.all()) == 2
         east = mesh.new_node("Ost")
         await east.join(await south.invite())
-        with pytest.raises(LocalFault, match="founder already"):  # its own key would be lost
+        with pytest.raises(LocalFault, match="already a founder"):  # its own key would be lost
             await north.service.founders.restore(requested.recovery_key)
 
 

@@ -225,7 +225,7 @@ async def test_an_absence_must_end_in_the_near_future(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
         now_us = nord.context.clock.wall()
-        for until_us, what in ((now_us - 1, "begun already"), (now_us + 10**14, "92 days")):
+        for until_us, what in ((now_us - 1, "already begun"), (now_us + 10**14, "92 days")):
             with pytest.raises(LocalFault, match=what):
                 await nord.service.membership.announce_absence(until_us)
 

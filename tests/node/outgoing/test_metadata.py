@@ -42,7 +42,9 @@ async def test_a_study_at_two_other_clinics_is_described_whole_and_stays_there(t
 
 async def test_a_holder_that_sends_no_metadata_sends_its_images(tmp_path, monkeypatch):
     async def refuse(*_):
-        raise Unavailable("Its version sends no metadata.")
+        raise Unavailable(
+            "The other clinic's version of meshpacs cannot send metadata without the images."
+        )
 
     monkeypatch.setattr("meshpacs.node.outgoing.metadata.request_metadata", refuse)
     async with local_mesh(tmp_path) as mesh:

@@ -34,7 +34,7 @@ async def test_a_successor_with_the_same_name_owns_the_studies_with_their_issuer
         old = await mesh.member("Sued", nord, issuer="OLD")
         await old.take_in(tmp_path / "1", {"1": instance(1)})
         await nord.fetch(STUDY)
-        with pytest.raises(LocalFault, match="is no retired or revoked clinic"):
+        with pytest.raises(LocalFault, match="does not match any retired or revoked clinic"):
             await nord.service.handovers.offer("Sued", "Nord")
         await old.stop()
         await nord.service.membership.revoke("Sued")
@@ -92,5 +92,5 @@ async def test_a_handover_can_be_stopped_for_seven_days_by_founder_and_successor
         monkeypatch.setattr(NoteStore, "now_s", later_s)
         assert states(nord) == ["final", "stopped"]
         assert await handovers.problems() == []
-        with pytest.raises(LocalFault, match="is final"):
+        with pytest.raises(LocalFault, match="became final"):
             await handovers.stop("Sued")

@@ -104,7 +104,7 @@ async def test_a_link_is_for_one_of_two_people_with_one_id(tmp_path):
     await found.link(PatientId("4711", ""), PatientId("K-8", "SUED"), "eva", confirmed=True)
     assert await uids_with(found, there) == ["1.1", "1.3"]
     assert await uids_with(found, bela) == ["1.2"]
-    with pytest.raises(LocalFault, match="Several people"):
+    with pytest.raises(LocalFault, match="Several patients"):
         await found.person_with(PatientId("4711", ""))
 
 
@@ -257,7 +257,7 @@ async def test_a_study_has_one_patient(tmp_path):
     two = study("1.1", **ANNA), study("1.1", **BELA)
     with pytest.raises(LocalFault, match="two patients"):
         await patients(tmp_path, *two).person_of("1.1")
-    with pytest.raises(LocalFault, match="no Study Instance UID"):
+    with pytest.raises(LocalFault, match="not a Study Instance UID"):
         await patients(tmp_path, *two).person_of("Muster Ä")
 
 

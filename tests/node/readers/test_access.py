@@ -391,7 +391,7 @@ async def test_bulk_retrieval_counts_patients_also_of_a_member_that_is_not_new(t
 
 
 async def test_a_new_member_is_reported_to_the_clinics_that_have_not_invited_it(three, monkeypatch):
-    assert "Sued is a new member" in await problems(three.west)
+    assert "Sued joined on" in await problems(three.west)
     assert await problems(three.nord) == ""
     monkeypatch.setattr("meshpacs.node.readers.activity.NEW_MEMBER_S", -1)
     assert await problems(three.west) == ""

@@ -86,6 +86,6 @@ async def test_who_still_uses_links_when_copies_are_switched_off_gets_an_error()
     async with trio.open_nursery() as nursery:
         await nursery.start(links.worker.run)
         nursery.cancel_scope.cancel()
-    with pytest.raises(Unavailable, match="makes no copies"):
+    with pytest.raises(Unavailable, match="no longer makes copies"):
         async with links.transfer(PEER):
             pass

@@ -95,7 +95,11 @@ async def test_a_consent_does_not_lift_a_restriction_and_needs_a_past_date(nord)
     await nord.service.restrictions.restrict("7")
     with pytest.raises(LocalFault, match="is restricted"):
         await consents.give("7")
-    for date, cause in (("2999-01-01", "future"), ("30.2.2020", "no date"), ("soon", "no date")):
+    for date, cause in (
+        ("2999-01-01", "future"),
+        ("30.2.2020", "not a date"),
+        ("soon", "not a date"),
+    ):
         with pytest.raises(LocalFault, match=cause):
             await consents.give("8", date)
     assert not await consents.all()

@@ -90,7 +90,7 @@ async def test_wrong_credentials_and_addresses_are_told_apart(nord, store):
     assert "does not know the access key" in await refusal(nord, url, ("nobody", LOGIN[1]))
     assert "secret key for S3 is wrong" in await refusal(nord, url, (LOGIN[0], "mistyped"))
     assert "no bucket of this name" in await refusal(nord, store.url("absent"))
-    assert "another host name" in await refusal(nord, url.replace("127.0.0.1", "localhost"))
+    assert "a different host name" in await refusal(nord, url.replace("127.0.0.1", "localhost"))
     assert "https://" in await refusal(nord, url.replace("https:", "http:"))
 
 

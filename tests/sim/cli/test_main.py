@@ -36,7 +36,7 @@ def test_run_writes_results_once(scenario: str, capsys: pytest.CaptureFixture[st
     assert "3 of 3 queries found a copy (100.0%)" in output
     assert "results/four: availability.parquet" in output
     assert main.run(["run", scenario]) == 0
-    assert "has the results already" in capsys.readouterr().out
+    assert "already has the results" in capsys.readouterr().out
     assert main.run(["run", scenario, "--seed", "7"]) == main.BROKEN
     assert "another scenario" in capsys.readouterr().err
 
@@ -74,7 +74,9 @@ def test_an_interrupted_sweep_prints_how_to_continue(
 
     monkeypatch.setattr(ProgressDisplay, "__call__", interrupt)
     assert main.run(["sweep", scenario, "--jobs", "1"]) == main.INTERRUPTED
-    assert "results/four-sweep has 1 runs, the same command continues" in capsys.readouterr().err
+    assert (
+        "runs in results/four-sweep: 1; repeat the command to continue" in capsys.readouterr().err
+    )
 
 
 def test_describe_prints_a_scenario_in_words_or_as_toml(

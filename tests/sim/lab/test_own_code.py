@@ -100,7 +100,7 @@ def test_an_edit_during_a_sweep_mixes_no_results(folder: Path) -> None:
         if done == 1:
             edit(folder / "own_some.py", CODE.format(head="ONLINE = 3"))
 
-    with pytest.raises(LocalFault, match="another version of an own class"):
+    with pytest.raises(LocalFault, match="another version of a custom class"):
         sweep(TINY.vary(OWN), out=folder / "out", seeds=2, jobs=1, progress=edit_after_one)
     assert online(Sweep.load(folder / "out")) == [5]
     assert online(sweep(TINY.vary(OWN), out=folder / "out", seeds=2, jobs=1)) == [3, 3]

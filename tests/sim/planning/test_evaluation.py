@@ -168,7 +168,7 @@ def test_without_a_site_that_others_can_dial_nothing_is_available() -> None:
         check_progress,
     )
     assert result.planned.repetitions[0].count(PriorAvailability.AT_ONCE) == 0
-    assert any(each.startswith("Others can dial no site") for each in warnings_of(result))
+    assert any(each.startswith("No site can be dialled") for each in warnings_of(result))
 
 
 @pytest.mark.expensive

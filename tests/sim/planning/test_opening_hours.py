@@ -48,9 +48,9 @@ def test_opening_hours_are_read_as_people_write_them(text: str) -> None:
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ("Mon-Xyz 08:00-18:00", "'xyz' is no day"),
-        ("Mon 08:00-24:01", "'24:01' is no time of day"),
-        ("Mon 08:61-18:00", "'08:61' is no time of day"),
+        ("Mon-Xyz 08:00-18:00", "'xyz' is not a day"),
+        ("Mon 08:00-24:01", "'24:01' is not a time of day"),
+        ("Mon 08:61-18:00", "'08:61' is not a time of day"),
         ("Mon 08:00-18:00, Sat", "'sat' has no hours"),
         ("Mon-Fri", "'Mon-Fri' has no hours"),
         ("", "'' has no hours"),

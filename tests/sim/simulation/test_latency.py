@@ -240,5 +240,5 @@ def test_a_wrong_file_is_refused_with_its_name_and_line(
 def test_a_missing_file_and_a_wrong_unit_are_refused(tmp_path: Path, matrix: str) -> None:
     with pytest.raises(LocalFault, match="cannot be read"):
         King(str(tmp_path / "none"))
-    with pytest.raises(LocalFault, match="furlongs is no unit"):
+    with pytest.raises(LocalFault, match="furlongs is not a valid unit"):
         King(matrix, "furlongs")

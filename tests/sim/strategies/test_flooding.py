@@ -186,8 +186,8 @@ def test_searches_need_an_online_origin_and_an_existing_content() -> None:
     scene = make_scene(topologies.ring(5), copies_at([1]), down=[2])
     for pair, why in (
         ((2, 0), "is offline"),
-        ((5, 0), "none of the 5"),
-        ((0, 1), "none of the 1 "),
+        ((5, 0), "not one of the 5"),
+        ((0, 1), "not one of the 1 "),
     ):
         with pytest.raises(ValueError, match=why):
             Everyone().search(scene, searches(pair))

@@ -57,7 +57,7 @@ def test_nothing_is_found_while_the_server_is_offline() -> None:
     assert at_server.messages.tolist() == [0, 2]
     assert at_server.hops.tolist() == [0, 1]
     assert at_server.load[3] == 1
-    with pytest.raises(ValueError, match="none of the 30 nodes"):
+    with pytest.raises(ValueError, match="not one of the 30 nodes"):
         CentralIndex(server=30).search(scene, searches((0, 0)))
 
 

@@ -167,7 +167,7 @@ def test_an_error_names_its_line(module: Path, right: str, wrong: str, reason: s
 
 @pytest.mark.parametrize("tables", [{"fidelity": "kernel"}, {"adversaries": {"kind": "lie"}}])
 def test_the_kernel_and_liars_are_refused(tables: dict[str, Any]) -> None:
-    with pytest.raises(LocalFault, match="own protocol"):
+    with pytest.raises(LocalFault, match="custom protocol"):
         Scenario.of(RING | tables)
 
 

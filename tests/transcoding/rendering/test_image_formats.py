@@ -202,7 +202,7 @@ def test_a_damaged_image_is_refused_in_words(name: str) -> None:
     preface = read_file_meta(IMAGES[name].read_bytes(), whole=True)
     assert preface is not None
     with pytest.raises(
-        Refused, match=r"cannot be rendered|lacks the|ends within|is no number|are not"
+        Refused, match=r"cannot be rendered|lacks the|ends within|is not a number|are not"
     ):
         render(data_set(IMAGES[name]), Rendering(preface.transfer_syntax))
 

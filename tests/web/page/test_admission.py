@@ -99,7 +99,7 @@ async def test_a_demanded_factor_ends_the_session_and_only_a_code_begins_one(eva
 
 async def test_each_code_works_once_also_after_a_restart(enrolled):
     enrolled.start_node()
-    assert b"used already" in (await enrolled.with_code(-30)).body
+    assert b"already used" in (await enrolled.with_code(-30)).body
     assert not await enrolled.is_in()
     assert (await enrolled.with_code()).status == 303
 

@@ -31,7 +31,7 @@ async def test_a_case_is_published_found_quizzed_edited_and_withdrawn(tmp_path):
         await store(north, striped(3, "C", 0, SeriesDescription="<zz>", PatientAge="063Y"))
         assert 'data-opens="/publish"' in await page(doctor, f"/images/{study}")
         assert "/cases" not in await page(outsider, f"/images/{study}")
-        assert "no such community" in await page(outsider, "/cases", 400)
+        assert "not take part in such a community" in await page(outsider, "/cases", 400)
         assert "does not own" in await page(doctor, f"/publish?study={ROOT}.2", 400)
         shown = await page(doctor, f"/publish?study={study}&image={study}.1.1")
         assert f'value="{study}.1.1 1" required checked' in shown

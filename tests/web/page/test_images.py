@@ -86,7 +86,7 @@ async def test_annotations_are_sent_of_the_same_patient_only_and_their_states_ar
     point, images = graphic("POINT", (3, 4)), [image(ct.SOPInstanceUID)]
     states = {
         "own": state_file(1, ct, point, images=images, PresentationCreationDate="20260304"),
-        "of another patient": state_file(2, ct, point, images=images, PatientID="another"),
+        "to another patient": state_file(2, ct, point, images=images, PatientID="another"),
         "without marks": state_file(3, ct, images=images),
     }
     async with local_mesh(tmp_path) as mesh:

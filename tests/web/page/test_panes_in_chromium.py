@@ -198,7 +198,7 @@ def test_opening_a_prior_keeps_slice_and_window_and_warns_of_another_patient(sho
     page.get_by_label("Default window").select_option("Lung")
     expect(part(page, "look")).to_have_text(["W 1500 L -600"] * 2)
     page.get_by_role("link", name="2019-01-01").press("3")
-    page.get_by_role("alert").get_by_text("only possibly").wait_for()
+    page.get_by_role("alert").get_by_text("may belong to a different patient").wait_for()
     assert page.url.endswith(f"?with={prior.uid}&with={namesake.uid}")
     page.get_by_role("link", name="This study").click()
     expect(part(page, "place")).to_have_text(["Image 9 of 9"])

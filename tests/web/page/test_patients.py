@@ -92,7 +92,7 @@ async def test_staff_confirm_and_reject_possible_priors_in_the_timeline(nord, tm
     page, alert = await timeline("1.5")
     assert alert is None
     assert page.index("2025-01-01") < page.index("Possibly the same") < page.index("?with=1.3")
-    assert "only possibly" in (await timeline("1.3"))[1]
+    assert "may belong to a different patient" in (await timeline("1.3"))[1]
     assert "different patients" in (await timeline("1.2"))[1]
 
     form = {"other": "1.3", "with": "1.3"}
@@ -187,8 +187,8 @@ async def test_a_person_signs_in_first_and_no_address_has_patient_data(nord, tmp
 @pytest.mark.parametrize(
     ("query", "words"),
     [
-        ("requestType=PATIENT", "names no patient"),
-        ("accessionNumber=A1,A2", "studies of several people"),
+        ("requestType=PATIENT", "names neither a patient"),
+        ("accessionNumber=A1,A2", "studies of several patients"),
         ("patientID=4711&patientName=Muster^Bela&patientBirthDate=1955-05-05", "Another patient"),
         ("patientID=4711&modalitiesInStudy=XA,NM", "no study of the period"),
         ("patientID=4711&lowerDateTime=yesterday", "invalid date"),

@@ -64,7 +64,9 @@ async def test_a_study_is_erased_after_its_plan_unless_it_is_held_and_can_come_b
     path, reason = "/privacy/study/1.1", {"reason": "faulty"}
     await browser.post(f"{path}/hold", {"reason": "legal"})
     assert "Legal proceedings" in text(await browser.get("/settings/privacy"))
-    assert "has a legal hold by Nord" in text(await browser.post(f"{path}/erase", reason), 400)
+    assert "under a legal hold placed by Nord" in text(
+        await browser.post(f"{path}/erase", reason), 400
+    )
     await browser.post(f"{path}/hold", {"off": "on"})
     plan = text(await browser.post(f"{path}/erase", reason))
     assert "Erase one image at all clinics?" in plan

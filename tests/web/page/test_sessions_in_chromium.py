@@ -64,7 +64,7 @@ def test_only_work_in_the_viewer_prolongs_the_session(viewer):
 
 def test_an_administrator_demands_a_second_factor_sets_it_up_and_resets_it(clinics, open_page):
     page = open_page(clinics[1], "/settings/sessions")
-    page.get_by_label("Demand a second factor of all").check()
+    page.get_by_label("Require a second factor for all").check()
     page.get_by_role("button", name="Save").click()
 
     def set_up():

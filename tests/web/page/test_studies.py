@@ -91,7 +91,7 @@ def test_a_zip_bomb_is_refused_as_by_an_import(nodes, open_page, tmp_path):
     (tmp_path / "liar.zip").write_bytes(packed)
     page = open_page(nodes[0], "/upload", role="staff")
     page.locator("input[multiple]").set_input_files([tmp_path / "bomb.zip", tmp_path / "liar.zip"])
-    page.get_by_text("bomb.zip: 1: It would grow more than 200 times").wait_for()
+    page.get_by_text("bomb.zip: 1: It would expand more than 200 times").wait_for()
     page.get_by_text("liar.zip: 1: The zip file cannot be read here").wait_for()
 
 

@@ -124,7 +124,7 @@ async def test_a_command_keeps_the_same_filters(browser):
     for wrong in ("period=fortnight", "colour=red", "since=2020-02-30"):
         assert run("eva", "Eyes", wrong).exit_code != 0
     assert run("ben").exit_code != 0
-    assert "keeps no filters" in run("eva", "Eyes", "--remove").output
+    assert "has no saved filters" in run("eva", "Eyes", "--remove").output
 
 
 async def test_all_text_searches_every_attribute_and_shows_why_a_study_matches(browser):

@@ -252,7 +252,7 @@ test("without the clinic, an image that nobody has does not hold up the others",
 test("an image that nobody has whole is not shown", async () => {
   const { content } = await contentOf(1);
   const leaves = new Leaves(async () => Buffer.alloc(3));
-  await assert.rejects(leaves.read(content, 0, 1), /changed on its way/);
+  await assert.rejects(leaves.read(content, 0, 1), /changed in transit/);
 });
 
 test("a browser without space for more stops loading, but shows further images", async (t) => {

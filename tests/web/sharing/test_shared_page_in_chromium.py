@@ -168,7 +168,7 @@ def test_compressed_frames_are_shown(clinic, open_link):
 def test_a_code_that_the_clinic_has_set_is_asked_for(clinic, open_link):
     shared = share(clinic, code=True)
     page = open_link(shared["link"])
-    code = page.get_by_label("Code of 4 digits")
+    code = page.get_by_label("The 4-digit code")
     expect(code).to_be_focused()
     code.fill("wrong")
     open_images(page)
@@ -181,13 +181,13 @@ def test_a_code_that_the_clinic_has_set_is_asked_for(clinic, open_link):
 def test_a_page_that_is_loaded_again_goes_on_without_code_and_another_use(clinic, open_link):
     shared = share(clinic, uses=1, code=True)
     page = open_link(shared["link"])
-    page.get_by_label("Code of 4 digits").fill(shared["code"])
+    page.get_by_label("The 4-digit code").fill(shared["code"])
     open_images(page)
     for _ in range(2):
         page.get_by_text(f"Image 4 of {IMAGES}").wait_for()
         page.reload()
     other = open_link(shared["link"])
-    other.get_by_text("already opened as often as it may be").wait_for()
+    other.get_by_text("has reached its limit of uses").wait_for()
     assert other.get_by_text("Clinic 1").is_visible(), "the doctor must know whom to ask"
 
 

@@ -109,8 +109,8 @@ async def test_the_patient_of_a_fetched_study_stays_that_of_the_other_clinic(tmp
     ("options", "mark", "why"),
     [
         ({}, LINE, "cannot be saved with this link"),
-        ({"marks": True}, LINE | {"image": str(MR.SOPInstanceUID)}, "does not have all"),
-        ({"marks": True, "series": (OTHER_SERIES,)}, LINE, "does not have all"),
+        ({"marks": True}, LINE | {"image": str(MR.SOPInstanceUID)}, "no longer has all"),
+        ({"marks": True, "series": (OTHER_SERIES,)}, LINE, "no longer has all"),
         ({"marks": True}, LINE | {"shape": "star"}, "These annotations"),
     ],
 )

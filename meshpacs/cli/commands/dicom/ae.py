@@ -63,7 +63,9 @@ def ae() -> None:
     help="Answer its searches with an error if clinics did not answer.",
 )
 @click.option(
-    "--may-reject", is_flag=True, help="Its rejection notes also hide images that others have sent."
+    "--may-reject",
+    is_flag=True,
+    help="Let its rejection notes also hide images that others have sent.",
 )
 def add(title: str, host: str, home: Home, **options: Any) -> Output:
     """Allow a modality or workstation (an AE) to connect to this node.
@@ -74,10 +76,10 @@ def add(title: str, host: str, home: Home, **options: Any) -> Output:
 
         meshpacs dicom ae add VIEWER 192.0.2.20:11112
 
-    TITLE is its AE title. HOST is its address or name, a network such as 192.0.2.0/24, or
-    * for any address. PORT is where it receives images. If the AE is listed already, it keeps
-    what it may do, its port and its options, and gets the new ones in addition. To take something
-    away, remove it first.
+    TITLE is its AE title. HOST is its address or name, a network such as 192.0.2.0/24, or * for any
+    address. PORT is where it receives images. If the AE is listed already, it keeps what it may do,
+    its port and its options, and gets the new ones in addition. To take a right away, remove the AE
+    first.
     """
     from meshpacs.dicom.ae_registry import add_ae
 

@@ -28,7 +28,7 @@ SHARED_CHECK_S = 60.0
     type=click.IntRange(1, 1000),
     default=1,
     show_default=True,
-    help="How often to measure.",
+    help="How many times to measure.",
 )
 def echo(ae: remote_ae.TypedAe, times: int, home: Home) -> Output:
     """Measure how quickly an AE answers (C-ECHO).

@@ -27,7 +27,7 @@ DEFAULT_KEYS = {
     type=click.IntRange(1, 10_000),
     default=500,
     show_default=True,
-    help="Most matches to show.",
+    help="Maximum number of matches to show.",
 )
 def find(
     ae: remote_ae.TypedAe, keys: tuple[str, ...], level: str, limit: int, home: Home

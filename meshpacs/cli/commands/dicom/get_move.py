@@ -38,7 +38,9 @@ def selection_options(command: Command) -> Command:
         click.argument(
             "keys", nargs=-1, callback=AE_KEYS, required=True, metavar="STUDY_UID|KEY=VALUE…"
         ),
-        click.option("--level", type=LEVELS, help="What to send. Default: that of the lowest key."),
+        click.option(
+            "--level", type=LEVELS, help="The level to send. Default: that of the lowest key."
+        ),
     )
 
 
@@ -142,7 +144,7 @@ def move(
     order = _order(keys, level)
     if to is None and not (home.running() or {}).get("dicom"):
         raise LocalFault(
-            "This node is not running, or accepts no DICOM, so it cannot receive anything.",
+            "This node is not running, or does not accept DICOM, so it cannot receive anything.",
             "Start it with `meshpacs up`, or name another receiver with --to.",
         )
     destination = remote_ae.own_title(home) if to is None else to

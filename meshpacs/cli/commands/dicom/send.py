@@ -28,7 +28,7 @@ def send(title: str, studies: tuple[str, ...], home: Home) -> Output:
     body = {"title": title, "studies": studies}
     done = Client(home).watch("/v1/dicom/send", body, "searching", describe)
     yield Answer(done, incomplete=done["failed"])
-    yield f"{title} has got {plural(done['sent'], 'instance')}."
+    yield f"{title} has received {plural(done['sent'], 'instance')}."
     if done["failed"]:
         yield f"{plural(done['failed'], 'instance')} could not be sent:"
         yield from listed([f"{count}: {why}" for why, count in done["reasons"].items()])

@@ -77,7 +77,7 @@ def store(ae: TypedAe, paths: tuple[Path, ...], home: Home) -> Output:
         files = InstancesFromFiles(paths, Path(name), charset, Transcoder(decoders))
         try:
             for count in files.find_instances():
-                show_progress(f"{count} instances found")
+                show_progress(f"{plural(count, 'instance')} found")
             trio.run(_send, remote, files, decoders, result, show_progress)
         except KeyboardInterrupt:
             interrupted = True

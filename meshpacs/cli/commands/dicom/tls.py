@@ -43,7 +43,7 @@ def tls() -> None:
 def init(hosts: tuple[str, ...], *, renew: bool, home: Home) -> Output:
     """Make this node's key and certificate.
 
-    Other AEs must then trust the file authority.pem, whose place is shown. Browsers trust
+    Other AEs must then trust the file authority.pem, whose path is shown. Browsers trust
     page-authority.pem, which is replaced if --renew adds a host.
     """
     from meshpacs.dicom.tls_key_store import create_credentials

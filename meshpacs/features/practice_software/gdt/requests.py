@@ -173,7 +173,7 @@ class GdtRequests(Component):
         if len(found) > 1:
             raise LocalFault(
                 "Several workstations have asked to show a patient.",
-                "Add this workstation's GDT name to the address, like /gdt/show?from=EDV1.",
+                "Add this workstation's GDT name to the address, as in /gdt/show?from=EDV1.",
             )
         return self._shown.pop(found[0])[1] if found else None
 

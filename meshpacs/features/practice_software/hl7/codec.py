@@ -211,7 +211,9 @@ def _parsed(data: bytes, codec: str) -> Message:
     text = _narrow(data.strip(), codec)
     marks = text[3:8]
     if not text.startswith("MSH"):
-        fault = LocalFault("The message does not begin with MSH.", "Send single HL7 v2 messages.")
+        fault = LocalFault(
+            "The message does not begin with MSH.", "Send HL7 v2 messages one at a time."
+        )
         raise Refusal(Place("MSH"), Code.SEGMENT_SEQUENCE_ERROR, fault)
     if len({*marks} & {*punctuation}) < len(DELIMITERS) or marks[0] not in text[8:10]:
         fault = LocalFault("The delimiters are not five different punctuation marks.")

@@ -156,7 +156,7 @@ def moment_of(found: Found) -> datetime | None:
         with suppress(ValueError, OverflowError, OSError):
             zone = parts[2] if parts[2] and len(parts[1]) > 8 else ""
             return datetime.fromisoformat(f"{digits[:8]}T{digits[8:]}{zone}").astimezone()
-    fault = LocalFault("{text!r} is no date and time.", "Write it like 202701310930.").format(
+    fault = LocalFault("{text!r} is not a date and time.", "Write it like 202701310930.").format(
         text=found.text
     )
     raise Refusal(found.place, Code.DATA_TYPE_ERROR, fault)
@@ -172,7 +172,7 @@ def study_in(group: Message, ipc: Segment | None = None) -> Found:
     observed = (at(obx, 5) for obx in group.all("OBX") if is_study_uid(obx))
     found = first_of(at(group.first("ZDS"), 1), at(ipc or group.first("IPC"), 3), *observed)
     if found.text and not _UID.fullmatch(found.text):
-        fault = LocalFault("This is no Study Instance UID.")
+        fault = LocalFault("This is not a Study Instance UID.")
         raise Refusal(found.place, Code.DATA_TYPE_ERROR, fault)
     return found
 

@@ -165,7 +165,7 @@ def _pdf(obx: Segment, pieces: list[str]) -> bytes:
     except ValueError:
         data = b""
     if b"%PDF-" not in data[:1024] or b"%%EOF" not in data[-2048:]:
-        fault = LocalFault("The document is no whole PDF in Base64.", "Send a PDF or a text.")
+        fault = LocalFault("The document is not a complete PDF in Base64.", "Send a PDF or a text.")
         raise Refusal(obx.at(5), Code.DATA_TYPE_ERROR, fault)
     return data
 

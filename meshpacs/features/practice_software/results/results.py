@@ -195,7 +195,7 @@ class Results(Component):
             rows = [each for each in rows if each.state is not ResultState.INCOMPLETE]
             rows = [each for each in rows if not (send and each.reason == WRONG_ENTRY)]
         elif not (rows := [each for each in rows if each.id == name]):
-            raise LocalFault("No such result waits.", "It may have been sent meanwhile.")
+            raise LocalFault("No such result is waiting.", "It may have been sent in the meantime.")
         for row in rows:
             state = ResultState.WAITING if send else ResultState.DISMISSED
             if state is not row.state:

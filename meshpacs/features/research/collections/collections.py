@@ -142,7 +142,7 @@ class Collections(Registry):
         if definition.has_ended(self._today()):
             raise LocalFault("The end of the collection is in the past.", "Give a later --until.")
         if any(each.definition.name.casefold() == name.strip().casefold() for each in self.all()):
-            raise LocalFault("A collection has this name already.", "Choose another one.")
+            raise LocalFault("A collection with this name already exists.", "Choose another one.")
         signed = sign(definition, context.stored_identity.identity, context.roster.mesh)
         collection = await self.add(State(signed, "accepted", is_notified=True))
         self.shared.audit.note(Event.CHANGED, detail=f"collection {definition.name}: created")
@@ -191,7 +191,7 @@ class Collections(Registry):
             collection.definition.community or creator in members
         ):
             raise LocalFault(
-                "Only its creator ends a collection.",
+                "Only its creator can end a collection.",
                 "`meshpacs collection decline NAME` withdraws this clinic's studies.",
             )
         collection.state.is_ended = True
@@ -356,7 +356,7 @@ class Collections(Registry):
             yield Problem(
                 Health.FINE,
                 "{asker} asks this clinic to take part in the collection {name}.",
-                "`meshpacs collection list` and the page Requests show it.",
+                "`meshpacs collection list` and the Requests page show it.",
             ).format(asker=asker, name=name)
         if collection.is_reader and definition.has_ended(self._today() + END_NOTICE):
             yield Problem(

@@ -67,11 +67,11 @@ class Definition(Frozen):
         if any(len(t) > MAX_COLLECTION_TEXT_CHARACTERS or not t.isprintable() for t in texts):
             raise LocalFault(
                 "Purpose, permit and query must each be one line.",
-                "Write up to {limit} characters.",
+                "Use at most {limit} characters.",
             ).format(limit=MAX_COLLECTION_TEXT_CHARACTERS)
         if not 0 < len(set(self.sources)) == len(self.sources) <= MAX_COLLECTION_MEMBERS:
             raise LocalFault(
-                "A collection has 1 to {limit} different clinics.",
+                "A collection needs 1 to {limit} different clinics.",
                 "Name each with --from, or with --community.",
             ).format(limit=MAX_COLLECTION_MEMBERS)
         if (self.until and not _is_day(self.until)) or not 0 <= self.created_us < LATEST_US:
@@ -84,7 +84,7 @@ class Definition(Frozen):
         if not self.community and not all((*texts, self.until)):
             raise LocalFault(
                 "A project needs a query, a purpose, a permit and an end.",
-                "Clinics decide by them: give --purpose, --permit and --until.",
+                "Clinics base their decision on them: give --purpose, --permit and --until.",
             )
 
 
@@ -151,7 +151,7 @@ class SignedRelease(Frozen):
         """Apply a signed withdrawal. Raises `PeerFault` unless it is one of this release."""
         base, (signer, withdrawal) = self.base, _read(Withdrawal, unpack(Signed, packed))
         if (signer, withdrawal.release) != (self.source, self.base_digest):
-            raise PeerFault("A withdrawal is of another clinic or release.")
+            raise PeerFault("A withdrawal belongs to another clinic or release.")
         gone = {*base.withdrawn, *withdrawal.withdrawn}
         release = Release(
             base.collection, withdrawal.number, withdrawal.at_us, base.clinic,

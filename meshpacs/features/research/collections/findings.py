@@ -29,15 +29,16 @@ def opt_out_findings(view: OptOutView) -> Iterator[tuple[str, bool]]:
         yield phrase(unknown), True
     for finding in (
         *laboratory_findings(Laboratories(unreachable=view.unreachable)),
-        *naming("No word yet from {names}.", view.waiting),
+        *naming("No answer yet from {names}.", view.waiting),
         *naming(
-            "The release at {names} ignores this opt-out. Ask there to update, or to enter it.",
+            "The release at {names} ignores this opt-out. Ask that clinic to update, or to enter "
+            "it.",
             view.unsupporting,
         ),
     ):
         yield finding, True
     if names := ", ".join(view.other_owners):
-        elsewhere = "The opt-out does not hold for the studies of {names}: enter it there, too."
+        elsewhere = "The opt-out does not apply to the studies of {names}: enter it there, too."
         yield phrase(elsewhere, names=names), True
 
 

@@ -52,7 +52,10 @@ class PseudonymTables(Component):
     async def of_collection(self, collection: Collection) -> list[PseudonymRow]:
         """The patients of the studies that this clinic has released, and not withdrawn."""
         if not collection.is_source:
-            raise LocalFault("This node is no source of the collection.", "Its sources decide.")
+            raise LocalFault(
+                "This clinic does not contribute studies to the collection.",
+                "Do this at a clinic that does; `meshpacs collection show NAME` lists them.",
+            )
         key, definition = collection.state.key, collection.definition
         offers = [each for each in collection.state.offers.values() if not each.withdrawn]
         read = self._context.executor.read

@@ -186,7 +186,7 @@ class Readers:
         if study_uid in collection.withdrawn or not collection.takes_part:
             await collection.remove_study(study_uid)
         elif await read_root() != study.root:
-            raise Unavailable("{name} has not sent a study as it has released it.").format(
+            raise Unavailable("{name} has sent a study that differs from its release.").format(
                 name=self._context.name_of(source)
             )
         else:

@@ -69,7 +69,8 @@ class SentStudies(Component):
             Problem(
                 Health.FINE,
                 "No confirmation yet from {names} of deletions in the collection {name}.",
-                "That node deletes the studies when it is online. If it stays off, ask there.",
+                "That node deletes the studies when it is online. If it stays off, ask its "
+                "operator.",
             ).format(name=each.definition.name, names=", ".join(owing))
             for each in self._registry.all()
             if (owing := await self.owing(each))

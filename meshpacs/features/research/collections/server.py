@@ -122,7 +122,7 @@ class CollectionServer:
             if each.definition.creator == creator.node and each.state.decision != "accepted"
         ]
         if len(waiting) >= MAX_WAITING_COLLECTIONS:
-            raise LocalFault("{n} of this asker's collections wait or are declined.").format(
+            raise LocalFault("{n} of this requester's collections are pending or declined.").format(
                 n=len(waiting)
             )
 

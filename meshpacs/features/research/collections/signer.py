@@ -44,7 +44,7 @@ class Signer(Component):
             raise LocalFault(
                 "Nothing was released: meshpacs 0.3.0 at {names} reads only about 300 studies of "
                 "one clinic in a collection.",
-                "Ask there to update, and release again.",
+                "Ask that clinic to update, and release again.",
             ).format(names=", ".join(sorted(map(self._context.name_of, older))))
 
     async def sign_release(self, collection: Collection) -> None:

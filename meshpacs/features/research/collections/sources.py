@@ -109,7 +109,7 @@ class Sources:
         """Take part in a community."""
         if not (collection.is_source and collection.definition.community):
             raise LocalFault(
-                "Only a community is accepted.",
+                "Only a community can be accepted.",
                 "`meshpacs collection review NAME` begins a release.",
             )
         collection.state.decision, collection.state.reason = "accepted", ""
@@ -123,7 +123,9 @@ class Sources:
         self._check_idle(collection)
         reason = " ".join(reason.split())
         if not 0 < len(reason) <= MAX_COLLECTION_TEXT_CHARACTERS:
-            raise LocalFault("Declining needs a reason.", "The asker reads it: name no patient.")
+            raise LocalFault(
+                "Declining needs a reason.", "The requester sees it, so do not name a patient."
+            )
         state = collection.state
         state.decision, state.reason, state.work, state.prepared = "declined", reason, "", {}
         count = await self.withdraw(collection, list(state.offers))
@@ -137,9 +139,14 @@ class Sources:
 
     def _check_idle(self, collection: Collection) -> None:
         if not collection.is_source:
-            raise LocalFault("This node is no source of the collection.", "Its sources decide.")
+            raise LocalFault(
+                "This clinic does not contribute studies to the collection.",
+                "Do this at a clinic that does; `meshpacs collection show NAME` lists them.",
+            )
         if collection.state.work in ("preparing", "releasing"):
-            raise LocalFault("The collection is being prepared or released.", "Wait for the end.")
+            raise LocalFault(
+                "The collection is being prepared or released.", "Wait until that has finished."
+            )
 
     # ------------------------------------------------------------ a project's review
 
@@ -219,7 +226,7 @@ class Sources:
         uids = map(Pseudonyms(collection.state.key).uid, originals)
         if len({*collection.state.offers, *uids}) > MAX_COLLECTION_STUDIES:
             raise LocalFault(
-                "A collection has at most {limit} studies of one clinic.",
+                "A collection can have at most {limit} studies from one clinic.",
                 "Ask for several collections, such as one for each year.",
             ).format(limit=MAX_COLLECTION_STUDIES)
 

@@ -44,7 +44,7 @@ class Datasets:
         collection = self._collections.get(name)
         if not (collection in self.all() if collection.is_reader else is_administrator):
             raise LocalFault(
-                "This node does not read this collection.",
+                "This node is not a reader of this collection.",
                 "A project is read by its creator, a community by clinics that have accepted it.",
             )
         return CollectionStudies(self._collections, collection)
@@ -69,7 +69,7 @@ class Datasets:
         """
         collection = studies.collection
         if not collection.is_reader:
-            raise LocalFault("Only the readers of a collection label it.")
+            raise LocalFault("Only the readers of a collection can label it.")
         found = await collection.executor.read(collection.archive.series_uids, wanted)
 
         def write(con: sqlite3.Connection) -> tuple[int, Labels]:
@@ -95,7 +95,8 @@ class Datasets:
             count = "SELECT count(DISTINCT key) FROM labels WHERE collection = ?"
             if con.execute(count, (collection.id,)).fetchone()[0] > MAX_LABEL_KEYS:
                 raise LocalFault(
-                    "The labels of a collection have at most {limit} keys.", "Remove some first."
+                    "The labels of a collection can have at most {limit} keys.",
+                    "Remove some first.",
                 ).format(limit=MAX_LABEL_KEYS)
             return con.total_changes - before, now
 

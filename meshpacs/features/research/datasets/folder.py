@@ -177,7 +177,8 @@ def _begin(folder: Path, lists: Mapping[str, bytes], paths: Iterable[str]) -> di
         names = {SUMS, RELEASED, DERIVED, *(path.partition("/")[0] for path in lists)}
         if taken := sorted(name for name in names if os.path.lexists(folder / name)):
             raise LocalFault(
-                f"{folder / taken[0]} exists, and is not of an export.", "Choose another folder."
+                f"{folder / taken[0]} exists, and does not belong to an export.",
+                "Choose another folder.",
             )
     elif earlier[DEFINITION] != digest:
         raise LocalFault(f"{folder} has another collection's data set.", "Choose another folder.")

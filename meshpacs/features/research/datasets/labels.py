@@ -59,12 +59,12 @@ def checked_key(text: str) -> str:
     key = folded_key(text)
     if not 0 < len(key) <= MAX_LABEL_KEY_CHARACTERS:
         raise LocalFault(
-            "The key of a label has 1 to {limit} letters or digits.",
+            "The key of a label must have 1 to {limit} letters or digits.",
             "Write a label like side=left.",
         ).format(limit=MAX_LABEL_KEY_CHARACTERS)
     if key in COLUMNS:
         raise LocalFault(
-            "The exported table has a column {key} already.", "Choose another key."
+            "The exported table already has a column {key}.", "Choose another key."
         ).format(key=key)
     return key
 
@@ -75,7 +75,7 @@ def checked_value(text: str) -> str:
     if re.search(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]", value):
         raise LocalFault("The value of a label has a control character.", "Remove it.")
     if len(value) > MAX_LABEL_CHARACTERS:
-        raise LocalFault("The value of a label has at most {limit} characters.").format(
+        raise LocalFault("The value of a label can have at most {limit} characters.").format(
             limit=MAX_LABEL_CHARACTERS
         )
     return value
@@ -85,7 +85,7 @@ def parse_label(text: str) -> tuple[str, str]:
     """Key and value of `key=value`. Raises `LocalFault`."""
     key, equals, value = text.partition("=")
     if not equals:
-        raise LocalFault("A label has a key and a value.", "Write a label like side=left.")
+        raise LocalFault("A label needs a key and a value.", "Write a label like side=left.")
     return checked_key(key), checked_value(value)
 
 

@@ -68,7 +68,7 @@ class SignedDocuments:
             raise LocalFault(f"A file in signed/ is invalid. {fault.what}") from None
         for each in self.releases:
             if each.release.collection != self.id or each.source not in self.definition.sources:
-                raise LocalFault("A release in signed/ is not of this collection's clinics.")
+                raise LocalFault("A release in signed/ is not from this collection's clinics.")
         self.files = {DEFINITION: definition} | {
             f"signed/release-{each.source.hex()[:16]}.bin": each.packed for each in self.releases
         }

@@ -97,7 +97,9 @@ class CollectionStudies:
         if entries:
             return study, entries
         if self.is_here(study.uid):
-            raise NoHolderFound("Nobody has this image.", "Copy its UIDs from a search.", silent=0)
+            raise NoHolderFound(
+                "No clinic has this image.", "Copy its UIDs from a search.", silent=0
+            )
         raise NoHolderFound(
             "This study is not fetched yet.", "`meshpacs collection show` may say why.", silent=1
         )

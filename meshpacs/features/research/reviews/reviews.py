@@ -178,7 +178,7 @@ class Reviews(Component):
         entry = entries[root]
         syntax = entry.transfer_syntax
         if entry.size_bytes > MAX_CONVERTED_BYTES:
-            raise Refused(Reason.TOO_LARGE, "The instance is too large to de-identify it.")
+            raise Refused(Reason.TOO_LARGE, "The instance is too large to de-identify.")
         async with study.data_set(entry, syntax) as data_set:
             return syntax, await self._context.executor.read(
                 lambda: [

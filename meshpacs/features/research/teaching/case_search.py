@@ -87,7 +87,7 @@ def community_named(collections: Collections, name: str) -> Collection:
 
 def _no_community() -> LocalFault:
     return LocalFault(
-        "This clinic takes part in no such community.",
+        "This clinic does not take part in such a community.",
         "An administrator forms one with `meshpacs collection new`, or accepts it under Requests.",
     )
 
@@ -135,7 +135,7 @@ class CaseSearch:
             found = (await self._one(name, study_uid))[2].descriptor
         elif not self._collections.shared.transcoder.renderable:
             raise LocalFault(
-                "This node cannot compare images.", "`pip install 'meshpacs[pixel]'` enables it to."
+                "This node cannot compare images.", "`pip install 'meshpacs[pixel]'` enables that."
             )
         elif name:
             if not (collection := self._collections.get(name)).is_reader:
@@ -219,7 +219,7 @@ class CaseSearch:
             if isinstance(found, NoAnswer):
                 clinic = self._context.name_of(source)
                 raise Unavailable(
-                    "{clinic} has this case, and does not answer.", "Try it later."
+                    "{clinic} has this case, and does not answer.", "Try again later."
                 ).format(clinic=clinic)
             if found and found.cases and found.cases[0].study_uid == study_uid:
                 return community, source, found.cases[0]

@@ -181,7 +181,7 @@ class Publishing:
         community = community_named(self._collections, draft.community)
         draft, _ = await self._checked(draft)
         if not view.is_ready:
-            raise LocalFault("The review is not ready.", "Wait for its end.")
+            raise LocalFault("The review is not ready.", "Wait until it has finished.")
         entries = partial(self._context.archive.entries_of, draft.study_uid, {draft.image})
         with_key = {each.series_uid for each in await self._context.executor.read(entries)}
         if all(each.why for each in view.series if each.series_uid in with_key):
@@ -304,13 +304,15 @@ def _check_text(field: str, text: str, most: int, own: set[str]) -> None:
     words = (text[start:end] for start, end in found)
     if named := [each for each in words if len(each) > 1 + each.isdecimal()]:
         raise LocalFault(
-            "The {field} has a name or number of the patient: {fromkeys}.", "Write it without that."
+            "The {field} has a name or number of the patient: {fromkeys}.",
+            "Remove it from the text.",
         ).format(field=field, fromkeys=", ".join(dict.fromkeys(named)))
     if (cleaned := anybody.clean(text, "", None)) != text:
         pairs = zip(text.split(), [*cleaned.split(), ""], strict=False)
         place = next(typed for typed, left in pairs if typed != left).strip(".,;()")
         raise LocalFault(
-            "The {field} has a date, a great age or a long number, which can identify the "
+            "The {field} has a date, a very high age or a long number, which can identify the "
             "patient: {place}.",
-            "Write intervals instead of dates, great ages as 90+, and large numbers like 15,000.",
+            "Write intervals instead of dates, very high ages as 90+, and large numbers like "
+            "15,000.",
         ).format(field=field, place=place)

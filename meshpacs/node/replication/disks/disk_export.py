@@ -298,7 +298,7 @@ class DiskExport(Component):
             if written:
                 self._on_disk.add(study_uid)
             else:
-                self._leave_out(study_uid, "It is not here any more.")
+                self._leave_out(study_uid, "It is no longer here.")
             return written
         return False
 

@@ -144,7 +144,7 @@ class DiskFolder(Frozen):
         is_compressed = data.startswith(MAGICS[True])
         if data.startswith(FAMILY) and not data.startswith(MAGICS[is_compressed]):
             raise LocalFault(
-                f"A newer version of meshpacs has written {path}.", "Update meshpacs here."
+                f"{path} was written by a newer version of meshpacs.", "Update meshpacs here."
             )
         try:
             file = unpack(KeyFile, data.removeprefix(MAGICS[is_compressed]))
@@ -268,7 +268,7 @@ def portable_disk_fault(error: OSError, disk: Path) -> MeshError:
         )
     return Unavailable(
         f"The disk at {disk} has failed: {error.strerror or type(error).__name__}.",
-        "Connect it again and repeat the command, which continues where it was.",
+        "Connect it again and repeat the command, which continues where it stopped.",
     )
 
 

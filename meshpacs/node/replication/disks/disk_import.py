@@ -57,8 +57,10 @@ OUTCOMES = {
 REASONS = {
     "no_space": "This node offers too little space.",
     "declined": "A user has deleted it here.",
-    "erased": "It was erased at all clinics since the disk was written.",
-    "damaged": "It is damaged or incomplete on the disk. What is missing comes over the network.",
+    "erased": "It was erased at all clinics after the disk was written.",
+    "damaged": (
+        "It is damaged or incomplete on the disk. The missing parts are copied over the network."
+    ),
 }
 """The reasons of the outcomes without a copy."""
 
@@ -207,7 +209,7 @@ class DiskImport(Component):
     def _for_other(self, receiver: NodeId | None) -> LocalFault:
         if receiver is None:
             return LocalFault(
-                f"The copies in {self._disk} are for a node that is no member of this mesh.",
+                f"The copies in {self._disk} are for a node that is not a member of this mesh.",
                 "Ask the clinic that wrote the disk. If this node has joined again since, have "
                 "the disk written again.",
             )
@@ -219,7 +221,7 @@ class DiskImport(Component):
     def _former(self, writer: NodeId) -> LocalFault:
         name = self._context.names().get(writer, short(writer))
         return LocalFault(
-            f"{name}, which wrote this disk, is no member any more.",
+            f"{name}, which wrote this disk, is no longer a member.",
             "If you know that the disk comes from that clinic, for example because its host was "
             "lost, add --from-former-member.",
         )

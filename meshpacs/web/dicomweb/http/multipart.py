@@ -90,7 +90,7 @@ class MultipartReader:
                     held = held[end + 4 :]
                 elif len(held) > MAX_HEADERS_BYTES:
                     raise LocalFault(
-                        "A part of the request has endless headers.",
+                        "The headers of a part of the request are too long.",
                         "Put an empty line between the headers of a part and its content.",
                     )
                 else:

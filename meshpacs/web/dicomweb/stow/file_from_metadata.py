@@ -80,7 +80,10 @@ def make_file(
         described, syntax, pixels = _pixels(document, frames, named, read, convert)
         count = _number(document, "NumberOfFrames")
         if pixels is not None and syntax not in VIDEOS and count > len(frames):
-            raise _refused(f"The metadata describe {count} frames, and {len(frames)} have come.")
+            raise _refused(
+                f"The number of frames is {count} in the metadata, but {len(frames)} in the "
+                "request."
+            )
         document = {**document, **described}
     pieces = read_json(document)
     sop_class, sop_uid = uids_of(document)
@@ -123,7 +126,9 @@ def _pixels(
         size, needed = sum(part.length for part in frames), _native_size(document)
         if size >= needed > 0 or not read(first, 0, 8).startswith(pictures.SIGNATURES):
             if size < needed:
-                raise _refused(f"The pixels have {size} bytes, and the metadata describe {needed}.")
+                raise _refused(
+                    f"The pixels have {size} bytes, and the metadata describes {needed}."
+                )
             return {}, EXPLICIT_LITTLE, None
     picture = pictures.read_picture(partial(read, first), first.length)
     if picture is None:
@@ -141,7 +146,7 @@ def _pixels(
     if syntax in VIDEOS:
         count = picture.frames or _number(document, "NumberOfFrames")
         if not count:
-            raise _refused("The video does not say its Number of Frames. Add it to the metadata.")
+            raise _refused("The video does not state its Number of Frames. Add it to the metadata.")
         return _description(document, picture, count), syntax, [*_fragments(frames)]
     streams = []
     for part in frames:
@@ -186,7 +191,7 @@ def _unread_syntax(document: Document, media_type: str, named: str, head: bytes)
             kind = MEDIA_TYPES.get(syntax, media_type)
             raise _refused(f"The pixels are damaged, or are not {kind}.")
     if not _native_size(document):
-        raise _refused("The metadata of these pixels need Rows, Columns and Bits Allocated.")
+        raise _refused("The metadata of these pixels needs Rows, Columns and Bits Allocated.")
     return syntax
 
 

@@ -117,7 +117,9 @@ class MetadataStorage:
         except Refused as fault:
             self._report.fail(STORE_CANNOT_UNDERSTAND, fault.what)
         except (msgspec.DecodeError, RecursionError, UnicodeDecodeError):
-            self._report.fail(STORE_CANNOT_UNDERSTAND, "The metadata is no list of JSON objects.")
+            self._report.fail(
+                STORE_CANNOT_UNDERSTAND, "The metadata is not a list of JSON objects."
+            )
 
     async def finish(self) -> None:
         """Store all instances, once all parts have come."""
@@ -133,7 +135,7 @@ class MetadataStorage:
             try:
                 document = _DOCUMENT.decode(data_set.json)
             except (msgspec.DecodeError, RecursionError):
-                self._report.fail(STORE_CANNOT_UNDERSTAND, "The metadata is no DICOM JSON.")
+                self._report.fail(STORE_CANNOT_UNDERSTAND, "The metadata is not DICOM JSON.")
                 continue
             try:
                 file = make_file(

@@ -63,9 +63,7 @@ class StoreReport(Mutable):
         status = 200 if not self.failed else 202 if self.stored else 409
         headers = dict(responses.NO_STORE)
         if unused := sum(stored.outcome == "conflict" for stored in self.stored):
-            headers |= responses.warning_header(
-                f"{unused} instances are not used. {ANOTHER_IS_USED}"
-            )
+            headers |= responses.warning_header(f"Instances not used: {unused}. {ANOTHER_IS_USED}")
         if isinstance(data_set_writer(request), XmlParts):
             return Response(dicom_xml(document), status, headers, DICOM_XML)
         return JSONResponse(document, status, headers, DICOM_JSON)

@@ -54,7 +54,8 @@ async def store_instances(node: Served, request: Request) -> Response:
     is_multipart = media and media.name == "multipart/related" and part_type in TYPES and boundary
     if not is_multipart and not (media and media.name == DICOM):
         fault = LocalFault(
-            "The request's body is no DICOM file, and no multipart/related with files or metadata.",
+            "The request's body is neither a DICOM file nor multipart/related with files or "
+            "metadata.",
             f'Send Content-Type: multipart/related; type="{DICOM}"; boundary=…',
         )
         return JSONResponse(error_json(fault), 415)

@@ -153,7 +153,8 @@ def check_numbers(frames: InstanceFrames, numbers: Sequence[int]) -> None:
     """
     if max(numbers) > frames.count:
         raise LocalFault(
-            f"The instance has {frames.count} frames.", "Request one of these; the first is 1."
+            f"The instance's number of frames is {frames.count}.",
+            "Request one of these; the first is 1.",
         )
     if frames.is_video and len(numbers) > 1:
         raise LocalFault(

@@ -144,4 +144,6 @@ def log_retrieval(request: Request, study_uid: str, instances: int) -> None:
 
 def missing_instances(count: int) -> Unavailable:
     """The error for instances that did not arrive."""
-    return Unavailable(f"{count} instances could not be fetched from any member.", "Try again.")
+    return Unavailable(
+        f"Instances that could not be fetched from any member: {count}.", "Try again."
+    )

@@ -72,7 +72,7 @@ class InstanceSender:
         await self._send_all(chosen)
         if self._failed or not self._reply.started:
             raise Unavailable(
-                f"{self._failed or self._left_out} instances could not be converted.",
+                f"Instances that could not be converted: {self._failed or self._left_out}.",
                 "Accept transfer-syntax=*.",
             )
         await self._reply.end(self._writer.end() if self._writer else b"")
@@ -81,8 +81,8 @@ class InstanceSender:
         warnings = [self._warning]
         if self._left_out:
             warnings.append(
-                f"{self._left_out} instances are left out: they cannot be sent in an accepted "
-                "transfer syntax."
+                "Instances left out, because they cannot be sent in an accepted transfer syntax: "
+                f"{self._left_out}."
             )
         self._headers |= warning_header(*warnings)
         await self._reply.start(self._headers, 206 if self._left_out else 200)  # PS3.18 8.5

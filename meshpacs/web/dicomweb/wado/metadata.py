@@ -57,8 +57,8 @@ async def retrieve_metadata(node: Served, request: Request) -> ASGIApp:
 
 def _left_out(reasons: Mapping[str, str]) -> str:
     named = " ".join(f"{uid}: {why[:200]}" for uid, why in islice(reasons.items(), MOST_NAMED))
-    rest = " The metadata of each other one has its reason." * (len(reasons) > MOST_NAMED)
-    return f"{len(reasons)} instances are left out: they cannot be read. {named}{rest}"
+    rest = " The metadata of each of the others gives its reason." * (len(reasons) > MOST_NAMED)
+    return f"Instances left out, because they cannot be read: {len(reasons)}. {named}{rest}"
 
 
 def _write(

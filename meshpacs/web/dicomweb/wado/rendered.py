@@ -268,7 +268,7 @@ class _Pictures:
             return not_acceptable(f"Accept {', '.join(PICTURES)}.")
         if not self._node.renderable:
             return not_acceptable(
-                "`pip install 'meshpacs[pixel]'` enables it to.", "This node cannot render images."
+                "`pip install 'meshpacs[pixel]'` enables that.", "This node cannot render images."
             )
         if entry.transfer_syntax not in self._node.renderable:
             return not_acceptable(

@@ -13,8 +13,8 @@ PARAMETERS = (
     Parameter("window", "Center, width and `linear`, `linear-exact` or `sigmoid`, with commas."),
     Parameter("viewport", "Width and height to fit into; also left, top, width, height of a part."),
     Parameter("quality", "Quality of JPEG, from 1 to 100.", "integer"),
-    Parameter("annotation", "Is not supported; the answer says so."),
-    Parameter("iccprofile", "Is not supported, except `no`; the answer says so."),
+    Parameter("annotation", "Not supported; the answer says so."),
+    Parameter("iccprofile", "Not supported, except `no`; the answer says so."),
 )
 
 UNSUPPORTED = ("iccprofile", "region", "presentationuid")

@@ -119,7 +119,7 @@ def test_check_tells_a_closed_port_from_an_unknown_host_name(
     monkeypatch.setattr(socket, "getaddrinfo", no_such_host)
     code, output = check(home, "PACS@no-such-host.invalid:104")
     assert code == 2
-    assert "cannot be reached at no-such-host.invalid:104: nobody knows that name" in output
+    assert "cannot be reached at no-such-host.invalid:104: the name cannot be resolved" in output
     assert "No AE with the title 'PACS'" in check(home, "PACS")[1]
 
 
@@ -158,7 +158,7 @@ def test_aes_are_added_listed_and_removed(home: Path) -> None:
     ("arguments", "message"),
     [
         (("remove", "X"), "No AE 'X' is listed"),
-        (("add", "X Y Z TOO LONG TITLE", "h"), "no AE title"),
+        (("add", "X Y Z TOO LONG TITLE", "h"), "not an AE title"),
         (("add", "X", "h", "--service", "print"), "no service 'print'"),
         (("add", "X", "h:ninety"), "has no port"),
         (("add", "X", "h", "--prefer", "ExplicitVR"), "Did you mean ExplicitVR"),

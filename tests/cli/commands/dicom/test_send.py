@@ -22,7 +22,7 @@ def test_images_that_could_not_be_sent_are_counted_with_the_reason(tmp_path, mon
     monkeypatch.setattr("meshpacs.web.admin_node_routes.send_studies", send)
     with served(tmp_path / "home", FakeNodeService()) as node:
         done = node.run("dicom", "send", "VIEWER", STUDY)
-        assert "VIEWER has got 2 instances." in done.stdout
+        assert "VIEWER has received 2 instances." in done.stdout
         assert "1: The receiver answered A700." in done.stdout
         assert done.return_value == 1
         document = json.loads(node.run("dicom", "send", "VIEWER", STUDY, "--json").stdout)

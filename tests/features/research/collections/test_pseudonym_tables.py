@@ -33,7 +33,7 @@ async def test_the_table_has_the_released_pseudonyms_until_a_patient_is_withdraw
         assert "exists" in (await run("collection", "pseudonyms", "lungs", file)).err
         (tmp_path / "croissant.json").touch()
         assert "must not be" in (await run("collection", "pseudonyms", "lungs", tmp_path / "b")).err
-        with pytest.raises(LocalFault, match="no source"):
+        with pytest.raises(LocalFault, match="does not contribute"):
             await table(found, found.lab)
         entries = await service.audit.newest(AuditFilter())
         assert len({each.user for _, each in entries if "of pseudonyms" in each.detail}) == 2

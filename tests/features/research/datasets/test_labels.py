@@ -41,7 +41,7 @@ def test_a_guessed_encoding_is_reported_and_can_be_overruled(tmp_path):
 @pytest.mark.parametrize(
     ("content", "message"),
     [
-        ("uid,side\n1.2,left", "no row of headings"),
+        ("uid,side\n1.2,left", "no header row"),
         (TABLE + "1.2.1,right", "line 4: This series has a second value for side"),
         (TABLE + "1.2.3,left,1,5", "line 4: The value in column 4 has no heading"),
         (TABLE + ",left", "line 4: The value in column 2 has no Series Instance UID"),

@@ -64,7 +64,7 @@ async def test_only_members_that_have_accepted_find_a_case(clinics):
     assert not chest(south).archive.study_uids()
 
     async def is_refused():
-        with pytest.raises(LocalFault, match="no such community"):
+        with pytest.raises(LocalFault, match="not take part in such a community"):
             await diagnoses(east)
         with pytest.raises(Unavailable):
             await ask_directly(east, north, OpenCollection(chest(east).signed))

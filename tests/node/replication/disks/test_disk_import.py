@@ -103,7 +103,7 @@ async def test_a_disk_for_another_clinic_or_mesh_is_refused_by_name(clinics):
         with pytest.raises(LocalFault, match="are for south"):
             await clinics.take(clinic)
     clinics.roster = mesh_of("west").copy()
-    with pytest.raises(LocalFault, match="no member of this mesh"):
+    with pytest.raises(LocalFault, match="not a member of this mesh"):
         await clinics.take("west")
 
 
@@ -112,7 +112,7 @@ async def test_a_disk_of_a_clinic_that_has_left_is_taken_only_if_a_person_says_s
     members = dict(clinics.roster.members())
     del members[clinics.folder.writer]
     clinics.roster.members = lambda: members
-    with pytest.raises(LocalFault, match=r"no member any more.*--from-former-member"):
+    with pytest.raises(LocalFault, match=r"no longer a member.*--from-former-member"):
         await clinics.take()
     assert (await clinics.take(from_former=True))["studies"] == 1
     keys = clinics.roster.keys(identity("south").node)

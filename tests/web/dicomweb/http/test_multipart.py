@@ -57,7 +57,7 @@ def test_bodies_as_clients_write_them(body):
 
 def test_endless_headers_are_refused():
     reader = MultipartReader("b")
-    with pytest.raises(LocalFault, match="endless headers"):
+    with pytest.raises(LocalFault, match=r"headers .* are too long"):
         parts(reader, b"--b\r\n" + b"x" * (MAX_HEADERS_BYTES + 1))
 
 

@@ -95,7 +95,7 @@ def test_a_video_is_described_by_its_bytes(codec, syntax):
         (mp4(b"")[:1000], "video/mp4", "cut short"),
         (mp4(box(b"avcC", bytes([1, 100, 0, 51]))), "video/mp4", "level 4.2"),
         (b"\0\0\1\xb3\x2d\x02\x40\x23", "video/mpeg", "Number of Frames"),
-        (bytes(64), "image/dicom-rle", "need Rows"),
+        (bytes(64), "image/dicom-rle", "needs Rows"),
         (b"G".ljust(188) * 3, "video/mpeg", "Name the transfer-syntax"),
     ],
     ids=range(9),
@@ -145,5 +145,5 @@ async def test_png_and_progressive_jpeg_are_stored_without_further_loss(tmp_path
 def test_an_image_is_refused_if_frames_of_it_have_not_come(name):
     (frame,) = generate_frames(dcmread(get_testdata_file(name)).PixelData, number_of_frames=1)
     described = attributes(Rows=100, Columns=100, BitsAllocated=8, NumberOfFrames=30)
-    with pytest.raises(Refused, match="30 frames, and 1"):
+    with pytest.raises(Refused, match="30 in the metadata, but 1"):
         made(frame, "image/dicom-rle" if "rle" in name else "image/jpeg", described)

@@ -50,7 +50,7 @@ async def test_a_client_stores_what_it_then_retrieves(tmp_path):
             another = instance(2, study="1.2.10")
             answer = await web.post("/studies/1.2.9", *body(another))
             assert answer.status_code == 409
-            assert "another study" in answer.text
+            assert "a different study" in answer.text
             web.session.headers["Accept"] = "application/dicom+xml"
             answer = await web.post("/studies/1.2.9", *body(another))
             assert answer.headers["Content-Type"] == "application/dicom+xml"

@@ -105,7 +105,7 @@ async def test_instances_without_an_accepted_transfer_syntax_are_left_out_and_co
         accept = f"{PART}; transfer-syntax={IMPLICIT_LITTLE}"
         answer = await web.get(f"/studies/{STUDY}", accept)
         assert answer.status_code == 206
-        assert "1 instances are left out" in answer.headers["warning"]
+        assert "an accepted transfer syntax: 1." in answer.headers["warning"]
         assert answer.content.count(b"DICM") == 1
         node.held = {COMPRESSED: b"data"}
         assert (await web.get(f"/studies/{STUDY}", accept)).status_code == 406
@@ -138,7 +138,7 @@ async def test_one_image_that_cannot_be_converted_does_not_cut_the_answer_for_th
         named = f"{PART}; transfer-syntax={EXPLICIT_LITTLE}"
         answer = await web.get(f"/studies/{STUDY}", named)
         assert answer.status_code == 206
-        assert "1 instances are left out" in answer.headers["warning"]
+        assert "an accepted transfer syntax: 1." in answer.headers["warning"]
         assert answer.content.count(b"DICM") == 2
         as_stored = await web.get(f"/studies/{STUDY}", PART)
         assert as_stored.status_code == 200

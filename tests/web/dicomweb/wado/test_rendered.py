@@ -143,7 +143,7 @@ async def test_a_damaged_image_does_not_hide_the_others(tmp_path):
         response = await web.get(f"/studies/{STUDY}/rendered", PICTURES)
         kinds = dict(parts(response))
         assert kinds.keys() == {"image/png", "text/plain"}
-        assert b"do not fit its rows, columns and frames" in kinds["text/plain"]
+        assert b"do not match its rows, columns and frames" in kinds["text/plain"]
         assert (await web.get(f"{address(2)}/rendered", "*/*")).status_code == 406
 
 

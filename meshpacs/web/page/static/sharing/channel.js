@@ -146,7 +146,7 @@ export class Channel {
         this.#interrupt = (why) => {
           reason = why ?? reason;
           socket.onclose = socket.onmessage = null;
-          controller.error(new Error("The connection is not used any more."));
+          controller.error(new Error("The connection is no longer in use."));
         };
       },
     });

@@ -312,7 +312,7 @@ export class Leaves {
           this.#clinicMs = this.#clinicSent - began;
         }
         if (hex(await sha256(data)) === hex(digest)) return data;
-        problem = new Error("A part of the image was changed on its way.");
+        problem = new Error("A part of the image was changed in transit.");
         if (browser) this.removeBrowser(browser);
         else asked += 1;
       } catch (error) {

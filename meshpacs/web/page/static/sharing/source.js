@@ -20,7 +20,7 @@ class Descriptions {
     if (!this.#found.has(uid)) {
       const one = async () => {
         for await (const [, description] of this.#load(series, uid)) return description;
-        throw new Error("The clinic does not have this image any more.");
+        throw new Error("The clinic no longer has this image.");
       };
       const loading = one();
       this.#found.set(uid, loading);
