@@ -4,9 +4,9 @@ Each instance is written to the archive while it arrives, and answered with succ
 durable.
 
 As long as a sender keeps sending, one worker thread reads its socket, writes, syncs and answers:
-to switch between the event loop and threads for each instance takes longer than the disk. The event
-loop continues when the sender pauses or sends another kind of message. It also reads where no
-thread is free and with TLS; then each write is a switch to a thread.
+switching between the event loop and threads for each instance takes longer than the disk. The event
+loop continues when the sender pauses or sends another kind of message. It also does the reading if
+no thread is free, and with TLS; then each write needs a switch to a thread.
 """
 
 from functools import partial
@@ -101,9 +101,12 @@ class _IncomingInstance:
         self._association = association
         self._request = request
         self._status, self._comment, self._reason = SUCCESS, "", ""
-        """The response, and what is logged if it is a refusal."""
+        """The status and comment of the response, and the reason that is logged for a refusal."""
         self._receiver: InstanceReceiver | None = None
-        """None once the instance was stored or refused. The rest of its data set is ignored."""
+        """The receiver of the data set; None once the instance was stored or refused.
+
+        The rest of the data set is then ignored.
+        """
         if request.sop_class == context.abstract_syntax:
             self._receiver = association.node_service.receive_instance(
                 request.sop_class,
@@ -157,12 +160,12 @@ class _IncomingInstance:
             hook.note_refused(self._request.sop_uid, fault)
 
     async def discard(self) -> None:
-        """Remove what was written of an incomplete instance."""
+        """Remove the data written for an incomplete instance."""
         if self._receiver is not None:
             await self._receiver.discard()
 
     def response(self) -> StoreResponse:
-        """The response, which is also counted and, if a refusal, logged."""
+        """Build the response, count it, and log it if it is a refusal."""
         request, association = self._request, self._association
         if self._status == SUCCESS:
             association.counts["stored"] += 1

@@ -31,7 +31,7 @@ DESCRIBING = (tag_of("StudyDescription"), tag_of("RequestedProcedureDescription"
 
 
 class Examination(Frozen):
-    """A scheduled step with its performed ones, or a performed step without an entry."""
+    """A scheduled step with its performed steps, or a performed step without a worklist entry."""
 
     step: worklist_files.Step
     progress: Progress
@@ -40,7 +40,11 @@ class Examination(Frozen):
     def studies(
         self, node: NodeService, timeline: Timeline
     ) -> tuple[str, list[Match], list[Match]]:
-        """The UID of its study once that has images, its attachments, and the certain priors."""
+        """Sort the patient's studies by their relation to this examination.
+
+        Returns the UID of the examination's own study, which is empty until that has images; the
+        studies with its attachments; and the priors that are certainly this patient's.
+        """
         performed = (each.orders[0].study_uid for each in self.progress.steps)
         uids = {first_text(self.step.record, worklist_files.STUDY_UID), *performed}
         entry, own, attached, priors = entry_of(self.step), "", list[Match](), list[Match]()
@@ -59,7 +63,10 @@ class Day(Frozen):
     examinations: list[Examination]
     """The examinations, by time. Entries without a date appear on all days."""
     counts: Counter[str]
-    """The examinations of this day, and the entries of other days, by date."""
+    """The number of examinations for each date.
+
+    For other days, the worklist entries are counted.
+    """
     unusable: int
 
 
@@ -84,7 +91,10 @@ async def read_day(worklist: Worklist, performed: PerformedSteps, day: str) -> D
 
 
 def key_of(step: worklist_files.Step) -> str:
-    """Identifies a step in addresses until its patient or order changes, and names no patient."""
+    """A key that identifies a step in URLs without naming the patient.
+
+    It changes when the step's patient or order changes.
+    """
     return sha256(repr((step.scheduled.patient, step.scheduled.order)).encode()).hexdigest()[:32]
 
 
@@ -127,7 +137,10 @@ def as_study(step: worklist_files.Step, node: NodeService) -> Match:
 
 
 async def timelines_of(examinations: Sequence[Examination], node: NodeService) -> list[Timeline]:
-    """The timeline of each patient. No clinic is asked about one who lacks a needed consent."""
+    """The timeline of each examination's patient.
+
+    No other clinic is asked about a patient whose required consent is missing.
+    """
     people = [node.patients.scheduled_person(as_study(each.step, node)) for each in examinations]
     found = []
     views = [await node.consents.if_required(each.patient.patient_id) for each in people]

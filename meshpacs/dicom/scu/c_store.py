@@ -1,9 +1,9 @@
 """C-STORE as SCU: sends instances from the mesh or from files (PS3.4 annex B).
 
 An instance is sent as it is stored if its receiver accepts that transfer syntax; else it is
-converted to one that was accepted, with the same values and UIDs. One of odd length, which no
-fragment may have (PS3.8 E.1), is converted to the same syntax, which pads its values. So is one
-whose metadata was corrected.
+converted to one that was accepted, with the same values and UIDs. An instance of odd length, which
+no fragment may have (PS3.8 E.1), is converted to the same syntax, which pads its values. So is an
+instance whose metadata was corrected.
 """
 
 from collections.abc import Iterable
@@ -39,8 +39,10 @@ ATTEMPTS = 2
 mesh. Orthanc does so by default after 30 s without a message."""
 
 FAILED_ASSOCIATIONS = 4
-"""Associations in a row that fail before an instance is answered, until the receiver is given up:
-two instances."""
+"""Consecutive associations that may fail without an answer before the receiver is given up.
+
+This equals the attempts for two instances.
+"""
 
 InstanceSource: TypeAlias = "InstanceStream | InstancesFromFiles"
 
@@ -93,7 +95,7 @@ class InstanceSender:
         self._last: tuple[Requestor, SentInstance] | None = None
         """The last instance that was answered."""
         self._unanswered: SentInstance | None = None
-        """The instance that a thread has sent last, until `store` is called for it."""
+        """The last instance that a thread has sent, kept until `store` is called for it."""
         self._failures = 0
         self._given_up = ""
         """Why no more instances are sent."""
@@ -135,7 +137,10 @@ class InstanceSender:
         raise CannotSend(reason)
 
     async def continue_in(self, thread: CStoreThread) -> None:
-        """Let a thread go on after `store` has returned. Call `store` for its unanswered one."""
+        """Let a thread send the next instances, after `store` has returned.
+
+        Then call `store` for the thread's unanswered instance.
+        """
         assert self._last is not None
         requestor, last = self._last
         await thread.run(requestor.connection, last, requestor.next_id)
@@ -149,7 +154,7 @@ class InstanceSender:
         return self._open[batch][0]
 
     async def _abort(self, requestor: Requestor) -> None:
-        """Abort, so that the receiver does not take the part of an instance for a whole one."""
+        """Abort, so that the receiver does not mistake a partial instance for a whole one."""
         await requestor.connection.abort()
         for batch, (known, stack) in tuple(self._open.items()):
             if known is requestor:
@@ -253,7 +258,7 @@ def context_for(
 ) -> Context:
     """The best accepted context for an instance.
 
-    `to_scp`: the association's requestor receives it as SCP, in a C-GET.
+    `to_scp` means that the association's requestor receives the instance as SCP, in a C-GET.
 
     Raises:
         CannotSend: none was accepted.
