@@ -11,8 +11,10 @@ import pytest
 import trio
 from hypothesis import HealthCheck, settings
 
+from meshpacs.archive.files import disk_space
 from meshpacs.common import workers
 from meshpacs.common.acting_user import NOBODY, act_for
+from meshpacs.common.limits import RESERVE_FILE_BYTES
 from meshpacs.node.core.home import select
 from tests.costs import CostReport, start_with_costly_files
 from tests.fork_server import close_servers, fork_or_execute
@@ -104,6 +106,14 @@ def worker_bugs():
         patch.setattr(workers, "log_fault", note)
         yield bugs
     assert not bugs, "\n".join(bugs)
+
+
+@pytest.fixture(autouse=True)
+def sparse_reserve():
+    """Give an archive's reserve no blocks: on tmpfs they take a tenth of a node's start and end."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(disk_space, "_allocate", lambda file: os.ftruncate(file, RESERVE_FILE_BYTES))
+        yield
 
 
 @pytest.fixture(autouse=True, scope="session")

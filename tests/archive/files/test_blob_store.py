@@ -174,6 +174,11 @@ def test_an_import_refuses_each_file_until_there_is_space(
     assert {outcome.taken for outcome in Importer(archive, paths)} == {ImportStatus.STORED}
 
 
+@pytest.fixture
+def sparse_reserve() -> None:
+    """The tests of this file get a real reserve."""
+
+
 def test_the_reserve_is_created_once_and_only_if_there_is_space(
     tmp_path: Path, disk: Disk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
