@@ -51,7 +51,7 @@ class Clinic:
         if not invite:
             page.get_by_label("I have written it on paper").check()
             self.click("Continue")
-        page.get_by_label("Password").fill(PASSWORD)
+        page.get_by_label("Password", exact=True).fill(PASSWORD)
         page.get_by_label("Repeat the password").fill(PASSWORD)
         page.get_by_label("Name").fill("eva")
         self.click("Start the node")
@@ -137,7 +137,7 @@ def test_an_encrypted_backup_is_restored_in_the_browser_with_the_paper_alone(chr
             north.click("Restore")
             page.get_by_label("The former computer will never").check()
             north.click("Start the node")
-            page.get_by_label("Password").fill(PASSWORD)
+            page.get_by_label("Password", exact=True).fill(PASSWORD)
             page.get_by_label("Name").fill("eva")
             north.click("Sign in")
             north.click("Studies")
