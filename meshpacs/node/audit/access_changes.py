@@ -1,4 +1,4 @@
-"""`AccessChanges`: audits changes of users, tokens and AEs, and makes removals last.
+"""`AccessChanges`: audits changes of users, tokens and AEs, and makes removals permanent.
 
 A removed user, token or link gets a signed note (PROTOCOL 11.2). After a restore from an older
 backup the other members return it, and the credential is removed again. A *credential* is a text
@@ -51,7 +51,7 @@ class AccessChanges:
         await trio.to_thread.run_sync(forget_changes, self._home, changes)
 
     async def remove(self, credential: str) -> None:
-        """Sign that a credential is removed for ever.
+        """Sign a note that removes a credential permanently.
 
         Raises:
             LocalFault: this node has signed too many notes.
@@ -61,7 +61,7 @@ class AccessChanges:
             self._exchange.contact()
 
     def is_removed(self, credential: str) -> bool:
-        """Whether this node has signed a credential's removal. For any thread."""
+        """Whether this node has signed a credential's removal. Any thread may call this."""
         found = self._store.table.notes.about(self._digest(credential), Act.REMOVE)
         return any(each.note.by == self._node for each in found)
 

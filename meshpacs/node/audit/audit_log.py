@@ -61,7 +61,7 @@ WRITE_S = 1.0
 """Seconds in which entries are collected before they are written."""
 
 WAITING = 50_000
-"""Maximum entries that wait for a hanging disk. Further ones are lost, and that is logged."""
+"""Maximum entries queued while the disk hangs. Further entries are lost, which is logged."""
 
 STUDIES_AT_ONCE = 100
 """Studies whose patients are looked up together."""
@@ -101,7 +101,10 @@ class AuditLog:
         self._notes = notes
         self._node = node
         self.may_name: Callable[[str], bool]
-        """Says in a worker thread whether this clinic may know the patient of a study."""
+        """Returns whether this clinic may know the patient of a study.
+
+        Called in a worker thread.
+        """
         self._waiting: list[Entry] = []
         self._recent: OrderedDict[tuple[Event, ActingUser, str, str, str], float] = OrderedDict()
         self._newest: tuple[int, str] | None = None
@@ -128,10 +131,10 @@ class AuditLog:
         failed: bool = False,
         at_us: Micros = 0,
     ) -> None:
-        """Note that the acting user, or a user of another clinic, has done something.
+        """Record an action of the acting user, or of a user of another clinic.
 
-        `patient` is needed only if the study is not in the archive any more, and `at_us` only if
-        it has happened earlier.
+        `patient` is needed only if the study is no longer in the archive, and `at_us` only if the
+        action happened earlier.
         """
         user = acting_user() if user is None else user
         if study_uid and event in (Event.OPENED, Event.SENT):
@@ -220,7 +223,7 @@ class AuditLog:
     # ------------------------------------------------------------ digests that members keep
 
     def _signed_digests(self) -> list[StudyNote]:
-        """The digests that members know, the oldest first."""
+        """The notes in which this node has published digests of its log, the oldest first."""
         found = self._notes.table.disk.recorded(self._node)
         return sorted((signed.note for signed in found), key=lambda note: note.at_s)
 
@@ -231,7 +234,7 @@ class AuditLog:
             return
 
         def work() -> tuple[int, str]:
-            """The newest line; number 0 if there is nothing to sign."""
+            """Return the newest line's number and digest; number 0 if there is nothing to sign."""
             with self._writing:
                 number, digest = self._newest = self._newest or self._read_newest()
                 self._has_grown = False
@@ -251,9 +254,10 @@ class AuditLog:
     # ------------------------------------------------------------ reading
 
     async def who(self, patient_id: str, study_uid: str) -> tuple[AccessView, ...]:
-        """Who has opened the studies of a patient, or one study; else all entries, up to `SHOWN`.
+        """The newest entries about a patient's studies or about one study, up to `SHOWN`.
 
-        The Patient ID may have an issuer: 4711^^^CLINIC-NORTH.
+        If neither is given, all entries match. The Patient ID may have an issuer:
+        4711^^^CLINIC-NORTH.
         """
         number = parse_patient_id(patient_id) if patient_id else None
         await self.write()
@@ -294,7 +298,10 @@ class AuditLog:
         patient_id: PatientId | None,
         is_same: Callable[[PatientId, PatientId], bool],
     ) -> tuple[list[str], Callable[[AccessView], bool]]:
-        """A prefilter (texts, one of which each matching line has), and the exact test."""
+        """Return a prefilter and the exact test for the entries about studies or a patient.
+
+        The prefilter is a list of texts. Every matching line contains at least one of them.
+        """
 
         def is_patient(view: AccessView) -> bool:
             found = PatientId(view.patient_id, view.issuer)
@@ -364,7 +371,7 @@ class AuditLog:
                         yield line[:-1], path
 
     async def check(self) -> AccessCheckView:
-        """Check that no line was removed or changed, and that the digests at members are here."""
+        """Check that no line was removed or changed, and that the published digests match lines."""
         await self.write()
 
         def work() -> AccessCheckView:

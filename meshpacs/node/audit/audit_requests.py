@@ -1,4 +1,7 @@
-"""Asks other members who has opened a patient's studies there, and answers them (PROTOCOL 9.6)."""
+"""Asks other members who has opened a patient's studies there, and answers their requests.
+
+See PROTOCOL 9.6.
+"""
 
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Sequence
@@ -30,7 +33,7 @@ ANSWER_S = 60.0
 """Seconds that a member has to read its audit log, which can have gigabytes."""
 
 Withholds = Callable[[NodeId, Collection[str], str], Awaitable[bool]]
-"""Whether a member must hear nothing of one of these studies, or of this patient."""
+"""Returns whether any of these studies, or this patient, must be withheld from a member."""
 
 
 class Readers(Protocol):
@@ -54,7 +57,10 @@ class AuditRequests(Component):
     # ------------------------------------------------------------ answers
 
     async def answer(self, peer: NodeId, wanted: WantAccesses) -> FoundAccesses:
-        """Answer about a member's own studies, and about others if `access.share` allows that.
+        """Answer a member's request for audit entries.
+
+        The member gets the entries about its own studies, and about others if `access.share` allows
+        it.
 
         Raises:
             PeerFault: it does not say about which study or patient.
@@ -89,12 +95,15 @@ class AuditRequests(Component):
         return FoundAccesses(wanted.request, shared, entries, truncated)
 
     async def _is_secret(self, peer: NodeId, study_uid: str) -> bool:
-        """Whether a restriction hides a study's entries from a member: not from its owner."""
+        """Whether a restriction hides a study's entries from a member.
+
+        It never does from the owner.
+        """
         owners = await self._context.executor.read(self._readers.owners, study_uid)
         return owners != {peer} and await self._withholds(peer, [study_uid], "")
 
     def _told(self, peer: NodeId, study_uids: Collection[str], *, shared: bool = False) -> set[str]:
-        """The given studies whose entries a member gets. For worker threads."""
+        """The given studies whose audit entries a member may get. For worker threads."""
         readers = self._readers
         return {
             uid
@@ -106,7 +115,7 @@ class AuditRequests(Component):
     # ------------------------------------------------------------ requests
 
     async def ask(self, patients: Patients, patient_id: str, study_uid: str) -> AuditEntriesView:
-        """Who has opened a study, or the studies of a patient, at this clinic and all others.
+        """Find out who has opened a study, or a patient's studies, at this clinic and all others.
 
         Raises:
             LocalFault: neither is given, or several people have the Patient ID.
@@ -125,7 +134,7 @@ class AuditRequests(Component):
 
     @property
     def asks_holders(self) -> bool:
-        """Whether `ask_holders` is the default: this clinic limits its readers."""
+        """Whether `ask_holders` is the default, which it is if this clinic limits its readers."""
         return self._context.config.config.limits_readers
 
     async def ask_holders(self, patient_id: str, study_uid: str) -> AuditEntriesView:
@@ -144,7 +153,7 @@ class AuditRequests(Component):
         return await self._ask_as_owner(uids, own)
 
     async def about_studies(self, study_uids: Collection[str]) -> AuditEntriesView:
-        """All clinics' entries about these studies, as far as this clinic owns them."""
+        """All clinics' audit entries about those of the given studies that this clinic owns."""
         own = await self._record.about(study_uids, None) if study_uids else ()
         return await self._ask_as_owner(study_uids, own)
 
@@ -205,7 +214,7 @@ class AuditRequests(Component):
 async def _studies_of(
     patients: Patients, patient_id: PatientId
 ) -> tuple[PatientId | None, tuple[str, ...]]:
-    """A patient's studies, and the Patient ID if it has an issuer: else it is ambiguous.
+    """Return a patient's ID and studies. An ID without an issuer is ambiguous, and becomes None.
 
     Raises:
         LocalFault: neither is known, or several people have the ID.

@@ -20,7 +20,7 @@ class AuditFilter(Frozen):
     """Selects entries. Empty values select all."""
 
     patient_id: str = ""
-    """Perhaps with its issuer: 4711^^^CLINIC-NORTH."""
+    """A Patient ID, optionally with its issuer: 4711^^^CLINIC-NORTH."""
     study_uid: str = ""
     user: str = ""
     """A part of the user's name, ignoring case."""
@@ -30,7 +30,7 @@ class AuditFilter(Frozen):
     before_us: Micros = 0
 
     def accepts(self, view: AccessView) -> bool:
-        """Whether an entry passes all but `patient_id`, which needs other entries, too."""
+        """Whether an entry passes all filters but `patient_id`, which depends on other entries."""
         return (
             self.study_uid in ("", view.study_uid)
             and self.event in ("", view.event)
@@ -39,12 +39,15 @@ class AuditFilter(Frozen):
         )
 
     def may_be_in(self, file: str) -> bool:
-        """Whether a file can have matching entries: none is later than the month in its name."""
+        """Whether a file can have matching entries.
+
+        No entry is later than the month in its name.
+        """
         return file >= datetime.fromtimestamp(max(0, self.since_us) / 1e6, UTC).strftime("%Y-%m")
 
 
 def csv_rows(views: Iterable[AccessView]) -> Iterator[tuple[str, ...]]:
-    """The values of `COLUMNS`. Times have this host's offset."""
+    """The CSV rows of entries, with the values of `COLUMNS`. Times have this host's UTC offset."""
     for view in views:
         at = datetime.fromtimestamp(view.at_us / 1e6, UTC).astimezone()
         yield (

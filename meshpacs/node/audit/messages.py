@@ -15,20 +15,20 @@ STUDY, PATIENT, OTHER = "110180", "2", "12"
 """Types of ParticipantObjectID (PS3.15 A.5.1.2.4)."""
 
 PREFETCH = "prefetch"
-"""The user and the detail of a prefetch at the holder."""
+"""The user name and the detail of the audit entry that a holder writes for a prefetch."""
 
 NAMED = "named the patient"
-"""The detail of a grant."""
+"""The detail of the audit entry for a grant to a clinic that has named the patient."""
 
 PREFETCHED_FROM = "prefetch from "
-"""The prefix, before the holder's name, of the detail at the clinic that has prefetched."""
+"""Begins the detail of the audit entry at the prefetching clinic. The holder's name follows."""
 
 SIGNED_OUT, NOT_ALLOWED = "signed out", "not allowed: "
-"""The detail of a sign-out, and the prefix of that of a request which a role forbids."""
+"""The detail of a sign-out, and the prefix of the detail of a request that a role forbids."""
 
 
 def listing_of(owner: NodeId) -> str:
-    """The beginning of the detail that counts the listed studies of an owner."""
+    """The prefix of the detail in entries that count how many of an owner's studies were listed."""
     return f"listed studies of {short(owner)}"
 
 
@@ -66,7 +66,7 @@ class Entry(Frozen):
     clinic: str
     study_uid: str
     patient: PatientId | None
-    """Set only if the study is not in the archive any more."""
+    """The patient. It is set only if the study is no longer in the archive."""
     detail: str
     failed: bool
 
@@ -103,7 +103,7 @@ def audit_message(entry: Entry, source: str, patient: PatientId | None) -> dict[
 
 
 def access_view(message: Mapping[str, Any]) -> AccessView:
-    """A message as it is shown to users."""
+    """Convert an audit message to the form that is shown to users."""
     event, (user, *_) = message["EventIdentification"], message["ActiveParticipant"]
     objects = {
         each["ParticipantObjectIDTypeCode"]: each["ParticipantObjectID"]

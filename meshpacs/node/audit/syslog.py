@@ -53,7 +53,7 @@ PRIORITY = 10 * 8 + 5
 
 
 class _Position(Mutable):
-    """How far the audit log was sent."""
+    """The position up to which the audit log has been sent."""
 
     file: str = ""
     offset: int = 0
@@ -66,7 +66,10 @@ def _position_file(home: Home) -> Path:
 async def _send_all(
     stream: trio.SSLStream[trio.SocketStream], data: bytes
 ) -> trio.BrokenResourceError | None:
-    """Send everything and close TLS. Returns the error if the server has closed it before."""
+    """Send everything and close TLS.
+
+    Returns the error if the server closed the connection first.
+    """
     try:
         await stream.send_all(data)
         await stream.unwrap()
@@ -159,7 +162,7 @@ class SyslogSender:
             await trio.aclose_forcefully(transport)
 
     def _tls_context(self, config: Config) -> ssl.SSLContext:
-        """Reads certificates, so call it in a thread."""
+        """Create the TLS context. This reads certificates, so call it in a thread."""
         authority = config.access_syslog_ca and self._home.folder / config.access_syslog_ca
         context = ssl.create_default_context(cafile=authority or None)
         key = self._home.dicom_tls / "node.key"
@@ -178,7 +181,7 @@ def _converted(lines: Iterable[bytes], convert: Callable[[Json], T]) -> Iterator
 
 
 def _framed(message: Json) -> bytes:
-    """One syslog message, with its length before it (RFC 5425, 4.3)."""
+    """One syslog message, prefixed with its length (RFC 5425, 4.3)."""
     at = message["EventIdentification"]["EventDateTime"]
     header = f"<{PRIORITY}>1 {at} {socket.gethostname()} meshpacs - DICOM+RFC3881 - "
     # The byte order mark says that UTF-8 follows (RFC 5424, 6.4).

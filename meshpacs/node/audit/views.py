@@ -11,7 +11,7 @@ class AccessView(Frozen):
 
     at_us: Micros
     event: str
-    """Its meaning in DICOM's terms, such as `DICOM Instances Accessed`."""
+    """The event's name in DICOM's terms, such as `DICOM Instances Accessed`."""
     user: str
     """A user, an API client or an AE title; this node's name if it has acted by itself."""
     clinic: str
@@ -34,7 +34,7 @@ class AccessState(StrEnum):
     NOT_SHARED = "not shared"
     """The clinic's configuration does not allow sharing its audit entries."""
     UNSUPPORTED = "unsupported"
-    """Its version does not know the request."""
+    """The clinic's release does not support the request."""
     SILENT = "no answer"
 
 
@@ -45,7 +45,7 @@ class AccessClinicView(Frozen):
     name: str
     state: AccessState
     truncated: bool = False
-    """Whether it has older entries that it did not send."""
+    """Whether the clinic has older entries that it did not send."""
 
 
 class AuditEntriesView(Frozen):
@@ -65,6 +65,6 @@ class AccessCheckView(Frozen):
     digest: str
     """The digest of the last entry."""
     found: int
-    """Daily digests at the members that match the audit log."""
+    """The daily digests, published to the members, that match the audit log."""
     lost_us: tuple[Micros, ...]
     """Times of the digests that do not match: earlier entries were rewritten or removed."""

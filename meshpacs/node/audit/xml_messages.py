@@ -1,7 +1,7 @@
 """An entry of the audit log as the XML message of PS3.15 A.5, for a syslog server.
 
-The log has who has done what. The schema (A.5.1) and each event's table (A.5.3) ask for more, which
-follows from the event. So entries of earlier releases are complete, too.
+The log records who has done what. The schema (A.5.1) and each event's table (A.5.3) require further
+fields, which are derived from the event. So entries of earlier releases are complete, too.
 """
 
 import ipaddress
@@ -187,5 +187,5 @@ def _child(parent: Element, name: str, /, **attributes: str) -> Element:
 
 
 def _printable(text: str) -> str:
-    """XML cannot have control characters, which names of users may have."""
+    """Make a text safe for XML, which forbids the control characters that user names may have."""
     return "".join(letter if letter.isprintable() else " " for letter in text)
