@@ -66,7 +66,7 @@ ATTEMPTS = 20
 """Maximum attempts to copy the files and databases while images are being deleted."""
 
 BACKUP_OLD_US = 8 * DAY_US
-"""Age of the newest backup from which it is a problem: many are made once a week."""
+"""The age at which the newest backup becomes a problem. Many backups are made once a week."""
 
 LOCK = "backup.lock"
 
@@ -84,7 +84,10 @@ class BackupDone(Frozen):
     """Images that the backup did not have yet."""
     copied_bytes: int
     unreadable: tuple[str, ...]
-    """Studies with unreadable images in the archive. The backup lacks those unless it had them."""
+    """Studies with unreadable images in the archive.
+
+    The backup lacks these images, unless an earlier run has copied them.
+    """
     missing: tuple[MissingImage, ...]
     """Images that the archive lacks without a recorded deletion or erasure. They were kept."""
     recoverable: int = 0
@@ -108,12 +111,12 @@ def back_up(
     encrypt: bool = False,
     forget: Collection[str] = (),
 ) -> BackupDone:
-    """Write the backup of a home, whether its node runs or not.
+    """Write the backup of a home, whether or not its node is running.
 
-    `new` begins a new backup in a folder that has lost the one before. `verify` also reads the
-    images that the folder has already, and replaces damaged ones. `forget` names protected files
-    or folders whose copies are given up if the home lacks them. A new backup is encrypted with
-    `encrypt` or the setting `backup.encrypt`; an existing one stays as it is.
+    `new` begins a new backup in a folder whose previous backup is gone. `verify` also reads the
+    images that the folder already has, and replaces damaged ones. `forget` names protected files or
+    folders whose copies are given up if the home lacks them. A new backup is encrypted if `encrypt`
+    or the setting `backup.encrypt` says so; an existing one stays as it is.
 
     Raises:
         LocalFault: the home has no node, or the folder cannot be used.
@@ -167,7 +170,10 @@ def image_sources(home: Home) -> list[ImageSource]:
 
 
 def is_inherited(home: Home, folder: Path) -> bool:
-    """Whether a restored home has this folder from the former node, which may still use it."""
+    """Whether a restored home has inherited this backup folder from the former node.
+
+    That node may still be using it.
+    """
     return home.inherited_backup.exists() and home.inherited_backup.read_bytes() == bytes(folder)
 
 
@@ -182,27 +188,33 @@ def encrypted_backups(home: Home) -> dict[str, str]:
 
 
 def note_coding(home: Home, backup: BackupFolder) -> None:
-    """Remember an encrypted backup. Call it before `note_made`, or it would count without paper."""
+    """Remember that a backup is encrypted, and with which key.
+
+    Call this before `note_made`, or the backup would count even if its key is not on paper.
+    """
     if fingerprint := backup.coding.fingerprint:
         known = encrypted_backups(home) | {str(backup.folder): fingerprint}
         JsonFile(home.encrypted_backups, dict[str, str]).write(known)
 
 
 def without_paper(home: Home) -> dict[str, str]:
-    """Those `encrypted_backups` that do not count: their key would be lost with the host."""
+    """The `encrypted_backups` whose key has not been typed back from paper.
+
+    They do not count as backups, because their key would be lost with the host.
+    """
     typed = S3HomeFiles(home.folder).on_paper()
     return {folder: key for folder, key in encrypted_backups(home).items() if key not in typed}
 
 
 def lacks_paper(home: Home) -> bool:
-    """Whether a backup waits for the home's present key to be typed back."""
+    """Whether a backup uses the home's current key, and no user has typed that back from paper."""
     with suppress(LocalFault):
         return S3HomeFiles(home.folder).key().fingerprint in without_paper(home).values()
     return False
 
 
 def _prepare(home: Home, folder: Path, *, new: bool, encrypt: bool) -> BackupFolder:
-    """Check that the folder can have this node's backup, and mark it."""
+    """Check that the folder can hold this node's backup, and mark it."""
     target, here = BackupFolder(folder), home.folder.resolve()
     if folder.resolve().is_relative_to(here) or here.is_relative_to(folder.resolve()):
         raise LocalFault(
@@ -354,7 +366,7 @@ class _Backup(Component):
         return files
 
     def _copy(self, path: Path) -> str | None:
-        """Copy one file, and return its digest; None for a database that the node makes anew.
+        """Copy one file and return its digest; None for a database that the node recreates.
 
         Raises:
             Damaged: the index or a protected database is.
@@ -516,7 +528,7 @@ def move_files(moves: dict[Path, Path]) -> None:
 
 
 def _files(home: Home, images: Path) -> Iterator[Path]:
-    """The files of a home that a backup has, also those of users, but not the archive."""
+    """The files of a home that go into a backup: users' own files too, but not the archive."""
 
     def is_wanted(path: Path, ending: str = "") -> bool:
         row = home_file(path.relative_to(home.folder).as_posix() + ending)
@@ -535,7 +547,7 @@ def _files(home: Home, images: Path) -> Iterator[Path]:
 
 
 def _copy_database(source: Path, target: Path) -> None:
-    """Copy one state of an SQLite database, whatever is written meanwhile.
+    """Copy a consistent snapshot of an SQLite database, even while it is being written.
 
     Raises:
         Damaged: the database is damaged.
@@ -582,7 +594,7 @@ def paper_problem(folder: str) -> Problem:
 
 
 def backup_age(context: NodeContext) -> Iterator[Problem]:
-    """Say how old the newest backup is that counts, if any was made: its timer may have stopped."""
+    """Report the age of the newest usable backup, if there is one: its timer may have stopped."""
     home, config = context.home, context.config.config
     made, own = backups_made(home), str(Path(config.backup_folder))
     if config.backup_encrypt and own in made and own not in encrypted_backups(home):

@@ -89,7 +89,7 @@ class SavedStudy(Mutable):
 
 
 class Decisions(Frozen):
-    """The signed notes, as they concern one node's backup."""
+    """The signed notes that decide which images of one node's backup are erased or restricted."""
 
     notes: StudyNotes
     identity: StoredIdentity
@@ -121,7 +121,10 @@ class Decisions(Frozen):
         return bool(self.notes.holds(self.digest(study_uid)))
 
     def is_only_restricted(self, study_uid: str) -> bool:
-        """Whether nothing of a study is erased: its owner may need a hidden copy back."""
+        """Whether a study is at most restricted, not erased.
+
+        Its owner may need a hidden copy back.
+        """
         return all(e.note.act == Act.RESTRICT for e in self.notes.erasures(self.digest(study_uid)))
 
     def erasure(self, study_uid: str, origin: bytes) -> Erasure:
@@ -166,9 +169,10 @@ class Catalog(Component):
         self._databases = [each for each in (self.index, self.retained) if each is not None]
 
     def study_uids(self, *, only_retained: bool = False) -> list[str]:
-        """The studies of which there are images or manifests.
+        """The studies of which the backup has images or manifests.
 
-        Those with inactive images come last: of two with one UID, the first restored is visible.
+        Studies with inactive images come last, because of two images with the same UID the one that
+        is restored first becomes visible.
         """
         uids: set[str] = set()
         for con, table in ((self.retained, "images"), (self.index, "studies")):

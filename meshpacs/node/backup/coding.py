@@ -18,7 +18,7 @@ from meshpacs.common.ids import Digest
 Write = Callable[[bytes], None]
 
 BackupKey = BucketKey
-"""One key serves backups and the bucket, so that there is one paper."""
+"""Backups and the bucket share one key, so that only one key has to be kept on paper."""
 
 
 def file_id(digest: str) -> ObjectId:
@@ -128,7 +128,7 @@ class _Decrypting(ObjectFile):
         super().__init__(segment)
 
     def fileno(self) -> int:
-        """That of the encrypted file, for its time."""
+        """The descriptor of the encrypted file, for callers that need the file's time."""
         return self._file.fileno()
 
     def close(self) -> None:

@@ -1,6 +1,6 @@
 """Writes a plain copy of an encrypted backup, or of one file in it.
 
-That is the way to whatever users take from a plain backup by hand, or by `meshpacs import`.
+Users need that copy to take files out by hand, or to read the backup with `meshpacs import`.
 """
 
 from itertools import chain

@@ -65,18 +65,22 @@ INDEX = "archive/index.sqlite"
 """The index's path in a home, and its key in `BackupRecord.files`."""
 
 HIDDEN = Path("archive/hidden")
-"""The beginning of the keys of hidden studies' manifests, wherever the images lie."""
+"""The prefix of the keys of hidden studies' manifests, wherever the images are stored."""
 
 KINDS = {False: "blobs", True: "fetched"}
 """Folders of images, by whether they were fetched."""
 
 TOGETHER = 128
-"""Images that are made durable together. 400 of 0.5 MB took 4.4 s, and 5.6 s in groups of 32 (ext4,
-median of three)."""
+"""Number of images that are made durable together.
+
+400 images of 0.5 MB took 4.4 s, and 5.6 s in groups of 32 (ext4, median of three).
+"""
 
 Images = dict[str, tuple[BlobName, int | None]]
-"""Images of one subfolder by file name, with the sizes of their files. No size: the archive has
-lost the image, and the backup may still have it."""
+"""The file sizes of the images in one subfolder, by file name.
+
+An image without a size is one that the archive has lost, and the backup may still have.
+"""
 
 
 class BackupRecord(Frozen, omit_defaults=True):
@@ -119,7 +123,7 @@ class Label(Frozen, omit_defaults=True):
     node: str
     format: int = FORMAT
     fingerprint: str = ""
-    """That of the key; empty in a plain backup."""
+    """The fingerprint of the key; empty in a plain backup."""
     sealed: bytes = b""
     """The encrypted `BackupRecord`."""
     name: str = ""
@@ -198,7 +202,10 @@ class BackupFolder:
 
     @contextmanager
     def working_in(self, work: Path) -> Iterator[None]:
-        """Use `work` as the work folder, and remove it afterwards. Nobody else may use it."""
+        """Use `work` as the work folder, and remove it afterwards.
+
+        The caller must be its only user.
+        """
         self._work = work
         try:
             self.clear_work()  # a killed process has left it
@@ -332,7 +339,7 @@ class BackupFolder:
     def has_hidden(self, name: BlobName, file: Path) -> bool:
         """Whether a hidden image is here. Release 0.2.0 kept it among the files of the home."""
         target = self.image_path(name)
-        with suppress(OSError):  # it is copied, also if the disk has no hard links
+        with suppress(OSError):  # it is copied, even if the disk has no hard links
             is_plain = self.coding.key is None
             if is_plain and not target.exists() and self.is_intact(digest := file_digest(file)):
                 target.parent.mkdir(parents=True, exist_ok=True)
@@ -428,7 +435,7 @@ def copy_file(source: Path, target: Path) -> None:
 
 
 def write_file(source: BinaryIO, target: Path) -> None:
-    """`copy_file` for an open file."""
+    """Like `copy_file`, but the source is an open file."""
     with disk.open_private(target, "xb") as copy:
         _pass_on(source, lambda piece: write_all(copy, piece))
 
@@ -461,7 +468,7 @@ def _written_wrongly(folder: Path) -> Unavailable:
 
 
 def open_index(path: Path) -> sqlite3.Connection:
-    """Open a copy of the index, which nobody changes, without creating files beside it."""
+    """Open a read-only copy of the index, without creating files beside it."""
     return sqlite3.connect(disk.sqlite_uri(path, "immutable=1"), uri=True, check_same_thread=False)
 
 
@@ -539,9 +546,10 @@ def copy_images(
     unreadable: dict[BlobName, MeshError],
     coding: Coding = PLAIN,
 ) -> Iterator[tuple[int, int]]:
-    """Copy images into a store in groups; yields number and bytes of each, once it is durable.
+    """Copy images into a store in groups; yield each group's count and bytes once it is durable.
 
-    `unreadable` gets the missing, damaged and unreadable ones. `coding` is the target's.
+    Missing, damaged and unreadable images are added to `unreadable`. `coding` is the target's
+    coding.
 
     Raises:
         OSError: the target cannot be written.

@@ -25,7 +25,7 @@ from meshpacs.node.restrictions.unreleased import LISTED
 from meshpacs.node.restrictions.views import Consent
 
 UNKNOWN = NodeId(bytes(32))
-"""The node of a home whose key cannot be read."""
+"""The node id used for a home whose key cannot be read."""
 
 
 class OldImage(NamedTuple):
@@ -64,7 +64,7 @@ class OldHome:
                 self._index.close()
 
     def _path(self, in_home: Path) -> Path | None:
-        """Where a file of the home is; None if there is none."""
+        """The path of a file of the home; None if the file does not exist."""
         if self._record is None:
             return in_home if in_home.exists() else None
         digest = self._record.files.get(in_home.relative_to(self._home.folder).as_posix())
@@ -132,7 +132,7 @@ class OldHome:
         return bool(self._decided("SELECT 1 FROM facts WHERE name = ?", table.OPT_IN))
 
     def check_complete(self, own: Home) -> None:
-        """Raise `LocalFault` if it has images in a bucket whose key this node lacks."""
+        """Raise `LocalFault` if the old home has images in a bucket whose key this node lacks."""
         key, own_key = self._path(self._home.s3_key), own.s3_key
         if key is None or (self._record is not None and not self._record.without_s3):
             return

@@ -1,7 +1,7 @@
 """`OldHomeImport`: keeps the decisions about studies and patients when a node's files are imported.
 
-A clinic that has joined again imports its old home or a backup. The images alone do not say what
-was decided about them, so the decisions are taken over before the first one is stored.
+A clinic that has rejoined imports its old home or a backup. The images alone do not say what was
+decided about them, so the decisions are taken over before the first image is stored.
 """
 
 from collections.abc import Collection
@@ -32,7 +32,7 @@ from meshpacs.node.restrictions.unreleased import UnreleasedStudies
 from meshpacs.node.signed_notes.exchange import NoteExchange
 
 STUDIES_AT_ONCE = 100_000
-"""Studies whose correction is remembered. The order of files is that of their digests."""
+"""Number of studies whose correction is cached. Files come in the order of their digests."""
 
 MANIFESTS_AT_ONCE = 256
 
@@ -67,7 +67,7 @@ class OldHomeImport(Component):
             home.close()
 
     def screen(self, path: Path) -> Handling:
-        """How a file is imported. For a worker thread of trio.
+        """Decide how a file is imported. Call it in a trio worker thread.
 
         Raises:
             Refused: it is skipped.
@@ -167,7 +167,10 @@ class OldHomeImport(Component):
         return False
 
     def _origins(self, home: OldHome | None, uid: str) -> dict[Digest, set[NodeId]]:
-        """Take over a study's manifests. Returns by content the origins that still list it."""
+        """Take over a study's manifests.
+
+        Returns, for each content, the origins that still list it.
+        """
         manifests, store = self._services.manifest_store, self._store
         if home is not None:
             manifests.keep(uid, [home.manifests(uid)])
@@ -193,7 +196,10 @@ class OldHomeImport(Component):
         return has_notes or saved is not None
 
     def _is_old(self, home: OldHome | None, origin: bytes) -> bool:
-        """Whether an origin is the old node or a predecessor; if unknown, whether it has left."""
+        """Whether an origin is the old node or one of its predecessors.
+
+        If the old node's id is unknown, every origin that has left the mesh counts.
+        """
         if home is not None and home.node == UNKNOWN:
             return self._store.has_left(NodeId(origin))
         return home is not None and home.node in self._store.table.notes.line_of(origin)
@@ -222,7 +228,7 @@ class OldHomeImport(Component):
         self._exchange.contact()
 
     async def _catch_up(self, old: NodeId) -> None:
-        """Get the notes that were signed since the old node has stopped."""
+        """Get the notes that have been signed since the old node stopped."""
         await self._exchange.catch_up()
         others = [node for node in self._context.other_archives() if node != old]
         has_heard = self._exchange.is_current or any(map(self._store.table.compared_s, others))
@@ -254,7 +260,10 @@ class OldHomeImport(Component):
         return len(patients)
 
     async def _adopt_consents(self, home: OldHome) -> None:
-        """Consents pass only to the same clinic. At another, studies without one are unreleased."""
+        """Take over the old node's consents, but only if this is the same clinic.
+
+        At another clinic, the studies without consent are marked as unreleased.
+        """
         await self._consents.catch_up()
         is_same = self._restrictions.resolver.is_this_clinic(home.node)
         consents, issuers, was_required = await trio.to_thread.run_sync(
@@ -273,7 +282,10 @@ class OldHomeImport(Component):
         return [e for e in notes.about(self._store.digest(study_uid), act) if not notes.ends(e)]
 
     def _objecting(self, home: OldHome, listed: set[PatientId], act: Act) -> set[PatientId]:
-        """The patients of the old node's table and notes, as they must be named here."""
+        """The patients with a restriction or opt-out at the old node, with the IDs that apply here.
+
+        They come from the old node's table and from its notes.
+        """
         old_issuer = self._context.roster.issuers.get(home.node)
         renamed = (each for each in listed if each.issuer in home.issuers)
         patients = listed | {PatientId(each.number, old_issuer or "") for each in renamed}
@@ -295,9 +307,10 @@ class OldHomeImport(Component):
         return {each for each in patients if each.number}
 
     def _is_other_clinic(self, home: OldHome, patients: Collection[PatientId], act: Act) -> bool:
-        """Whether this is a successor with its own patients, to whom those IDs do not apply.
+        """Whether this node is a successor with its own patients, to whom these IDs do not apply.
 
-        Their studies must have their notes, which cover them under any issuer.
+        This requires that each study of these patients has its own note, which covers the study
+        under any issuer.
         """
         store, node, names = self._store, self._context.node, self._context.chosen_names()
         numbers = {each.number for each in patients}

@@ -1,8 +1,8 @@
-"""`Backups.restore`: puts one study, or all that the archive lacks, back from this node's backup.
+"""`Backups.restore`: restores one study, or all that the archive lacks, from this node's backup.
 
-The home keeps its present keys, notes, restrictions and users, and those decide. A study's
-manifests and correction are stored before its images, so that these are never visible with another
-owner or Patient ID, by which a restriction would miss them.
+The home keeps its current keys, notes, restrictions and users, and they take precedence. A study's
+manifests and correction are stored before its images. So the images are never visible with another
+owner or Patient ID, under which a restriction would miss them.
 """
 
 import sqlite3
@@ -63,15 +63,15 @@ class RestoredImages(Mutable):
     present: int = 0
     """Images that the archive already had."""
     deleted: int = 0
-    """Left out, because they were deleted on purpose."""
+    """Images that were left out because they had been deleted on purpose."""
     erased: int = 0
-    """Left out or hidden, because they are erased, or restricted to another clinic."""
+    """Images that were left out or hidden: they are erased, or restricted to another clinic."""
     hidden: int = 0
     """The `erased` images that were restored as hidden ones."""
     damaged_images: int = 0
     damaged_studies: list[str] = field(default_factory=list)
     tally: Tally = Tally()
-    """Its `done` are `restored` and `present`."""
+    """The closing count. Its `done` is the sum of `restored` and `present`."""
 
 
 class StudyRestore(Mutable):
@@ -87,7 +87,7 @@ class StudyRestore(Mutable):
     not_done: list[NotDone] = field(default_factory=list)
 
     def run(self, study: SavedStudy, *, named: bool = False) -> bool:
-        """Restore what the archive lacks of a study; returns whether images became visible.
+        """Restore a study's missing images; returns whether any became visible.
 
         If a user has `named` the study, deleted and damaged images are restored, too.
         """
@@ -190,7 +190,7 @@ class StudyRestore(Mutable):
 
 
 def restore_retained(catalog: Catalog, restore: StudyRestore) -> None:
-    """Complete a restored home by the images that its archive had hidden or lost."""
+    """Add to a restored home the images that its archive had hidden or lost."""
     hidden, result = 0, restore.result
     for uid in catalog.study_uids(only_retained=True):
         study = catalog.study(uid)

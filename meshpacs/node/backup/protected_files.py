@@ -3,7 +3,7 @@
 | the file in the home is | the backup has |
 |---|---|
 | missing or damaged | its last good copy, under the file's name |
-| good, but made anew after it was lost | both; the former one in `former/` |
+| good, but recreated after it was lost | both; the former one in `former/` |
 
 A damaged file of the node's identity is not looked for here: it makes the whole backup fail.
 """
@@ -28,12 +28,12 @@ from meshpacs.node.core.home import Home
 
 
 class FileState(StrEnum):
-    """Why a backup differs from the home."""
+    """Why a backup's copy of a file differs from the home's."""
 
     MISSING = "missing"
     DAMAGED = "damaged"
     OFFLINE = "offline"
-    """It is missing, and users may take it out of the home."""
+    """The file is missing, but it is one that users may take out of the home."""
     REPLACED = "replaced"
 
 
@@ -134,7 +134,7 @@ def _is_readable(row: HomeFile, backup: BackupFolder, digest: str) -> bool:
 
 
 def _continues(row: HomeFile, old: Path, new: Path) -> bool:
-    """Whether a changed file is a later state of the old one, and not one that was made anew."""
+    """Whether a changed file is a later state of the old file, rather than a recreated one."""
     if row is Home.audit_log:
         complete_lines, _, _ = old.read_bytes().rpartition(b"\n")
         return new.read_bytes().startswith(complete_lines)
@@ -144,6 +144,6 @@ def _continues(row: HomeFile, old: Path, new: Path) -> bool:
 
 
 def _store_id(copy: Path) -> int:
-    """The number that `open_sqlite` gives a new database; 0 up to release 0.3.0."""
+    """The id that `open_sqlite` gives a new database; 0 up to release 0.3.0."""
     with closing(open_index(copy)) as con:
         return int(con.execute("PRAGMA application_id").fetchone()[0])

@@ -41,7 +41,7 @@ DAY_S = 24 * 3600
 RECOVERABLE_S = 30 * DAY_S
 
 PLAUSIBLE_S = 8 * DAY_S
-"""Longest time between two runs for which the clock is believed: many run once a week."""
+"""Longest time between two runs for which the clock is trusted. Many backups run once a week."""
 
 
 def uptime() -> tuple[str, int]:
@@ -53,9 +53,10 @@ def uptime() -> tuple[str, int]:
 
 
 def with_time(record: BackupRecord, previous: BackupRecord) -> BackupRecord:
-    """Count the time since the previous run, so that a clock that jumps ends no period.
+    """Count the time since the previous run, so that a clock jump cannot end a retention period.
 
-    It is measured by the host's uptime. Only after a reboot the clock counts, if it is plausible.
+    The time is measured by the host's uptime. The clock is used only after a reboot, and only if it
+    is plausible.
     """
     boot, uptime_s = uptime()
     passed_s = (record.made_us - previous.made_us) // SECOND
@@ -236,7 +237,10 @@ class Review(Mutable):
     def _is_final(
         self, erasures: Collection[SignedNote], study: catalog.SavedStudy, image: catalog.SavedImage
     ) -> bool:
-        """Whether each origin's erasures are carried out here, or one that names this image."""
+        """Whether the erasure of an image is final at this node.
+
+        It is if every origin's erasures have been carried out here, or one that names this image.
+        """
         notes, node = self.decisions.notes, self.decisions.node
         sop_uid, pending, done = image.instance.sop_uid, set(), set()
         names = {part_name(sop_uid), part_name(sop_uid, image.key[0])}

@@ -76,7 +76,8 @@ def check(
 ) -> Restored:
     """Read a whole backup and verify it. Changes nothing.
 
-    The lists of an encrypted one are opened in the home, or without a node in a temporary folder.
+    The databases of an encrypted backup are opened in the home, or in a temporary folder if there
+    is no node.
 
     Raises:
         LocalFault: the folder has no complete backup.
@@ -109,11 +110,12 @@ def check(
 def restore(
     folder: Path, home: Home, show: Show, images: str | None = None, key: BucketKey | None = None
 ) -> Restored:
-    """Put a backup into an empty home. If that was interrupted, it is continued.
+    """Restore a backup into an empty home, or continue an interrupted restore.
 
-    Damaged images are left out; the node lists them as lost when it has started. So are the index
-    and other damaged files that the node makes anew. `images` replaces the backup's value of
-    `archive.images`. `key` is that of an encrypted backup, as typed from paper.
+    Damaged images are left out; the node lists them as lost when it has started. A damaged index
+    and other damaged files that the node recreates are left out, too. `images` replaces the
+    backup's value of `archive.images`. `key` is the key of an encrypted backup, as typed from
+    paper.
 
     Raises:
         LocalFault: the folder has no complete backup, or the home is not empty.
@@ -188,7 +190,7 @@ def _saved_images(backup: BackupFolder, record: BackupRecord) -> str:
 
 
 def _place(home: Home, saved: str, chosen: str | None) -> FolderId:
-    """The folder for the images. Unless `chosen`, it must be unused and on its own disk.
+    """The folder for the images. Unless the user has `chosen` it, it must be unused and mounted.
 
     Raises:
         LocalFault: its disk is not mounted, or the former node may still use it.
@@ -237,7 +239,7 @@ def _restore_retained(backup: BackupFolder, home: Home, record: BackupRecord) ->
 
 
 class _Unfinished(Home):
-    """A home whose `mesh.json` does not have its name yet."""
+    """A home that is being restored, so that its `mesh.json` still has a temporary name."""
 
     mesh_file = replace(Home.mesh_file, name=UNFINISHED_MESH_FILE)
 
@@ -301,7 +303,7 @@ def _index(
 
 
 def _names(store: BlobStore, index: Connection | None, record: BackupRecord) -> Iterator[BlobName]:
-    """The images of a backup, also those that its index does not list if it is incomplete."""
+    """The names of a backup's images. If its index is incomplete, unlisted images are included."""
     for name, size in () if index is None else all_images(index):
         is_left_out = record.without_s3 and index is not None and is_in_bucket(index, name)
         if (size is not None and not is_left_out) or store.path(name).exists():

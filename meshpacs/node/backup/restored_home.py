@@ -1,7 +1,7 @@
 """`RestoredHome`: withholds all studies from other members until a restored node has their notes.
 
-Its restrictions and erasures are as old as the backup. A node that was only switched off knows its
-own decisions, and answers after some seconds without notes.
+A restored node's restrictions and erasures are as old as the backup. In contrast, a node that was
+only switched off knows its own decisions, and answers after a few seconds even without notes.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Iterator
@@ -55,7 +55,7 @@ class RestoredHome(Component):
         self.worker = Worker("restored_home", self._catch_up, UNTIL_WOKEN)
 
     async def _catch_up(self) -> None:
-        """Wait for the notes of a member, unless there is none that knows notes."""
+        """Wait until a member has sent its notes, unless no member's release supports notes."""
         while not self._current.is_set():
             self._exchange.contact()
             with trio.move_on_after(CONTACT_S) as waiting:

@@ -10,7 +10,7 @@ ROUTES = Routes()
 async def _restore(
     backups: Backups, send: SendEvents, *, folder: str, study_uid: str = ""
 ) -> object:
-    """Without `study_uid`, all that the archive has lost is restored."""
+    """Without `study_uid`, everything that the archive has lost is restored."""
 
     async def show(done: int, total: int) -> None:
         await send({"event": "progress", "studies": done, "studies_total": total})

@@ -77,7 +77,7 @@ class BackupSchedule:
         return failure if is_current else None
 
     def start(self, *, new: bool = False) -> None:
-        """Make a backup now, unless one is running. `new` is that of `back_up`.
+        """Start a backup now, unless one is running. `new` is passed to `back_up`.
 
         Raises:
             LocalFault: no folder is set.
@@ -141,10 +141,10 @@ class BackupSchedule:
             ).format(count=count)
 
     def _check_own(self, folder: str) -> None:
-        """After a restore, refuse a folder that only a user may take over.
+        """After a restore, refuse a backup folder that only a user may decide to take over.
 
-        A newer backup may have what the node lost. And a trial restore cannot be told from a real
-        one, so the former node may still write to its folder.
+        A newer backup may hold data that the node has lost. And a trial restore cannot be told from
+        a real one, so the former node may still write to its folder.
         """
         record = BackupFolder.open(Path(folder), self._home).record()
         known = backups_made(self._home)
