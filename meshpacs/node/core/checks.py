@@ -41,7 +41,7 @@ class HealthChecks:
     def __init__(self) -> None:
         self._entries: list[_Entry] = []
         self._logged: set[str] = set()
-        """The bugs of checks that the log has."""
+        """The bugs in checks that have already been logged."""
 
     def add(
         self,
@@ -51,7 +51,9 @@ class HealthChecks:
         limit_s: float = CHECK_S,
         before: Check | None = None,
     ) -> None:
-        """Add checks, synchronous or not. `in_thread` is for synchronous ones that read files.
+        """Add checks, synchronous or asynchronous.
+
+        Set `in_thread` for synchronous ones that read files.
 
         Their problems are listed last, or before those of the check `before`.
         """
@@ -60,9 +62,10 @@ class HealthChecks:
         self._entries[at:at] = (_Entry(check, report, in_thread, limit_s) for check in checks)
 
     async def run(self, report: Report) -> list[Problem]:
-        """Run the checks of a report at the same time; return their problems in the list's order.
+        """Run the checks of a report concurrently; return their problems in the list's order.
 
-        A check that meets a failing or hanging disk finds nothing: the report has the disk's state.
+        A check that meets a failing or hanging disk reports nothing, as the report already has the
+        disk's state.
         """
         found: list[list[Problem]] = []
         async with trio.open_nursery() as nursery:

@@ -17,7 +17,7 @@ from meshpacs.common.structs import Frozen
 from meshpacs.typed.weekly_hours import WEEKDAYS
 
 MESH_LISTEN = "127.0.0.1:7117"
-"""This host only, until it is configured. IANA has not assigned port 7117."""
+"""The default mesh address: loopback only. IANA has not assigned port 7117."""
 HTTP_LISTEN = "127.0.0.1:7118"
 WEB_LISTEN = "127.0.0.1:8117"
 DICOM_LISTEN = "127.0.0.1:11112"
@@ -74,7 +74,7 @@ class Setting(Frozen):
     range: tuple[float, float] | None = None
     """The lowest and the highest number. The default is allowed in any case."""
     kind: Kind | None = None
-    """What the text, or each text of the list, must be."""
+    """The kind of value that the text, or each text of the list, must be."""
 
     @property
     def table(self) -> str:
@@ -498,7 +498,7 @@ class Config(Frozen):
 
     @property
     def limits_readers(self) -> bool:
-        """Whether some member may not browse this clinic's studies."""
+        """Whether any member is barred from browsing this clinic's studies."""
         return "*" not in self.readers_browse or bool(self.readers_blocked)
 
     def worklist_folder(self, home: Path) -> Path:
@@ -515,7 +515,7 @@ DEFAULTS = Config(name="")
 
 
 def mail_server(address: str) -> SplitResult:
-    """The parts of `notify.smtp`. All before the last @ is the login, whatever it contains.
+    """The parts of `notify.smtp`. Everything before the last @ is the login, whatever it contains.
 
     Raises:
         ValueError: it is no address.

@@ -23,7 +23,10 @@ from meshpacs.typed.times import read_time
 from meshpacs.typed.weekly_hours import read_weekdays
 
 Prepare = Callable[[Config], None]
-"""Gets the valid new configuration before it is written, and may refuse it with a `MeshError`."""
+"""A callback that gets the validated configuration before it is written.
+
+It may refuse the change by raising a `MeshError`.
+"""
 
 _STRING = r'"""[\s\S]*?"""|' + r"'''[\s\S]*?'''|" + r'"(?:[^"\\]|\\.)*"|' + r"'[^']*'"
 _TOKEN = re.compile(rf"{_STRING}|(?P<comment>[ \t]*#.*)")
@@ -32,9 +35,9 @@ _TOKEN = re.compile(rf"{_STRING}|(?P<comment>[ \t]*#.*)")
 def change_settings(
     file: Path, values: Mapping[str, Value], prepare: Prepare | None = None
 ) -> tuple[str, ...]:
-    """Write these values, by key, all or none; return the keys whose value has changed.
+    """Write these values by key, all or none; return the keys whose value has changed.
 
-    A running node reads the file by itself. The change is audited.
+    A running node notices the changed file by itself. The change is audited.
 
     Raises:
         LocalFault: a key is unknown, or the file would be invalid. It is unchanged then.
@@ -102,7 +105,7 @@ def typed_value(key: str, text: str, members: Iterable[str] = ()) -> Value:
 
 
 def _with_values(text: str, values: Mapping[str, Value], file: str) -> str:
-    """The text with these values.
+    """The file's text with these values set.
 
     Raises:
         LocalFault: it is not TOML, or has a table in braces that would have to change.

@@ -69,7 +69,7 @@ class NodeContext(Mutable):
         return self.executor.archive
 
     async def wait_for_others(self, limit_s: float) -> None:
-        """Wait until nobody uses the archive or transfers a study, but not longer than this."""
+        """Wait, up to the time limit, until nobody is using the archive or transferring a study."""
         with trio.move_on_after(limit_s):
             while not self.executor.is_idle or self.connections.pacer.transfers:
                 await trio.sleep(0.5)
@@ -86,7 +86,7 @@ class NodeContext(Mutable):
         return {node for node, member in self.roster.members().items() if member.outdated}
 
     def issuers(self) -> dict[NodeId, str]:
-        """Each member's Issuer of Patient ID. A clinic that joins again keeps its old node's."""
+        """Each member's Issuer of Patient ID. A clinic that rejoins keeps its old node's issuer."""
         issuers, members = self.roster.issuers, self.roster.members()
         return {node: issuer for node, issuer in issuers.items() if issuer and node in members}
 
@@ -97,10 +97,11 @@ class NodeContext(Mutable):
         return self.names().get(NodeId(node), f"node {short(NodeId(node))}")
 
     def names(self) -> dict[NodeId, str]:
-        """The name to show for each member, also for past and suspended ones if known.
+        """The name to show for each member, including past and suspended members if known.
 
         Nodes choose their own names, so members with the same name are shown with their ids. If a
-        past and a current member share a name, only the past one is: both may be the same clinic.
+        past and a current member share a name, only the past member gets its id: both may be the
+        same clinic.
         """
         chosen, duplicates = self.chosen_names(), self.duplicate_names()
         taken = {_folded(chosen[node]) for node in self.roster.members() if node in chosen}
@@ -163,7 +164,10 @@ class NodeContext(Mutable):
         return () if "*" in browse else browsers, tuple(sorted(blocked))
 
     def is_shut_out(self, node: NodeId, owner: NodeId) -> bool:
-        """Whether an owner's lists keep copies from a member: it is blocked, or ignores them."""
+        """Whether an owner's reader lists bar a member from holding copies.
+
+        They do if the member is blocked, or if it would ignore the lists.
+        """
         lists = self.roster.reader_lists.get(owner, ((), ()))
         return self._is_shut_out(node, self.own_reader_lists() if owner == self.node else lists)
 

@@ -23,8 +23,11 @@ from meshpacs.common.text_files import decoded
 from meshpacs.windows.service_home import installed_home
 
 HOME_FORMAT = 1
-"""Raised by a release that stores something which older versions would damage. It writes the new
-number as `format` into `mesh.json` before it changes a home."""
+"""The version of the home's format.
+
+A release increases it if it stores something that older versions would damage. That release writes
+the new number as `format` into `mesh.json` before it changes a home.
+"""
 
 
 SERVICE_HOME = installed_home() or Path("/var/lib/meshpacs")
@@ -34,7 +37,8 @@ SERVICE_HOME = installed_home() or Path("/var/lib/meshpacs")
 def locate(chosen: Path | None = None) -> Path:
     """The folder of the home: `chosen`, else MESHPACS_HOME, else the platform's data folder.
 
-    If the user has no node there, it is that of this host's service, if there is one.
+    If the user has no node in the data folder and this host has a service, the service's home is
+    used.
     """
     if chosen is not None:
         return chosen.expanduser()
@@ -68,7 +72,7 @@ def select(folder: Path | None) -> None:
 
 
 def typable(text: str) -> str:
-    """Add `--home` to the commands in a text if this process was given it, so that they work."""
+    """Add `--home` to the commands in a text if this process has that option, so that they work."""
     if not _selected:
         return text
     return _COMMAND.sub(lambda found: f"{found[0]} {_selected[0]}", text)
@@ -81,7 +85,10 @@ class Home(HomeLayout):
     folder: Path
 
     def folder_id(self, images: str | None = None) -> FolderId:
-        """Finds the images for a value of `archive.images`; None: where they were last used."""
+        """The `FolderId` that locates the images for a value of `archive.images`.
+
+        None stands for the place where they were last used.
+        """
         return FolderId(self.folder, self.archive, has_run=self.has_run, images=images)
 
     @property
@@ -120,7 +127,7 @@ class Home(HomeLayout):
             ).format(folder=self.folder)
 
     def require_no_node(self) -> None:
-        """Raise LocalFault if this home has a node, or is no safe place for a new one."""
+        """Raise LocalFault if this home has a node, or is not a safe place for a new one."""
         if self.has_node:
             raise LocalFault(
                 "There is already a node in {folder}.",
@@ -132,7 +139,7 @@ class Home(HomeLayout):
     # ------------------------------------------------------------ small files
 
     def admin_token(self) -> str:
-        """The admin API's token. A missing or damaged one is made anew.
+        """The admin API's token. A missing or damaged token is replaced by a new one.
 
         Raises:
             LocalFault: other users can read it.
@@ -145,9 +152,9 @@ class Home(HomeLayout):
         return token
 
     def next_boot(self, wall_s: int | None = None, *, restored: bool = False) -> int:
-        """A boot number higher than all before, durable before it is used (PROTOCOL 4.5).
+        """A boot number higher than all earlier ones, durable before it is used (PROTOCOL 4.5).
 
-        At least the Unix time, so that it also grows after a restore or the loss of `boot`.
+        It is at least the Unix time, so that it grows even after a restore or the loss of `boot`.
         """
         path = self.boot_file
         try:

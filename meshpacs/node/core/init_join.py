@@ -45,7 +45,7 @@ ISSUER_NAME_CHARACTERS = 24
 """Maximum characters of the clinic's name in its default issuer, which users may have to type."""
 
 SEARCH_AFTER_S = 1.0
-"""Seconds until members are also searched on the local network. Most answer before."""
+"""Seconds until the local network is searched for members, too. Most members answer sooner."""
 
 SEARCH_S = 4.0
 """Seconds to find a member on the local network. Measured: 1.7 s."""
@@ -116,7 +116,7 @@ def read_stored_identity(home: Home) -> StoredIdentity:
 
 
 def read_identity(home: Home) -> Identity:
-    """Read a home's keys. Unlike `read_stored_identity`, another process may use the home.
+    """Read a home's keys. Unlike `read_stored_identity`, this is safe while the home is in use.
 
     Raises:
         LocalFault: the file is missing or readable by others.
@@ -143,7 +143,7 @@ def replace_keys(home: Home) -> None:
 def new_config(
     home: Home, name: str, copies: int = COPIES_LEAST, space_gib: int | None = None, **fields: Any
 ) -> Config:
-    """The settings for a new config.toml, with space according to the free disk.
+    """The settings for a new config.toml, with space limits that suit the disk's free space.
 
     Raises:
         LocalFault: a value would be refused in that file.
@@ -174,7 +174,7 @@ def default_issuer(name: str, node: NodeId) -> str:
 
 
 def is_default_issuer(issuer: str, node: NodeId) -> bool:
-    """Whether `default_issuer` has made it for this node, whatever its name was."""
+    """Whether `default_issuer` made this issuer for this node, under whatever clinic name."""
     return issuer.endswith(f"-{short(node).upper()}")
 
 
@@ -186,14 +186,17 @@ def _with_issuer(home: Home, config: Config, node: NodeId) -> Config:
 
 
 def is_separate_practice(home: Home) -> bool | None:
-    """Whether config.toml keeps members from browsing; None if it has a mistake."""
+    """Whether config.toml keeps members from browsing; None if the file has an error."""
     with suppress(LocalFault):
         return "*" not in load_config(home.config).readers_browse
     return None
 
 
 def _with_browsing(home: Home, config: Config, separate: bool | None) -> Config:
-    """The settings with this choice, if any. Writes it into a config.toml that exists already."""
+    """The settings with `readers.browse` set as `separate` says; unchanged if that is None.
+
+    The choice is also written into an existing config.toml.
+    """
     if separate is None:
         return config
     browse = () if separate else ("*",)
@@ -213,13 +216,15 @@ class FoundedMesh(Frozen):
     mesh: MeshId
     mesh_name: str
     recovery_key: Secret[str]
-    """The founder's private key for paper. It is shown once and not stored."""
+    """The founder's private key, to be kept on paper. It is shown once and not stored."""
     issuer: str = ""
     """The Issuer of Patient ID that was written into config.toml."""
 
 
 def found(home: Home, config: Config, mesh_name: str, separate: bool | None = None) -> FoundedMesh:
-    """Create a node and a mesh of which it is the founder. `separate`: as a separate practice.
+    """Create a node, and a new mesh with the node as its founder.
+
+    `separate` sets the node up as a separate practice.
 
     Raises:
         LocalFault: the home is in use or has a node, or a name cannot be used.
@@ -249,7 +254,7 @@ def found(home: Home, config: Config, mesh_name: str, separate: bool | None = No
 def _write_home(
     home: Home, config: Config, mesh: MeshId, mesh_name: str, roster: list[tuple[Kind, bytes]]
 ) -> None:
-    """Write all files but the secrets, `mesh.json` last. Replace those of a crashed attempt."""
+    """Write all files but the secrets, `mesh.json` last. Replace the files of a crashed attempt."""
     remove_file(home.roster_log, missing_ok=True)
     RosterLog(home.roster_log).append(roster)
     if not home.config.exists():
@@ -270,7 +275,7 @@ class JoinedMesh(Frozen):
     mesh_name: str
     role: Role
     members: int
-    """Number of current members, with this node."""
+    """Number of current members, including this node."""
     through: NodeId
     """The member that admitted this node."""
     through_name: str

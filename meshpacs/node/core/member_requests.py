@@ -1,4 +1,4 @@
-"""Requests between members: features register what they answer, and ask with `ask_members`."""
+"""Requests between members: features register handlers, and send requests with `ask_members`."""
 
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable
@@ -29,8 +29,11 @@ class MemberRequests:
     def __init__(self, report_fault: Callable[[NodeId, str], None]) -> None:
         self._report_fault = report_fault
         self.started = trio.Event()
-        """Set when every part of the node has started. Requests and queries of members wait for it,
-        so that none takes a part that is still starting for one that is switched off."""
+        """Set when every part of the node has started.
+
+        Members' requests and queries wait for it, so that a part that is still starting is not
+        mistaken for one that is switched off.
+        """
         self._openers: dict[type, Callable[[Link], Awaitable[None]]] = {}
         self._opened: Counter[NodeId] = Counter()
         self.handlers: dict[type, Callable[[NodeId, Any], Awaitable[Message]]] = {}
@@ -83,7 +86,7 @@ class NoAnswer(Enum):
     """The member's version does not know the request."""
     SILENT = "silent"
     FAULTY = "faulty"
-    """The member has broken the protocol, and would do so again."""
+    """The member has violated the protocol, and would do so again."""
 
 
 class _Unsupported(Unavailable):

@@ -81,7 +81,7 @@ def advertised(listening: Sequence[str], configured: Sequence[str]) -> tuple[str
 
 
 def on_this_host(listening: Sequence[str]) -> tuple[str, ...]:
-    """Addresses that other nodes on this host connect to, also without a network."""
+    """Addresses that other nodes on this host connect to, even without a network."""
     addresses: list[str] = []
     for address in listening:
         host, port = parse_address(address)
@@ -92,9 +92,9 @@ def on_this_host(listening: Sequence[str]) -> tuple[str, ...]:
 
 
 def local_port(listening: Sequence[str]) -> tuple[int, tuple[str, ...]]:
-    """The port that is open to local networks, and this host's IPv4 addresses there.
+    """The port that is open to local networks, and this host's IPv4 addresses on them.
 
-    0 and none if the node listens on loopback only.
+    The port is 0 and there are no addresses if the node listens on loopback only.
     """
     for host, port in (parse_address(address, any_port=True) for address in listening):
         own = own_addresses() if is_wildcard(host) else (host,)

@@ -1,6 +1,6 @@
 """Changes of users, tokens, AEs and settings that are not in the audit log yet.
 
-Commands make these changes also while the node is off, but only the node writes its audit log and
+Commands make these changes even while the node is off, but only the node writes its audit log and
 signs notes. So each change waits in a file of the home for `audit/access_changes.py`.
 """
 

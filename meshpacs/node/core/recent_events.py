@@ -24,7 +24,10 @@ SHOWN = frozenset(
 """Names of events in the log. The page has a text for each."""
 
 OF_USERS = frozenset({"fetch_done", "fetch_failed"})
-"""Events that are not shown for replication, which fetches all day, nor if nothing was fetched."""
+"""Events that are shown only for a user's fetch, and only if something was fetched.
+
+Replication fetches all day, so its events are not shown.
+"""
 
 KEPT = 200
 """Maximum events that wait for the history to store them."""
@@ -66,5 +69,5 @@ def _plain(value: object) -> str | int:
 
 
 def recent_events(after: int) -> list[RecentEvent]:
-    """The last events of this process with a higher number, the oldest first."""
+    """This process's recent events whose number is higher than the given one, the oldest first."""
     return [event for event in _events.copy() if event.number > after]

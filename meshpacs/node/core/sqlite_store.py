@@ -49,7 +49,7 @@ class SqliteStore:
 
     @classmethod
     async def open(cls: Callable[P, Store], *arguments: P.args, **keywords: P.kwargs) -> Store:
-        """Call the constructor in a thread, where it may use the file, and open that at once."""
+        """Call the constructor in a thread, where it may use the file, and open the file."""
 
         def work() -> Store:
             store = cls(*arguments, **keywords)
@@ -103,7 +103,7 @@ class SqliteStore:
             raise
 
     async def call(self, work: Callable[P, T], *arguments: P.args, **keywords: P.kwargs) -> T:
-        """`do` for a method of a table, which has the connection already."""
+        """Like `do`, for a method of a table, which already has the connection."""
         return await self.do(lambda _: work(*arguments, **keywords))
 
     async def execute(self, statement: str, *values: object) -> list[Any]:
@@ -115,7 +115,10 @@ class SqliteStore:
         await self.do(lambda con: con.executemany(statement, rows).close())
 
     async def empty_log(self) -> None:
-        """Overwrite removed rows also in SQLite's log. Call it after `do`."""
+        """Truncate SQLite's write-ahead log, so that removed rows leave it too.
+
+        Call it after `do`.
+        """
         checkpoint = partial(self.connect().executescript, "PRAGMA wal_checkpoint(TRUNCATE)")
         with suppress(sqlite3.Error):  # the next checkpoint does it
             await trio.to_thread.run_sync(checkpoint, limiter=self._one_thread)
@@ -157,7 +160,7 @@ class SqliteStore:
 
 
 def open_sqlite(path: Path, schema: str, *, check: bool = True) -> tuple[sqlite3.Connection, bool]:
-    """Open or create the file. A damaged one is renamed, and the result says so."""
+    """Open or create the file. A damaged file is renamed, and the result says so."""
     try:
         return _connected(path, schema, check=check), False
     except IndexDamaged:
@@ -166,7 +169,7 @@ def open_sqlite(path: Path, schema: str, *, check: bool = True) -> tuple[sqlite3
 
 
 def set_aside(path: Path) -> None:
-    """Rename a damaged file that is closed, so that it is made anew."""
+    """Rename a damaged file that is closed, so that a new one is created."""
     for suffix in ("", "-wal", "-shm"):
         with suppress(FileNotFoundError):
             damaged = path.with_name(path.name + suffix)
@@ -202,6 +205,6 @@ def _prepare(con: sqlite3.Connection, path: Path, schema: str, *, check: bool) -
     if check:
         _check(con, path)
     if not con.execute("SELECT 1 FROM sqlite_schema").fetchone():
-        # By this number a backup tells a file that was made anew from the one that it has.
+        # By this number a backup tells a file that was recreated from the one that it has.
         schema += f"\nPRAGMA application_id = {wall_us() % 2**31};"
     con.executescript(f"BEGIN IMMEDIATE;\n{schema}\nCOMMIT;")

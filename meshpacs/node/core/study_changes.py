@@ -27,12 +27,15 @@ class StudyChanges(Component):
 
     _executor: ArchiveExecutor
     _apply: Callable[[Changed], Awaitable[None]]
-    """Called at every poll, also without studies."""
+    """The callback that applies changes.
+
+    It is called at every poll, even if no study has changed.
+    """
     _batch: int = BATCH
 
     def __post_init__(self) -> None:
         self.position = self._executor.archive.position_after_open(None)
-        """Up to this change all studies are applied."""
+        """The cursor: all changes up to this position have been applied."""
         self._seen = -1
         """The last transaction of the index whose changes are applied."""
         self._polling = trio.Lock()
@@ -43,7 +46,10 @@ class StudyChanges(Component):
         return self._executor.archive.transactions[0] != self._seen
 
     def seek(self, position: ChangePosition) -> None:
-        """Continue after this position; after `(0, 0)` come all studies. Not during a poll."""
+        """Continue after this position; `(0, 0)` selects all studies.
+
+        Do not call it during a poll.
+        """
         self.position, self._seen = position, -1
 
     async def peek(self, most: int) -> Changed:

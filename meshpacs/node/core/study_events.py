@@ -66,7 +66,7 @@ class StudyEvents(Frozen):
     being_read: Counter[str] = field(default_factory=Counter)
     """The studies of running retrievals and exports."""
     being_prefetched: set[str] = field(default_factory=set)
-    """The studies of running prefetches, also after a user has taken them over."""
+    """The studies of running prefetches, even after a user has taken them over."""
     being_deleted: Counter[str] = field(default_factory=Counter)
 
     def reading(self, study_uid: str) -> AbstractContextManager[None]:
@@ -74,9 +74,10 @@ class StudyEvents(Frozen):
         return _counted(self.being_read, [study_uid])
 
     def deleting(self, *study_uids: str) -> AbstractContextManager[None]:
-        """Confirm these copies to no member. Enter it before others are asked to confirm theirs.
+        """While in this context, do not confirm these copies to any member.
 
-        Of two clinics that count on each other's copy, at least one is then refused.
+        Enter it before other members are asked to confirm their copies. If two clinics count on
+        each other's copy, at least one of them is then refused.
         """
         return _counted(self.being_deleted, study_uids)
 
