@@ -1,7 +1,7 @@
 """`Corrections`: settles conflicts, and keeps corrections equal at all members (PROTOCOL 11.7).
 
-The archive uses a correction at once. This module publishes it as signed notes, and applies those
-of others.
+The archive uses a correction at once. This module publishes it as signed notes, and applies the
+notes of other members.
 """
 
 import math
@@ -64,7 +64,10 @@ class Corrections:
         self._holds = holds
         self._publishing = trio.Lock()
         self._due_s = -math.inf
-        """When the notes are applied next; also hourly, as a new manifest can make one valid."""
+        """When the notes are next applied.
+
+        That is at least hourly: a new manifest can make one valid.
+        """
         exchange.on_new((Act.CORRECT, Act.END, Act.HANDOVER, Act.ACCEPT), self._use_soon)
         self.worker = Worker("corrections", self._keep_up, LOOK_S)
 
@@ -72,7 +75,7 @@ class Corrections:
         self._due_s = -math.inf
 
     async def _keep_up(self) -> None:
-        """Use the corrections of others, and publish this clinic's."""
+        """Apply other clinics' corrections, and publish this clinic's."""
         if self.worker.fault or trio.current_time() > self._due_s:
             self._due_s = trio.current_time() + HOUR_S
             await self._context.executor.write(self._use_notes)
@@ -107,7 +110,7 @@ class Corrections:
             await self._use_soon()
 
     async def _publish(self, study_uid: str) -> bool:
-        """Sign notes for the correction in the archive, and end others.
+        """Sign notes for the correction that the archive has, and end other corrections.
 
         Returns False if a part of it is too long for a note.
         """
@@ -179,7 +182,9 @@ class Corrections:
         return tuple(_view(study, names) for study in found if study.study_uid not in unreadable)
 
     async def use(self, study_uid: str, *, newer: bool) -> int:
-        """Use the newest or the first versions of a study's images; returns how many have several.
+        """Activate the newest or the first versions of a study's images.
+
+        Returns the number of images that have several versions.
 
         Raises:
             LocalFault: there is only one version, or another clinic has corrected the study.
@@ -208,7 +213,7 @@ class Corrections:
                 ).format(name=name, uid=study_uid)
 
     async def remove(self, study_uid: str) -> int:
-        """Remove the versions of a study's images that are not used; returns their number.
+        """Remove the inactive versions of a study's images; returns their number.
 
         Raises:
             LocalFault: some images wait for a decision, or the study has a legal hold.
@@ -228,7 +233,7 @@ def use_notes(
 ) -> None:
     """Apply the corrections of this node and of the study's owners. For worker threads.
 
-    Those of their predecessors count, too: a successor may have imported the files anew.
+    Their predecessors' corrections count, too: a successor may have imported the files again.
     """
     notes, digest = store.table.notes, store.digest(study_uid)
     if not notes.about(digest, Act.CORRECT):
@@ -253,7 +258,10 @@ def use_notes(
 def _rules(
     store: NoteStore, study_uid: str, owners: Collection[NodeId]
 ) -> list[tuple[SignedNote, Rule]]:
-    """A study's corrections that were not ended, also by one of its owners, with their rules."""
+    """A study's corrections that are still in force, each with its rule.
+
+    A correction that one of the study's owners has ended is left out, too.
+    """
     found, notes = [], store.table.notes
     for signed in notes.about(store.digest(study_uid), Act.CORRECT):
         content = store.unseal(study_uid, signed.note.sealed)
@@ -283,7 +291,10 @@ def _sent_by(sender: str) -> str:
 
 
 def _origin(came_from: str, members: Mapping[str, str]) -> str:
-    """A member's name, or an AE title. Only members sign notes, and founders with their own key."""
+    """The name of a sender: a member's name, the founding clinic, or else the AE title as it is.
+
+    Notes are signed only by members, and by founders with their own key.
+    """
     is_key = len(came_from) == 2 * SIGNER_BYTES
     return members.get(came_from, phrase("the founding clinic") if is_key else came_from)
 
@@ -299,7 +310,7 @@ def difference_views(differences: Iterable[Difference]) -> tuple[DifferenceView,
 
 
 def _text(value: Value) -> str:
-    """An attribute's value; of a sequence the values of its items."""
+    """An attribute's value as text. For a sequence, this is the values of its items."""
     return "\\".join(
         each if isinstance(each, str) else ", ".join(map(_text, each.values())) for each in value
     )

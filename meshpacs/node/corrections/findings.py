@@ -7,7 +7,7 @@ from meshpacs.node.corrections.views import PatientCorrectionView, VersionsView
 
 
 def correction_findings(view: PatientCorrectionView) -> Iterator[str]:
-    """The studies that a correction does not change."""
+    """Sentences about the studies that a correction does not change."""
     if not view.studies:
         yield phrase("Nothing changes: the patient already has these values.")
     for study in view.elsewhere:

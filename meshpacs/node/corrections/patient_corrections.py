@@ -52,7 +52,7 @@ DESCRIPTION, SEX = (
 
 
 class StudyPart(Frozen):
-    """Some series and instances of a study; without any, all of it."""
+    """Some series and instances of a study. If none are named, it is the whole study."""
 
     series: tuple[str, ...] = ()
     instances: tuple[str, ...] = ()
@@ -85,7 +85,7 @@ WHOLE_STUDY = StudyPart()
 
 
 class PatientCorrections(Component):
-    """Corrects the studies of this clinic; with a founder's key also copies of others."""
+    """Corrects this clinic's studies, and with a founder's key also copies of other clinics'."""
 
     _context: NodeContext
     _corrections: Corrections
@@ -107,8 +107,9 @@ class PatientCorrections(Component):
     ) -> PatientCorrectionView:
         """Correct a study, all studies with a Patient ID, or some images of a study.
 
-        `values` are from `typed_values`; None withdraws the corrections. Unconfirmed: a dry run.
-        `is_listed`: the source of a migration lists them. No other clinic is asked about them then.
+        `values` are from `typed_values`; None withdraws the corrections. Unless confirmed, this is
+        a dry run. `is_listed` says that the source of a migration lists the studies; no other
+        clinic is asked about them then.
 
         Raises:
             LocalFault: there is no such study, only others can correct it, two people would be
@@ -252,7 +253,7 @@ class PatientCorrections(Component):
         return matches
 
     async def _clinics_of(self, study_uid: str, match: Match) -> tuple[str, ...]:
-        """The clinics that alone can correct a study; none if this one can."""
+        """The names of the clinics that can correct a study; empty if this clinic can."""
         archive, context = self._context.archive, self._context
         owners, held = await context.executor.read(
             lambda: (self._corrections.ownership.parts(study_uid), archive.study_entries(study_uid))
@@ -393,7 +394,7 @@ def _differ(tag: int, one: Record, other: Record) -> bool:
 
 
 def are_two(one: Record, other: Record) -> bool:
-    """Whether two studies with one Patient ID are certainly of two people.
+    """Whether two studies with the same Patient ID certainly belong to two different people.
 
     A wrong letter in the name, or a wrong birth date, can be a typing error.
     """

@@ -87,5 +87,5 @@ class MoveView(Frozen):
     images: int
     source_patient: str
     target_patient: str
-    """Like `source_patient`: name, birth date and Patient ID; empty if a move is undone."""
+    """Name, birth date and Patient ID, like `source_patient`; empty if a move is undone."""
     moved: bool
