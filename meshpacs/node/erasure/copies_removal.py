@@ -20,7 +20,7 @@ BATCH = 500
 """Studies whose owners are read in one turn of a thread."""
 
 SILENT_AFTER = 3
-"""Requests in a row without an answer, after which a member is not asked again in this run."""
+"""Unanswered requests in a row after which a member is not asked again in this run."""
 
 
 class CopiesRemoval:

@@ -97,7 +97,7 @@ class ErasedCopies(Component):
         self._applier.wake()
 
     async def _correct_times(self) -> None:
-        """After the clock was ahead, begin the week anew once neighbours confirm the time."""
+        """If the clock was ahead, restart the week of waiting once neighbours confirm the time."""
         store = self._store
         if store.table.last_learnt_s > store.now_s + HOUR_S:
             offsets = await self._offsets()
@@ -144,10 +144,10 @@ class ErasedCopies(Component):
             raise
 
     def _hidden_in_turn(self) -> list[Digest]:
-        """The hidden studies to look at now. Runs in a worker thread.
+        """The hidden studies to examine in this pass. Runs in a worker thread.
 
-        A year's expired studies are hidden for a week, in which nearly all only wait. They take
-        turns, so that they delay neither a start nor another erasure.
+        A year's expired studies are hidden for a week, during which nearly all of them just wait.
+        They are examined in turns, so that they delay neither a start nor another erasure.
         """
         hidden = self._hidden_studies()
         waiting = erasure_steps.not_due_yet(self._store.table, hidden, self._store.now_s)
@@ -328,7 +328,10 @@ class ErasedCopies(Component):
                     log.info("study_erased", erasure=name[:8], instances=count)
 
     async def _has_waited(self, study: Digest) -> bool:
-        """Whether the neighbours' clocks, or else this node's uptime, confirm the week is over."""
+        """Whether the week before a deletion has really passed.
+
+        The neighbours' clocks confirm that; if none is known, this node's uptime does.
+        """
         if await self._offsets():
             return await self.is_clock_right(erasure_steps.DELETE_OFFSET_S)
         hours = await self._store.call(self._store.table.hidden_hours, study)
@@ -360,7 +363,7 @@ class ErasedCopies(Component):
         return await self._context.engine_driver.call(offsets)
 
     async def is_clock_right(self, within_s: int) -> bool:
-        """Whether this node's clock agrees with those of its neighbours, if it has any."""
+        """Whether this node's clock agrees with its neighbours' clocks, if it has neighbours."""
         found = await self._offsets()
         if erasure_steps.is_clock_right(found, within_s):
             return True
@@ -387,7 +390,7 @@ class ErasedCopies(Component):
     def _delete_damaged_databases(self) -> None:
         """Delete a damaged database once an erasure is due whose patient it may name.
 
-        It cannot be edited, and nothing reads it. Runs in a worker thread.
+        Such a database cannot be edited, and nothing reads it. Runs in a worker thread.
         """
         table, home, now_s = self._store.table, self._context.home, self._store.now_s
         for path in (*self._context.archive.hidden.damaged_index(), *home.damaged_with_patients()):

@@ -44,7 +44,7 @@ class ErasureList(Component):
         self.released: ReleasedStudies = NothingReleased()
 
     def withdrawals(self) -> list[SignedNote]:
-        """The erasures and restrictions that are in no batch."""
+        """The erasures and restrictions that are not part of a batch."""
         return [each for act in WITHDRAWALS for each in self._store.table.notes.all(act)]
 
     async def erasures(self, study_uid: str = "") -> tuple[ErasureView, ...]:
@@ -90,10 +90,10 @@ class ErasureList(Component):
         return await self.views(found)
 
     async def open_erasures(self) -> tuple[ErasureView, ...]:
-        """Erasures of this node, and others that wait for a founder or could not be done here.
+        """This node's erasures, and others that wait for a founder or could not be done here.
 
-        Batches are not split into studies, and finished ones are left out. The newest own one
-        stays: its receipts name the members that have not heard of it, or cannot follow.
+        Batches are not split into studies, and finished batches are left out. This node's newest
+        batch stays: its receipts name the members that have not heard of it, or cannot follow it.
         """
         node, table = self._context.node, self._store.table
 
@@ -123,10 +123,10 @@ class ErasureList(Component):
         study_uid: str = "",
         most_split: int = MAX_LISTED_ERASURES,
     ) -> tuple[ErasureView, ...]:
-        """Describe erasures, the newest first. `study_uid` is that of all, if it is known.
+        """Describe erasures, the newest first. Pass `study_uid` if all concern one known study.
 
-        The newest batches are split into their studies, up to `most_split` of them, except
-        large ones of which no study was ever here.
+        The newest batches are split into their studies, up to `most_split` of them, except large
+        batches of which no study was ever here.
         """
         table, ordered = self._store.table, list[SignedNote]()
         for each in sorted(found, key=lambda erasure: -erasure.note.at_s):

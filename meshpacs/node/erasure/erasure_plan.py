@@ -25,7 +25,10 @@ PERSON = attributes.PATIENT_ID, attributes.PATIENT_NAME, tag_of("PatientBirthDat
 class ErasurePlan(Frozen):
     study_uid: str
     names: dict[NodeId, tuple[bytes, ...]]
-    """The origins for which this clinic decides, with the `part_name`s; none: the whole study."""
+    """The origins for which this clinic decides, each with the `part_name`s to erase.
+
+    An origin without names erases the whole study.
+    """
     selected: tuple[InstanceEntry, ...]
     """The selected instances of the origins in `names`."""
     covered: tuple[InstanceEntry, ...]
@@ -36,7 +39,7 @@ class ErasurePlan(Frozen):
     """The clinics that own the `others`."""
 
     def is_known_to_all(self, node: NodeId) -> bool:
-        """Whether the erasure is of the only kind that release 0.2.0 knows."""
+        """Whether the erasure is of the only kind that release 0.2.0 supports."""
         return self.names == {node: ()}
 
 

@@ -76,7 +76,7 @@ class Erasures(Component):
         """Erase this clinic's part of a study, or some of it, at all members.
 
         Unless `confirmed`, a dry run. A founder also decides for owners that have left. `rejected`
-        instances are erased whatever their content, also if they come later; a legal hold or the
+        instances are erased whatever their content, even if they come later; a legal hold or the
         retention period only delays their deletion.
 
         Raises:
@@ -188,10 +188,11 @@ class Erasures(Component):
         return notes
 
     def end_manifests(self, study_uids: Collection[str]) -> int:
-        """Record and return the last own manifest version that is erased. For worker threads.
+        """Record and return the highest version of this node's manifests that is erased.
 
-        It exceeds those of stopped erasures. An index that is restored from a backup would else
-        take this erasure for one that it has applied, and the study's instances for new ones.
+        For worker threads. The version exceeds those of stopped erasures. Otherwise an index that
+        is restored from a backup would mistake this erasure for one that it has already applied,
+        and the study's instances for new ones.
         """
         archive, store, version = self._context.archive, self._store, 0
         for uid in study_uids:
@@ -258,9 +259,10 @@ class Erasures(Component):
         return await self._decided(found, "erasure approved")
 
     async def _find(self, which: str, *states: ErasureState) -> list[SignedNote]:
-        """The erasures in these states of a study, given by its UID or by an erasure's id.
+        """The erasures of a study that are in these states.
 
-        "expired" stands for all with that reason.
+        `which` is the study's UID or an erasure's id. "expired" selects all erasures with that
+        reason.
         """
         digest, table = self._store.digest(which), self._store.table
 

@@ -21,8 +21,11 @@ from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.signed_notes.exchange import NoteExchange
 
 SINGLE_NOTES = MAX_NOTES_PER_MEMBER // 2
-"""Releases before 0.4.0 know no batches. While a member has one, each study gets a note of its
-own, until the signer has this many notes. The rest is left for decisions that cannot wait."""
+"""The number of notes up to which a signer gives each expired study its own note.
+
+Releases before 0.4.0 do not support batches, so single notes are used while a member runs one. The
+rest of the signer's quota is reserved for decisions that cannot wait.
+"""
 
 
 class ExpiredStudies(Component):
@@ -69,14 +72,17 @@ class ExpiredStudies(Component):
         return ExpiredErasure(tuple(erased), tuple(waiting), left, tuple(names))
 
     def _most_signed(self) -> int:
-        """The notes of this node or of a founder, who needs as many to approve them."""
+        """The largest number of notes that this node or any founder has signed.
+
+        Founders count because they need as many notes to approve the erasures.
+        """
         signers = self._context.node, *self._context.roster.state.founders
         return max(map(self._store.table.signed_by, signers))
 
     async def _erase_some(
         self, study_uids: Sequence[str], left: dict[str, str], *, is_single: bool
     ) -> None:
-        """Sign the erasure of up to `MOST_STUDIES`, and add those that stay to `left`."""
+        """Sign the erasure of up to `MOST_STUDIES` studies, and add those that stay to `left`."""
         context, plans, traces = self._context, list[ErasurePlan](), {}
         for uid in study_uids:
             try:

@@ -32,7 +32,7 @@ def laboratory_findings(view: Laboratories) -> Iterator[str]:
 
 
 def erasure_findings(view: ErasureView, day: str) -> Iterator[str]:
-    """The progress of each clinic. `day` is `delete_us` as the reader writes it."""
+    """Sentences about each clinic's progress. `day` is `delete_us`, formatted for the reader."""
     if view.state != "applies":
         return
     receipts = [each for each in view.receipts if each.name != view.kept_by]
@@ -46,7 +46,10 @@ def erasure_findings(view: ErasureView, day: str) -> Iterator[str]:
 
 
 def plan_findings(view: EraseView) -> Iterator[str]:
-    """The other holders of the instances that are or would be erased, and the steps left."""
+    """Sentences about the other holders of the erased instances, and the remaining steps.
+
+    They also serve for a dry run.
+    """
     copies, unheard, unsupporting = (
         [member_json(node, view.names)["name"] for node in nodes]
         for nodes in (view.copies, view.unheard, view.unsupporting)

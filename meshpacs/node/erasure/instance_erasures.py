@@ -1,4 +1,4 @@
-"""`InstanceErasures`: erases instances for features that must be able to take it back."""
+"""`InstanceErasures`: erases instances for features that must be able to undo the erasure."""
 
 from collections.abc import Collection
 

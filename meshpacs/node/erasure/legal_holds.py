@@ -33,7 +33,7 @@ class LegalHolds:
     async def hold(self, study_uid: str, reason: str) -> HoldView:
         """Place a legal hold: no member may erase the study, or delete its copy.
 
-        What is erased or restricted already stays hidden.
+        Instances that are already erased or restricted stay hidden.
 
         Raises:
             LocalFault: no member that answered has it.
@@ -55,7 +55,7 @@ class LegalHolds:
         return (await self._hold_views([hold]))[0]
 
     async def end_hold(self, study_uid: str) -> tuple[HoldView, ...]:
-        """End this node's holds of a study; with a founder's key all.
+        """End this node's legal holds on a study. With a founder's key, end all of them.
 
         Raises:
             LocalFault: there is none, or only others can end it.
@@ -74,7 +74,7 @@ class LegalHolds:
         return await self._hold_views(ended)
 
     def _is_ours(self, hold: SignedNote) -> bool:
-        """Whether this clinic has placed a hold, or has inherited it more than a week ago."""
+        """Whether this clinic placed a legal hold, or inherited it more than a week ago."""
         table = self._store.table
         accepted = map(table.notes.acceptance, table.notes.handovers(hold.note.by))
         return self._context.node in table.notes.line_of(hold.note.by) and (

@@ -47,10 +47,10 @@ class LocalDeletion(Component):
     async def delete(
         self, study_uid: str, *, even_if_last: bool = False, confirmed: bool = False
     ) -> DeleteView:
-        """Delete a study from this archive for ever; other holders keep their copies.
+        """Delete a study from this archive permanently; other holders keep their copies.
 
-        Unless `confirmed`, only report who holds how much of it. A study that is lost here can be
-        deleted, too: then it is not reported as lost any more.
+        Unless `confirmed`, only report how much of it each member holds. A study that is lost here
+        can be deleted, too: it is then no longer reported as lost.
 
         Raises:
             LocalFault: the study is not here, must be kept, has a legal hold, is being fetched, or
@@ -110,7 +110,7 @@ class LocalDeletion(Component):
     async def _verified(
         self, study_uid: str, entries: tuple[InstanceEntry, ...], holdings: Holdings
     ) -> Holdings:
-        """Let holders read their copies until one of each instance is known to be undamaged."""
+        """Have holders verify their copies until each instance has one known undamaged copy."""
         held, open_roots = dict(holdings.held), {entry.root for entry in entries}
         for holder in sorted(held.keys() - {self._context.node}):
             asked = open_roots.intersection(entry.root for entry in held[holder])
@@ -123,7 +123,7 @@ class LocalDeletion(Component):
     async def _look(
         self, study_uid: str, entries: tuple[InstanceEntry, ...], holdings: Holdings
     ) -> tuple[DeleteView, tuple[InstanceEntry, ...]]:
-        """How many instances each member holds, and which ones no other member holds."""
+        """Count the instances that each member holds, and find those that no other member holds."""
         archive = self._context.archive
         conflicts = await self._context.executor.read(archive.conflicts)
         aside = {(c.sop_uid, c.aside) for c in conflicts if c.study_uid == study_uid}

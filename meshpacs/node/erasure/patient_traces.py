@@ -1,8 +1,8 @@
-"""`PatientTraces`: removes an erased patient's name from decisions of staff and from the worklist.
+"""`PatientTraces`: removes an erased patient's name from staff decisions and from the worklist.
 
-A patient is erased with their last study, which is known only if all members have answered. An
-entry for today or later is an appointment, and stays unless it is that of the erased study. So does
-a performed step that is in progress today.
+A patient is erased with their last study, which is known to be the last only if all members have
+answered. A worklist entry for today or later is an appointment, and stays unless it belongs to the
+erased study. So does a performed step that is in progress today.
 """
 
 from collections.abc import Collection, Mapping
@@ -27,7 +27,7 @@ from meshpacs.node.worklist.practice_store import PracticeStore
 
 
 class Traces(Frozen):
-    """The records beside the images that an erasure removes."""
+    """The records, other than images, that an erasure removes."""
 
     view: TracesView
     decisions: frozenset[PatientLink] = frozenset()
@@ -48,9 +48,9 @@ class PatientTraces(Component):
     _practice: PracticeStore
 
     async def find(self, plan: ErasurePlan, others: Collection[ErasurePlan] = ()) -> Traces:
-        """The decisions and entries that name the patients of a study, and which of them go.
+        """Find the decisions and entries that name a study's patients, and choose which to remove.
 
-        `others` are signed together with `plan`.
+        `others` are the plans that are signed together with `plan`.
         """
         links, read = self._patients.decisions, self._context.executor.read
         entries = await trio.to_thread.run_sync(entry_files, self._context.home)

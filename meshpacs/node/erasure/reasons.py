@@ -4,7 +4,7 @@ from enum import StrEnum
 
 
 class EraseReason(StrEnum):
-    """Why a study is erased. Other members see it, therefore it is no free text."""
+    """Why a study is erased. Other members see the reason, so it is not free text."""
 
     WRONG_PATIENT = "wrong-patient"
     FAULTY = "faulty"

@@ -1,4 +1,4 @@
-"""`ReleasedStudies`: how erasures and retirements learn of copies that laboratories have got."""
+"""`ReleasedStudies`: tells erasures and retirements which copies laboratories have received."""
 
 from collections.abc import Collection, Mapping
 from typing import Protocol

@@ -50,7 +50,10 @@ AGAIN_S = 3600.0
 """Seconds until a holder is asked again for a study that is still not whole here."""
 
 WITHOUT_CONSENT = Digest(bytes(32))
-"""In place of a study: the digests of the asker's studies that are withheld for lack of consent."""
+"""A study digest with a special meaning in a request.
+
+It asks for the digests of the requester's studies that are withheld for lack of consent.
+"""
 
 
 class RestrictedCopies(Component):
@@ -65,11 +68,14 @@ class RestrictedCopies(Component):
     def __post_init__(self) -> None:
         self._store = self._exchange.store
         self._asked: dict[tuple[Digest, NodeId], tuple[float, int]] = {}
-        """By study and holder: when it was asked in vain, and when notes were last compared."""
+        """By study and holder: the times of the last failed request and note comparison."""
         self._whole: dict[tuple[Digest, NodeId], tuple[int, int, int]] = {}
         """By complete study and holder: instance counts here and there, and the last comparison."""
         self._unconsented: dict[NodeId, set[Digest]] = {}
-        """This clinic's studies that each member withholds. No note tells of a missing consent."""
+        """This clinic's studies that each member withholds.
+
+        A missing consent has no signed note.
+        """
         self.without_consent: Callable[[], Collection[str]]
         """Returns the studies here whose patients have not given a required consent."""
         self._context.requests.serve(ConfirmHeld, self._confirm)
@@ -85,7 +91,10 @@ class RestrictedCopies(Component):
     async def held_by(
         self, member: NodeId, study_uid: str, roots: Collection[Digest]
     ) -> set[Digest] | None:
-        """The given contents that a member has just verified; None if its version cannot."""
+        """Have a member verify contents, and return those that it holds intact.
+
+        Returns None if its release does not support the request.
+        """
         held: set[Digest] = set()
         asked = sorted(roots)
 
@@ -129,7 +138,7 @@ class RestrictedCopies(Component):
         return HiddenPart(study_uid, data)
 
     async def _withheld_from(self, peer: NodeId) -> bytes:
-        """The digests of the studies that lack consent here, and of which a member owns a part."""
+        """The digests of the studies that lack consent here and are partly owned by a member."""
         context, store = self._context, self._store
 
         def is_shared(study_uid: str) -> bool:
@@ -221,7 +230,10 @@ class RestrictedCopies(Component):
             await ask_members(self._context.connections, owners, work, inf, "owner_silent")
 
     async def _withholding(self, study_uid: str) -> Collection[NodeId]:
-        """The owners that restrict a study; all members if this clinic lacks a part of its own."""
+        """The members to ask for a withheld study: the owners that restrict it.
+
+        If this clinic lacks some of its own part, all members with an archive are asked.
+        """
         if not (owners := self._ownership.restricting(study_uid)):
             return ()
         with logged("study_not_named"):  # `_read` must also find what emergency access shows here
@@ -231,7 +243,7 @@ class RestrictedCopies(Component):
         return owners
 
     async def own_manifests(self, link: Link) -> AsyncGenerator[tuple[str, StudyManifests], None]:
-        """This clinic's manifests of the studies that the member at a link withholds."""
+        """This clinic's manifests of the studies that the link's peer withholds."""
         notes = self._store.table.notes
         for each in notes.all(Act.RESTRICT):
             is_its = self._ownership.owner_of(each.note.by) == link.peer and not notes.ends(each)
@@ -305,7 +317,7 @@ class RestrictedCopies(Component):
         return study_uid, unpack(StudyManifests, b"".join(part.data for part in parts))
 
     async def _fetch(self, study: Digest, link: Link) -> int:
-        """Get a holder's manifests and then the lacking instances; return how many came."""
+        """Get a holder's manifests and then the missing instances; return how many arrived."""
         if (found := await self._manifests_at(link, study)) is None:
             return 0
         study_uid, received = found

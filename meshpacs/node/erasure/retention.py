@@ -98,7 +98,7 @@ class Retention:
     async def expired(self, among: Collection[str] | None = None) -> tuple[ExpiredView, ...]:
         """This clinic's studies whose retention period has ended, the oldest first.
 
-        With `among`, only those of these studies.
+        If `among` is given, only these studies are considered.
 
         Raises:
             LocalFault: no time is configured.

@@ -25,11 +25,14 @@ class DeleteView(Frozen):
     """Members that did not answer completely and may have copies."""
     names: Mapping[NodeId, str] = field(default_factory=dict)
     wanted: int = 0
-    """Clinics that shall hold it after the deletion; 0 if another clinic coordinates it."""
+    """Number of clinics that should hold the study after the deletion.
+
+    It is 0 if another clinic coordinates the study.
+    """
 
 
 class ExpiredView(Frozen):
-    """A study that need not be kept any more."""
+    """A study that no longer needs to be kept."""
 
     study_uid: str
     kept_until: str
@@ -43,7 +46,7 @@ class ExpiredErasure(Frozen):
     waiting: tuple[str, ...]
     """Studies that wait for a founder's approval."""
     left: Mapping[str, str]
-    """The reason for each study that stays."""
+    """For each study that was not erased, the reason."""
     unsupporting: tuple[str, ...] = ()
     """Clinics that keep their copies until they are updated."""
 
@@ -61,9 +64,9 @@ class Laboratories(Frozen):
     """The readers of collections that have pseudonymised copies of some studies."""
 
     unconfirmed: tuple[str, ...] = ()
-    """Readers that got one from this node, and have not confirmed its deletion."""
+    """Readers that got a copy from this node, and have not confirmed its deletion."""
     unreachable: tuple[str, ...] = ()
-    """Readers that may have got one from a former owner. No member can withdraw that."""
+    """Readers that may have got a copy from a former owner. No member can withdraw such a copy."""
 
     @classmethod
     def union(cls, parts: Iterable["Laboratories"]) -> "Laboratories":
@@ -75,11 +78,11 @@ class ErasureView(Frozen):
     """The erasure of a study at all members."""
 
     id: str
-    """The beginning of its digest, for commands."""
+    """The beginning of the erasure's digest, for use in commands."""
     study_uid: str
     """The study; empty if this node never had it."""
     node: NodeId
-    """The member that has erased it."""
+    """The member that has erased the study."""
     name: str
     reason: str
     at_us: Micros
@@ -127,7 +130,7 @@ class EraseView(Frozen):
     study_uid: str
     erased: bool
     waiting: bool
-    """A founder has to approve it, because there were too many within an hour."""
+    """Whether a founder must approve the erasure, because there were too many within an hour."""
     instances: int
     """Instances that only this clinic owns."""
     bytes: int
@@ -138,7 +141,7 @@ class EraseView(Frozen):
     unheard: tuple[NodeId, ...]
     """Members that did not answer and may have copies. They erase them when they are back."""
     unsupporting: tuple[NodeId, ...] = ()
-    """Holders whose versions do not know this erasure: they must delete the copy by hand."""
+    """Holders whose release does not support this erasure: they must delete the copy by hand."""
     patients: tuple[ErasedPatient, ...] = ()
     owners: tuple[str, ...] = ()
     """The clinics that own the `others`."""
@@ -157,22 +160,22 @@ class HoldView(Frozen):
     study_uid: str
     """The study; empty if this node never had it."""
     node: NodeId
-    """The member that placed it."""
+    """The member that placed the legal hold."""
     name: str
     reason: str
     at_us: Micros
     erased: bool = False
-    """Whether instances of it are erased: they stay hidden, and are not deleted."""
+    """Whether instances of the study are erased. They stay hidden, and are not deleted."""
 
 
 class CopiesRemovalView(Mutable):
-    """The removal of other clinics' studies at a clinic that leaves, also while it runs."""
+    """The result or progress of removing other clinics' studies at a clinic that leaves."""
 
     studies: int
-    """Studies of other clinics that were here at its beginning."""
+    """Studies of other clinics that were here when the removal began."""
     removed: int = 0
     bytes: int = 0
     kept: dict[str, str] = field(default_factory=dict)
-    """By study that stays: the reason."""
+    """For each study that was not removed, the reason."""
     hidden: int = 0
     """Erased or restricted studies of which hidden copies are here. They follow their own rules."""
