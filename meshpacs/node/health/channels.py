@@ -1,4 +1,4 @@
-"""Delivers one alert by mail or to a webhook. Both block, and raise unless it was accepted."""
+"""Delivers one alert by mail or to a webhook. Both calls block, and raise unless it is accepted."""
 
 import smtplib
 import socket
@@ -36,14 +36,14 @@ FORMATS: dict[str, WebhookFormat] = {
     "hooks.slack.com": "slack", "discord.com": "discord", "discordapp.com": "discord",
     "logic.azure.com": "teams", "api.powerplatform.com": "teams", "ntfy.sh": "ntfy",
 }  # fmt: skip
-"""The format for each domain and its subdomains."""
+"""The webhook format for each domain and its subdomains."""
 
 TEXT_BYTES = {"discord": 2000, "ntfy": 4000, "teams": 8000}
 """Maximum bytes of a text by service. Longer ones are refused, or become attachments."""
 
 
 class PartlyDelivered(Unavailable):
-    """Some recipients have got the mail, so it must not be repeated."""
+    """Some recipients have received the mail, so it must not be sent again."""
 
 
 def _lines(new: Sequence[Problem], over: Sequence[Problem], between: str) -> list[str]:
@@ -65,7 +65,7 @@ def _tls(config: Config) -> ssl.SSLContext:
 
 
 def _reason(code: int, words: bytes | str, secrets: Iterable[str | None]) -> str:
-    """A server's answer in one line, without the secrets that it may repeat."""
+    """A server's response as one line, without any secrets that it echoes."""
     text = words.decode(errors="replace") if isinstance(words, bytes) else words
     for secret in filter(None, secrets):
         text = text.replace(secret, "***").replace(unquote(secret), "***")
@@ -169,7 +169,7 @@ class _NoRedirects(urllib.request.HTTPRedirectHandler):
 
 
 def webhook_format(config: Config) -> WebhookFormat:
-    """The format that is set, or else that of the service in the address."""
+    """The configured webhook format, or else the format of the service that the address names."""
     if config.notify_format != "auto":
         return config.notify_format
     url = urlsplit(config.notify_webhook)

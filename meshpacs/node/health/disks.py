@@ -1,4 +1,4 @@
-"""Watches where a node's files lie: a home on a share, and an archive that is mounted late."""
+"""Watches where a node's files are: a home on a network share, or an archive mounted late."""
 
 import time
 from collections.abc import Callable
@@ -17,7 +17,10 @@ LOOK_S = 2.0
 
 
 def databases_on_share(context: NodeContext) -> tuple[Problem, ...]:
-    """Warn a node that was set up on a network file system, or moved there. New ones refuse."""
+    """Warn if the node was set up on a network file system, or moved to one.
+
+    New nodes refuse to be set up there.
+    """
     fault = network_fault(context.home.folder) or network_fault(context.home.archive)
     return () if fault is None else (Problem(Health.DEGRADED, fault.what, fault.mend),)
 

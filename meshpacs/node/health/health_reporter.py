@@ -50,7 +50,7 @@ FULL_DAYS = 30
 
 
 class HealthReporter(Component):
-    """Collects the input of `assess`."""
+    """Collects the facts from which `assess` judges the node's health."""
 
     _context: NodeContext
     _status: StatusReporter
@@ -79,7 +79,7 @@ class HealthReporter(Component):
         )
 
     def _read_growth(self) -> None:
-        """Read the growth once a day. A thread that takes too long still leaves its result."""
+        """Read the archive's growth once a day. A thread that times out still stores its result."""
         if time.monotonic() - self._growth_read_s > GROWTH_VALID_S:
             now_us = self._context.clock.wall()
             self._arrived_by_week = self._context.archive.arrived_by_week(now_us, GROWTH_WEEKS)

@@ -1,4 +1,4 @@
-"""`MeshHistory`: records who was online, copies, space and events, in `history.json`.
+"""`MeshHistory`: records members' uptime, copies, space and events in `history.json`.
 
 It sends no messages, and no decision depends on it. A crash loses the last ten minutes.
 """
@@ -33,7 +33,7 @@ EVENTS_PER_NAME = 20
 """Maximum events of one name, so that frequent events do not displace rare ones."""
 
 OUTAGE_MINUTES = 5
-"""Missed minutes in a row from which an absence is an event."""
+"""Consecutive missed minutes after which an absence is recorded as an event."""
 
 LOOK_S, MINUTE_S, WRITE_S, STORAGE_S = 10, 60, 600, 3600
 """Seconds between polls of events, polls of members, writes without an event, and counts."""
@@ -133,7 +133,7 @@ class MeshHistory:
         self._note_returns(peers)
 
     def _note_returns(self, peers: Sequence[PeerView]) -> None:
-        """End each absence that is an event with another one."""
+        """Record a `member_back` event for each returned member whose absence was recorded."""
         self._take_events()
         for peer in peers:
             if peer.state is not PeerState.UNREACHABLE and peer.verdict is not Verdict.UNKNOWN:

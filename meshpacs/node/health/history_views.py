@@ -12,9 +12,9 @@ class DayView(Frozen):
 
     online: int = 0
     missed: int = 0
-    """Minutes in which it was off during its usual hours."""
+    """Minutes in which the member was off during its usual hours."""
     closed: int = 0
-    """Minutes in which it was off as usual, or as announced."""
+    """Minutes in which the member was off as usual, or as announced."""
 
 
 class MemberHistoryView(Frozen):
@@ -51,7 +51,7 @@ class EventView(Frozen):
     name: str
     fields: Mapping[str, str | int]
     user: str = ""
-    """The user, API client or AE that has caused it."""
+    """The user, API client or AE that caused the event."""
 
 
 class HistoryView(Frozen):
@@ -76,7 +76,7 @@ class HopView(Frozen):
     hops: int
     took_us: Micros
     parent: NodeId | None = None
-    """The member from which the query came first; None if that is unknown."""
+    """The member from which the query arrived first; None if that is unknown."""
     neighbours: tuple[NodeId, ...] = ()
 
 

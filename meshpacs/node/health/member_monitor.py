@@ -1,9 +1,10 @@
-"""`MemberMonitor`: knows the condition of all members, also of non-neighbours (PROTOCOL 2.7).
+"""`MemberMonitor`: tracks the condition of all members, not only of neighbours (PROTOCOL 2.7).
 
-Keepalives watch only neighbours. So a node tells its neighbours when its view of a member changes.
-A neighbour with another view checks that member itself, and tells its own neighbours if its view
-changes, too. Unlike in SWIM, a hint is never believed, so hints need no signatures and no order.
-Reports only read what is known here, and no decision about queries or copies depends on it.
+Keepalives watch only neighbours. So a node sends its neighbours a hint when its view of a member
+changes. A neighbour with a different view checks that member itself, and tells its own neighbours
+if its view changes, too. Unlike in SWIM, a hint is never trusted, so hints need no signatures and
+no order. Reports only read the state kept here, and no decision about queries or copies depends on
+it.
 """
 
 import random
@@ -28,23 +29,26 @@ from meshpacs.node.health.verdicts import ABSENT, Observation, is_due
 from meshpacs.query.query import MemberAnswer, Status
 
 CLOCK_OFFSET_US = 60 * SECOND
-"""Offset from which a clock is wrong. From five minutes on queries are refused."""
+"""The offset at which a clock counts as wrong. At five minutes or more, queries are refused."""
 
 LOOK_S = 15.0
-"""Seconds between two looks at this node's own condition, and at what queries have shown."""
+"""Poll interval in seconds for this node's own condition, and for the evidence from queries."""
 
 SOON_S, SWEEP_S, SPREAD_S = 1.0, 5.0, 0.05
-"""Seconds before a check of one member and of all, in which links may return; and the random delay
-for each member of the mesh, so that not all dial the same one at once."""
+"""The delays in seconds before a check of one member and before a check of all, and a spread.
+
+Links may come back during the delays. The spread is a random delay for each member of the mesh, so
+that they do not all dial the same member at once.
+"""
 
 PAUSE_S = 5.0
 """Minimum seconds between two background checks of one member, however many hints come."""
 
 RECHECK_S = 300.0
-"""Seconds between two checks of a member with a problem: less than an alert waits."""
+"""Seconds between two checks of a member with a problem: less than the delay of an alert."""
 
 SAMPLE_S = 900.0
-"""Mean seconds after which some node checks a member without a reason."""
+"""Mean interval in seconds at which some node checks a member as a random sample."""
 
 ANSWER_S, WITNESS_S = HANDSHAKE_TIMEOUT_S + 2.0, 2.0
 """Seconds for a check, and for the ping of a witness."""
@@ -62,7 +66,10 @@ _OF_DISK = {
 
 
 class _Record(Mutable):
-    """The knowledge of one member. Times in `_us` are the engine's, those in `_s` trio's."""
+    """This node's knowledge of one member.
+
+    Times in `_us` are the engine's, those in `_s` trio's.
+    """
 
     condition: Condition | None = None
     since_us: Micros | None = None
@@ -72,10 +79,13 @@ class _Record(Mutable):
     offset_us: Micros | None = None
     pong_offset_us: Micros | None = None
     reported: MemberAnswer | None = None
-    """Like `pong_offset_us`, the engine's last value. Only a change is newer than a check."""
+    """The engine's last answer from the member, kept like `pong_offset_us`.
+
+    Only a changed value counts as newer than a check.
+    """
     stopped_us: Micros | None = None
     left_us: Micros | None = None
-    """When others last heard it before an absence."""
+    """When other members last heard the member before an absence."""
     neighbours: tuple[NodeId, ...] | None = None
     was_dialled: bool = False
     witness: NodeId | None = None
@@ -83,7 +93,7 @@ class _Record(Mutable):
     is_witnessed: bool = False
     told: Condition = Condition.FINE
     hinted: dict[NodeId, int] = field(default_factory=dict)
-    """The hints of neighbours since this node's last one."""
+    """The hints that neighbours have sent about the member since this node sent its last one."""
     due_s: float = inf
     checked_s: float = -inf
     checking: trio.Event | None = None
@@ -99,7 +109,7 @@ class MemberMonitor(Component):
         self._records: dict[NodeId, _Record] = {}
         self._own = Condition.FINE, 0
         self._links: dict[NodeId, tuple[Link, Condition]] = {}
-        """Each control link, and this node's condition as it was told there."""
+        """Each control link, with the condition of this node that was last announced on it."""
         self._lost: set[NodeId] = set()
         """Neighbours whose link has ended without a `Goodbye`, until their check has ended."""
         self._sample_s = trio.current_time() + SAMPLE_S
@@ -123,7 +133,10 @@ class MemberMonitor(Component):
     # ------------------------------------------------------------ observations
 
     async def observe(self) -> dict[NodeId, Observation]:
-        """The present knowledge of all other members. It waits for no member and no disk."""
+        """This node's current knowledge of all other members.
+
+        It waits for no member and no disk.
+        """
         return await self._context.engine_driver.call(
             lambda engine, now: (self._observe_all(engine, now), [])
         )
@@ -165,7 +178,7 @@ class MemberMonitor(Component):
         )  # fmt: skip
 
     def _take_measurements(self, node: NodeId, engine: Engine, now: Micros) -> None:
-        """Note what keepalives and answers to queries have shown since the last call."""
+        """Record the evidence from keepalives and from answers to queries since the last call."""
         record, neighbour = self._records[node], engine.peers.get(node)
         old, new = record.reported, engine.failure_detector.reported.get(node)
         if new is not old:
@@ -189,7 +202,7 @@ class MemberMonitor(Component):
     def _condition(
         self, node: NodeId, engine: Engine, now: Micros
     ) -> tuple[Condition | None, Micros | None]:
-        """A member's condition, and when a new one has begun. Only an answer ends an absence."""
+        """A member's condition, and its start time if it is new. Only an answer ends an absence."""
         record, context = self._records[node], self._context
         heard_us = engine.failure_detector.last_heard(node)
         heard_s = -inf if heard_us is None else context.clock.when(heard_us)
@@ -435,5 +448,5 @@ def _is_wrong(offset_us: Micros | None) -> bool:
 
 
 def _is_monitoring(peer: Member | Link) -> bool:
-    """Whether a member's release knows checks and hints."""
+    """Whether a member's release supports checks and hints."""
     return version_number(peer.version) >= (0, 4)

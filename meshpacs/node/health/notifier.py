@@ -24,7 +24,7 @@ SETTLE_S = 600.0
 """A problem must last, or be gone, this long before an alert: flapping sends nothing."""
 
 OWED = 50
-"""Maximum problems that wait for a failing channel while another one works."""
+"""Maximum problems queued for a failing channel while another channel works."""
 
 
 Channel = Callable[[Config, Sequence[Problem], Sequence[Problem]], None]
@@ -36,8 +36,11 @@ class SentProblem(Problem):
     """A problem in the file of sent alerts."""
 
     key: str = ""
-    """Its identity. Releases up to 0.3.0 stored none: such an entry counts only if a present
-    problem has its text, as nothing else tells whether it is over."""
+    """The problem's identity.
+
+    Releases up to 0.3.0 stored none. Such an entry counts only if a current problem has its text,
+    as nothing else tells whether it is over.
+    """
 
 
 class Notifier:
@@ -51,11 +54,11 @@ class Notifier:
         self._config = config
         self._health = health
         self._since_s: dict[str, float] = {}
-        """Since when each problem has been there without a pause."""
+        """The time since which each problem has been present without a break."""
         self._sent: dict[str, tuple[Problem, float]] | None = None
         """Problems that were sent, and when each was seen last. None until the file is read."""
         self._owed: dict[Channel, Alert] = {}
-        """By channel, the alert that it has refused and another channel has delivered."""
+        """For each channel, the alert that it failed to deliver while another channel succeeded."""
         self._faults: dict[Channel, tuple[object, Unavailable]] = {}
         """The error of each channel's last alert, with the settings that have caused it."""
         self.worker = Worker("alerts", self._send_due, CHECK_S, delay_s=CHECK_S)
@@ -111,7 +114,10 @@ class Notifier:
             await self._write_sent()
 
     async def _deliver(self, new: tuple[Problem, ...], over: tuple[Problem, ...]) -> None:
-        """Send an alert, and to each channel what it has missed. Raises if nobody gets it."""
+        """Send an alert, together with the problems that each channel has missed.
+
+        Raises if no channel delivers it.
+        """
         channels, failed = _channels(self._config()), {}
         self._owed = {each: alert for each, alert in self._owed.items() if each in channels}
         for channel in channels:

@@ -16,7 +16,10 @@ REMEDY = "Make a backup on another disk with `meshpacs backup FOLDER`, or schedu
 async def only_copies(
     context: NodeContext, ownership: Ownership, recipients: Recipients
 ) -> list[Problem]:
-    """Report such studies. Other checks judge a backup that was made or is scheduled, and S3."""
+    """Report studies that have neither a copy nor a backup.
+
+    If a backup was made or is scheduled, or S3 is in use, other checks apply instead.
+    """
     config, archive = context.config.config, context.archive
     is_scheduled = config.backup_folder and scheduled(config, wall_us(), ahead=True)
     if is_scheduled or archive.s3.is_on or backups_made(context.home):

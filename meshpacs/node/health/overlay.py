@@ -9,7 +9,10 @@ from meshpacs.node.health.views import OverlayMemberView, OverlayView, PeerState
 def overlay_of(
     own: NodeId, name: str, peers: Sequence[PeerView], named: Mapping[NodeId, Sequence[NodeId]]
 ) -> OverlayView:
-    """Join the lists of neighbours. `named` lacks absent members and older releases."""
+    """Merge the members' neighbour lists.
+
+    `named` has none for absent members and older releases.
+    """
     names = {own: name} | {peer.node: peer.name for peer in peers}
     off = {p.node for p in peers if p.state in (PeerState.UNREACHABLE, PeerState.SUSPENDED)}
     order = {node: place for place, node in enumerate(names)}.__getitem__

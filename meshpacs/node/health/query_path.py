@@ -1,4 +1,4 @@
-"""`QueryPath`: sends a test query, and asks each member how it has arrived (PROTOCOL 4.9)."""
+"""`QueryPath`: sends a test query, and asks each member how the query reached it (PROTOCOL 4.9)."""
 
 from meshpacs.common.ids import Micros, NodeId, QueryId
 from meshpacs.dataset.attributes import UNIQUE_KEYS, Level

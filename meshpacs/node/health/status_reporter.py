@@ -311,7 +311,7 @@ class StatusReporter(Component):
         return None
 
     async def _losses(self, count: int) -> Problem:
-        """Name the studies of which the disk has lost instances."""
+        """Report the studies of which the disk has lost instances."""
         losses = await self._context.executor.read(self._context.archive.losses)
         studies = list(dict.fromkeys(loss.study_uid for loss in losses))
         more = (
@@ -400,7 +400,7 @@ class StatusReporter(Component):
             yield from (peer.finding for peer in peers if peer.finding.level is not Health.FINE)
 
     def _duplicates(self) -> Iterator[Problem]:
-        """Name homes that run twice."""
+        """Report each home of which two copies are running at the same time."""
         context = self._context
         names = context.names()
         for node, duplicate in context.connections.duplicates.found.items():
@@ -421,7 +421,7 @@ class StatusReporter(Component):
                 ).format(name=names[node], where=where)
 
     def _reach_problems(self, peers: tuple[PeerView, ...]) -> Iterator[Problem]:
-        """Say that others cannot connect to this node, as soon as that is certain."""
+        """Report that other members cannot connect to this node, as soon as that is certain."""
         reached = self._relay_links.view()
         linked = [peer for peer in peers if peer.state is PeerState.LINKED]
         if reached.dialled or reached.relays or not linked:

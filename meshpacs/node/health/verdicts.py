@@ -1,4 +1,4 @@
-"""The one verdict on a member, with its time and remedy. All reports show it; none judges again."""
+"""Decides the verdict on a member, with its time and remedy. All reports show this one verdict."""
 
 from collections.abc import Callable
 
@@ -13,7 +13,10 @@ from meshpacs.node.core.checks import day_of, time_of
 from meshpacs.node.health.views import Verdict
 
 MARGIN_HOURS = 2
-"""Usual hours in which a clinic may open late or close early. Any minute makes an hour usual."""
+"""Hours by which a clinic may open late or close early without being reported.
+
+The margin is needed because a single minute online makes an hour a usual one.
+"""
 
 ABSENT = (Condition.SILENT, Condition.STOPPED)
 
@@ -33,7 +36,10 @@ class Observation(Frozen):
 
 
 def is_due(member: Member, heard_s: int, now_s: int) -> bool:
-    """Whether the absence of a member is a problem now: it is neither away nor closed as usual."""
+    """Whether a member's absence is a problem now.
+
+    It is not if the member has announced it, or is usually closed at this time.
+    """
     hours = presence.unpack_hours(member.hours) if member.hours else presence.ALWAYS
     hour = now_s // presence.HOUR_S
     if member.away_until_s > now_s or not presence.is_usual(hours, hour):
@@ -59,8 +65,8 @@ def judge(
 ) -> tuple[Verdict, Problem]:
     """Return the verdict, and its sentence with level and remedy.
 
-    `error` is the last error of a link with its remedy, `absent_hours` the count of replication.
-    `is_shut_out`: this node is revoked.
+    `error` is the last error of a link, with its remedy. `absent_hours` is the length of the
+    absence as replication counts it. `is_shut_out` says that this node is revoked.
     """
     is_absent, away_until_us = seen.condition in ABSENT, member.away_until_s * SECOND
     if suspended:

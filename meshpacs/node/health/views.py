@@ -17,7 +17,7 @@ from meshpacs.node.storage_commitment import CommitmentsView
 
 
 class Verdict(StrEnum):
-    """How a member is, as `verdicts.judge` decides; `docs/monitoring.md` explains each."""
+    """A member's condition, as `verdicts.judge` decides; `docs/monitoring.md` explains each."""
 
     ONLINE = "online"
     RELAYED = "relayed"
@@ -41,7 +41,7 @@ class VerdictView(Frozen):
     name: str
     verdict: Verdict
     since_us: Micros
-    """Since when the member is online, absent or unwell, as far as is known; otherwise 0."""
+    """Since when the member has been online, absent or faulty; 0 if that is not known."""
     finding: Problem
     """The verdict as a sentence, with its level and remedy."""
 
@@ -56,7 +56,7 @@ class HealthView(Frozen):
     notes: tuple[Problem, ...]
     """Information that changes no exit code."""
     uncopied: bool = False
-    """Whether studies lack copies. For some days that is only a note."""
+    """Whether studies lack copies. For the first few days that is only a note."""
     members: tuple[VerdictView, ...] = ()
 
 
@@ -71,7 +71,7 @@ class PeerState(StrEnum):
     IDLE = "idle"
     """No link is needed now. Queries reach this member through others."""
     SUSPENDED = "suspended"
-    """Its invite was used twice, so it is neither queried nor answered."""
+    """The member's invite was used twice, so it is neither queried nor answered."""
 
 
 class PeerView(VerdictView):
@@ -103,9 +103,9 @@ class PeerView(VerdictView):
     away_until_us: Micros = 0
     """The end of the member's announced absence; 0 if there is none."""
     expected: bool = True
-    """Whether it is usually online at this hour, and not away."""
+    """Whether the member is usually online at this hour, and has not announced an absence."""
     relays: tuple[str, ...] = ()
-    """Names of the members through which it is called, because nobody can dial it."""
+    """Names of the members that relay calls to this member, because nobody can dial it."""
 
 
 class OverlayMemberView(Frozen):
@@ -124,11 +124,11 @@ class OverlayView(Frozen):
     """All members, this node first."""
     links: tuple[tuple[NodeId, NodeId], ...]
     one_sided: tuple[tuple[NodeId, NodeId], ...]
-    """Links that the first member names, while the second does not or cannot be reached."""
+    """Links that one member names, while the other does not name them or cannot be reached."""
     components: tuple[tuple[NodeId, ...], ...]
     """The groups that `links` connect, this node's first."""
     unlisted: tuple[NodeId, ...]
-    """Members that are not absent and have named no neighbours. Links between two are missing."""
+    """Members that are not absent and have named no neighbours. Links between them are unknown."""
     split: bool
     """Whether there are several components, and missing links cannot explain that."""
 
@@ -137,15 +137,15 @@ class QueryCopyView(Frozen):
     """One copy of a query that this node accepted."""
 
     parent: NodeId | None
-    """The member that sent it and got the answers; None for a query of this node."""
+    """The member that sent the copy and got the answers; None for this node's own query."""
     hops: int
     ttl: int
     children: tuple[NodeId, ...]
-    """Members that it was forwarded to, in this order."""
+    """Members to which the copy was forwarded, in this order."""
     unreached: tuple[NodeId, ...] = ()
     """Members that did not answer in time, or that the children reported as unreached."""
     pruned: int = 0
-    """Neighbours that it was not forwarded to, because they get it elsewhere."""
+    """Neighbours to which the copy was not forwarded, because they get the query another way."""
 
 
 class QueryTraceView(Frozen):
@@ -157,7 +157,7 @@ class QueryTraceView(Frozen):
     """Whether the query had a TTL."""
     heard_us: Micros
     passes: tuple[QueryCopyView, ...]
-    """The first copy. Also later ones with a larger TTL, and that of a second flood."""
+    """The accepted copies: the first, later ones with a larger TTL, and a second flood's."""
     duplicates: tuple[NodeId, ...] = ()
     """Members whose copies were dropped as duplicates."""
 
@@ -183,7 +183,7 @@ class ArchiveView(Frozen):
     bytes: int
     disk_free_bytes: int
     repaired: tuple[str, ...]
-    """Repairs since the start, one sentence each; empty after a clean stop."""
+    """Repairs since the start, one sentence each; empty after a clean shutdown."""
     disk: DiskState = DiskState.FINE
     disk_keep_free_bytes: int = 0
     """Part of the free space that instances may not use."""
@@ -196,7 +196,7 @@ class ArchiveView(Frozen):
     verified_us: Micros = 0
     """When the periodic check last ended a pass over all images."""
     tally: Tally | None = None
-    """The closing count of that pass."""
+    """The final counts of the last pass of the periodic check."""
 
 
 class RosterView(Frozen):
@@ -237,7 +237,7 @@ class StatusView(Frozen):
     config: ConfigView
     commitments: CommitmentsView = field(default_factory=CommitmentsView)
     copies_least: int = 0
-    """How many clinics shall hold each study; 0: replication is off."""
+    """How many clinics should hold each study; 0: replication is off."""
     reached: ReachView = field(default_factory=ReachView)
     members: tuple[VerdictView, ...] = ()
     risks: tuple[Problem, ...] = ()
