@@ -29,7 +29,7 @@ BUFFER_BYTES = 1024 * 1024
 writing this many bytes 1 ms."""
 
 WRITTEN_BYTES = 192 * 1024
-"""Bytes collected before a thread that receives them writes them, too: two PDUs of DCMTK."""
+"""Bytes collected before the receiving thread writes them itself: two PDUs of DCMTK."""
 
 SPARE_BUFFERS = 4
 """Buffers kept for the next instances: a new one costs page faults."""
@@ -197,7 +197,7 @@ class InstanceReceiver:
 
 
 class TemporaryFile:
-    """Data that waits on the archive's disk until it is closed."""
+    """A temporary file on the archive's disk, which is deleted when it is closed."""
 
     def __init__(self, executor: ArchiveExecutor) -> None:
         """Use `NodeService.temporary_file` instead."""
@@ -319,7 +319,7 @@ def import_offline(home: Home, paths: Sequence[Path], issuer: str = "") -> Itera
 class TemporaryArchive:
     """An archive for the instances that a command requests from another archive.
 
-    They are received and checked as all others, and those sent twice count once.
+    They are received and checked like all other instances, and those sent twice count once.
     """
 
     def __init__(self, executor: ArchiveExecutor) -> None:

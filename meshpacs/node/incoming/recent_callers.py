@@ -7,21 +7,24 @@ from meshpacs.common.structs import Frozen, replace
 
 
 class RecentCaller(Frozen):
-    """The last association that an AE has asked for."""
+    """The last association that an AE has requested."""
 
     title: str
     host: str
     at_us: Micros
     rejected: str = ""
-    """`unlisted`, `called` (another AE title than this node's) or `other`; empty if accepted."""
+    """Why the association was rejected; empty if it was accepted.
+
+    The values are `unlisted`, `called` (the called AE title is not this node's) and `other`.
+    """
     detail: str = ""
-    """The AE title that it has called, or for `other` the remedy."""
+    """The called AE title, or the remedy if `rejected` is `other`."""
     refused_services: tuple[str, ...] = ()
-    """Services that it has proposed, and may not use."""
+    """Services that the AE has proposed, and may not use."""
     echo_us: Micros = 0
-    """When its last C-ECHO was answered."""
+    """When the AE's last C-ECHO was answered."""
     unknown_classes: tuple[str, ...] = ()
-    """SOP classes that it has proposed, and that this node does not know."""
+    """SOP classes that the AE has proposed, and that this node does not know."""
 
 
 class RecentCallers:
