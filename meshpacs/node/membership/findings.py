@@ -7,7 +7,10 @@ from meshpacs.node.membership.views import DepartureView
 
 
 def departure_findings(view: DepartureView) -> Iterator[str]:
-    """The studies that would be lost with a member. The list of `only_there` is to follow."""
+    """Sentences about the studies that would be lost if a member left.
+
+    The caller lists `only_there` after them.
+    """
 
     def about(template: str, studies: int = 0) -> str:
         return phrase(template, name=view.name, studies=counted(studies, "study", "studies"))

@@ -18,7 +18,7 @@ WRITE_S = 600.0
 """Seconds between two writes, and so the maximum error of the times after a crash."""
 
 NEW_MEMBER_S = 10.0
-"""Seconds after which a member is written that was heard for the first time."""
+"""Seconds until the file is written after a member is heard for the first time."""
 
 
 async def restore_last_heard(context: NodeContext) -> None:

@@ -37,7 +37,7 @@ INVITE_MOST_S = 366 * 86_400
 """Longest validity of an invite: a year and a day."""
 
 AWAY_MOST_S = 92 * 86_400
-"""Longest absence that can be announced. Meanwhile this node's copies count as kept."""
+"""Longest absence that can be announced. This node's copies still count during the absence."""
 
 RECORD_CHECK_S = 30.0
 """Seconds between two checks that the roster has this node's current record."""
@@ -68,7 +68,7 @@ class Membership:
         self._seen_address: str | None = None
         """The address at which others have reached this node; None keeps the published one."""
         self._mapped_address = ""
-        """The router's port that leads to this node."""
+        """The router's address and port that are forwarded to this node."""
         self.worker = Worker("node_record", self.publish, RECORD_CHECK_S, delay_s=RECORD_CHECK_S)
         """Publishes the record again if the roster has another one. A restored home receives a
         newer record of itself, but its own configuration is right (PROTOCOL 12.1)."""
@@ -101,7 +101,7 @@ class Membership:
     async def publish_reachability(
         self, relays: tuple[NodeId, ...], reached: tuple[str, ...]
     ) -> None:
-        """Publish through which members this node is called, and where others have reached it."""
+        """Publish this node's relays, and the address at which other members have reached it."""
         self._relays = relays
         if self._seen_address not in reached:
             own = advertised(self._context.listening, self._context.config.config.advertise)
@@ -109,12 +109,12 @@ class Membership:
         await self.publish()
 
     async def publish_mapped(self, address: str) -> None:
-        """Publish the router's port that leads to this node; empty: there is none."""
+        """Publish the router's address that is forwarded to this node; empty if there is none."""
         self._mapped_address = address
         await self.publish()
 
     async def announce_absence(self, until_us: Micros) -> AwayView:
-        """Publish until when this node is away, or 0 if it is not.
+        """Publish the end of this node's absence, or 0 if it is not away.
 
         Raises:
             LocalFault: that is in the past or too far away.
@@ -248,7 +248,7 @@ class Membership:
         )
 
     def _addresses_of_others(self, *, local: bool) -> tuple[str, ...]:
-        """One address of each other member, neighbours first, in case this node is off.
+        """One address of each other member, neighbours first, for use while this node is off.
 
         An invite text holds a few addresses; those at the end are left out.
         """

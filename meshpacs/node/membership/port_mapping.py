@@ -20,13 +20,13 @@ from meshpacs.common.logger import log
 from meshpacs.common.structs import Frozen
 
 LEASE_S = 3600
-"""The lease that is asked for. It is renewed after half of the granted one, as RFC 6886 says."""
+"""The requested lease time. A mapping is renewed after half of the granted time (RFC 6886)."""
 
 RENEW_S = 5.0, 300.0
 """Minimum and maximum seconds between renewals. Each restores a mapping that a router has lost."""
 
 EPOCH_S = 60.0
-"""Poll interval in seconds for a restart of a NAT-PMP router."""
+"""Poll interval in seconds for detecting a restart of a NAT-PMP router."""
 
 RETRY_S = 600.0
 """Seconds until a retry if the router refused or was silent. Less after a mapping was lost."""
@@ -34,7 +34,10 @@ RETRY_S = 600.0
 NAT_PMP_PORT = 5351
 MAP_TCP, OK = 2, 0
 FIRST_WAIT_S, ATTEMPTS = 0.25, 4
-"""For NAT-PMP: each wait doubles. RFC 6886 says 9 attempts, which take two minutes."""
+"""The first wait and the number of attempts for NAT-PMP. Each wait is twice the previous one.
+
+RFC 6886 says 9 attempts, which take two minutes.
+"""
 
 UPNP_WAIT_MS = 2000
 """Milliseconds to wait for routers to answer UPnP discovery."""
@@ -61,7 +64,7 @@ class _NoAnswer(Unavailable):
 
 
 class _Mapping(Frozen):
-    """A port of the router that leads to this node."""
+    """A port of the router that is forwarded to this node."""
 
     address: str
     """The public `host:port`, as the router reports it."""
@@ -69,7 +72,7 @@ class _Mapping(Frozen):
     lease_s: float
     """The lease duration that the router has granted."""
     until_lost: Callable[[], Awaitable[None]] = trio.sleep_forever
-    """Returns if the router shows that it has forgotten the mapping."""
+    """A coroutine function that returns once the router shows that it has lost the mapping."""
 
 
 class PortMapping:
@@ -129,7 +132,7 @@ class PortMapping:
 
 
 async def _map(port: int, outside: int) -> _Mapping:
-    """Ask the router by both protocols. `outside` is the port that it has given before.
+    """Request a mapping by NAT-PMP, then by UPnP. `outside` is the previously granted port.
 
     Raises:
         Unavailable: it refused, or did not answer.
@@ -156,7 +159,7 @@ def _is_public(host: str) -> bool:
 
 
 def _check_online(host: str) -> None:
-    """Check a router's public address: some say "" or 0.0.0.0 while they are offline.
+    """Check a router's public address: some routers report "" or 0.0.0.0 while they are offline.
 
     Raises:
         Unavailable: it has none.

@@ -1,6 +1,7 @@
 """`RelayLinks`: finds out whether other members can dial this node, and if not, waits for calls.
 
-Then two relays keep a link with this node, and its node record names them (PROTOCOL 14).
+In that case two relays each keep a link with this node, and its node record names them (PROTOCOL
+14).
 """
 
 import math
@@ -28,7 +29,7 @@ from meshpacs.node.membership.port_mapping import PortMapping
 from meshpacs.node.membership.views import ReachView
 
 RELAYS = 2
-"""Relays of a node, so that one can fail."""
+"""Number of relays that a node uses, so that one of them can fail."""
 
 
 class RelayTimes(Frozen):
@@ -58,7 +59,7 @@ class _RelayLink(Mutable, eq=False):
 
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     reached: str = ""
-    """Where the relay can dial this node; empty: nowhere."""
+    """The address at which the relay can dial this node; empty if it cannot."""
     asked_s: float = 0.0
     """When the relay was last asked to dial this node, in trio's clock."""
     tried: tuple[str, ...] = ()
@@ -95,14 +96,14 @@ class RelayLinks:
         self._dialled: bool | None = None
         """Whether other members can dial this node; None: no relay has tried."""
         self._doubtful = False
-        """Whether the last check was the first one that has failed."""
+        """Whether the last check failed, and was the first to do so."""
         self._urgent = True
         """Whether members may be waiting for the next check: the first, or one that was asked for.
         """
         self._asked_s = -math.inf
-        """When the last request of a member for a check is followed, in trio's clock."""
+        """When the last check that a member has requested is run, in trio's clock."""
         self._is_asked = False
-        """Whether such a request waits for its check."""
+        """Whether a member has requested a check that has not run yet."""
         context.engine_driver.on_undialled = self._check_soon
         times = self._times
         self._worker = Worker("relay_links", self._keep_up, times.retry_s, delay_s=times.start_s)
@@ -125,7 +126,7 @@ class RelayLinks:
         )
 
     async def _serve(self, link: Link) -> None:
-        """Be a member's relay."""
+        """Act as a member's relay."""
         try:
             await self._relay.serve(link)
         except PeerFault as fault:
@@ -160,7 +161,7 @@ class RelayLinks:
             await self._membership.publish_mapped(address)
 
     def _leave_unsuitable(self) -> None:
-        """Leave relays that have been revoked or have relays themselves."""
+        """Close the links to relays that have been revoked or that need relays themselves."""
         members = self._context.roster.members()
         for relay, link in self._links.items():
             if relay not in members or not members[relay].relaying:
@@ -195,9 +196,9 @@ class RelayLinks:
                 self._announce()
 
     def _announce(self) -> None:
-        """Ping the members that only a call reaches, so that their queries wait for this node.
+        """Ping the members that only a relay reaches, so that their queries wait for this node.
 
-        They may have found it silent, and no flood passes a node with the role relay.
+        They may have found this node silent, and no flood passes a node with the role relay.
         """
         context, members = self._context, self._context.roster.members()
         if any(node in members and not members[node].answers for node in self._links):
@@ -206,7 +207,7 @@ class RelayLinks:
                 context.connections.send_direct(node, messages.Ping(0))
 
     async def _evaluate(self) -> None:
-        """Publish the relays, or part from them if all of them can dial this node.
+        """Publish the relays, or disconnect from them if all of them can dial this node.
 
         A relay that was lost stays published until another replaces it: it may only have restarted,
         and each publication goes to all members.
@@ -238,11 +239,11 @@ class RelayLinks:
         return tuple(node for node in relays if node in members and members[node].relaying)
 
     def _distance(self, member: NodeId) -> bytes:
-        """Orders members differently at each node, so that all relays get their share."""
+        """A sort key that differs at each node, to spread the load over the relays."""
         return bytes(a ^ b for a, b in zip(member, self._context.node, strict=True))
 
     def _candidates(self) -> list[NodeId]:
-        """Unlinked relays, best first: those probably online, and one other at each check."""
+        """The relays without a link, best first: those probably online, and one other per check."""
         context, published = self._context, self._published_relays()
         local = only_loopback(self._membership.advertised)
         suitable = [

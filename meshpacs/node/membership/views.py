@@ -9,9 +9,9 @@ class ReachView(Frozen):
     """How other members connect to this node (PROTOCOL 14)."""
 
     dialled: bool | None = None
-    """Whether others can dial it; None: not known yet, or nobody can try."""
+    """Whether other members can dial this node; None if unknown, or if no member can try."""
     relays: tuple[str, ...] = ()
-    """Names of the members through which it is called otherwise."""
+    """Names of the members that relay calls to this node if it cannot be dialled."""
     router: str = ""
     """The router's answer to the request for a port mapping, as a sentence."""
     relays_for: tuple[str, ...] = ()
@@ -36,9 +36,9 @@ class FounderView(Frozen):
     """A founder's key, which decides who is a member."""
 
     id: str
-    """The beginning of its fingerprint."""
+    """The beginning of the key's fingerprint."""
     here: bool
-    """Whether this node has it."""
+    """Whether this node has the key."""
 
 
 class FounderRequestView(Frozen):
@@ -62,7 +62,7 @@ class AwayView(Frozen):
     until_us: Micros
     """The end of the absence; 0 if this node is not away."""
     told: int
-    """Members that were connected, and tell the others."""
+    """Number of members that were connected, and that pass the announcement on."""
 
 
 class DepartureView(Frozen):
@@ -71,17 +71,17 @@ class DepartureView(Frozen):
     node: NodeId
     name: str
     retired: bool
-    """Whether its copies count as lost, so that others are made."""
+    """Whether the member's copies count as lost, so that replacements are made."""
     copied: bool
-    """Whether it takes part in replication. Else its studies must be fetched by hand."""
+    """Whether the member takes part in replication. If not, its studies must be fetched by hand."""
     complete: bool
-    """Whether `only_there` has everything: the member has answered in time."""
+    """Whether `only_there` is complete, because the member has answered in time."""
     only_there: tuple[str, ...]
-    """Studies of which no member that answered has all instances but this one."""
+    """Studies that are complete only at this member, among all members that answered."""
     restricted: int = 0
-    """Further studies that it has restricted: no other clinic gets copies of them."""
+    """Further studies that the member has restricted: no other clinic gets copies of them."""
     unreleased: int = 0
-    """Further studies that it has migrated and not released: they have no copies either."""
+    """Further studies that the member has migrated and not released. They have no copies either."""
     without_consent: int = 0
     """Further studies that have no copies, because their patients have not consented."""
     released_to: tuple[str, ...] = ()
