@@ -21,7 +21,7 @@ class QueryAnswers(Component):
     _access: ReadAccess
     _activity: MemberActivity
     _catch_up: Callable[[], Awaitable[None]]
-    """Makes sure that no erasure was missed."""
+    """Catches up with the signed notes, so that no erasure is missed."""
     _count_lost: Callable[[Query, NodeId | None], Awaitable[int]]
 
     async def withheld(self, query: Query, asker: NodeId | None) -> Collection[str]:
@@ -37,7 +37,7 @@ class QueryAnswers(Component):
         return await self._gate.left_out(OtherMember(asker))
 
     async def _would_mislead(self, query: Query, asker: NodeId) -> bool:
-        """Whether a release that knows no lists would take a limited answer for a complete one."""
+        """Whether a release without reader lists would take a limited answer for a full one."""
         context, limits = self._context, self._access.lists.limits(asker)
         members = context.roster.members()
         if limits is None or asker not in members or members[asker].obeys_reader_lists:

@@ -24,7 +24,7 @@ class DataSet(NamedTuple):
 
 
 def data_set_of(entry: InstanceEntry, beginning: bytes = b"", first_leaf: int = 0) -> DataSet:
-    """A beginning in memory, and then the stored chunks from `first_leaf` on."""
+    """A data set made of `beginning` in memory, then the stored chunks from `first_leaf` on."""
     leaves = [(entry, index) for index in range(first_leaf, leaf_count(entry.size_bytes))]
     size, pieces = in_memory(beginning)
     return DataSet(size + max(entry.size_bytes - first_leaf * LEAF_BYTES, 0), [*pieces, *leaves])

@@ -9,7 +9,7 @@ from meshpacs.common.instances import InstanceEntry
 from meshpacs.mesh.fetching.selection import Selection
 
 SINGLE_LOOKUPS = 8
-"""Requests with an unchanged index before a whole series is read, which no thumbnail needs."""
+"""Requests with an unchanged index before a whole series is read. Thumbnails need fewer."""
 
 
 class EntryCache:
@@ -24,7 +24,7 @@ class EntryCache:
         """By Study Instance UID and SOP Instance UID."""
 
     async def entries(self, selection: Selection) -> tuple[InstanceEntry, ...]:
-        """Those of `selection.instances` that are visible in its study, sorted."""
+        """The entries of those `selection.instances` that are visible in the study, sorted."""
         archive, study = self._executor.archive, selection.study_uid
         begun, ended = archive.transactions
         is_full = len(self._lookups) + len(self._entries) > limits.MAX_VIEWED_ENTRIES

@@ -82,7 +82,7 @@ class InstanceFrames(Component):
         return await self._transcoder.frame(self._entry.transfer_syntax, self._index.single(stored))
 
     async def rendered(self, rendering: Rendering) -> list[memoryview]:
-        """Pictures of frames: a file for each, or one GIF. Its `source` need not be known.
+        """Render frames as one file each, or as one GIF. `rendering.source` is filled in here.
 
         Raises:
             MeshError: they cannot be read or rendered; the error says why.

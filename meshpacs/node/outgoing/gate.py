@@ -1,7 +1,7 @@
 """`Gate`: the one place where a study is opened for somebody who gets its images or metadata.
 
 It applies the rules, such as restrictions, and writes the audit log. An `OpenStudy` applies the
-study's correction. An import contract keeps the rest of the node from reading images by itself.
+study's correction. An import contract keeps the rest of the node from reading images directly.
 """
 
 from collections.abc import (
@@ -54,7 +54,7 @@ class LocalUser(Frozen):
     """The acting user of this clinic, who may be an API client or an AE."""
 
     upkeep: bool = False
-    """Only the node reads the study, so its owner's lists do not apply."""
+    """Whether only the node itself reads the study, so that the owner's lists do not apply."""
 
 
 class OtherMember(Frozen):
@@ -63,11 +63,11 @@ class OtherMember(Frozen):
     node: NodeId
     user: str = ""
     delivery: bool = False
-    """The study is for sending to a shared AE, for which it may come from any holder."""
+    """Whether the study is to be sent to a shared AE. It may then come from any holder."""
     prefetch: bool = False
-    """No user has asked for the study yet, so emergency access does not apply."""
+    """Whether this is a prefetch. No user has asked yet, so emergency access does not apply."""
     upkeep: bool = False
-    """Only UIDs and digests are sent, so the owner's lists do not apply."""
+    """Whether only UIDs and digests are sent, so that the owner's lists do not apply."""
 
 
 class CopyHolder(Frozen):
@@ -98,7 +98,10 @@ class Rules(NamedTuple):
     """The rules that withhold studies, in the order in which the gate asks them."""
 
     restored_home: Rule
-    """Waits for the notes that a restored home lacks. It is first, as the others need them."""
+    """Waits for the notes that a restored home lacks.
+
+    It comes first, as the other rules need them.
+    """
     decisions: Rule
     """Restrictions, opt-outs, missing consents and unreleased studies."""
     excluded_holder: Rule
@@ -123,7 +126,7 @@ _detail: ContextVar[str] = ContextVar("detail", default="")
 
 @contextmanager
 def noted_as(detail: str) -> Iterator[None]:
-    """Let the audit log say what is done with the studies that are opened in this context."""
+    """Set the detail of the audit entries for the studies that are opened in this context."""
     token = _detail.set(detail)
     try:
         yield
@@ -165,7 +168,7 @@ class AnyOf(AbstractSet[str]):
 
 
 class Withheld(NoHolderFound):
-    """A rule keeps a study from its recipient. It looks like one that is not here."""
+    """A rule withholds a study from its recipient, to whom the study appears not to be here."""
 
     def __init__(self) -> None:
         """The message gives no reason, so that it reveals nothing."""
@@ -196,20 +199,20 @@ class Gate:
         self.rules: Rules
         """A guard without a default: until it is set, the gate opens nothing."""
         self.pending: list[Callable[[str], Awaitable[None]]] = []
-        """Each waits until a feature has hidden a study's erased or rejected instances."""
+        """Callbacks that wait until a feature has hidden a study's erased or rejected images."""
 
     async def wait_hidden(self, study_uid: str) -> None:
-        """Wait until instances are hidden that have arrived after their rejection or erasure."""
+        """Wait until the instances that arrived after their rejection or erasure are hidden."""
         for wait in self.pending:
             await wait(study_uid)
 
     async def withheld(self, to: Recipient) -> Collection[str]:
-        """The studies of which a recipient must hear nothing, also in searches."""
+        """The studies that must not be revealed to a recipient, even in searches."""
         found = [await rule(to) for rule in self.rules]
         return AnyOf(*(set(each) if isinstance(each, Sequence) else each for each in found))
 
     async def left_out(self, to: OtherMember | CopyHolder) -> Collection[str]:
-        """For a member's search: the `withheld` studies, and those that it may not read."""
+        """The studies to omit from a member's search: withheld ones, and those it may not read."""
         withheld = await self.withheld(to)
         return withheld if self._access is None else self._access.filter(to.node, withheld)
 
@@ -262,9 +265,9 @@ class Gate:
         return OpenStudy(study_uid, self._executor, self._transcoder, part)
 
     async def read_for_owner(self, name: str, root: Digest, offset: int, count: int) -> bytes:
-        """A part of a file of a restricted study, empty if there is none: only for its owner.
+        """Read part of a file of a restricted study, for its owner only; empty if there is no file.
 
-        It returns a copy, so it is not audited, and no rule keeps it from its owner.
+        This returns the owner's own data, so it is not audited, and no rule withholds it.
         """
         contents = Contents(self._executor.archive)
         return await self._executor.read(contents.read_file, name, root, offset, count)
@@ -306,7 +309,10 @@ class OpenStudy:
         return self._correction
 
     async def leave_out_originals(self) -> None:
-        """Let data sets lack the values that the correction has replaced: for patients."""
+        """Omit from data sets the original values that the correction has replaced.
+
+        For patients.
+        """
         self._correction = without_originals(await self.correction())
 
     def _read_correction(self) -> Correction:
@@ -316,10 +322,11 @@ class OpenStudy:
     async def data_set(
         self, entry: InstanceEntry, syntax: str, *, even: bool = False
     ) -> AsyncIterator[DataSet]:
-        """An instance as it is stored, with a corrected header before stored pixels, or converted.
+        """An instance's data set: as stored, with a corrected header, or converted.
 
-        With `even`, one of odd length is converted, which pads its values. Leave the context once
-        the data is sent, as a conversion takes memory until then.
+        A corrected header is followed by the stored pixels. With `even`, a data set of odd length
+        is converted, which pads its values. Leave the context once the data is sent, as a
+        conversion takes memory until then.
         """
         found = await self._unconverted(entry) if syntax == entry.transfer_syntax else None
         if found is not None and not (even and needs_padding(entry, found)):
@@ -375,7 +382,7 @@ class OpenStudy:
 
     @property
     def is_in_files(self) -> bool:
-        """Whether no read waits for a bucket."""
+        """Whether the data is in local files, so that no read has to wait for a bucket."""
         return self._contents.are_files
 
     def leaf_reader(self, entries: Sequence[InstanceEntry]) -> ReadLeaf:

@@ -1,4 +1,4 @@
-"""Gives the instances of a study one by one, while a fetch still brings the others.
+"""Yields the instances of a study one by one, while a fetch is still bringing the others.
 
 While the sender waits for the receiver, `ReadAhead` reads and verifies the next instances.
 """
@@ -30,7 +30,7 @@ AHEAD_CHUNKS = 4
 many are in memory."""
 
 POOL_BYTES = (2 * AHEAD_CHUNKS + 1) * LEAF_BYTES
-"""Memory that is used again for chunks: those ahead, and the one that is sent."""
+"""Size of the reusable memory for chunks: those read ahead, and the one being sent."""
 
 BLOCK_BYTES = 256 * 1024
 """Bytes that are sent as soon as they are read, while they are in the processor's cache."""
@@ -78,14 +78,17 @@ class InstanceStream:
         self._executor = executor
         self._open_study: Callable[[], Awaitable[OpenStudy]] | None = open_study
         self.study: OpenStudy
-        """Reads the instances that have arrived; known with the entries."""
+        """The open study, which reads the instances that have arrived.
+
+        It is set with the entries.
+        """
         self._read_ahead: ReadAhead
         self._wanted: set[InstanceEntry] | None = None
         """The selected instances; None until the iteration has begun."""
         self._ready: list[InstanceEntry] = []
-        """Instances that can be read and were not given yet, the next one last."""
+        """Instances that can be read and have not been yielded yet, the next one last."""
         self._awaited = 0
-        """Number of wanted instances that were not given yet."""
+        """Number of wanted instances that have not been yielded yet."""
         self._arrived = 0
         """Number of fetched instances that went through `_ready`."""
 
@@ -129,9 +132,10 @@ class InstanceStream:
     # Not a generator: the caller may stop in the middle, and then nothing needs to be closed.
 
     def __aiter__(self) -> AsyncIterator[InstanceEntry]:
-        """Each instance once it is verified and durable here, those that were here before first.
+        """Yield each instance once it is verified and durable here.
 
-        Ends early if some instances cannot be fetched.
+        Instances that were already here come first. The iteration ends early if some instances
+        cannot be fetched.
         """
         return self
 
@@ -216,7 +220,8 @@ class InstanceStream:
     ) -> Iterator[tuple[InstanceEntry, memoryview]]:
         """Read instances of `ready_like` into one buffer, verified. Iterate in a thread.
 
-        It ends before one that cannot be read, for which `leaf` then raises the error.
+        The iteration ends before an instance that cannot be read, for which `leaf` then raises the
+        error.
         """
         read = self.study.leaf_reader(entries)
         buffer = memoryview(bytearray(max(entry.size_bytes for entry in entries)))
@@ -265,7 +270,7 @@ class InstanceStream:
 
 
 class ReadAhead:
-    """Reads the chunks of one retrieval; if `run` runs, before they are requested."""
+    """Reads the chunks of one retrieval. While `run` is running, it reads them in advance."""
 
     def __init__(
         self, executor: ArchiveExecutor, study: OpenStudy, next_chunks: NextChunks
@@ -275,7 +280,7 @@ class ReadAhead:
         self._next_chunks = next_chunks
         self._pool = BufferPool(POOL_BYTES)
         self._read: dict[Leaf, memoryview | MeshError] = {}
-        """Chunks, or why they cannot be read."""
+        """The chunks that were read, or the errors that prevented reading them."""
         self._reading: Sequence[Leaf] = ()
         self._reading_done = trio.Event()
         self._requested = trio.Event()
@@ -315,7 +320,7 @@ class ReadAhead:
         return result
 
     async def wait(self) -> None:
-        """Wait until nothing is being read. That lasts until `leaf` is called."""
+        """Wait until no read is in progress. None starts again until `leaf` is called."""
         if self._reading:
             await self._reading_done.wait()
 

@@ -30,7 +30,7 @@ class UnsentFile(Frozen):
     name: str
     why: str
     refused: bool
-    """Whether it is an instance with an error, not some other file."""
+    """Whether the file is a faulty DICOM instance, rather than some other kind of file."""
 
 
 class _Location(Frozen):

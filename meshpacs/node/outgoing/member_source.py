@@ -62,7 +62,7 @@ class MemberSources(Component):
     archive: Archive
     _manifests: ManifestStore
     catch_up: Callable[[], Awaitable[None]]
-    """Makes sure that no erasure was missed."""
+    """Catches up with the signed notes, so that no erasure is missed."""
 
     def __post_init__(self) -> None:
         self.pool = BufferPool(POOL_BYTES)
@@ -75,7 +75,10 @@ class MemberSources(Component):
     def open(
         self, link: BulkLink, *, audited: bool = False, prefetch: bool = False
     ) -> Iterator["MemberSource"]:
-        """The source of one link. `audited`: even one for copies is read for a user."""
+        """Open the source for one link.
+
+        With `audited`, the reads count as a user's even if the link is one for copies.
+        """
         self._links += 1
         try:
             yield MemberSource(self, link, audited=audited, prefetch=prefetch)
@@ -204,7 +207,10 @@ class MemberSource:
             return b""
 
     async def chunks(self, wanted: Sequence[tuple[Digest, int]]) -> Sequence[FoundChunk]:
-        """A prefix of the wanted chunks, verified, of one study. None: absent or damaged."""
+        """Read and verify a prefix of the wanted chunks, all from one study.
+
+        None stands for a chunk that is absent or damaged.
+        """
         await self._look_up([root for root, _ in wanted])
         opened = await self._open(self._studies.get(wanted[0][0]), Event.SENT, or_part=True)
         if opened is None:

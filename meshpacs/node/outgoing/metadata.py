@@ -39,7 +39,7 @@ class StudyMetadata(Frozen):
     report: CompletenessReport | None = None
     """The members that were asked; None if none had to be."""
     not_sent: frozenset[str] = frozenset()
-    """Images of other members of which neither the metadata nor the file has come."""
+    """Images at other members for which neither the metadata nor the file has arrived."""
 
     @property
     def reasons(self) -> dict[str, str]:
@@ -118,7 +118,7 @@ class MetadataFinder(Component):
         own: Sequence[InstanceEntry],
         rows: Mapping[NodeId, tuple[Row, ...]],
     ) -> tuple[dict[str, InstanceEntry], dict[NodeId, tuple[InstanceEntry, ...]]]:
-        """The images that are not here, by SOP Instance UID, and what each holder has."""
+        """The images that are not here, by SOP Instance UID, and each holder's images."""
         study = selection.study_uid
         roots = {
             node: {state.root for row in found for state in row.studies if state.study_uid == study}
@@ -165,7 +165,7 @@ class MetadataFinder(Component):
         return [] if isinstance(found, NoAnswer) else found
 
     async def _fetch(self, selection: Selection, lacking: Collection[InstanceEntry]) -> None:
-        """Fetch images themselves.
+        """Fetch the image files themselves, instead of their metadata.
 
         Raises:
             NoHolderFound: nobody has any.
@@ -187,7 +187,7 @@ class MetadataFinder(Component):
         received: tuple[bytes, ...],
         report: CompletenessReport | None,
     ) -> StudyMetadata:
-        """Read the local metadata, and merge it with the received."""
+        """Read the local metadata, and merge it with the metadata received from other members."""
         opened = await open_study()
 
         def work() -> tuple[SeriesMetadata, ...]:

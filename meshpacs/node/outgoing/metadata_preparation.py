@@ -25,7 +25,7 @@ WAITING = 64
 
 
 class MetadataPreparation:
-    """Prepares metadata in one thread, which leaves most of its processor to others."""
+    """Prepares metadata in one thread, which leaves most of its processor's time to other work."""
 
     def __init__(self, context: NodeContext) -> None:
         """Begins with the first change after the start of the node."""

@@ -21,10 +21,10 @@ from meshpacs.node.search.finder import Finder
 from meshpacs.query.merge import QueryResult
 
 VIEWED_SERIES = 256
-"""Series of other clinics that are remembered as being viewed."""
+"""Number of other clinics' series that are remembered as being viewed."""
 
 ORDERED_STUDIES = 32
-"""Studies of which the order of the images on the page is remembered."""
+"""Number of studies for which the order of the images on the page is remembered."""
 
 
 class Retrievals:
@@ -193,7 +193,10 @@ class Retrievals:
         return series if self._is_viewed(selection) or is_opened else selection
 
     def _is_viewed(self, selection: Selection) -> bool:
-        """Whether other instances of this series were requested before; one may be a thumbnail."""
+        """Whether other instances of this series were requested before.
+
+        A single request does not count as viewing, as it may be for a thumbnail.
+        """
         series = Selection(selection.study_uid, selection.series)
         first = self._viewed.setdefault(series, selection)
         if len(self._viewed) > VIEWED_SERIES:
