@@ -1,1 +1,1 @@
-"""Whose study it is, and the handover of a former member's studies."""
+"""The owners of studies, and the handover of a former member's studies."""

@@ -31,7 +31,7 @@ class HandoverState(StrEnum):
     """The handover applies, and can still be stopped."""
     FINAL = "final"
     STOPPED = "stopped"
-    """It was stopped, or another handover of the same studies came first."""
+    """The handover was stopped, or another handover of the same studies came first."""
 
 
 class HandoverView(Frozen):
@@ -45,9 +45,9 @@ class HandoverView(Frozen):
     state: HandoverState
     offered_us: Micros
     stoppable_until_us: Micros
-    """Until when it can be stopped; 0 until it is accepted."""
+    """The time until which the handover can be stopped; 0 until it is accepted."""
     unsupporting: tuple[str, ...]
-    """Clinics whose version knows no handovers."""
+    """Clinics whose release does not support handovers."""
 
 
 class Handovers(Component):
@@ -158,7 +158,7 @@ class Handovers(Component):
         return tuple(map(self._view, reversed(offers)))
 
     def _current(self, old: NodeId) -> SignedNote | None:
-        """The handover of a node that applies, or else an open offer: first one to this node."""
+        """A node's handover that is in force, or else an open offer, preferably to this node."""
         notes = self._store.table.notes
         offers = [
             each
@@ -247,7 +247,7 @@ class Handovers(Component):
         return {line[0]: line[1:] for line in lines if line[1:]}
 
     async def _follow(self) -> None:
-        """Let other features see the studies that this clinic gains or loses."""
+        """Mark the studies that this clinic gains or loses as changed, so that features notice."""
         node, archive = self._context.node, self._context.archive
         inherited = {old for old, successors in self.successors().items() if node in successors}
         if changed := inherited.symmetric_difference(self._inherited):
@@ -261,7 +261,7 @@ class Handovers(Component):
     # ------------------------------------------------------------ health
 
     async def problems(self) -> list[Problem]:
-        """The alerts about handovers that can be stopped; for founders also missing successors."""
+        """Report handovers that can still be stopped, and to founders also missing successors."""
         found = [problem for view in self.all() for problem in self._alert(view)]
         context = self._context
         for old in self._left() if context.is_founder else ():
@@ -283,7 +283,7 @@ class Handovers(Component):
         return found
 
     def _count(self, owner: NodeId) -> int:
-        """The studies here of a node and its predecessors. For worker threads."""
+        """Count the studies here that belong to a node or its predecessors. For worker threads."""
         origins = [owner, *(old for old, line in self.successors().items() if line[-1] == owner)]
         return len({uid for each in origins for uid in self._context.archive.studies_from(each)})
 

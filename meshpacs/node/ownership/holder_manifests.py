@@ -23,9 +23,10 @@ async def ask_manifests(
     *,
     own: bool = True,
 ) -> dict[NodeId, VerifiedManifests]:
-    """Store the holders' manifests; return those of each that has answered.
+    """Store the holders' manifests; return those of each holder that has answered.
 
-    Unless `own`, not this node's: after a restore, its study would seem to be deleted here.
+    Unless `own` is set, this node's own manifest is not stored: after a restore, it would make the
+    study seem to have been deleted here.
     """
 
     async def ask(link: Link) -> VerifiedManifests:

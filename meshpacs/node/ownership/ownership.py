@@ -1,4 +1,4 @@
-"""`Ownership`: who owns a study, from signed manifests and notes (PROTOCOL 11.9).
+"""`Ownership`: determines who owns a study, from signed manifests and notes (PROTOCOL 11.9).
 
 A clinic owns the instances that it has received from outside the mesh, until it erases them or
 hands them over. It does not matter where their bytes are.
@@ -36,7 +36,7 @@ class Ownership:
     def owns(self, study_uid: str) -> bool:
         """Whether this clinic owns instances of a study.
 
-        A retired clinic keeps doing so beside its successor, so that it removes nothing.
+        A retired clinic remains an owner beside its successor, so that it removes nothing.
         """
         return any(self.is_ours(origin) for origin, _ in self._received(study_uid))
 
@@ -83,7 +83,7 @@ class Ownership:
         return erasure is not None and erasure.at_s > max(times, default=0)
 
     def _received(self, study_uid: str) -> Iterator[tuple[NodeId, Sequence[InstanceEntry]]]:
-        """Origins with instances: first those of this node that it may not have signed yet."""
+        """Each origin with its instances, starting with this node's possibly unsigned ones."""
         node = self._context.node
         if entries := self._left(study_uid, node, self._manifests.received(study_uid)):
             yield node, entries
