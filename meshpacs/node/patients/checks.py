@@ -24,7 +24,7 @@ def missing_issuer(context: NodeContext) -> Iterator[Problem]:
 
 
 def shared_issuer(context: NodeContext) -> Iterator[Problem]:
-    """Report members that use this clinic's Issuer of Patient ID, as sites of one clinic do."""
+    """Report members that use this clinic's Issuer of Patient ID, as the sites of one clinic do."""
     issuers, names = context.roster.issuers, context.names()
     own = issuers.get(context.node)
     others = [
@@ -42,7 +42,7 @@ def shared_issuer(context: NodeContext) -> Iterator[Problem]:
 
 
 def former_issuer(context: NodeContext) -> Iterator[Problem]:
-    """Report that a clinic which has joined again has a new default issuer for the same IDs."""
+    """Report that a clinic has rejoined with a new default issuer for the same Patient IDs."""
     config, roster = context.config.config, context.roster
     former = [
         roster.issuers[node]

@@ -1,4 +1,4 @@
-"""The file with the decisions of staff: which patients are one person, and which are not."""
+"""The file with staff decisions on which patients are the same person, and which are not."""
 
 from collections.abc import Callable, Collection, Iterable, Iterator
 from pathlib import Path
@@ -68,11 +68,11 @@ class PatientLinks:
         return self._file.now.rejected
 
     def linked_ids(self, patient_id: PatientId) -> tuple[PatientId, ...]:
-        """This Patient ID, and then all with an issuer that are linked with it, also indirectly."""
+        """This Patient ID, then all IDs with an issuer that are linked with it, even indirectly."""
         return tuple(each for each in self._reached(patient_id) if isinstance(each, PatientId))
 
     def linked_studies(self, patient_id: PatientId) -> list[str]:
-        """The studies without a Patient ID that are linked with this one, also indirectly."""
+        """The studies without a Patient ID that are linked with this one, even indirectly."""
         reached = self._reached(patient_id)
         return [each.study_uid for each in reached if isinstance(each, StudyPatient)]
 
@@ -92,14 +92,14 @@ class PatientLinks:
         return [e for e, _, _ in (*links.about(patient), *rejections.about(patient)) if e.patients]
 
     def person(self, study: Match) -> Person:
-        """The patient of a study, with what staff have decided."""
+        """The patient of a study, with the links and rejections that staff have decided on."""
         own = patient_in(study.record)
         linked = tuple(other for _, other in self.links_of(own))
         rejected = (pair[1:] for each in (own, *linked) for pair in self.rejections_of(each))
         return Person(study, linked, tuple(rejected))
 
     def links_of(self, patient: StudyPatient) -> list[tuple[PatientLink, Known]]:
-        """The links that lead from a patient to others, also indirectly, each with that other."""
+        """The links from a patient to others, direct or indirect, each with the other patient."""
         _, links, _ = self._read()
         rejections = self.rejections_of(patient)
 
@@ -127,7 +127,7 @@ class PatientLinks:
         ]
 
     def decide(self, one: StudyPatient, other: StudyPatient, by: str, *, same: bool | None) -> None:
-        """Link two patients, reject their match, or with None take back what was decided.
+        """Link two patients or reject their match. With `same=None`, withdraw the decision.
 
         Raises:
             LocalFault: there would be too many decisions.

@@ -58,7 +58,10 @@ DECISIONS = {
 
 
 class InUse(LocalFault):
-    """An identifier is another patient's. Users can overrule this: imported CDs can have any."""
+    """An identifier belongs to another patient.
+
+    Users can overrule this: imported CDs can have any.
+    """
 
 
 class Search(Protocol):
@@ -112,7 +115,7 @@ class Patients(Component):
 
     def __post_init__(self) -> None:
         self.not_asked_about: Callable[[str], Awaitable[Sequence[NodeId]]]
-        """Returns the other clinics, if no query of the node may describe a study's patient."""
+        """Returns the other clinics if the node's queries must not describe a study's patient."""
         self._changing = trio.Lock()
         self._known: OrderedDict[str, tuple[float, Match]] = OrderedDict()
         """Time and match of each study whose patient was asked for, the oldest first."""
@@ -128,8 +131,9 @@ class Patients(Component):
     def scheduled_person(self, match: Match) -> Person:
         """The patient of a worklist entry.
 
-        Many modalities drop the issuer of practice software, so that their studies get the
-        clinic's. An issuer that is no clinic's therefore also counts as unknown (see `person.py`).
+        Many modalities drop the issuer that practice software has given, so their studies get the
+        clinic's issuer. An issuer that belongs to no clinic therefore also counts as unknown (see
+        `person.py`).
         """
         person = self.person(match)
         if person.patient.issuer in ("", self._issuer(), *self.issuers().values()):
@@ -145,7 +149,7 @@ class Patients(Component):
         return [*map(self.person, found.matches or (await self.search(query)).matches)]
 
     async def all_study_uids(self, person: Person) -> list[str] | None:
-        """The studies of a patient without linked ones; None unless all members have answered."""
+        """A patient's studies, without linked patients'; None unless all members answered."""
         own = person.patient
         if not own.number:
             return [own.study_uid]
@@ -156,7 +160,7 @@ class Patients(Component):
         return [uid for uid, each in patients if are_identical(own, each) or are_same(own, each)]
 
     async def check_unused(self, patient: StudyPatient, accession: str) -> None:
-        """Check that this clinic has given neither Patient ID nor accession number to another.
+        """Check that this clinic has not given the Patient ID or accession number to somebody else.
 
         Raises:
             InUse: this archive has one of them only for other people.
@@ -354,7 +358,10 @@ class Patients(Component):
         return tuple(study_uid_of(m) for m in found.matches if patient_id_in(m.record) in wanted)
 
     async def similar(self, patient_name: str, birth_date: str) -> tuple[PatientView, ...]:
-        """Patient IDs with such a name and birth date, this clinic's first, for a user to judge."""
+        """Patients with a similar name and this birth date, for a user to judge.
+
+        This clinic's patients come first.
+        """
         if not patient_name.strip("^= ") or not re.fullmatch(r"[0-9]{8}", birth_date):
             return ()
         named = await self.name([StudyPatient("", self._issuer(), patient_name, birth_date)])
@@ -413,7 +420,7 @@ class Patients(Component):
     async def decide(
         self, study_uid: str, other_uid: str, by: str, *, same: bool | None
     ) -> MatchView:
-        """Confirm or reject that two studies are of one person; None takes that back.
+        """Confirm or reject that two studies are of the same person; None withdraws the decision.
 
         It applies to all studies of both patients, at this clinic only.
 
@@ -455,7 +462,7 @@ class Patients(Component):
         return await self.take_back(links.__contains__, by)
 
     async def take_back(self, is_wanted: Callable[[PatientLink], bool], by: str) -> int:
-        """Remove some links and rejections, and return how many."""
+        """Remove some links and rejections, and return their number."""
         async with self._changing:
             removed = await trio.to_thread.run_sync(self.decisions.remove, is_wanted)
         for each in removed:
@@ -502,7 +509,7 @@ def may_be(found: PatientId, wanted: PatientId) -> bool:
 
 
 def _patients(found: Iterable[Match]) -> tuple[PatientView, ...]:
-    """One view for each person with a Patient ID and an issuer, as in the first study."""
+    """One view for each person with a Patient ID and an issuer, as their first study names them."""
     studies: dict[StudyPatient, int] = {}
     for patient in (patient_in(match.record) for match in found):
         if patient.number and patient.issuer:

@@ -39,7 +39,7 @@ BIRTH_DATE = tag_of("PatientBirthDate")
 PERSON_TAGS = frozenset({PATIENT_ID, ISSUER_OF_PATIENT_ID, PATIENT_NAME, BIRTH_DATE})
 
 Known = StudyPatient | PatientId
-"""A patient; a link of 0.2.0 names only the Patient ID."""
+"""A patient as a link names them. A link of release 0.2.0 has only the Patient ID."""
 
 
 def patient_id_in(record: Record) -> PatientId:
@@ -48,7 +48,10 @@ def patient_id_in(record: Record) -> PatientId:
 
 
 def patient_in(record: Record) -> StudyPatient:
-    """The patient in a study's record. An invalid birth date, such as 00000000, is none."""
+    """The patient in a study's record.
+
+    An invalid birth date, such as 00000000, counts as absent.
+    """
     patient_id, born = patient_id_in(record), stripped_text(record, BIRTH_DATE)
     return StudyPatient(
         patient_id.number,
@@ -90,7 +93,7 @@ def are_same_at_one_issuer(one: StudyPatient, other: StudyPatient) -> bool:
 
 
 def is_meant(patient: StudyPatient, meant: StudyPatient, instead_of: StudyPatient) -> bool:
-    """Whether a patient is one of two that staff have judged, and not the other."""
+    """Of two patients that staff have judged, whether this one is `meant` and not the other."""
     return are_identical(patient, meant) or (
         are_same(patient, meant) and not are_same(patient, instead_of)
     )
@@ -112,9 +115,9 @@ class Person(Frozen):
     study: Match
     """The study; its record has at least `PERSON_TAGS` and the Study Instance UID."""
     linked: tuple[Known, ...] = ()
-    """The patients that staff have confirmed to be this person, also indirectly."""
+    """The patients that staff have confirmed to be this person, directly or indirectly."""
     rejected: tuple[tuple[StudyPatient, StudyPatient], ...] = ()
-    """Pairs of this person, and somebody else according to staff."""
+    """Rejected matches: each pairs this person with a patient who, staff say, is someone else."""
 
     @property
     def patient(self) -> StudyPatient:
@@ -156,7 +159,10 @@ class Person(Frozen):
         return Relation.POSSIBLE if possible else Relation.OTHER
 
     def _is_of_same_clinic(self, match: Match) -> bool:
-        """Whether one clinic without an issuer has this ID and name twice, with no birth date."""
+        """Whether a match is from the same clinic and has the same Patient ID and name.
+
+        This identifies a patient who has neither an issuer nor a birth date.
+        """
         own, other, study = self.patient, patient_in(match.record), self.study
         if not (own.number and own.patient_name and are_identical(own, other)):
             return False
@@ -167,7 +173,7 @@ class Person(Frozen):
     def narrowed(self, query: Query) -> Query | None:
         """The query with this person's Patient IDs; None if it asks for another patient.
 
-        Its matches can still be of others: check each with `has`.
+        Its matches can still belong to other people: check each with `has`.
         """
         keys = dict(query.keys)
         wanted = keys.get(PATIENT_ID, ())

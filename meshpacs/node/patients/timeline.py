@@ -27,7 +27,7 @@ class Timeline(Frozen):
     person: Person
     studies: tuple[tuple[Match, Relation], ...]
     missing: tuple[NodeId, ...]
-    """Members that may have more."""
+    """Members that may have further studies of this person."""
     withholding: tuple[NodeId, ...] = ()
     """Owners that may have more: they have blocked this clinic, or the patient was not named."""
 
@@ -82,7 +82,7 @@ async def find_timelines(
     """The timelines of several people, with the same few queries.
 
     Members are asked by Patient ID and by birth date, and names are compared here. So all spellings
-    are found, also at clinics with an older release. Separate practices also get the names.
+    are found, even at clinics with an older release. Separate practices also get the names.
     """
     described = [each for person in people for each in person.described]
     if len({(e.patient_name, e.birth_date) for e in described}) > MAX_NAMED_PATIENTS and people[1:]:
@@ -138,7 +138,7 @@ def _with_names(query: Query, people: Sequence[Person]) -> Query:
 def _with_issuers_of(here: QueryResult, found: QueryResult) -> QueryResult:
     """The matches of all members, with the issuers that this archive gives them.
 
-    If two clinics have received a study, each takes its Patient ID for its own.
+    If two clinics have received a study, each treats the Patient ID as one that it has issued.
     """
 
     def key(match: Match) -> tuple[str, str]:

@@ -17,7 +17,7 @@ class StudyPatient(Frozen):
     birth_date: str
     """YYYYMMDD, or empty."""
     study_uid: str = ""
-    """Set only if there is no Patient ID: then nothing else identifies the patient."""
+    """The study's UID, set only if there is no Patient ID: nothing else identifies the patient."""
 
     @property
     def patient_id(self) -> PatientId:
@@ -40,7 +40,7 @@ class PatientLink(Frozen):
     first: PatientId
     second: PatientId
     by: str
-    """Who has decided."""
+    """The user who made the decision."""
     at_us: Micros
     patients: tuple[StudyPatient, StudyPatient] | None = None
     """The two people, since two can share one Patient ID. Links of 0.2.0 lack them."""
