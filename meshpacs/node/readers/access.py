@@ -1,8 +1,8 @@
-"""`ReadAccess`: keeping a study is not reading it (PROTOCOL 5.12).
+"""`ReadAccess`: decides which clinic may read a study; holding a copy is not enough.
 
-A clinic reads a study if each of its owners is that clinic or lets it browse, or with a grant from
-owners that have not blocked it. Otherwise it reads only the instances that it owns. This binds
-other members, and this clinic's users for its copies.
+A clinic may read a study if each of its owners is that clinic or lets it browse, or with a grant
+from owners that have not blocked it. Otherwise it reads only the instances that it owns. This binds
+other members, and this clinic's users when they read its copies (PROTOCOL 5.12).
 """
 
 from collections.abc import Collection, Iterable, Sequence
@@ -30,7 +30,7 @@ AUDIT_S = 10.0
 """Seconds that the search for the studies of new grants may take."""
 
 EMERGENCY_STUDIES = 50
-"""Studies that a clinic can open by their UID in a day, as UIDs can be counted through."""
+"""Maximum studies that a clinic can open by UID in a day, since UIDs can be enumerated."""
 
 ATTACHED_MODALITIES = frozenset({"DOC", "XC", "SR", "KO", "PR"})
 """The modalities of attachments: documents, photos, reports, key images and annotations."""
@@ -51,7 +51,7 @@ class ReadAccess(Component):
     # ------------------------------------------------------------ who reads what
 
     def filter(self, reader: NodeId, withheld: Collection[str] = ()) -> Collection[str]:
-        """The argument of a search that leaves out `withheld` and what a clinic may not read."""
+        """A search filter that omits the `withheld` studies and those a clinic may not read."""
         if (limits := self.lists.limits(reader)) is None:
             return withheld
         rows, may_read = partial(self.grants.rows, reader), partial(self.may_read, reader)
@@ -70,8 +70,9 @@ class ReadAccess(Component):
     def may_read(self, reader: NodeId, study_uid: str, *, also_absent: bool = False) -> bool:
         """Whether a clinic may read a whole study. For worker threads.
 
-        About one that is not here its holders decide. `also_absent` is for what this node still
-        knows of such a study: only its owners, and clinics that may browse, get that.
+        For a study that is not here, its holders decide. Set `also_absent` to guard the records
+        that this node still has about such a study: only its owners, and clinics that may browse,
+        get them.
         """
         if (limits := self.lists.limits(reader)) is None:
             return True
@@ -156,7 +157,10 @@ class ReadAccess(Component):
     async def name(
         self, reader: NodeId, patients: Iterable[NamedPatient], share: float = 1
     ) -> bool:
-        """Grant patients to a clinic. False: that would take more than `share` of its limit."""
+        """Grant a clinic access to named patients.
+
+        Returns False if that would use more than `share` of the clinic's daily limit.
+        """
         most = share * self._context.config.config.readers_names_per_day
         subjects = map(Subject.of, patients)
         if await self._grant(reader, subjects, Reason.NAMED, most, NAMED):
@@ -167,14 +171,17 @@ class ReadAccess(Component):
     async def open_in_emergency(
         self, reader: NodeId, named: Collection[NamedPatient], study_uid: str, user: str, why: str
     ) -> None:
-        """Grant patients even past the daily limit of names, and a study by its UID, for a day."""
+        """Grant a clinic emergency access to patients, and to a study by its UID.
+
+        Patients are granted even beyond the daily limit of names. Emergency grants last for a day.
+        """
         subjects = [] if await self.name(reader, named) else [*map(Subject.of, named)]
         subjects += [Subject(0, study_uid)] if is_uid(study_uid) else []
         detail = f"emergency: {why}"
         await self._grant(reader, subjects, Reason.EMERGENCY, EMERGENCY_STUDIES, detail, user)
 
     async def refer(self, reader: NodeId, study_uids: Iterable[str]) -> None:
-        """Grant studies for a day to a clinic to whose AE a user sends them."""
+        """Grant a clinic access to studies for a day, because a user sends them to its AE."""
         subjects = (Subject(0, uid) for uid in study_uids)
         await self._grant(reader, subjects, Reason.DELIVERY, inf, "granted for sending to its AE")
 
@@ -187,7 +194,7 @@ class ReadAccess(Component):
         detail: str,
         user: str = "",
     ) -> bool:
-        """Store grants, and audit each study that they open. False: they exceed the limit."""
+        """Store grants, and audit each study that they open. False if they exceed the limit."""
         limits = self.lists.limits(reader)
         if limits is None or not limits.named_only:
             return True

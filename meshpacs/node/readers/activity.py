@@ -40,7 +40,7 @@ class _Listing(Mutable):
     since_s: float
     studies: set[str] = field(default_factory=set)
     audited: int = 0
-    """How many of them the audit log has counted."""
+    """How many of these studies the audit log has counted."""
 
 
 class MemberActivity(Component):
@@ -103,7 +103,10 @@ class MemberActivity(Component):
     def _patients_of(
         self, retrieved: Collection[tuple[NodeId, str, bool]]
     ) -> Iterator[tuple[object, ...]]:
-        """The rows for these retrievals. A clinic that gets its own studies back does not count."""
+        """The rows to store for these retrievals.
+
+        A clinic's retrievals of its own studies are skipped.
+        """
         now_s = self._context.clock.wall_s()
         for member, uid, prefetch in retrieved:
             if self._access.owners(uid) != {member}:
@@ -118,7 +121,11 @@ class MemberActivity(Component):
         return [*await self._bulk_retrievals(), *of_grants, *self._new_members()]
 
     async def _bulk_retrievals(self) -> list[Problem]:
-        """Prefetches come all at once, when a day's worklist is due: they count only by day."""
+        """Report members that have retrieved unusually many patients' studies.
+
+        Prefetches arrive all at once, when a day's worklist is due, so they count only toward the
+        daily limit.
+        """
         config, found = self._context.config.config, []
         by_member = defaultdict[NodeId, list[tuple[int, bool]]](list)
         select = (
@@ -169,7 +176,7 @@ class MemberActivity(Component):
                 ).format(clinic=context.name_of(member))
 
     def _new_members(self) -> Iterator[Problem]:
-        """Clinics that have joined after this one, unless this one has invited them."""
+        """Report clinics that have joined after this one, unless this one has invited them."""
         context, roster = self._context, self._context.roster
         founder, own = context.stored_identity.founder, roster.admission(context.node)
         since_s = max(context.clock.wall_s() - NEW_MEMBER_S, own.body.at_s if own else 0)
@@ -187,6 +194,6 @@ class MemberActivity(Component):
 
 
 def _peak(times_s: list[int], span_s: int) -> tuple[int, int]:
-    """The largest number of these sorted times within a span, and the last of them."""
+    """The most of these sorted times that fall within one span, and the last of those times."""
     counts = ((n - bisect_left(times_s, at - span_s), at) for n, at in enumerate(times_s, 1))
     return max(counts, default=(0, 0))

@@ -84,13 +84,16 @@ class Grant(NamedTuple):
     since_s: int
 
     def age(self, now_s: int) -> float:
-        """The part of its time that is over. One from the far future, by a wrong clock, is over."""
+        """The fraction of the grant's lifetime that has passed.
+
+        A grant that a wrong clock has dated far in the future counts as expired.
+        """
         is_long = self.reason in (Reason.NAMED, Reason.QUESTION)
         return abs(now_s - self.since_s) / (GRANT_S if is_long else DAY_S)
 
 
 class QuestionGrant(NamedTuple):
-    """The grant of a question (PROTOCOL 18). It sets only its sender's own limits aside."""
+    """The grant that a question gives (PROTOCOL 18). It overrides only its sender's own limits."""
 
     sender: NodeId
     grant: Grant
@@ -115,7 +118,7 @@ class _OfReader(Mutable):
 
 
 class Grants(Component):
-    """Keeps all grants in memory, and follows them with the file."""
+    """Keeps all grants in memory, and writes each change to the file."""
 
     _context: NodeContext
 
@@ -124,7 +127,10 @@ class Grants(Component):
         self.store = SqliteStore(path, SCHEMA, "PRAGMA secure_delete = ON")
         self._readers: dict[NodeId, _OfReader] = {}
         self._asked: dict[NodeId, dict[str, dict[bytes, QuestionGrant]]] = {}
-        """By reader, study and question. The questions' own file makes them durable."""
+        """The grants of questions, by reader, study and question.
+
+        They are not stored here: the questions' own file makes them durable.
+        """
         self._now_s = self._context.clock.wall_s
         self._changing = trio.Lock()
 
@@ -148,9 +154,9 @@ class Grants(Component):
     async def add(
         self, reader: NodeId, subjects: Iterable[Subject], reason: Reason, most: float
     ) -> Sequence[Subject] | None:
-        """Grant these; return the new ones, or None if they would exceed `most` within a day.
+        """Add grants; return the new subjects, or None if that exceeds `most` within a day.
 
-        A grant is renewed only in the second half of its time, so asking again costs nothing.
+        A grant is renewed only in the second half of its lifetime, so asking again costs nothing.
         """
         if not (new := [each for each in {*subjects} if not self.has(reader, each, 0.5)]):
             return ()
@@ -189,7 +195,7 @@ class Grants(Component):
         return {} if known is None else known.by_day.get(day, {})
 
     def has(self, reader: NodeId, subject: Subject, age: float = 1) -> bool:
-        """Whether a clinic has this very grant, and less than `age` of its time is over."""
+        """Whether a clinic has this exact grant, with less than `age` of its lifetime used up."""
         grant = self._of_day(reader, subject.birth_day).get(subject)
         return grant is not None and grant.age(self._now_s()) < age
 
@@ -236,5 +242,5 @@ class Grants(Component):
 
 
 def digest(day: int, text: str) -> str:
-    """A text about a patient, in a form that can be compared and not read."""
+    """A digest of a text about a patient, which can be compared but not read."""
     return hashlib.blake2b(f"{day} {text}".encode(errors="replace"), digest_size=8).hexdigest()

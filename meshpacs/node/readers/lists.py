@@ -15,9 +15,12 @@ class Limits(Frozen):
     """The effect of all owners' lists on one clinic."""
 
     open_origins: frozenset[NodeId]
-    """The origins whose studies it owns or may browse. An unknown origin is never among them."""
+    """The origins whose studies the clinic owns or may browse.
+
+    Unknown origins are never included.
+    """
     named_only: tuple[NodeId, ...]
-    """The owners that answer it only for a named patient."""
+    """The owners that answer the clinic only if it names a patient."""
     blocked_by: tuple[NodeId, ...]
 
 

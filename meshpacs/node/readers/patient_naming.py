@@ -29,7 +29,7 @@ from meshpacs.query.naming import birth_day, exact_values, is_abbreviated, is_wh
 from meshpacs.query.query import NamedPatient, Query, ReaderLimits, Row
 
 AUTOMATIC_SHARE = 0.8
-"""The part of the daily limit that the node may use up. The rest is for names that users type."""
+"""The share of the daily limit that automatic naming may use. The rest is for typed names."""
 
 
 class PatientNaming(Component):
@@ -40,7 +40,7 @@ class PatientNaming(Component):
 
     def __post_init__(self) -> None:
         self.kept_inside: Callable[[Collection[PatientId]], Awaitable[Collection[PatientId]]]
-        """Returns the given patients whose names must not leave this clinic by themselves."""
+        """Returns the given patients whose names must not leave this clinic automatically."""
         self.scheduled: Sequence[StudyPatient] = ()
         """The patients of the worklist."""
         self._found: OrderedDict[str, NamedPatient] = OrderedDict()
@@ -71,7 +71,7 @@ class PatientNaming(Component):
         return asked, ReaderLimits(limits.named_only, limits.blocked_by, is_named)
 
     async def name(self, patients: Collection[StudyPatient]) -> tuple[NamedPatient, ...]:
-        """Grant patients whom no user has typed; return the names that queries may have."""
+        """Add grants for patients whom no user has typed; return the names that queries may use."""
         if not patients or not self.is_needed:
             return ()
         inside = await self.kept_inside([each.patient_id for each in patients])
@@ -83,7 +83,7 @@ class PatientNaming(Component):
         return tuple(filter(self._is_granted, named))
 
     async def withholding(self, patients: Collection[StudyPatient]) -> tuple[NodeId, ...]:
-        """The owners that may hide priors of the one person whom these describe."""
+        """The owners that may be hiding priors of the one person whom `patients` describe."""
         if (limits := self._access.lists.limits(self._context.node)) is None:
             return ()
         is_named = not all(is_abbreviated(each.name) for each in await self.name(patients))
@@ -101,7 +101,7 @@ class PatientNaming(Component):
     async def _implied(
         self, query: Query, *, for_own: bool
     ) -> tuple[tuple[NamedPatient, ...], bool]:
-        """The patients behind a query's UID or Patient IDs, and whether these are all of them."""
+        """The patients that a query implies by UID or Patient ID, and whether that is all."""
         if uids := exact_values(query, STUDY_INSTANCE_UID):
             if len(uids) > 1:
                 return (), False
@@ -121,7 +121,8 @@ class PatientNaming(Component):
     def _only_attached_to(self, patients: Collection[StudyPatient]) -> set[StudyPatient]:
         """The patients without a grant or appointment of whom this clinic owns only attachments.
 
-        Opening its own letter must not renew a grant that has ended. For worker threads.
+        A clinic that opens its own letter must not thereby renew a grant that has ended. For worker
+        threads.
         """
         access, scheduled, found = self._access, {*map(_named, self.scheduled)}, set()
         for patient in patients:
