@@ -25,7 +25,7 @@ REFERENCES = (
     (EVIDENCE, REFERENCED_SERIES, REFERENCED_SOP, REFERENCED_UID),
     (CONTENT, REFERENCED_SOP, REFERENCED_UID),
 )
-"""Where a note names the rejected instances. It should have each in both places."""
+"""The places where a note names the rejected instances. Each should be named in both."""
 
 
 class RejectionNote(Frozen):

@@ -36,11 +36,11 @@ RETRY_S = 60.0
 
 class RejectionState(StrEnum):
     APPLIED = "applied"
-    """All its instances are hidden, or deleted by now."""
+    """All instances that the note rejects are hidden, or have been deleted."""
     WAITING = "waiting"
-    """Some of its instances are not hidden yet."""
+    """Some instances that the note rejects are not hidden yet."""
     DISMISSED = "dismissed"
-    """A user has decided that it hides nothing further."""
+    """A user has decided that the note hides no further instances."""
     WITHDRAWN = "withdrawn"
 
 
@@ -56,7 +56,7 @@ class RejectionView(Frozen):
     hidden: int
     state: RejectionState
     why: str
-    """Why it waits."""
+    """Why the note is waiting."""
 
 
 class _Rejection(Frozen):
@@ -163,7 +163,7 @@ class Rejections:
         self._note(new, "received", ActingUser(new.sender))
 
     async def _apply(self, rejection: _Rejection) -> _Rejection:
-        """Hide the instances for which a note counts, and store why it waits for the others."""
+        """Hide the instances to which a note applies, and store why it waits for the others."""
         if self._is_withdrawn(rejection):
             return rejection
         node, study = self._context.node, rejection.study_uid
@@ -206,7 +206,7 @@ class Rejections:
         return await self._save(replace(rejection, hidden=hidden, erasures=erasures))
 
     def _is_withdrawn(self, rejection: _Rejection) -> bool:
-        """Whether a note is withdrawn, also by `erase --stop` or before a restore."""
+        """Whether a note is withdrawn, including by `erase --stop` or before a restore."""
         stopped = rejection.erasures and not self._erasures.in_force(rejection.erasures)
         return rejection.withdrawn or bool(stopped)
 
@@ -243,7 +243,7 @@ class Rejections:
         )
 
     async def accept(self, note_uid: str) -> RejectionView:
-        """Let a note count, whoever has sent it; also one that was dismissed or withdrawn.
+        """Apply a note regardless of its sender, even if it was dismissed or withdrawn.
 
         Raises:
             LocalFault: there is no such note.
@@ -257,7 +257,7 @@ class Rejections:
             return self._view(await self._apply(found))
 
     async def dismiss(self, note_uid: str) -> RejectionView:
-        """Let a waiting note hide nothing further.
+        """Dismiss a waiting note, so that it hides no further instances.
 
         Raises:
             LocalFault: there is no such note, or it does not wait.
