@@ -12,7 +12,7 @@ BUSY_S = 10.0
 """Maximum seconds that a step of `_fill_index` waits for the archive to be idle."""
 
 RECORD_S = 60.0
-"""Seconds after which the record of owners gets a change that it has missed."""
+"""Seconds until the record of owners catches up with a change that it has missed."""
 
 
 def archive_workers(context: NodeContext) -> tuple[Worker, ...]:

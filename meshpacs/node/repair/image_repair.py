@@ -1,8 +1,8 @@
 """`ImageRepair`: gets unreadable and lost images back, and reports the unreadable ones.
 
-It tries the image's own place first, as it may be back there; then this node's backups whose disks
-are mounted; then other clinics. An unreadable image leaves the index only if a clinic has its
-study.
+It first tries the image's own location, as the image may be back there; then this node's backups
+whose disks are mounted; then other clinics. An unreadable image leaves the index only if a clinic
+has its study.
 """
 
 from collections.abc import Callable, Collection, Iterator, Sequence
@@ -33,7 +33,10 @@ LONGEST_PAUSE_S = 600.0
 """The pause between the attempts doubles up to this, while the same images are missing."""
 
 AT_ONCE = 100
-"""Images of one step. More losses mean a lost disk: the administrator decides what to fetch."""
+"""Images repaired in one step.
+
+More losses than this mean a lost disk: the administrator then decides what to fetch.
+"""
 
 SHOWN = 10
 """Studies that a problem names."""
@@ -91,7 +94,7 @@ class ImageRepair:
                 await self._fetch(dict.fromkeys(loss.study_uid for loss in losses))
 
     def _share(self, count: int) -> slice:
-        """The part of a long list whose turn it is."""
+        """The slice of a long list that this attempt works on."""
         first = self._turn % (count // AT_ONCE + 1) * AT_ONCE
         return slice(first, first + AT_ONCE)
 
@@ -131,7 +134,10 @@ class ImageRepair:
         return is_stored
 
     async def _give_up_if_held(self, content: ContentKey) -> None:
-        """List an image as lost, since a fetch skips the images that the index has."""
+        """If a clinic holds its study, list an image as lost, so that a fetch brings it.
+
+        A fetch skips the images that the index has.
+        """
         image = await self._executor.read(self._archive.image_of, content)
         if image is None or not image.is_active:
             return

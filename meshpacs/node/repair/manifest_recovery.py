@@ -1,8 +1,9 @@
-"""Recovers the manifests that were lost with the index, and that the `OwnerRecord` has lacked.
+"""Recovers the manifests that were lost with the index, and that the `OwnerRecord` lacked.
 
 Without them other members cannot fetch this node's copies. Every member is asked, as an owner may
 have deleted a study and kept its manifest. This node lists a study without any origin as its own
-only when all have answered: else it would become a second owner, and the first could not erase it.
+only when all have answered. Otherwise it would become a second owner, and the first could not erase
+the study.
 """
 
 from collections.abc import AsyncGenerator, Sequence

@@ -54,7 +54,7 @@ class OwnStudies(Component):
             await trio.sleep(CHECKED_S)
         lost = await read(partial(archive.lost_studies, 0))
         held: dict[NodeId, dict[str, None]] = {}
-        """Studies of which each member has other images than this node."""
+        """For each member, the studies of which it has different images than this node."""
         unheard: set[NodeId] = set()
 
         def collect(rows: Rows, statuses: Statuses) -> bool:
@@ -90,8 +90,8 @@ class OwnStudies(Component):
     ) -> bool:
         """Whether a manifest of this node or a predecessor lists images that are not here.
 
-        If this node knows such a manifest of its own, a user has deleted them here, unless the disk
-        has `lost` images of the study.
+        A manifest of this node that is already known here does not count, because a user has then
+        deleted the images. The exception is a study of which the disk has `lost` images.
         """
         store, archive = self._services.manifest_store, self._context.archive
         node = self._context.node

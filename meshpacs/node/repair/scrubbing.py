@@ -30,7 +30,7 @@ LOOK_S = 60.0
 """Longest pause, after which the settings are read again."""
 
 BUSY_S = 60.0
-"""Maximum seconds that an image waits for an idle archive; else a busy one is never read."""
+"""Maximum seconds to wait for an idle archive. Without a limit, a busy one is never checked."""
 
 KEPT_EVERY = 50
 """Images after which the progress is stored. After a crash, these are read again."""
@@ -46,7 +46,7 @@ class Scrubbing:
         self._images = context.archive.rereading
         self._repair = repair
         self.progress: RereadProgress | None = None
-        """How far this process has come; None before its first image."""
+        """The progress of the check in this process; None before its first image."""
         self._unkept = 0
         self.worker = Worker("image_checks", self.check_next, LOOK_S)
 
