@@ -1,4 +1,4 @@
-"""`ConfinedStudies`: other clinics' studies that came with a question, and must go no further.
+"""`ConfinedStudies`: other clinics' studies that came with a question, and must not be passed on.
 
 Their patients have agreed only to that question (PROTOCOL 18). The list is in the table of
 decisions, as it must outlast the question.
@@ -40,7 +40,10 @@ class ConfinedStudies(Component):
         senders = _senders_by_study(entries)
 
         def is_kept(uid: str) -> bool:
-            """Only an owner confines a study, or any member could hide those of others."""
+            """Only an owner can confine a study.
+
+            Otherwise any member could hide others' studies.
+            """
             if not (
                 confining := {*map(owner_of, senders.get(uid, ()))} - {member, self._context.node}
             ):

@@ -1,10 +1,10 @@
 """`Consents`: with `readers.consent = "opt-in"`, only studies of patients who have agreed leave.
 
-A consent is a row of the table and has no note, so a lost one means no. A withdrawal is a
-restriction. The setting has a note, so that an older backup does not switch it off.
+A consent is a row of the table and has no signed note, so a lost consent counts as a refusal. A
+withdrawal is a restriction. The setting has a note, so that an older backup does not switch it off.
 
-A yes is read more narrowly than a no: it covers only a study's present Patient ID, with its issuer,
-and a study of two patients needs the consent of both.
+A consent is interpreted more narrowly than an objection: it covers only a study's current Patient
+ID, with its issuer, and a study of two patients needs the consent of both.
 """
 
 from collections.abc import Collection, Iterable, Sequence
@@ -42,7 +42,7 @@ LOOK_S = 2.0
 """Seconds until replication hears of a changed setting or link. The gate obeys them at once."""
 
 KNOWN_NOTES = "opt-in notes"
-"""The fact with the notes about the setting that this home has applied."""
+"""The key of the stored fact that lists the opt-in notes which this home has applied."""
 
 
 class Consents(Component):
@@ -61,12 +61,12 @@ class Consents(Component):
         self._lacks: dict[str, bool] = {}
         """By study, whether it lacks consent. Entries are dropped when that may have changed."""
         self._transaction = -1
-        """The last transaction of the index whose studies were dropped."""
+        """The last transaction of the index whose changed studies were dropped from `_lacks`."""
         self._basis: object = None
         self._linked: tuple[PatientLink, ...] = ()
         self._told_links: tuple[PatientLink, ...] | None = None
         self._changed: list[str] = []
-        """Patient IDs whose studies are still to be dropped."""
+        """Patient IDs whose studies are still to be dropped from `_lacks`."""
         self._table.on_consent = self._changed.extend
         self._deciding, self._reconciling = trio.Lock(), trio.Lock()
         self._exchange.on_new({Act.OPT_IN}, self._apply_new)
@@ -90,7 +90,7 @@ class Consents(Component):
         return None
 
     def lacking(self) -> Collection[str]:
-        """This clinic's studies that need a consent and have none, also those that arrive later."""
+        """This clinic's studies that need a consent and have none, including later arrivals."""
         if not self.is_required:
             return ()
         links, basis = self._links.all(), self._resolver.ownership_state()
@@ -104,7 +104,11 @@ class Consents(Component):
         return StudiesWhere(self._context.archive, self._is_lacking)
 
     def _is_lacking(self, study_uid: str) -> bool:
-        """A set that was made before a search would miss the studies that arrive during it."""
+        """Whether a study needs a consent and has none.
+
+        This is decided study by study, because a set that was made before a search would miss the
+        studies that arrive during it.
+        """
         archive = self._context.archive
         with self._lock:
             begun, ended = archive.transactions
@@ -176,7 +180,10 @@ class Consents(Component):
         return str(day)
 
     async def _withdrawals(self, patient: PatientId) -> list[PatientId]:
-        """Raise `LocalFault` for a restriction; return the Patient IDs of mere withdrawals."""
+        """The Patient IDs under which a patient has withdrawn consent.
+
+        Raises `LocalFault` if an administrator has restricted the patient.
+        """
         entries = await self._restrictions.covering(patient)
         for each in entries:
             if not each.is_withdrawal:
@@ -281,7 +288,7 @@ class Consents(Component):
             for each in () if (is_required := self.is_required) else self._open_notes():
                 await self._store.write(Act.END, each.digest)
                 self._exchange.contact()
-            if is_required != bool(table.fact(OPT_IN)):  # also after the loss of the table
+            if is_required != bool(table.fact(OPT_IN)):  # even after the loss of the table
                 uids = await context.executor.read(context.archive.study_uids)
                 await context.executor.write(context.archive.note_changed, uids)
                 await run(table.set_fact, OPT_IN, ["on"] * is_required)

@@ -88,7 +88,7 @@ class CopySearch(Component):
                     found.foreign |= {(patients[uid], origin) for origin in origins}
 
     def _keep(self, holder: NodeId, uid: str, received: StudyManifests) -> Collection[NodeId]:
-        """Store the manifests of a study if it is an own one, and return its origins.
+        """Store a study's manifests if this clinic owns it, and return its origins.
 
         This node's own manifest is left out, or the study would count as deleted here on purpose.
         """

@@ -24,7 +24,7 @@ from meshpacs.node.restrictions.table import (
 from meshpacs.node.signed_notes.store import NoteStore
 
 RELEASED = "released"
-"""The reason of an `end` note after which the former Patient IDs of a study do not count."""
+"""The reason in an `end` note after which a study's former Patient IDs no longer count."""
 
 
 class CoveredStudies(Component):
@@ -52,7 +52,7 @@ class CoveredStudies(Component):
         self._were_unclaimed: dict[str, PatientId] = {}
 
     def refresh(self, uids: Mapping[Digest, str]) -> None:
-        """Learn the studies behind digests, and compute anew next time. For any thread."""
+        """Learn the studies behind digests, and invalidate the cached coverage. For any thread."""
         self._uids.update(uids)
         self._generation += 1
 
@@ -132,13 +132,13 @@ class CoveredStudies(Component):
                 yield each
 
     def is_open(self, signed: SignedNote) -> bool:
-        """Whether a note is not ended. This node's `end` counts here, even if nowhere else."""
+        """Whether a note is still open. This node's `end` counts here, even if nowhere else."""
         notes, node = self._store.table.notes, self._context.node
         ends = notes.about(signed.digest, Act.END)
         return not notes.ends(signed) and not any(end.note.by == node for end in ends)
 
     def unseen(self) -> int:
-        """Inherited covered studies that this node has never had. Call `read` before."""
+        """Count the inherited covered studies that this node has never had. Call `read` first."""
         node, notes = self._context.node, (each.note for each in self._notes[1])
         inherited = {n.about for n in notes if n.by != node and self._ownership.is_ours(n.by)}
         return len(inherited.difference(self._uids.copy()))
@@ -165,7 +165,11 @@ class CoveredStudies(Component):
                     yield NotedStudy(uid, each, patient)
 
     def _unsealed(self, study_uid: str, signed: SignedNote) -> PatientId | None:
-        """The patient in a note. Another clinic's patient 7 is not this clinic's."""
+        """Decrypt the Patient ID in a note about a study; None if it cannot be read.
+
+        Patient 7 of another clinic is not patient 7 of this clinic, so the signer's issuer is taken
+        into account.
+        """
         try:
             content = self._store.unseal(study_uid, signed.note.sealed) or b""
             patient = msgspec.json.decode(content, type=PatientId)

@@ -6,7 +6,7 @@ from meshpacs.common.structs import Frozen
 
 
 class OpenedPatient(Frozen):
-    """A restricted patient whose studies another clinic can have in an emergency."""
+    """A restricted patient whose studies are open to another clinic by emergency access."""
 
     patient: PatientId
     """The Patient ID as in the table of restricted patients."""
@@ -16,7 +16,7 @@ class OpenedPatient(Frozen):
 
 
 class BorrowedStudy(Frozen):
-    """A restricted study of another clinic that this one can have in an emergency."""
+    """A restricted study of another clinic that is open to this one by emergency access."""
 
     study_uid: str
     until_s: int

@@ -1,4 +1,4 @@
-"""Decides whom a request for emergency access identifies: never anybody by a wildcard or prefix."""
+"""Decides which patient a request for emergency access names. Wildcards and prefixes never do."""
 
 from collections.abc import Iterator
 
@@ -49,7 +49,10 @@ def _as_stored(typed: str) -> Iterator[str]:
 
 
 def identifies(request: Query, *, is_limited: bool) -> bool:
-    """Whether a request is exact enough. `is_limited`: its sender may not browse this clinic."""
+    """Whether a request is exact enough to identify a patient or a study.
+
+    `is_limited` says that its sender may not browse this clinic.
+    """
     if request.level is not Level.STUDY:
         return False
     if is_limited:
@@ -71,7 +74,7 @@ def requested_study(request: Query) -> str:
 
 
 def candidates_of(request: Query) -> Query:
-    """A query for the studies that `is_meant` must look at: also those with a similar name."""
+    """A query for the studies that `is_meant` must check, including those with a similar name."""
     keys = dict(request.keys)
     if (names := exact_values(request, PATIENT_NAME)) and (words := typed_words(names[0])):
         keys[PATIENT_NAME] = (*names, *name_key(words))

@@ -8,7 +8,7 @@ from meshpacs.node.restrictions.views import ConsentView, RestrictionView
 
 
 def restriction_doubts(view: RestrictionView) -> Iterator[str]:
-    """Signs that the Patient ID is not that of the one patient who was meant."""
+    """Warnings that the Patient ID may not belong to exactly the patient who was meant."""
     if view.restricted and not view.studies and not view.foreign_owners:
         yield phrase(
             "This clinic owns no study with this Patient ID. Check it, unless the patient has yet "
@@ -22,7 +22,7 @@ def restriction_doubts(view: RestrictionView) -> Iterator[str]:
 
 
 def restriction_findings(view: RestrictionView) -> Iterator[str]:
-    """The studies that are covered, the progress of other clinics, and the steps that are left."""
+    """Sentences about the covered studies, other clinics' progress, and the remaining steps."""
     for id_ in view.still_restricted:
         yield phrase("Studies stay restricted under {id}: `meshpacs restrict {id} --off`.", id=id_)
     if not view.restricted:
@@ -69,7 +69,7 @@ def restriction_findings(view: RestrictionView) -> Iterator[str]:
 
 
 def consent_findings(view: ConsentView) -> Iterator[str]:
-    """Signs that a consent does not have the effect that was meant."""
+    """Warnings that a consent does not have the intended effect."""
     if not view.patient_names:
         yield phrase(
             "This clinic owns no study with this Patient ID. Check it, unless the patient has yet "

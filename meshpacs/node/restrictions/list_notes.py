@@ -21,13 +21,13 @@ from meshpacs.node.signed_notes.exchange import NoteExchange
 FIELDS = ("readers_browse", "readers_blocked", "copies_members")
 
 NOTE_ENTRIES = 6
-"""Entries in one note. So many of the longest names fit."""
+"""Number of list entries in one note. This many fit even if all have the longest name."""
 
 
 class ListNotes(Component):
     _context: NodeContext
     _table: DecisionTable
-    """Has the version of each list that `config.toml` has got, as a fact."""
+    """Stores, as a fact, the version of each list that was written into `config.toml`."""
     _exchange: NoteExchange
     _publish: Callable[[], Awaitable[object]]
 
@@ -86,7 +86,7 @@ class ListNotes(Component):
 
 
 def _stricter(field: str, first: set[str], second: set[str]) -> set[str]:
-    """The list that admits only the members whom both admit."""
+    """Combine two lists into one that admits only the members whom both admit."""
     if field == "readers_blocked":
         return first | second
     return second if "*" in first else first if "*" in second else first & second

@@ -1,7 +1,7 @@
-"""`Objections`: makes a patient's no last, and tells the holders (PROTOCOL 11.8).
+"""`Objections`: makes a patient's objection permanent, and tells the holders (PROTOCOL 11.8).
 
-The table decides what this node does. From it follow signed notes: one about the patient, which
-returns after a restore, and one about each study, which binds its holders and a successor.
+The table decides what this node does. Signed notes are derived from it: one about the patient,
+which returns after a restore, and one about each study, which binds its holders and a successor.
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -36,7 +36,7 @@ from meshpacs.node.restrictions.table import (
 from meshpacs.node.signed_notes.exchange import NoteExchange
 
 LOOK_S = 10.0
-"""Seconds between two checks for studies that need a note. They are withheld even before."""
+"""Seconds between two checks for studies that need a note. They are withheld even without one."""
 
 BACK_S = 1.0
 """Poll interval in seconds for the return of a member that missed a search for copies."""
@@ -45,7 +45,10 @@ SEARCH_AGAIN_S = 600.0
 """Seconds until an online member that has not answered is asked for copies again."""
 
 PATIENTS_A_SECOND = 200
-"""Objections that add one second to `LOOK_S`, as each check looks for the studies of all."""
+"""The number of objections that adds one second to `LOOK_S`.
+
+The pause grows because every check looks for the studies of all objecting patients.
+"""
 
 
 class Objections(Component):
@@ -74,7 +77,7 @@ class Objections(Component):
         self._patient_notes = PatientNotes(context, store, self.PATIENT_ACT)
         self._exchange.on_new({self.PATIENT_ACT, act, Act.END, Act.ACCEPT}, self._apply_new)
         self._searched = f"searched for {self.PURPOSE}"
-        """The fact with the Patient IDs whose studies all members were asked for."""
+        """The key of the stored fact with the Patient IDs that all members were searched for."""
         self._told: set[str] = set()
         self._publishing = trio.Lock()
         self._unheard: dict[str, set[NodeId]] = {}
@@ -100,7 +103,7 @@ class Objections(Component):
         return self._studies.read()
 
     def studies(self) -> Mapping[str, PatientId]:
-        """This clinic's covered studies, also those that are not here. For worker threads."""
+        """This clinic's covered studies, including those that are not here. For worker threads."""
         return self.read().studies
 
     async def coverage(self) -> Coverage:
@@ -288,9 +291,9 @@ class Objections(Component):
         """Called when these studies have become covered."""
 
     async def _object_again(self, coverage: Coverage) -> None:
-        """Enter the patients whom notes about studies name, and the table does not.
+        """Add the patients who are named in notes about studies, but missing from the table.
 
-        The notes are of a former member, or the table is from an older backup.
+        This happens if the notes are a former member's, or the table is from an older backup.
         """
         context, now = self._context, self._now
         known, lifted, added = {each.patient for each in now.patients}, now.lifted, []

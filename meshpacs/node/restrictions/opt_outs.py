@@ -62,7 +62,10 @@ class OptOuts(Objections):
         return AnyOf(found.studies, found.unclaimed, found.foreign, noted)
 
     def unbound(self, study_uids: Collection[str]) -> tuple[tuple[str, ...], tuple[str, ...]]:
-        """The clinics that have not heard of these studies' opt-out, and those too old to obey."""
+        """The clinics that have not heard of these studies' opt-out, and those that ignore it.
+
+        The latter run a release before 0.4.0.
+        """
         context, table = self._context, self._store.table
         if not study_uids:
             return (), ()

@@ -1,6 +1,7 @@
 """`PatientNotes`: a signed note for each objection, which outlives the loss of the home.
 
-Other members only keep these notes, and return them after a restore. The key is this node's alone.
+Other members only keep these notes, and return them after a restore. Only this node has the key to
+read them.
 """
 
 import hashlib

@@ -72,7 +72,7 @@ class Coverage(Mutable):
 
 
 class StudiesWhere(Collection[str]):
-    """The studies that pass a test, made at each `in`. Iterating reads the whole archive."""
+    """The studies that pass a test, which runs at each `in`. Iterating reads the whole archive."""
 
     def __init__(self, archive: Archive, test: Callable[[str], bool]) -> None:
         self._archive, self._test = archive, test
@@ -106,7 +106,7 @@ class PatientStudies(Component):
         return self._context.archive, self._issuers(), inherited
 
     def state(self) -> object:
-        """A value that changes with all that answers depend on, except the index."""
+        """A value that changes whenever an input of this class changes, except the index."""
         return self.ownership_state(), self._links.all(), self._table.fact(PRACTICE_ISSUERS)
 
     # ------------------------------------------------------------ Patient IDs
@@ -115,7 +115,7 @@ class PatientStudies(Component):
         return self._table.fact(ISSUERS) | {self._context.config.config.issuer}
 
     def is_this_clinic(self, node: bytes) -> bool:
-        """Whether a node is this one, or this clinic's before it has joined again."""
+        """Whether a node is this one, or one that this clinic ran before it rejoined."""
         own = self._context.node
         if node == own or not self._ownership.has_left(NodeId(node)):
             return node == own
@@ -127,7 +127,7 @@ class PatientStudies(Component):
         return not issuer or issuer in self._issuers() or is_default_issuer(issuer, node)
 
     def shortened(self, patient_id: PatientId) -> PatientId:
-        """A Patient ID without its issuer, if that is this clinic."""
+        """A Patient ID without its issuer, if this clinic is the issuer."""
         return replace(patient_id, issuer="") if self.is_issued_here(patient_id) else patient_id
 
     def spellings(self, patient_id: PatientId) -> list[PatientId]:
@@ -149,7 +149,7 @@ class PatientStudies(Component):
         return [replace(patient_id, issuer=e) for e in issuers if patient_id.issuer in issuers]
 
     def person(self, patient_id: PatientId) -> list[PatientId]:
-        """A Patient ID, and all that are the same person's."""
+        """A Patient ID, and all other IDs of the same person."""
         found = [patient_id]
         for known in found:
             for spelling in self.spellings(known):
@@ -225,7 +225,7 @@ class PatientStudies(Component):
         return [study for study, is_own in self._studies(numbers) if is_own]
 
     def people_in(self, study_uid: str) -> list[list[PatientId]] | None:
-        """The Patient IDs of each person in an own study; None if no owner is known here."""
+        """The Patient IDs of each person in a study of this clinic; None if no owner is known."""
         study = self._context.archive.study_patients([study_uid]).get(study_uid)
         if study is None or not (study.received or study.origins):
             return None

@@ -1,4 +1,4 @@
-"""`Recipients`: which recipient gets which studies, by the decisions of their owners.
+"""`Recipients`: decides which recipient gets which studies, by the decisions of their owners.
 
 Every feature asks this module or the gate, and none combines decisions by itself.
 """
@@ -30,9 +30,9 @@ class No(StrEnum):
     RESTRICTED = "restricted"
     NO_CONSENT = "no_consent"
     RESTRICTED_ELSEWHERE = "restricted_elsewhere"
-    """It is here by emergency access, or is a restricted patient's and of an unknown owner."""
+    """The study is here by emergency access, or has a restricted patient and an unknown owner."""
     CONFINED = "confined"
-    """It came with a question, and its patient has agreed to nothing else."""
+    """The study came with a question, and its patient has agreed to nothing else."""
 
 
 OWNER_KEEPS = (No.UNRELEASED, No.RESTRICTED, No.NO_CONSENT)
@@ -48,7 +48,7 @@ BINDING: Mapping[type, tuple[No, ...]] = {
 
 
 class Recipients(Component):
-    """Its synchronous methods are for worker threads."""
+    """Applies the owners' decisions to recipients. Synchronous methods are for worker threads."""
 
     _context: NodeContext
     _restrictions: Restrictions
@@ -93,7 +93,7 @@ class Recipients(Component):
         return AnyOf(*filter(None, (self._studies(no, care) for no in reasons)))
 
     async def withheld(self, to: Recipient) -> Collection[str]:
-        """The rule of the gate."""
+        """The studies that a recipient must not get. This is a rule of the gate."""
         if not (reasons := BINDING[type(to)]):
             return ()
         if No.OPTED_OUT in reasons:
@@ -110,7 +110,10 @@ class Recipients(Component):
         return self.studies(*OWNER_KEEPS, No.CONFINED)
 
     def count_without_notes(self) -> tuple[int, int]:
-        """The unreleased studies, and further ones without consent. No member knows of them."""
+        """Count the unreleased studies, and the further ones that lack consent.
+
+        They have no signed notes, so no other member knows of them.
+        """
         known = self.studies(No.UNRELEASED, No.RESTRICTED)
         return len(self._unreleased), sum(uid not in known for uid in self._consents.lacking())
 
@@ -132,14 +135,17 @@ class Recipients(Component):
             )
 
     async def withholds(self, node: NodeId, studies: Collection[str], patient: str) -> bool:
-        """Whether this member must hear nothing of one of these studies, or of this patient."""
+        """Whether any of these studies, or this patient, must be withheld from this member."""
         withheld = await self.withheld(OtherMember(node))
         if any(uid in withheld for uid in studies):
             return True
         return bool(patient and await self.secret_patients([parse_patient_id(patient)]))
 
     async def not_asked_about(self, study_uid: str) -> Sequence[NodeId]:
-        """The clinics that are not asked for a study's priors: all, if it lacks consent."""
+        """The clinics that must not be asked for a study's priors.
+
+        That is all of them if the study lacks consent or is confined, and none otherwise.
+        """
         context = self._context
         lacking = AnyOf(self._consents.lacking(), self._confined.kept_from(None))
         is_inside = bool(lacking) and await context.executor.read(lambda: study_uid in lacking)

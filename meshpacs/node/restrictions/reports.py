@@ -21,7 +21,10 @@ from meshpacs.node.study_state.views import ReceiptState
 
 
 class RestrictionReports(Component):
-    """Reads manifests and receipts. It asks nobody, as that would name restricted studies."""
+    """Builds the reports from stored manifests and receipts.
+
+    It asks no member, as a request would name restricted studies.
+    """
 
     _context: NodeContext
     _store: NoteStore

@@ -1,7 +1,7 @@
 """`Restrictions`: keeps the studies of certain patients inside this clinic (PROTOCOL 11.8).
 
-The table of restricted patients decides what other members see of this archive. From it follow
-signed notes about the studies, by which others hide and remove their copies.
+The table of restricted patients decides what other members see of this archive. Signed notes about
+the studies are derived from it, and make other members hide and remove their copies.
 """
 
 from collections.abc import Callable, Collection, Iterable
@@ -41,7 +41,7 @@ REASON = "restricted"
 
 
 class Restrictions(Objections):
-    """Restricts patients, and lifts that."""
+    """Restricts patients, and lifts restrictions."""
 
     PURPOSE = Purpose.CARE
     STUDY_ACT, PATIENT_ACT = Act.RESTRICT, Act.PATIENT
@@ -75,7 +75,7 @@ class Restrictions(Objections):
     # ------------------------------------------------------------ commands
 
     async def restrict(self, patient_id: str, *, is_withdrawal: bool = False) -> RestrictionView:
-        """Keep a patient's studies inside this clinic, also future ones.
+        """Keep a patient's studies inside this clinic, including future ones.
 
         Raises:
             LocalFault: this is no Patient ID, or there are too many.
@@ -110,7 +110,7 @@ class Restrictions(Objections):
     async def lift(self, patient_id: str) -> RestrictionView:
         """Let other clinics find and keep a patient's studies again.
 
-        This includes those that are restricted only under a former Patient ID.
+        This includes studies that are restricted only under a former Patient ID.
 
         Raises:
             LocalFault: the patient is not restricted.
@@ -158,7 +158,7 @@ class Restrictions(Objections):
         ).format(wanted=wanted)
 
     def _entry(self, wanted: PatientId) -> Objection | None:
-        """The entry that a user means.
+        """The restriction that a typed Patient ID refers to; None if there is none.
 
         Raises:
             LocalFault: there are several.
@@ -228,7 +228,10 @@ class Restrictions(Objections):
         return True
 
     async def _outdated(self, noted: set[str]) -> set[str]:
-        """Another note tells other owners that an erased study was received again."""
+        """The restricted studies that were erased and then received again.
+
+        Each needs a new note, which tells other owners that the study is back.
+        """
         if not noted:
             return set()
         node, ownership = self._context.node, self._ownership

@@ -7,7 +7,7 @@
 | patient | research | no | an opt-out |
 | study | care | no | an unreleased study |
 
-A no of a patient is an *objection*. Objections are also kept in memory; consents are not.
+A patient's refusal is called an *objection*. Objections are also kept in memory; consents are not.
 """
 
 import sqlite3
@@ -53,16 +53,19 @@ OBJECTIONS = "decisions WHERE about = 'patient' AND purpose = ? AND allowed = 0"
 UNRELEASED = "decisions WHERE about = 'study' AND purpose = 'care' AND allowed = 0"
 
 ISSUERS = "issuers"
-"""The fact with all Issuers of Patient ID that this clinic has had."""
+"""The key of the stored fact with all Issuers of Patient ID that this clinic has had."""
 
 PRACTICE_ISSUERS = "practice issuers"
-"""The fact with the other issuers under which practice software has ordered examinations."""
+"""The key of the stored fact with the other issuers that practice software has used in orders."""
 
 CONFINED = "confined"
-"""The fact with the studies of `confined.py`: each is a UID, a space and its sender's id."""
+"""The key of the stored fact with the studies of `confined.py`.
+
+Each entry is a UID, a space and the sender's id.
+"""
 
 OPT_IN = "opt-in"
-"""The fact that is set while `readers.consent` is "opt-in"."""
+"""The key of the stored fact that is set while `readers.consent` is "opt-in"."""
 
 Select = Callable[..., list[Any]]
 """Runs a statement with its values, and returns the rows."""
@@ -74,14 +77,14 @@ class Purpose(StrEnum):
 
 
 class Objection(Frozen):
-    """A patient's no."""
+    """A patient's objection to one purpose: a restriction, a withdrawn consent or an opt-out."""
 
     patient: PatientId
-    """Without an issuer: any patient with this ID here."""
+    """The Patient ID. Without an issuer, it stands for any patient with this ID here."""
     by: str
     at_us: Micros
     is_withdrawal: bool = False
-    """Whether it withdraws a consent, so that a new consent ends it."""
+    """Whether the objection withdraws a consent, so that a new consent ends it."""
 
 
 class ObjectionList(Frozen):
@@ -92,13 +95,17 @@ class ObjectionList(Frozen):
 
     @property
     def lifted(self) -> set[PatientId]:
-        """Patients who have objected. A note about an unlisted one shows that the list is stale."""
+        """The patients whose objections have all ended.
+
+        A note about a patient who is neither here nor in `patients` shows that the list is stale.
+        """
         return {each.patient for each in self.ended} - {each.patient for each in self.patients}
 
     def adding(self, entries: Iterable[Objection]) -> "ObjectionList":
         """The list with further entries, and without ended ones.
 
-        A patient keeps the first, but a restriction replaces a withdrawal, which staff can end.
+        A patient keeps their first entry, except that a restriction replaces a withdrawal of
+        consent, which staff can end.
         """
         patients, replaced = dict[PatientId, Objection](), set()
         for each in (each for each in (*self.patients, *entries) if each not in self.ended):
@@ -153,7 +160,7 @@ class DecisionTable:
         self.objections = {each: read_objections(self.select, each) for each in Purpose}
         self._facts: dict[str, frozenset[str]] = {}
         self.on_consent: Callable[[Collection[str]], None] = lambda _numbers: None
-        """Gets the Patient IDs whose consent may have changed."""
+        """A callback that gets the Patient IDs whose consent may have changed."""
 
     async def close(self) -> None:
         await trio.to_thread.run_sync(self._close, abandon_on_cancel=True)
@@ -249,7 +256,10 @@ class DecisionTable:
 
 
 def add_unreleased(con: sqlite3.Connection, uids: Iterable[str], *, ended: bool = False) -> None:
-    """`ended`: they are released, and replication was not told yet."""
+    """Store studies as unreleased.
+
+    With `ended`, store them as released, but not yet reported to replication.
+    """
     con.executemany(
         "REPLACE INTO decisions (about, purpose, allowed, id, ended)"
         " VALUES ('study', 'care', 0, ?, ?)",

@@ -1,8 +1,8 @@
 """`UnreleasedStudies`: migrated studies that stay inside this clinic until they are released.
 
 No other member has heard of them, so they need no signed notes: the decision table lists them,
-which outlasts the index. A second list beside the images outlasts the home; each start unites the
-two. A study is listed before its first instance is stored. Each takes eight bytes of memory.
+which outlasts the index. A second list beside the images outlasts the home; each start merges the
+two. A study is listed before its first instance is stored. Each study takes eight bytes of memory.
 """
 
 import hashlib
@@ -18,7 +18,10 @@ from meshpacs.common.errors import MeshError
 from meshpacs.node.restrictions.table import UNRELEASED, DecisionTable, add_unreleased
 
 UNITED = "united"
-"""The fact with the digest of both lists when they were last united, which takes long."""
+"""The key of the stored fact with the digest of both lists when they were last merged.
+
+The digest is kept because merging takes long.
+"""
 
 LISTED = f"SELECT id FROM {UNRELEASED} AND NOT ended"
 
@@ -29,15 +32,18 @@ AT_ONCE = 1000
 
 
 class Wait(StrEnum):
-    """What an unreleased study waits for, beside the release. The values name facts."""
+    """The step that an unreleased study waits for, apart from its release.
+
+    The values are the keys of stored facts.
+    """
 
     CHECK = "patient unchecked"
-    """The migration has not compared its patient with the source's yet."""
+    """The migration has not yet compared the study's patient with the source's."""
     CHECK_ONLY = "patient unchecked, then released"
     DECISION = "patient undecided"
-    """Its Patient ID at the source is not that of its files."""
+    """The study's Patient ID at the source differs from the one in its files."""
     NOTHING = "patient checked"
-    """It is released with the next batch."""
+    """The study is released with the next batch."""
 
 
 def _key(study_uid: str) -> int:
@@ -50,7 +56,10 @@ def _keys(study_uids: Iterable[str]) -> "array[int]":
 
 
 class UnreleasedStudies(Collection[str]):
-    """`in` and `len` are for any thread. Iterating and the other methods use the disk."""
+    """The set of unreleased studies.
+
+    Any thread may use `in` and `len`. Iterating and the other methods use the disk.
+    """
 
     def __init__(self, table: DecisionTable, beside_images: UnreleasedList) -> None:
         """Read both lists, and complete each from the other."""
@@ -58,7 +67,10 @@ class UnreleasedStudies(Collection[str]):
         self._beside_images = beside_images
         of_kind = "SELECT value FROM facts WHERE name = ?"
         self.waits = {uid: each for each in Wait for (uid,) in table.select(of_kind, each)}
-        """Another thread may change it: copy it before iterating."""
+        """The step that each study waits for.
+
+        Another thread may change this dictionary: copy it before iterating.
+        """
         self._keys = _keys(self)
         """The studies' keys, sorted. Replaced and never changed, so readers need no lock."""
         if self._digest() in table.fact(UNITED):
@@ -92,7 +104,7 @@ class UnreleasedStudies(Collection[str]):
             after = rows[-1][0]
 
     def add(self, study_uid: str, wait: Wait | None = None) -> None:
-        """Keep a study inside. That is durable when this returns."""
+        """Keep a study inside this clinic. The change is durable when this returns."""
         with self._table.transaction() as con:
             if wait and study_uid not in self.waits:
                 self._set_wait(con, study_uid, wait)
@@ -105,7 +117,7 @@ class UnreleasedStudies(Collection[str]):
                 self._keys = keys
 
     def set_wait(self, study_uid: str, wait: Wait | None) -> None:
-        """Say what a study waits for, unless it is released."""
+        """Set the step that a study waits for, unless the study is already released."""
         with self._table.transaction() as con:
             if study_uid in self:
                 self._set_wait(con, study_uid, wait)

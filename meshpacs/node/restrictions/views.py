@@ -30,9 +30,9 @@ class RestrictionView(Frozen):
     hidden: tuple[str, ...] = ()
     """Clinics that have hidden or deleted their copies."""
     waiting: tuple[str, ...] = ()
-    """Clinics that have not heard of it, or could not hide their copies yet."""
+    """Clinics that have not heard of the restriction, or could not hide their copies yet."""
     unsupporting: tuple[str, ...] = ()
-    """Clinics whose version knows no restrictions."""
+    """Clinics whose release does not support restrictions."""
     deleted: tuple[str, ...] = ()
     """The clinics in `hidden` that have deleted their copies."""
     unheard: tuple[str, ...] = ()
@@ -63,10 +63,10 @@ class RestrictionView(Frozen):
 
 
 class Consent(Frozen):
-    """A patient's yes to care at other clinics."""
+    """A patient's consent to care at other clinics."""
 
     patient: PatientId
-    """Without an issuer: the ID that this clinic has issued."""
+    """The Patient ID. Without an issuer, it is the ID that this clinic has issued."""
     by: str
     at_us: Micros
     date: str
@@ -84,6 +84,6 @@ class ConsentView(Frozen):
     """Whether an administrator has restricted the patient."""
     patient_names: tuple[str, ...]
     studies: int
-    """The patient's studies at this clinic that lack no consent."""
+    """The patient's studies at this clinic that do not lack consent."""
     not_covered: tuple[str, ...]
     """The same Patient ID with other issuers, in this clinic's studies without consent."""
