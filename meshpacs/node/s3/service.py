@@ -31,7 +31,7 @@ PAUSE, LONGEST_PAUSE_S = 8.0, 10.0
 """While the archive is in use, transfers pause for this multiple of their last step's time."""
 
 FREE_BYTES = 2 * LOW_DISK_BYTES
-"""The cache shrinks to keep this free, so that the node does not run short of space for copies."""
+"""Disk space that the cache shrinks to keep free, so that there is enough space for copies."""
 
 
 class S3View(Frozen):
@@ -71,12 +71,12 @@ class S3Service:
         self._s3.on_found = self._keep_inside
         self._backlog = Backlog()
         self._counted: object = None
-        """The index's transactions when the backlog was counted."""
+        """The index's transaction counters at the time when the backlog was last counted."""
         self._is_short = False
         """Whether the disk is nearly full."""
         self._checked_s = -inf
         self._yield_s = 0.0
-        """Seconds that the next transfer waits at most while the archive is in use."""
+        """Maximum seconds that the next transfer waits while the archive is in use."""
         self._mover = Worker(
             "s3_transfers", self._transfer, LOOK_S, retry_s=(LOOK_S, LOOK_S), own_event="s3_failed"
         )

@@ -1,4 +1,4 @@
-"""Connects a home to a bucket, and handles its key. This works while the node runs, or not."""
+"""Connects a home to a bucket, and handles its key. This works whether or not the node runs."""
 
 from meshpacs.archive.s3.client import Credentials
 from meshpacs.archive.s3.encryption import BucketKey
@@ -31,10 +31,10 @@ class S3Setup:
         new: bool,
         take_over: bool = False,
     ) -> str:
-        """Try a bucket, and set `archive.s3`, which is returned. None keeps a value.
+        """Test a bucket, then set `archive.s3` and return its value. None keeps a setting.
 
-        With `new` the folder may be empty. That of another home is only read, unless `take_over` is
-        set or the key was typed in.
+        With `new` the bucket's folder may be empty. Another home's folder is only read, unless
+        `take_over` is set or the key was typed in.
         """
         files, config = self._files, load_config(self._home.config)
         url = url or config.s3 or files.address().url
@@ -71,7 +71,11 @@ class S3Setup:
         change_settings(self._home.config, {"archive.s3": ""})
 
     def key(self) -> str:
-        """The key. A lost one is not replaced: its paper would open no existing backup."""
+        """The key as text, created if necessary.
+
+        A lost key is not replaced while there are encrypted backups: the new key would open none of
+        them.
+        """
         return self._files.key(create=not self._home.encrypted_backups.exists()).text
 
     def confirm_key(self, typed: str) -> None:
