@@ -36,13 +36,13 @@ Answers = tuple[Mapping[NodeId, tuple[Row, ...]], CompletenessReport]
 
 
 class Naming(Protocol):
-    """Applies the owners' lists to this clinic's queries; see `readers/own_queries.py`."""
+    """Applies the owners' lists to this clinic's queries; see `readers/patient_naming.py`."""
 
     def unreadable(self) -> Collection[str]:
         """The studies to leave out of a search of this archive."""
 
     async def prepare(self, query: Query, *, for_own: bool) -> tuple[Query, ReaderLimits | None]:
-        """Grant the patients whom a query names; return it as members get it, and its limits.
+        """Grant the patients whom a query names; return the query to send, and its limits.
 
         `for_own` also names this clinic's patient whose Patient ID or study the query has.
         """
@@ -135,13 +135,16 @@ class Finder:
         return replace(listed, report=report) if agree and counts == {len(listed.matches)} else None
 
     async def unreadable(self, query: Query) -> Collection[str]:
-        """Grant the patients whom a query names; return what a local search leaves out."""
+        """Grant the patients whom a query names; return the studies that a local search omits."""
         if named_in(query):
             await self._naming.prepare(query, for_own=False)
         return self._naming.unreadable()
 
     async def ask_everyone(self, query: Query) -> Answers:
-        """Like the function `ask_everyone`, for a user: holders that were off get the name."""
+        """Like the function `ask_everyone`, for a user.
+
+        The query repeats the patient's name, for holders that were off when it was first sent.
+        """
         pending = await self._pending_query(query, for_own=False)
         async with self._sent(pending, Everyone(), None):
             return await pending.answers()
@@ -231,7 +234,7 @@ class LocalQuery(Component):
 
 
 async def locate_study(context: NodeContext, study_uid: str) -> Located:
-    """Ask all members which of them hold a study, whoever may read it.
+    """Ask all members which of them hold a study, regardless of who may read it.
 
     Raises:
         Unavailable: too many queries, or the node is stopping.

@@ -95,7 +95,7 @@ class MatchPages(Component):
                 self._paged.add(holder, rows, last=True)
 
     def _present_report(self) -> CompletenessReport | None:
-        """The report, in which only members that have left rows out are truncated."""
+        """The report, which marks a member as truncated only if it has left rows out."""
         if self._report is None:
             return None
         members = tuple(

@@ -1,8 +1,8 @@
 """Searches all clinics for one page of a sorted list of studies (PROTOCOL 5.10).
 
-Each member returns its next studies after the page before. If it has more, nothing is known about
-the list after its last one: the page is made of the rows up to the earliest such *horizon*. If the
-typed text leaves too few of them, the members are asked again from there.
+Each member returns its next studies after the previous page. If it has more, nothing is known about
+the list beyond its last study, its *horizon*. The page is made of the rows up to the earliest
+horizon. If the typed text leaves too few rows, the members are asked again from there.
 """
 
 from collections.abc import Awaitable, Callable, Container, Iterable, Mapping, Sequence
@@ -34,7 +34,7 @@ REFRESH_S = 0.2
 """Shortest time between two reports."""
 
 ROUNDS = 4
-"""Times that the members are asked for one page. Then it is shown, even if it is not full."""
+"""Maximum rounds of queries for one page. Then the page is shown, even if it is not full."""
 
 LATER_COUNT = 500
 """Rows that a member returns from the second round on."""
@@ -97,10 +97,10 @@ async def search_all_clinics(
     order: Order = NEWEST_FIRST,
     restricted: Container[str] = (),
 ) -> None:
-    """A page of the studies of all members; `show` gets each partial result, and the final one.
+    """Search all members for a page of studies. `show` gets each partial result and the final one.
 
-    All members read the position after which a query continues. So a page or round ends with a
-    `restricted` study only if it has no other.
+    All members can read the position after which a query continues. So a page or round ends with a
+    `restricted` study only if it has no other study.
 
     Raises:
         Unavailable: there are too many queries, or the node is stopping.
@@ -192,7 +192,10 @@ class _Page:
         return sorted(rows, reverse=self._order.descending)[: self._order.count]
 
     def _for_days_of_page(self) -> list[Query]:
-        """The queries for only the days of a full page that has the newest studies first."""
+        """The queries, narrowed to the dates that the page covers.
+
+        Empty unless the page is full and has the newest studies first.
+        """
         order, positions = self._order, self._positions(self._rows)
         if (order.column, order.descending, len(positions)) != ("date", True, order.count):
             return []
@@ -261,7 +264,7 @@ async def find_text(
 ) -> QueryResult:
     """All matches of a text, with the level and the limit of another query.
 
-    The report is that of a query that is incomplete, if there is one.
+    The text may need several queries. If one is incomplete, the result has its report.
 
     Raises:
         Unavailable, LocalFault: as for `Finder.find`.

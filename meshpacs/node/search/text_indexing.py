@@ -32,7 +32,7 @@ class TextIndexing:
             self.worker = Worker("text_index", remove, UNTIL_WOKEN)
 
     async def look(self) -> None:
-        """Index what has changed, and overwrite what was removed."""
+        """Index the changed studies, and overwrite the text of removed ones."""
         index, context = self._index, self._context
         while not index.is_current:
             look_s, (_, ended) = trio.current_time() + LOOK_S, context.archive.transactions
