@@ -1,7 +1,7 @@
 """`NoteExchange`: keeps the notes about studies equal at all members (PROTOCOL 11.5).
 
-A node compares notes hourly, after it has dialled a control link, and when it has written one. It
-uses bulk links, which every version serves: one that does not know notes says so.
+A node compares notes hourly, after it has dialled a control link, and when it has written a note.
+It uses bulk links, which every release serves; a release that does not support notes says so.
 
 A node that was offline may have missed an erasure, so it waits for a neighbour's notes before it
 answers or serves others again.
@@ -60,7 +60,7 @@ class NoteExchange:
         self._contacting: dict[NodeId, bool] = {}
         """Members that are being contacted, and whether they must be contacted again."""
         self.unsupporting: dict[NodeId, str] = {}
-        """Members that do not know notes, and their software versions."""
+        """Members that do not support notes, and their software versions."""
         self._changed = trio.Event()
         """Set, and replaced, when a contact has ended."""
         self._caught_up_s = -math.inf
@@ -77,7 +77,10 @@ class NoteExchange:
         self.check_worker = Worker("notes_check", store.check, UNTIL_WOKEN, fatal=(IndexDamaged,))
         """Ends the node if the notes are damaged, as it could show erased studies."""
         self.applied_studies = 0
-        """Studies to which listeners have applied notes; for them to count."""
+        """The number of studies to which listeners have applied notes.
+
+        The listeners increase it.
+        """
 
     def on_new(self, acts: Collection[Act], apply: Callable[[], Awaitable[None]]) -> None:
         """Call `apply` when a member has sent new notes with one of these acts."""
@@ -107,9 +110,9 @@ class NoteExchange:
         )
 
     def _newest_withdrawal_s(self) -> int:
-        """When this node got its newest own erasure, restriction or opt-out.
+        """When this node stored the newest erasure, restriction or opt-out that it has signed.
 
-        Commands wait for each member until this node has compared notes with it since.
+        Commands wait for each member until this node has compared notes with it after that time.
         """
         table, node = self.store.table, self._context.node
         acts = (*WITHDRAWALS, Act.OPT_OUT)
@@ -142,7 +145,10 @@ class NoteExchange:
         self._changed = trio.Event()
 
     def _members(self) -> list[NodeId]:
-        """The other members that have archives and may know notes; none if this node has none."""
+        """The other members with an archive that may support notes.
+
+        Empty if this node has no archive.
+        """
         members = self._context.roster.members()
         if self._context.node not in members or not members[self._context.node].answers:
             return []
@@ -242,10 +248,11 @@ class NoteExchange:
         return reply
 
     async def catch_up(self) -> None:
-        """Wait for the notes of a neighbour, unless this node had some since it was last cut off.
+        """Wait for a neighbour's notes, unless this node has had some since it was last cut off.
 
-        If none comes in time, continue without: the neighbours may be of older versions. As long
-        as notes are arriving or being applied, as after years, the time begins anew.
+        If no notes arrive in time, continue without them: the neighbours may run older releases.
+        The time limit restarts as long as notes are arriving or being applied, as after years
+        offline.
         """
         links, missed_s = self._control_links(), self._missed_s()
         if max(self._caught_up_s, self._gave_up_s) >= missed_s:
@@ -265,7 +272,7 @@ class NoteExchange:
         return notes_needed_since(trio.current_time(), ready_s)
 
     def _can_tell(self, links: Iterable[Link]) -> bool:
-        """Whether some neighbour may know notes."""
+        """Whether any neighbour may support notes."""
         members = self._members()
         return any(link.peer in members for link in links)
 
@@ -276,7 +283,7 @@ class NoteExchange:
         return not self._members() or self._caught_up_s >= since_s
 
     def overfull(self, signer: bytes) -> list[NodeId]:
-        """The members whose older release takes no further notes of a signer."""
+        """The members whose older release accepts no further notes of a signer."""
         if self.store.table.signed_by(signer) <= MAX_NOTES_PER_MEMBER:
             return []
         members = self._context.roster.members()
@@ -290,7 +297,7 @@ class NoteExchange:
 def _next(
     steps: NoteConversation, reply: Message | None, _con: object
 ) -> tuple[Message | None, frozenset[str]]:
-    """The next request of a conversation; at the end None, and the acts of the new notes."""
+    """The next request of a conversation; at its end, None and the acts of the new notes."""
     try:
         return (next(steps) if reply is None else steps.send(reply)), frozenset()
     except StopIteration as end:

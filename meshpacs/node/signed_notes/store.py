@@ -31,9 +31,9 @@ class NoteStore(SqliteStore):
         wall: Callable[[], Micros],
         borrowed: Callable[[], Collection[str]] = tuple,
     ) -> None:
-        """For `open`. `wall` returns Unix microseconds.
+        """Use `open` instead. `wall` returns Unix microseconds.
 
-        `borrowed` returns the restricted studies that this node can have in an emergency.
+        `borrowed` returns the restricted studies that are open to this node by emergency access.
         """
         super().__init__(path, SCHEMA)
         self._wall = wall
@@ -76,7 +76,10 @@ class NoteStore(SqliteStore):
         super()._disconnect()
 
     def _spares(self, restriction: study_notes.StudyNote) -> bool:
-        """Whether a restriction does not concern this node. For any thread."""
+        """Whether this node is exempt from a restriction. For any thread.
+
+        It is if it is the signer or a successor, or has emergency access to the study.
+        """
         return self._identity.identity.node in self.table.notes.line_of(restriction.by) or any(
             restriction.about == self.digest(study_uid) for study_uid in self._borrowed()
         )
@@ -102,7 +105,7 @@ class NoteStore(SqliteStore):
         await self.call(self.table.name_studies, {self.digest(uid): uid for uid in study_uids})
 
     def signer(self, *, as_founder: bool = False) -> bytes:
-        """`by` of the notes that this node signs."""
+        """The value of `by` in the notes that this node signs."""
         founder = self._identity.founder
         return founder.public if as_founder and founder else self._identity.identity.node
 
