@@ -5,9 +5,9 @@ from meshpacs.node.core.context import NodeContext
 
 
 def allowed_holders(context: NodeContext, origin: NodeId, owner: NodeId) -> tuple[NodeId, ...]:
-    """The members that may keep the studies of an origin, which `owner` has now; empty: all.
+    """The members that may keep the studies of an origin, which `owner` now owns; empty: all.
 
-    The owner's node record says it, also after the owner has left.
+    The list is in the owner's node record, so it applies even after the owner has left.
     """
     if owner == context.node:
         allowed = context.own_allowed_holders()

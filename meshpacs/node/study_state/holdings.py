@@ -1,4 +1,4 @@
-"""`Holdings`: which instances of a study the members have, as they say when they are asked."""
+"""`Holdings`: the instances of a study that each member reports when it is asked."""
 
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 
@@ -25,11 +25,11 @@ class Holdings(Frozen):
     """Members that have lost instances of the study."""
 
     def elsewhere(self, node: NodeId) -> set[tuple[str, Content]]:
-        """The instances that other members than this one have."""
+        """The instances that members other than `node` have."""
         return contents_of(e for holder, some in self.held.items() if holder != node for e in some)
 
     def only_at(self, node: NodeId) -> tuple[InstanceEntry, ...]:
-        """The instances that no member has but this one."""
+        """The instances that only the member `node` has."""
         others = self.elsewhere(node)
         return tuple(e for e in self.held.get(node, ()) if (e.sop_uid, e.content) not in others)
 
@@ -37,7 +37,7 @@ class Holdings(Frozen):
 async def ask_holdings(
     node: NodeId, study_uid: str, locate: Callable[[str], Awaitable[Located]], ask: AskHolders
 ) -> Holdings:
-    """Ask all members, including this node, what they have of a study."""
+    """Ask all members, including this node, which instances of a study they have."""
     located = await locate(study_uid)
     answers = await ask([(study_uid, (node, *located.holders))])
     silent = [holder for holder in located.holders if (holder, study_uid) not in answers]

@@ -1,4 +1,7 @@
-"""Lost studies, for `health`, `status`, commands and searches: lost is not "does not exist"."""
+"""Lost studies, for `health`, `status`, commands and searches.
+
+A lost study must not be reported as one that does not exist.
+"""
 
 from collections.abc import Awaitable, Callable, Collection, Mapping
 
@@ -17,9 +20,10 @@ RECORDS = 1_000
 
 
 def still_lost(context: NodeContext, notes: NoteStore, unkept: Collection[str]) -> tuple[str, ...]:
-    """The studies in `unkept`, which have no known holder, that are neither here nor erased.
+    """The given studies without a known holder that are neither here nor erased.
 
-    Replication's records follow the archive only after some seconds. For worker threads.
+    The check is needed because replication's records lag a few seconds behind the archive. For
+    worker threads.
     """
     absent = context.archive.absent_studies(unkept) if unkept else ()
     return tuple(uid for uid in absent if not _is_erased(notes, uid))
@@ -34,9 +38,9 @@ def _is_erased(store: NoteStore, study_uid: str) -> bool:
 class LostStudies(Component):
     """Counts the studies that this node has lost and that may match a query.
 
-    `_unkept` returns the own studies that nobody keeps, and whether each is restricted.
+    `_unkept` returns this clinic's studies that no member keeps, and whether each is restricted.
 
-    `_withholds` says whether a member must hear nothing of some studies, or of a patient.
+    `_withholds` says whether some studies, or a patient, must be withheld from a member.
     """
 
     _context: NodeContext
@@ -83,7 +87,7 @@ class LostStudies(Component):
         return found
 
     def _withdrawn(self, study_uid: str, asker: NodeId | None) -> bool:
-        """Whether a study is erased, or restricted to another clinic than the one that asks."""
+        """Whether a study is erased, or restricted to a clinic other than the one that asks."""
         notes, digest = self._notes.table.notes, self._notes.digest(study_uid)
         restrictions = notes.restrictions(digest)
         return _is_erased(self._notes, study_uid) or any(

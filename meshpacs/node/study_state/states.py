@@ -41,9 +41,9 @@ MAY_HAVE = frozenset(CopyState) - {CopyState.LOST, CopyState.GONE, CopyState.COP
 
 
 class StudyStates(Component):
-    """The one place that says who owns and holds a study, and what applies to it.
+    """Says who owns and holds a study, and which decisions apply to it. No other code does.
 
-    `leases` and `_demand` are those of replication, `kept_until` the end of retention.
+    `leases` and `_demand` come from replication, and `kept_until` gives the end of retention.
     """
 
     _context: NodeContext
@@ -87,7 +87,7 @@ class StudyStates(Component):
         return complete
 
     async def wanted(self, study_uid: str) -> int:
-        """How many clinics shall hold a study; 0 if this node has no record of it."""
+        """How many clinics should hold a study; 0 if this node has no record of it."""
         leases = await self.leases(study_uid)
         return 0 if leases is None else leases.wanted
 
@@ -244,7 +244,10 @@ class StudyStates(Component):
     def _signers(
         self, notes: Iterable[study_notes.SignedNote], act: study_notes.Act
     ) -> tuple[str, ...]:
-        """Who has signed this act. Erasures of single instances are not about the study."""
+        """The names of the clinics that have signed this act for the whole study.
+
+        Erasures of single instances do not count.
+        """
         acts = study_notes.ERASURES if act is study_notes.Act.ERASE else (act,)
         found = (
             each.note

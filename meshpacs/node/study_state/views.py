@@ -49,7 +49,7 @@ class CopyView(Frozen):
     confirmed_us: Micros = 0
     """When the member last confirmed the copy; 0 if this node has it from others."""
     missing: tuple[str, ...] = ()
-    """Up to 100 SOP Instance UIDs that it lacks, if it has answered."""
+    """Up to 100 SOP Instance UIDs that the member lacks, if it has answered."""
 
 
 class OwnerView(Frozen):
@@ -61,7 +61,7 @@ class OwnerView(Frozen):
 
 
 class Leases(Frozen):
-    """The records of replication about a study."""
+    """Replication's records about a study."""
 
     origin: NodeId
     decider: NodeId
@@ -87,11 +87,11 @@ class StudyStateView(Frozen):
     origin: NodeId | None
     """The first owner; None if nothing is left of the study."""
     decider: NodeId | None
-    """The member that coordinates its replication."""
+    """The member that coordinates the study's replication."""
     instances: int
     bytes: int
     wanted: int
-    """How many clinics shall hold it; 0 if this node does not know."""
+    """How many clinics should hold the study; 0 if this node does not know."""
     copies: tuple[CopyView, ...]
     plan: str
     """The next step of replication and its reason, in a sentence; empty if there is none."""
@@ -99,24 +99,24 @@ class StudyStateView(Frozen):
     unheard: tuple[str, ...] = ()
     """Clinics that did not answer, and may have more."""
     lost: int = 0
-    """Instances that nobody has, nor is known to have had when it last answered."""
+    """Instances that no member has, or is known to have had when it last answered."""
     lost_at: tuple[str, ...] = ()
-    """Clinics that have lost instances of it."""
+    """Clinics that have lost instances of the study."""
     restricted_by: tuple[str, ...] = ()
     erased_by: tuple[str, ...] = ()
     erased: int = 0
-    """Single instances that were erased. The other numbers are without them."""
+    """Single instances that were erased. The other counts do not include them."""
     held_by: tuple[str, ...] = ()
     """Clinics that have placed a legal hold."""
     waiting: tuple[str, ...] = ()
-    """Clinics that have not confirmed its erasure or restriction."""
+    """Clinics that have not confirmed the study's erasure or restriction."""
     kept_until: str = ""
-    """The last day of its retention period at this clinic, as YYYY-MM-DD."""
+    """The last day of the study's retention period at this clinic, as YYYY-MM-DD."""
     allowed: tuple[str, ...] = ()
     """The clinics that may keep copies; empty: all."""
     demand: float = 0.0
     used_by: int = 0
-    """How many clinics have used it; 0 also if its coordinator does not say it."""
+    """How many clinics have used the study. It is 0 if the coordinator does not report that."""
 
 
 class ReceiptState(StrEnum):
@@ -133,7 +133,7 @@ class ReceiptState(StrEnum):
     OPEN = "open"
     """The member has probably not heard of the erasure yet."""
     UNSUPPORTED = "unsupported"
-    """Its version does not know erasures: a copy there must be deleted by hand."""
+    """The member's release does not support erasures: a copy there must be deleted by hand."""
 
 
 class ReceiptView(Frozen):
