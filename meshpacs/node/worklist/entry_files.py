@@ -1,4 +1,4 @@
-"""The folder of the worklist entries of staff and of orders. The functions block.
+"""The folder with the worklist entries made by staff and by orders. The functions block.
 
 `dicom/scp/worklist_entries.py` writes them, and reads them as DICOM.
 """
@@ -43,7 +43,10 @@ def entry_files(home: Home) -> list[EntryFile]:
 
 @lru_cache(maxsize=2 * MAX_SCHEDULED_ENTRIES)
 def _read(path: str, _version: object) -> EntryFile:
-    """Read an entry once for each version of its file, as each new one is compared with all."""
+    """Read an entry, cached for each version of its file.
+
+    The cache is needed because each new entry is compared with all others.
+    """
     at = msgspec.json.decode(Path(path).read_bytes())
     number, issuer = at["PatientID"], at.get("IssuerOfPatientID", "")
     patient = StudyPatient(number, issuer, at["PatientName"], at["PatientBirthDate"])
@@ -53,7 +56,7 @@ def _read(path: str, _version: object) -> EntryFile:
 
 @contextmanager
 def changing(home: Home) -> Iterator[None]:
-    """Lock the folder: commands change it, too."""
+    """Lock the folder, because commands change it, too."""
     with disk_faults(home.scheduled), locked(home.scheduled):
         make_folder(home.scheduled)
         yield

@@ -1,7 +1,7 @@
-"""Performed procedure steps (MPPS, PS3.4 F.7), and what follows from them for worklist entries.
+"""Performed procedure steps (MPPS, PS3.4 F.7), and their effect on worklist entries.
 
-Entries are never changed, because their files may be those of a RIS. Their state is computed from
-the steps whenever the worklist is read, also by commands while the node is off.
+Entries are never changed, because their files may belong to a RIS. Their state is computed from the
+steps whenever the worklist is read, even by commands while the node is off.
 """
 
 import json
@@ -58,9 +58,10 @@ class Order(Frozen):
     step_id: str
 
     def keys(self, patient_id: str, *steps: str) -> set[str]:
-        """Digests, of which an entry and its performed steps have one in common.
+        """The digests that match an entry with its performed steps: they have one in common.
 
-        Modalities make a new Study Instance UID for a group of entries, and some always do.
+        The accession number counts, too, because modalities make a new Study Instance UID for a
+        group of entries, and some always do.
         """
         return {
             sha256(f"{patient_id}\0{name}\0{step}".encode(errors="replace")).hexdigest()[:32]
@@ -74,7 +75,7 @@ class PerformedStep(Frozen):
 
     uid: str
     station: str
-    """The AE title that has created it."""
+    """The AE title that created the step."""
     patient: StudyPatient
     sex: str
     orders: tuple[Order, ...]
@@ -85,9 +86,12 @@ class PerformedStep(Frozen):
     description: str = ""
     end_time: str = ""
     reason: str = ""
-    """Why it was discontinued."""
+    """Why the step was discontinued."""
     wrong_entry: bool = False
-    """The reason is that somebody has selected the wrong entry, which is still to be done."""
+    """Whether the step was discontinued because the wrong worklist entry was selected.
+
+    That entry is then still to be done.
+    """
     changed_s: float = 0.0
 
     def keys(self) -> set[str]:
@@ -111,7 +115,7 @@ class ScheduledStep(Frozen):
         return self.order.keys(self.patient.number, self.order.step_id, f"\\{self.modality}")
 
     def was_postponed(self, at_s: float) -> bool:
-        """Whether it was changed after this time, and is scheduled for a later one."""
+        """Whether the step was changed after this time, and is scheduled for a later time."""
         moment = datetime.fromtimestamp(at_s, UTC).astimezone()
         return self.changed_s > at_s and self.start > f"{moment:%Y%m%d%H%M%S}"
 

@@ -1,7 +1,7 @@
-"""`PerformedSteps`: stores what modalities report by MPPS, and counts the images that they list.
+"""`PerformedSteps`: stores the MPPS reports of modalities, and counts the images that they list.
 
-The first step creates the file. Nothing is added to the work for a received instance: the lists are
-compared with the archive when they are shown, and a few seconds after a study has changed.
+The first step creates the file. Receiving an instance takes no extra work: the lists are compared
+with the archive when they are shown, and a few seconds after a study has changed.
 """
 
 import json
@@ -46,7 +46,7 @@ class TooManySteps(LocalFault):
 
 
 class PerformedView(Frozen):
-    """A performed step, and where the instances are that the modality has listed."""
+    """A performed step, with the whereabouts of the instances that the modality has listed."""
 
     uid: str
     state: State
@@ -147,7 +147,7 @@ class PerformedSteps(Component):
         self._audit.note(Event.PERFORMED, step.orders[0].study_uid, patient=patient, detail=detail)
 
     async def remove(self, steps: Collection[PerformedStep]) -> None:
-        """Remove steps. The entries that they have ended stay ended."""
+        """Remove steps. The worklist entries that they have ended stay ended."""
 
         def work(con: Connection) -> None:
             for step in steps:

@@ -68,9 +68,9 @@ class OrderNumbers(Frozen):
     placer: str = ""
     filler: str = ""
     step: str = ""
-    """Tells the examinations of one order apart."""
+    """Distinguishes the examinations of one order."""
     of_appointment: bool = False
-    """A sender counts its appointments apart from its orders."""
+    """Whether these are an appointment's numbers. Senders number appointments and orders apart."""
 
     def agree_with(self, other: "OrderNumbers") -> bool:
         pairs = (self.placer, other.placer), (self.filler, other.filler), (self.step, other.step)
@@ -78,7 +78,7 @@ class OrderNumbers(Frozen):
 
 
 class PlacedOrder(Frozen):
-    """An order. It outlasts its worklist entry, for results and for repeated messages."""
+    """An order. It is kept longer than its worklist entry, for results and repeated messages."""
 
     name: str
     """The name of its entry's file."""
@@ -92,7 +92,7 @@ class PlacedOrder(Frozen):
     details: dict[str, str]
     """Values of the request that a result repeats."""
     received_s: float
-    """When the message arrived that has changed it last."""
+    """The arrival time of the last message that changed the order."""
     cancelled: bool = False
 
 
@@ -105,7 +105,7 @@ class RefusedMessage(Frozen):
     reason: str
     received_s: float
     patients: tuple[StudyPatient, ...]
-    """Empty if they could not be read."""
+    """The patients that the message names; empty if they could not be read."""
     study_uid: str
 
 
@@ -125,7 +125,7 @@ class Proposal(Frozen):
 
 
 def name_for(*parts: object) -> str:
-    """A name for a row or file that is the same for the same parts, and names no patient."""
+    """A name for a row or file that depends only on `parts`, and reveals no patient."""
     return sha256(msgspec.msgpack.encode(parts)).hexdigest()[:32]
 
 
@@ -204,13 +204,13 @@ class PracticeStore(Component):
         return [each for each in found if not each.cancelled]
 
     async def orders_with(self, numbers: OrderNumbers) -> list[PlacedOrder]:
-        """The orders of any sender with these numbers, also cancelled ones."""
+        """The orders of any sender with these numbers, including cancelled ones."""
         source = "orders WHERE placer = ? OR filler = ?"
         found = await self._select(PlacedOrder, source, numbers.placer, numbers.filler)
         return [each for each in found if each.numbers.agree_with(numbers)]
 
     async def orders_of(self, patient_id: str) -> list[PlacedOrder]:
-        """The orders with this Patient ID of any issuer, also cancelled ones."""
+        """The orders with this Patient ID of any issuer, including cancelled ones."""
         return await self._select(PlacedOrder, "orders WHERE patient_id = ?", patient_id)
 
     # ------------------------------------------------------------ refused messages
@@ -224,7 +224,7 @@ class PracticeStore(Component):
         patients: tuple[StudyPatient, ...] = (),
         study_uid: str = "",
     ) -> bool:
-        """Keep a message for staff, once however often it comes. False: too many are waiting."""
+        """Keep a message for staff, only once if it is repeated. False: too many are waiting."""
         name, now_s = name_for(data), self.now_s()
         refused = RefusedMessage(name, source, kind, _reason(fault), now_s, patients, study_uid)
 

@@ -64,7 +64,7 @@ class State(StrEnum):
 
     @property
     def final(self) -> bool:
-        """Whether nothing can change any more."""
+        """Whether the state is final, so that the work item can no longer change."""
         return self in (State.COMPLETED, State.CANCELED)
 
 
@@ -122,7 +122,10 @@ def _progress(item: Json) -> Json:
 
 
 def _canceled(item: Json, reasons: Json, now: str) -> Json:
-    """A canceled work item with the time, which the SCP adds if it is missing (table CC.2.5-3)."""
+    """Complete a canceled work item with the time, which the SCP adds if it is missing.
+
+    See table CC.2.5-3.
+    """
     progress: Json = {**_progress(item), **reasons}
     if not first_value(progress, CANCELED_AT):
         progress = _with(progress, CANCELED_AT, "DT", now)
@@ -139,7 +142,10 @@ def shown(item: Json) -> Json:
 
 
 def _without_deep(item: Json, depth: int) -> dict[str, Any]:
-    """Empty the sequences beyond the limit. Release 0.2.0 took private ones of any depth."""
+    """Empty the sequences nested beyond the limit.
+
+    Release 0.2.0 accepted private ones of any depth.
+    """
     result = dict(item)
     for tag, attribute in item.items():
         if isinstance(attribute, dict) and attribute.get("vr") == "SQ" and attribute.get("Value"):
@@ -276,9 +282,9 @@ def _check_performed(item: Json) -> None:
 def cancel_requested(
     item: Json, request: Json, requestor: str, now: str
 ) -> tuple[Json, tuple[Event, ...]]:
-    """Request that a work item is canceled, without being its performer.
+    """Request the cancellation of a work item, without being its performer.
 
-    One that nobody has begun is canceled at once. Else its performer is told, and decides.
+    An item that nobody has begun is canceled at once. Otherwise its performer is told, and decides.
 
     Raises:
         AlreadyThere: it is canceled already.

@@ -134,10 +134,10 @@ class WorkItems(SqliteStore):
     async def subscribe(
         self, title: str, uid: str, *, lock: bool, words: str, matches: Matches
     ) -> None:
-        """Tell an AE title of changes from now on, and of the present state.
+        """Notify an AE title of the current state, and of changes from now on.
 
-        `uid` is that of a work item, or of a worklist; `words` is the filter of a filtered one.
-        For a worklist the present states are told only with a deletion lock (PS3.4 CC.2.4.3).
+        `uid` names a work item or a worklist; `words` is the filter of a filtered worklist. For a
+        worklist the current states are sent only with a deletion lock (PS3.4 CC.2.4.3).
 
         Raises:
             NoSuchWorkItem: there is none.
@@ -161,7 +161,9 @@ class WorkItems(SqliteStore):
             self._tell([title], each, events_of_new(item))
 
     async def unsubscribe(self, title: str, uid: str, *, only_new: bool = False) -> None:
-        """End a subscription. A worklist's also ends those to its items, unless `only_new`.
+        """End a subscription.
+
+        Ending a worklist's subscription also ends those to its items, unless `only_new` is set.
 
         Raises:
             NoSuchWorkItem: there is no such subscription.
