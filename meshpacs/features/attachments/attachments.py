@@ -73,7 +73,7 @@ class Attachments(Component):
         self._executor = self._finder.context.executor
 
     async def study_of(self, patient_id: str) -> str:
-        """A study with this Patient ID: the newest one, as a name can change."""
+        """The UID of the newest study with this Patient ID. The newest, as a name can change."""
         person = await self._patients.person_with(parse_patient_id(patient_id))
         found = (await self._patients.studies(person)).matches
         own = [each for each in found if self._patients.person(each).numbers == person.numbers]
@@ -191,7 +191,10 @@ def too_large() -> LocalFault:
 
 
 def _kind(content: bytes) -> tuple[bool, bool]:
-    """Whether a file is PDF, and whether it is JPEG; else it is PNG. Its name does not count."""
+    """Detect a file's type from its content. Returns whether it is PDF, and whether it is JPEG.
+
+    If it is neither, it is PNG.
+    """
     if len(content) > MAX_ATTACHMENT_BYTES:
         raise too_large()
     if content.startswith((b"\xff\xd8\xff", b"\x89PNG\r\n\x1a\n")):

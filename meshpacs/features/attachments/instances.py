@@ -49,7 +49,7 @@ def plain(title: str) -> str:
 
 
 def new_study(of: Json, title: str, now: datetime) -> Json:
-    """The attributes of a new study for the patient of the study `of`."""
+    """The attributes of a new study that has the same patient as the study `of`."""
     patient = {tag: of[tag] for tag in map(tag_of, (*PATIENT, "IssuerOfPatientID")) if tag in of}
     return patient | attributes(
         StudyInstanceUID=new_uid(),
