@@ -135,10 +135,10 @@ class ArchiveExport:
         self._restricted: Collection[str] = ()
         self._reused: list[tuple[Header, InstanceEntry]] = []
         self._expected = self._done = 0
-        """Instances by the index's counts, and those that the folder has in their present state."""
+        """The instances that the index counts, and those that are up to date in the folder."""
         self._not_done: list[NotDone] = []
         self._noted: set[str] = set()
-        """The studies with faults that were listed. One may have lost its last image since."""
+        """The studies whose faults were listed. Such a study may have lost its last image since."""
 
     async def run(
         self, on_progress: Callable[[ArchiveExportView], Awaitable[None]]
@@ -225,7 +225,7 @@ class ArchiveExport:
         await self._read_losses()
 
     async def _read_losses(self) -> None:
-        """Update the archive's losses: any read can find one, even a read of this export."""
+        """Refresh the list of lost instances: any read can find a loss, even this export's."""
         count = (await self._read(partial(self._archive.counts, only_losses=True))).losses
         if count == self._losses:
             return
@@ -326,7 +326,7 @@ class ArchiveExport:
         missing: set[str],
         records: Sequence[Record],
     ) -> tuple[WrittenStudy | None, list[Omission]]:
-        """`_update` a study, and count its instances. `key` is that of the folder's table."""
+        """Call `_update` for a study, and count its instances. `key` is its key in the folder."""
         uid = _study_of(key)
         with self._node.context.events.reading(uid):
             written, failed = await self._update(folder, key, entries, missing, len(records))
@@ -418,7 +418,7 @@ class ArchiveExport:
     # ------------------------------------------------------------ what is not here
 
     async def _list_unseen_studies(self, folder: ArchiveFolder, uids: Collection[str]) -> None:
-        """List the own studies that the index has, and that the search has not returned."""
+        """List this clinic's studies that the index has, but that the search has not returned."""
         for uid, count in (await self._read(self._archive.instance_counts, sorted(uids))).items():
             if count and await self._read(self._node.ownership.owns, uid):
                 self._not_done.append(NotDone(uid, NOT_FOUND, count))
@@ -428,9 +428,10 @@ class ArchiveExport:
                 )
 
     async def _list_absent_studies(self, folder: ArchiveFolder) -> None:
-        """List the own studies that are not here, and remove erased ones from the folder.
+        """List this clinic's studies that are not here, and remove erased ones from the folder.
 
-        Keys cannot be matched against them, so only an export of all names them.
+        Query keys cannot be matched against absent studies, so only an export of all studies names
+        them.
         """
         node, ownership = self._node, self._node.ownership
         await self._read_decisions()
@@ -439,7 +440,7 @@ class ArchiveExport:
         signed, expected = set[str](), set[str]()
         if not self._query.keys:
             signed = await self._read(partial(self._archive.absent_studies_from, ours))
-            expected = await node.copies.studies_from(ours)  # also after the loss of a disk
+            expected = await node.copies.studies_from(ours)  # even after the loss of a disk
             if ours != {own}:  # a predecessor's studies may be known only to the holders
                 expected.update((await node.own_studies.lacking()).studies)
         known = sorted(

@@ -275,7 +275,7 @@ class ArchiveFolder:
             )
 
     def remove(self, study_uid: str) -> bool:
-        """Let `finish_part` remove a study; returns whether it is here."""
+        """Mark a study for removal by `finish_part`; returns whether the folder has it."""
         with self._con:
             unlist = "UPDATE studies SET written = NULL WHERE study_uid = ?"
             return bool(self._con.execute(unlist, (study_uid,)).rowcount)
@@ -339,7 +339,7 @@ class ArchiveFolder:
     def finish(self, clinic: str, decisions: Sequence[decision_rows.Decision]) -> str:
         """Write the tables and the README, after `finish_part` of all parts.
 
-        Returns the new name of decisions.csv if a user has edited it, or else nothing.
+        Returns the new name of decisions.csv if a user has edited it, or else an empty text.
         """
         edited = self._write_decisions(decisions)
         studies = self._con.execute("SELECT part, number, instances, bytes, rows FROM studies")

@@ -1,8 +1,9 @@
-"""`ExportedDecisions`: lists the owner's decisions for an export, and takes those of another over.
+"""`ExportedDecisions`: lists the owner's decisions for an export, and imports those of an export.
 
 Two clinics may give one Patient ID to two people, so a row names its patient, and never applies to
-an ID that is another person's here. A consent or a link lets studies out, so the table that comes
-with a folder, which may be anybody's CD, gives them only to new Patient IDs.
+an ID that belongs to another person here. A consent or a link lets studies leave the clinic, and a
+table that comes with a folder may be from anybody's CD. So such a table gives consents and links
+only to new Patient IDs.
 """
 
 import time
@@ -144,7 +145,7 @@ class ExportedDecisions(Component):
         return Decision(kind, patient.number, issuer, self._implied(issuer), date=date, by=by)
 
     def _implied(self, *issuers: str) -> str:
-        """Those of these issuers that are this clinic's or a predecessor's."""
+        """The given issuers that are this clinic's or a predecessor's, joined by backslashes."""
         members = self._context.roster.issuers
         ours = {issuer for node, issuer in members.items() if self._ownership.is_ours(node)}
         ours.update(each for each in issuers if self._resolver.is_issued_here(PatientId("", each)))
@@ -167,10 +168,11 @@ class ExportedDecisions(Component):
     async def take_over(
         self, rows: Sequence[Decision], issuer: str, *, is_named: bool
     ) -> list[str]:
-        """Apply rows, also repeatedly. Returns for each why it was not applied, or else nothing.
+        """Apply rows; this can be repeated. Returns for each row why it was not applied, or "".
 
-        `issuer` is the one that the imported images get if they name none. `is_named`: a user has
-        named the table itself. Legal holds need their studies; all else must come before those.
+        `issuer` is the one that the imported images get if they name none. `is_named` says that a
+        user has named the table itself. Legal holds must be applied after their studies are
+        imported, and all other rows before.
 
         Raises:
             LocalFault: a row is incomplete, or there would be too many objections.
@@ -223,7 +225,7 @@ class ExportedDecisions(Component):
         )  # fmt: skip
 
     def _decided(self, pair: Collection[StudyPatient]) -> Kind | None:
-        """What staff have decided here about two patients."""
+        """The decision that staff here have made about two patients."""
         for kind, links in zip(OF_PAIRS, (self._links.all(), self._links.rejected()), strict=True):
             if any(
                 {e.first, e.second} == {one.patient_id for one in pair}
@@ -237,7 +239,7 @@ class ExportedDecisions(Component):
     def _faults(
         self, rows: Sequence[Decision], issuer: str, is_named: bool
     ) -> list[LocalFault | None]:
-        """For each row, why its patient is in doubt. Rows that change nothing pass."""
+        """For each row, the reason to doubt its patient, if any. Rows that change nothing pass."""
         listed, faults = {kind: self._listed(kind) for kind in OBJECTIONS}, []
         for row in rows:
             row.check()

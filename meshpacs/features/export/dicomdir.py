@@ -60,10 +60,10 @@ KEYS: dict[str, tuple[str, ...]] = {
 """The attributes of each type of record (PS3.3 F.5)."""
 
 ORDINALS = ("StudyID", "SeriesNumber", "InstanceNumber")
-"""Keys that a record needs although an instance may lack them. Its position is used then."""
+"""Keys that a record needs although an instance may lack them. Its position then stands in."""
 
 LINKS_BYTES = 34
-"""The three elements at the beginning of a record, by which it points to others."""
+"""The size of a record's first three elements, which link it to other records."""
 
 
 class Record(Mutable):
@@ -126,7 +126,10 @@ def write_dicomdir(patients: Sequence[Record], uid: str) -> bytes:
 
 
 def _items(records: Sequence[Record], at: int) -> Iterator[bytes]:
-    """The items of some records, each before those below it. The first is at this offset."""
+    """Encode records as items, each followed by the records below it.
+
+    The first is at offset `at`.
+    """
     for each in records:
         below, after = at + 8 + LINKS_BYTES + len(each.content), at + each.size
         yield element_header(ITEM, LINKS_BYTES + len(each.content))

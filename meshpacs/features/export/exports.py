@@ -35,7 +35,7 @@ REVIEW = "export-"
 
 
 class Exports(Component):
-    """Prepares exports. Whatever can be refused is refused before a byte is written."""
+    """Prepares exports. Any refusal comes before a byte is written."""
 
     _context: NodeContext
     _gate: Gate
@@ -81,7 +81,7 @@ class Exports(Component):
         return name
 
     async def continued_review(self, name: str) -> ReviewView:
-        """The review of an export. It goes on if its preparation has stopped."""
+        """The review of an export. If its preparation has stopped, that is resumed."""
         view = await self._reviews.view(_own(name))
         if view.fault == reviews.INTERRUPTED:
             key, subjects = await self._reviews.subjects(name)
@@ -119,7 +119,10 @@ class Exports(Component):
     async def _fetch(
         self, study_uids: Sequence[str], patient_id: str = ""
     ) -> tuple[dict[str, int], set[str]]:
-        """Returns the missing instances of each study, and the clinics that may have more."""
+        """Fetch the studies.
+
+        Returns each one's missing instances, and clinics that may have more.
+        """
         if bool(study_uids) == bool(patient_id):
             raise LocalFault("Nothing is selected to export.", "Name studies, or else a patient.")
         unheard: set[str] = set()
@@ -189,7 +192,10 @@ class Exports(Component):
 
 
 def _readable(selected: SelectedStudy) -> SelectedStudy:
-    """Set the unreadable instances aside: a file that is being sent cannot be left out any more."""
+    """Set the unreadable instances aside in advance.
+
+    Once a file is being sent, it can no longer be left out.
+    """
     study, failed = selected.study, {}
     for entry in selected.entries:
         try:
@@ -204,7 +210,7 @@ def _readable(selected: SelectedStudy) -> SelectedStudy:
 
 
 def _own(name: str) -> str:
-    """Return `name` if it is an export's review: those of other features are not exported."""
+    """Return `name` if it names an export's review. Other features' reviews are not exported."""
     if not name.startswith(REVIEW):
         raise reviews.no_review()
     return name

@@ -79,7 +79,7 @@ class Medium:
         selected: Sequence[SelectedStudy],
         unheard: Sequence[str] = (),
     ) -> None:
-        """`renderable` are the transfer syntaxes of which there can be pictures."""
+        """`renderable` are the transfer syntaxes that can be rendered as pictures."""
         self._context = context
         self._renderable = renderable
         self._selected = selected
@@ -187,7 +187,7 @@ class Medium:
     async def _write_pictures(
         self, new_file: NewFile, folder: str, study: OpenStudy, instances: Sequence[Instance]
     ) -> ExportedSeries:
-        """Write what a browser can show of a series: its documents, and evenly spread images."""
+        """Write what a browser can show of a series: its documents, and evenly spaced images."""
         first = instances[0].document
         title = text_in(first, "SeriesDescription") or text_in(first, "DocumentTitle")
         view = ExportedSeries(text_in(first, "Modality"), title, len(instances))
@@ -206,7 +206,10 @@ class Medium:
         return view
 
     async def _picture(self, study: OpenStudy, image: Instance, frame: int) -> memoryview | None:
-        """A JPEG file; None if it cannot be rendered. The index says how many there are."""
+        """Render a frame as a JPEG file; None if that fails.
+
+        The index shows the number of pictures.
+        """
         if image.entry.transfer_syntax not in self._renderable:
             return None
         with suppress(MeshError):
@@ -286,6 +289,6 @@ def frames_of(document: Json) -> int:
 
 
 def spread(count: int, most: int) -> list[int]:
-    """Up to `most` indexes below `count`, each in the middle of its part."""
+    """Up to `most` evenly spaced indexes below `count`, each in the middle of its interval."""
     parts = min(count, most)
     return [(2 * part + 1) * count // (2 * parts) for part in range(parts)]

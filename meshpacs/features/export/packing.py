@@ -9,7 +9,7 @@ from datetime import datetime
 from meshpacs.node.incoming.tar_import import ZipOutput
 
 EARLIEST = (1980, 1, 1, 0, 0, 0)
-"""A zip file has no earlier times, which a wrong clock may give."""
+"""The earliest time that a zip file can store. A wrong clock may give an earlier one."""
 
 Write = Callable[[bytes | memoryview], Awaitable[None]]
 
@@ -19,7 +19,10 @@ NewFile = Callable[[str, int], AbstractAsyncContextManager[Write]]
 
 @asynccontextmanager
 async def zip_stream(send: Write, made: datetime) -> AsyncIterator[NewFile]:
-    """Send a zip file without compression. After an error it has no end, and nothing opens it."""
+    """Send a zip file without compression.
+
+    After an error it is left unfinished, and cannot be opened.
+    """
     output = ZipOutput()
 
     @asynccontextmanager

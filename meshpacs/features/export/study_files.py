@@ -127,7 +127,10 @@ def _records(
 
 
 def _tolerant(make: Callable[[Json], Record], document: Json) -> Record:
-    """A malformed value must not keep a file out of the DICOMDIR: its record then has only UIDs."""
+    """Make a record; from the UIDs alone if a value is malformed.
+
+    A malformed value must not keep a file out of the DICOMDIR.
+    """
     try:
         return make(document)
     except Refused:

@@ -73,7 +73,7 @@ class Omission(Frozen):
 
 
 class ArchiveExportView(Mutable):
-    """One run of an export of the archive, also while it runs."""
+    """The result or progress of one export of the archive."""
 
     exported_to: str
     studies: int = 0
@@ -92,9 +92,9 @@ class ArchiveExportView(Mutable):
     left_out: dict[OmissionKind, int] = field(default_factory=dict)
     """The number of studies with each kind of omission."""
     faults: list[Omission] = field(default_factory=list)
-    """The first omissions that make it incomplete."""
+    """The first of the omissions that make the export incomplete."""
     reused: int = 0
-    """Exported instances whose SOP Instance UID another one has, too."""
+    """Exported instances whose SOP Instance UID another instance has, too."""
     decisions: int = 0
     """Rows of decisions.csv."""
     edited_table: str = ""
