@@ -1,4 +1,4 @@
-"""`Arrivals`: what this node has of a source's study, and what it has erased, moved or refused."""
+"""`Arrivals`: tracks which instances of a source's study are here, erased, moved or refused."""
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -61,11 +61,11 @@ class Local(Frozen):
         return {uid: each.series_uid for uid, each in self.entries.items()}
 
     def lacking(self, contents: Contents) -> tuple[list[str], list[str], bool]:
-        """The source's instances that are missing, and erased; whether they can be told apart.
+        """Sort the source's absent instances into missing and erased ones.
 
-        A rejection names instances by their UID. Other erasures name a UID together with its
-        content, so their UIDs are only known if they were moved, or erased since the migration
-        began.
+        Returns both lists, and whether the two could be told apart. A rejection names instances by
+        their UID. Other erasures name a UID together with its content, so their UIDs are only known
+        if they were moved, or erased since the migration began.
         """
         absent = [uid for uid in contents.series_of if uid not in self.entries]
         erased = {uid for uid in absent if uid in self.moved or part_name(uid) in self.erased_parts}
@@ -73,7 +73,7 @@ class Local(Frozen):
         return missing, sorted(erased), len(self.erased_parts) <= len(erased)
 
     def unnamed(self, contents: Contents, erased: list[str]) -> int:
-        """The instances that the source does not list, and that no erasure explains."""
+        """The number of instances that the source counts but does not list, less erased ones."""
         return max(0, contents.unnamed - max(0, len(self.erased_parts) - len(erased)))
 
     def why_erased(self, sop_uid: str) -> tuple[Finding, str]:
@@ -159,7 +159,10 @@ class Arrivals(Component):
             self._unreleased.set_wait(study_uid, Wait.CHECK)
 
     def admit(self, header: Header, _entry: InstanceEntry) -> None:
-        """See an instance before it is stored. It may be of another study than was requested."""
+        """Check an instance before it is stored.
+
+        It may belong to a study that was not requested.
+        """
         if not all(parts for _, parts in self._erasures(header.study_uid)):
             raise Refused(Reason.LEFT_OUT, "Its study was erased here.")
         if not self._settings().release_new and self._is_new(header.study_uid):

@@ -79,7 +79,7 @@ class ListedStudy(Frozen):
     failure: str = ""
     """Why the last attempt to copy it has failed."""
     is_listed: bool = True
-    """Whether the last listing has found it."""
+    """Whether the last listing found the study."""
 
 
 def _count(row: Keys, tag: int) -> int | None:
@@ -92,7 +92,7 @@ def _digits(row: Keys, tag: int) -> str:
 
 
 def _is_findable(row: Keys, tag: int) -> bool:
-    """Whether a range of dates, or a prefix of the Patient ID, must match a study."""
+    """Whether a query by date range, or by prefix of the Patient ID, must match a study."""
     value = row.get(tag, "")
     if tag == PATIENT_ID:
         return value[:1] not in " *?\\"
@@ -112,7 +112,7 @@ def _time(minute: int) -> str:
 
 
 def _periods(months: int) -> list[tuple[int, int]]:
-    """All days as ranges of so many months, the newest first."""
+    """All days, divided into ranges of the given number of months, the newest first."""
     starts = range(12 * FIRST_YEAR, 12 * (time.localtime().tm_year + 1) + 1, months)
     days = FIRST_DAY, *(date(at // 12, at % 12 + 1, 1).toordinal() for at in starts), LAST_DAY + 1
     return [(begin, end - 1) for begin, end in pairwise(days)][::-1]
@@ -128,7 +128,7 @@ async def check_answers(find: Find) -> None:
 class StudyLister(Component):
     """One listing of the studies.
 
-    `_found` gets each study at least once. `largest` is that of an earlier listing.
+    `_found` gets each study at least once. `largest` starts with the value of an earlier listing.
     """
 
     _find: Find
@@ -226,7 +226,7 @@ class StudyLister(Component):
             await self._by_months(1)
 
     async def _by_months(self, months: int) -> set[str]:
-        """Ask for ranges of so many months. Returns the studies of the undivided answers."""
+        """Ask for ranges of this many months. Returns the studies of the undivided answers."""
         found = set[str]()
         for begin, end in _periods(months):
             low, high = _day(begin), _day(end)
@@ -261,7 +261,7 @@ class StudyLister(Component):
         return self._is_divisible(answer, tag, low, high)
 
     def _is_divisible(self, answer: Answer, tag: int, low: str, high: str) -> bool:
-        """Whether to divide a range. Not if the source ignores it: that would never end."""
+        """Whether to divide a range. If the source ignores ranges, dividing would never end."""
 
         def matches(row: Keys) -> bool:
             value = _digits(row, tag)
@@ -311,7 +311,7 @@ class Contents(Mutable):
     series_of: dict[str, str] = field(default_factory=dict)
     """The Series Instance UID by SOP Instance UID."""
     unnamed: int = 0
-    """Further instances that the source counts, and that it neither lists nor this archive has."""
+    """Further instances that the source counts but does not list, and this archive lacks."""
     cut: set[str] = field(default_factory=set)
     """Series that may have further instances. An empty text: there may be further series."""
     is_empty: bool = False
@@ -319,7 +319,7 @@ class Contents(Mutable):
     is_gone: bool = False
     """The source does not return the study."""
     is_counted: bool = False
-    """The source counts the instances, so that a list that is cut off shows."""
+    """Whether the source counts the instances, so that a truncated list can be detected."""
     classes: dict[str, str] = field(default_factory=dict)
     """The SOP Class UID by SOP Instance UID, as far as the source lists it."""
 

@@ -51,10 +51,10 @@ SHOWN_FAILURES = 20
 ENDS = Phase.FOLLOWING, Phase.FINISHED, Phase.STOPPED
 
 RESTART_S = 10.0
-"""Seconds until work begins again after an error of the disk, or if its AE is not listed."""
+"""Seconds until work restarts after a disk error, or while the source's AE is not listed."""
 
 OBSTACLE_S = 900.0
-"""Seconds that a migration waits before that is a problem: the source may be restarting."""
+"""Seconds that a migration waits before it reports a problem: the source may be restarting."""
 
 
 class Migration:
@@ -122,7 +122,7 @@ class Migration:
         return self._arrivals.admit if is_source else None
 
     def note_refused(self, sop_uid: str, fault: MeshError) -> None:
-        """Keep why a C-STORE was refused, which a C-MOVE does not report. For any thread."""
+        """Record why a C-STORE was refused, as a C-MOVE does not report that. For any thread."""
         if self._progress.copying:
             self._arrivals.note_refused(sop_uid, fault)
 
@@ -180,7 +180,10 @@ class Migration:
             await trio.to_thread.run_sync(self._file.write, copy(self._progress))
 
     async def _note_deleted(self, study: RemovedStudy) -> None:
-        """The archive keeps no trace of a deleted study unless it has signed a manifest of it."""
+        """Leave a study that a user has deleted out of the migration.
+
+        The archive itself keeps no trace of a deleted study unless it has signed a manifest of it.
+        """
         if self.settings.source:
             with logged("migration_waits"):
                 await self._running_store().note_deleted(study.uid, DELETED)
@@ -193,7 +196,7 @@ class Migration:
                 await self._running_store().note_erased(entries)
 
     async def _tell_replication(self) -> None:
-        """Let replication evaluate released studies again, also after a crash."""
+        """Have replication evaluate released studies again, even after a crash."""
         executor, unreleased = self._context.executor, self._unreleased
         await self._patients.release_checked()
         while uids := await executor.read(unreleased.untold):
@@ -263,7 +266,7 @@ class Migration:
 
     @asynccontextmanager
     async def _interrupted(self) -> AsyncIterator[None]:
-        """End the work, and begin it anew after the block. Call it with `_deciding`."""
+        """Stop the work, and restart it after the block. The caller must hold `_deciding`."""
         self._scope.cancel()
         self._worker.wake()
         async with self._working:
@@ -279,7 +282,8 @@ class Migration:
     ) -> int:
         """Let other clinics find and keep these migrated studies, or all. Returns their number.
 
-        Only with `undecided` does all include those whose patient waits for a user's decision.
+        A release of all leaves out the studies whose patient waits for a user's decision, unless
+        `undecided` is set.
 
         Raises:
             LocalFault: one is not waiting for that.
@@ -381,7 +385,7 @@ class Migration:
         )
 
     def problems_of_status(self) -> Iterator[Problem]:
-        """The problems without the notes, which only `health` shows."""
+        """The problems for `status`. It omits the notes, which only `health` shows."""
         return (each for each in self.problems() if each.level is not Health.FINE)
 
     def problems(self) -> Iterator[Problem]:
@@ -427,7 +431,7 @@ class Migration:
 
 
 async def _tally(store: MigrationStore, totals: Mapping[State, Totals]) -> Tally:
-    """The listed studies, and what has become of them."""
+    """The closing count of the listed studies, by outcome."""
     rows = [NotDone("", phrase("Left for the next run."), totals[State.WAITING].studies)]
     for state in (State.FAILED, State.LEFT_OUT):
         named, is_fault = await store.reasons(state, MAX_TALLY_ROWS // 10), state is State.FAILED

@@ -1,7 +1,7 @@
 """`PatientCheck`: compares the patient that a source lists for a study with that of its files.
 
-Old archives correct and merge patients in their database, and send the files as they once came. But
-a database also drops, shortens and garbles values, which must not replace those of the files.
+Old archives correct and merge patients in their database, and send the files as they first arrived.
+But a database also drops, shortens and garbles values, which must not replace those of the files.
 Remarks and findings name attributes, never their values.
 """
 
@@ -46,7 +46,7 @@ KEYWORDS = {
 }
 
 GARBLED = re.compile(r"[\x00-\x1f\x7f-\xbf×÷?\\\ufffd]|[À-ÿ]{4}")
-"""Characters that replace others, and what other character sets become if read as Latin-1."""
+"""Matches garbled text: replacement characters, or another character set read as Latin-1."""
 
 FIRST_BIRTH = "19010101"
 """Earlier birth dates are the placeholders of databases, such as 19000101."""
@@ -58,7 +58,7 @@ class Differences(Mutable):
     values: dict[int, str] = field(default_factory=dict)
     """The listed values that differ, and can be used."""
     unusable: dict[str, None] = field(default_factory=dict)
-    """A message for each one that differs, but is empty, truncated or undecodable."""
+    """A message for each listed value that differs, but is empty, truncated or undecodable."""
     has_other_id: bool = False
     """Whether a Patient ID is listed that some images do not have."""
 
@@ -127,7 +127,10 @@ def differences(listed: Keys, patients: Sequence[Record]) -> Differences:
 
 
 class PatientCheck(Component):
-    """Its methods raise a `MeshError` if the source or the disk is unavailable."""
+    """Checks and corrects the patients of migrated studies.
+
+    Its methods raise a `MeshError` if the source or the disk is unavailable.
+    """
 
     _context: NodeContext
     _notes: NoteStore
@@ -136,7 +139,11 @@ class PatientCheck(Component):
     _settings: Callable[[], Settings]
 
     async def take_over(self, store: MigrationStore, session: Session, uid: str, here: int) -> None:
-        """Correct a study of which so many instances are `here`, and end its wait for that."""
+        """Correct a study's patient from the source's list, and end its wait for this check.
+
+        `here` is the number of the study's instances in this archive. With none, nothing is
+        corrected.
+        """
         if here:
             if (listed := await _listed(session, uid)) is None:
                 unlisted = phrase("The source does not return its patient.")
@@ -149,7 +156,10 @@ class PatientCheck(Component):
             await self._set_wait(uid, Wait.NOTHING if is_due else None)
 
     async def release_checked(self) -> None:
-        """Release the new studies that have passed. A release rewrites a list, so it takes many."""
+        """Release the new studies that have passed the check.
+
+        They are released together, because each release rewrites a list.
+        """
         waits = self._unreleased.waits.copy()
         if uids := [uid for uid, wait in waits.items() if wait is Wait.NOTHING]:
             await self._context.executor.write(self._unreleased.release, uids)
@@ -158,7 +168,7 @@ class PatientCheck(Component):
         await self._context.executor.write(self._unreleased.set_wait, uid, wait)
 
     async def _differences(self, uid: str, listed: Keys) -> tuple[Differences, Sequence[Record]]:
-        """Compare. A study whose Patient ID differs waits for a decision when this returns."""
+        """Compare the patients. If the Patient ID differs, the study then waits for a decision."""
         query = Query(Level.STUDY, ((STUDY_INSTANCE_UID, (uid,)),), tuple(KEYWORDS))
         rows = (await self._context.executor.read(self._context.archive.search, query)).rows
         found = differences(listed, patients := [row.record for row in rows])
@@ -233,7 +243,7 @@ class PatientCheck(Component):
 
 
 async def _listed(session: Session, uid: str) -> Keys | None:
-    """The patient of a study at the source; None if it answers, but not this query."""
+    """The patient of a study at the source; None if the source answers, but not this query."""
     for _ in range(2):  # it may have been restarted
         try:
             answer = await session.find(

@@ -41,14 +41,14 @@ async def _stop(migration: Migration) -> object:
 async def _release(
     migration: Migration, *, studies: tuple[str, ...] | None, undecided: bool = False
 ) -> object:
-    """With null, all studies are released; those whose patient is `undecided` only on request."""
+    """With null, all studies are released, except `undecided` ones unless these are requested."""
     released = await migration.release(studies, undecided=undecided)
     return {"released": released, "undecided": len(migration.undecided())}
 
 
 @ROUTES.add("POST /v1/migration/report", last_event="exported")
 async def _report(migration: Migration, send: SendEvents) -> object:
-    """The `text` of the events is the CSV file."""
+    """The `text` values of the events, joined, are the report as a CSV file."""
     async for text in await migration.report():
         await send({"event": "progress", "text": text})
     return {}

@@ -29,7 +29,7 @@ class Answer(Frozen):
 
 
 class Part(Frozen):
-    """A study, one of its series, or instances of that."""
+    """The target of a retrieval: a study, one of its series, or instances of that series."""
 
     study: str
     series: str = ""
@@ -42,7 +42,7 @@ def refused_here(why: str) -> str:
 
 
 class Sink(Protocol):
-    """Stores what the source sends in its answer."""
+    """Stores the instances that the source sends in its answer."""
 
     def instance(self, sop_class: str, sop_uid: str, syntax: str, ae: str, /) -> InstanceReceiver:
         """A receiver for a data set."""
@@ -58,7 +58,7 @@ class Session(Protocol):
         """Send a query."""
 
     async def retrieve(self, method: str, part: Part, sink: Sink) -> str:
-        """Have instances sent. Returns what the source or the sink has reported as failed."""
+        """Retrieve instances. Returns the failure that the source or the sink has reported."""
 
 
 class Source(Protocol):
@@ -72,4 +72,4 @@ class Source(Protocol):
 
 
 OpenSource = Callable[[Settings], Awaitable[Source]]
-"""Raises a `LocalFault` if the settings name no source that can be used."""
+"""Opens a source. Raises a `LocalFault` if the settings name no source that can be used."""

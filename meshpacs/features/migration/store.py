@@ -1,6 +1,6 @@
 """`MigrationStore`: the source's studies, and the state of each.
 
-Listing and comparing the source finds the state again, so a damaged file is begun anew.
+Listing and comparing the source recovers the state, so a damaged file is replaced by an empty one.
 """
 
 import sqlite3
@@ -181,7 +181,7 @@ class MigrationStore(SqliteStore):
     async def finish(self, study: ListedStudy, result: Result) -> bool:
         """Store a result. Returns whether the study had failed before.
 
-        It still waits if it has grown at the source meanwhile.
+        The study stays in the queue if it has grown at the source meanwhile.
         """
         values = result.state, result.instances, result.size_bytes, to_stored(result.reason)
 
@@ -206,7 +206,7 @@ class MigrationStore(SqliteStore):
         return tuple(FailedStudy(uid, day, from_stored(reason)) for uid, day, reason in rows)
 
     async def reasons(self, state: State, limit: int) -> tuple[FailedStudy, ...]:
-        """The newest studies in a state."""
+        """The newest studies in a state, each with its reason."""
         newest = "reason FROM studies WHERE state = ? ORDER BY moment DESC LIMIT ?"
         return await self._studies(newest, state, limit)
 
@@ -258,7 +258,7 @@ class MigrationStore(SqliteStore):
         await self.execute_many("REPLACE INTO erased VALUES (?, ?)", rows)
 
     async def by_uid(self, parts: Collection[bytes]) -> frozenset[bytes]:
-        """These parts of erasures, each by its UID alone if that is known."""
+        """These part names of erasures, each replaced by the name of its UID alone, if known."""
         query = "SELECT coalesce((SELECT by_uid FROM erased WHERE part = ?1), ?1)"
         return await self.do(
             lambda con: frozenset(con.execute(query, (each,)).fetchone()[0] for each in parts)
@@ -276,7 +276,7 @@ class MigrationStore(SqliteStore):
     async def note_compared(
         self, uid: str, findings: Sequence[Compared], result: Result | None
     ) -> None:
-        """Store the findings of a study, and its new state if they have shown that."""
+        """Store the findings of a study, and its new state if the comparison has revealed one."""
 
         def note(con: sqlite3.Connection) -> None:
             for each in findings:
@@ -304,7 +304,7 @@ class MigrationStore(SqliteStore):
         return {each.value: found.get(each, 0) for each in Finding}
 
     async def findings_after(self, number: int) -> list[tuple[int, str, str, str, int, str, str]]:
-        """Number, Study Instance UID, date and the fields of `Compared` of the next findings."""
+        """The next findings, each as number, Study Instance UID, date and the `Compared` fields."""
         return await self.execute(
             "SELECT f.rowid, uid, substr(moment, 1, 8), finding, f.instances, sop_uid, detail"
             " FROM findings f JOIN studies ON uid = study_uid WHERE f.rowid > ?"

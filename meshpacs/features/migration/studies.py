@@ -24,7 +24,7 @@ PART_SIZES = (100, 1)
 """Instances per request, for each attempt. Many sources give up at one bad instance."""
 
 FUTILE_REQUESTS = 20
-"""Requests for instances that fail in a row, after which an attempt ends."""
+"""Consecutive failed requests for instances after which an attempt ends."""
 
 CUT_OFF = "The source truncates the list of its instances, and does not count them."
 MAY_BE_ERASED = "Images of it were erased here, and it is not known which of the source's they are."
@@ -81,7 +81,7 @@ class StudyCopier(Component):
         return await self._arrivals.local(study_uid, self._store)
 
     async def copy(self, study: ListedStudy, limit: int) -> Result:
-        """Copy what this archive lacks of a study. `limit`: see `list_instances`."""
+        """Copy the instances of a study that this archive lacks. `limit`: see `list_instances`."""
         local = await self._local(study.uid)
         if local.left_out:
             return local.result(State.LEFT_OUT, local.left_out)
@@ -154,7 +154,7 @@ class StudyCopier(Component):
             await self._store.drop_remarks(study_uid, Remark.PARTLY_LEFT_OUT)
 
     async def _retrieve(self, session: Session, part: Part, before: Local) -> tuple[Local, str]:
-        """Retrieve by the first method that works. Returns the study, and what has failed."""
+        """Retrieve by the first method that works. Returns the study, and the failure if any."""
         reasons: dict[str, None] = {}
         after = before
         for method in self._methods:
@@ -242,7 +242,11 @@ async def _list(session: Session, study_uid: str, local: Local, limit: int) -> C
 
 
 def _parts(study_uid: str, contents: Contents, missing: list[str], size: int) -> Iterator[Part]:
-    """The requests for what is missing. Only the first attempt asks for more than single ones."""
+    """The requests for the missing instances.
+
+    Whole studies and series are requested only where the list is cut off or empty, and normally
+    only at the first attempt.
+    """
     is_first = size == PART_SIZES[0]
     if is_first and ("" in contents.cut or not contents.series_of):
         yield Part(study_uid)

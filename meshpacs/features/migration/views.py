@@ -53,11 +53,11 @@ class Finding(StrEnum):
 NO_DIFFERENCE = (
     Finding.EQUAL, Finding.ERASED, Finding.MOVED, Finding.CORRECTED, Finding.UNCLEAR_PATIENT
 )  # fmt: skip
-"""The findings with which the archives agree."""
+"""The findings that do not count as a difference between the archives."""
 
 
 class Remark(StrEnum):
-    """What there is to know about a study beside its state."""
+    """A remark about a study, in addition to its state."""
 
     CORRECTED = "patient_corrected"
     NOT_CORRECTED = "patient_not_corrected"
@@ -83,9 +83,12 @@ class VerificationView(Frozen):
     studies: int
     """Studies compared so far."""
     findings: dict[str, int]
-    """Instances by `Finding`; for `not_compared` and those about patients, studies."""
+    """The count for each `Finding`.
+
+    It counts instances, except for `not_compared` and findings about patients, which count studies.
+    """
     agrees: bool
-    """Whether it has ended, and the listed studies differ only by decisions made here."""
+    """Whether the comparison has ended, and the studies differ only by decisions made here."""
 
 
 class MigrationView(Frozen):
@@ -118,24 +121,24 @@ class MigrationView(Frozen):
     fits: bool = True
     """Whether the disk is expected to have space for the rest."""
     obstacle: str = ""
-    """Why it waits: the source does not answer, or the disk is full."""
+    """Why the migration waits: the source does not answer, or the disk is full."""
     failures: tuple[FailedStudy, ...] = ()
     """The newest failures; the report has all."""
     verification: VerificationView | None = None
     remarks: dict[str, int] = field(default_factory=dict)
     """Studies by `Remark`, if there are any."""
     remarked: dict[str, tuple[FailedStudy, ...]] = field(default_factory=dict)
-    """The first of them; the report has all."""
+    """The first studies with a remark; the report has all."""
     undecided: int = 0
     """Unreleased studies that a release of all leaves out, until a user has checked the patient."""
     undecided_studies: tuple[FailedStudy, ...] = ()
-    """The first of them; the report has all."""
+    """The first of the `undecided` studies; the report has all."""
     tally: Tally | None = None
     """The closing count; None while studies are listed, copied or compared."""
 
     @property
     def all_agree(self) -> bool:
-        """Whether the last verification has covered all that the source has, and agrees."""
+        """Whether the last verification covered all of the source, and found no difference."""
         verified, is_proven = self.verification, self.completeness is Completeness.PROVEN
         return bool(
             verified and verified.agrees and is_proven and 0 < verified.studies == self.listed

@@ -118,7 +118,7 @@ class Work(Component):
         return self._settings.is_open(self._context.clock.wall_s())
 
     async def run(self) -> None:
-        """Do what `progress` says. With `follow` it does not end."""
+        """Do the work that `progress` names. With the setting `follow`, this never returns."""
         progress = self._progress
         await self._count_failed()
         if progress.verifying:
@@ -177,7 +177,7 @@ class Work(Component):
             await self._listed.wait()
 
     async def _patiently(self, work: Callable[[], Awaitable[T]]) -> T:
-        """Repeat work until it has no error, and show the error meanwhile."""
+        """Repeat work until it succeeds, and show its error meanwhile."""
         pause_s, cause = RETRY_S[0], ""
         while True:
             try:
