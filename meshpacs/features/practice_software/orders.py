@@ -39,7 +39,9 @@ async def known_orders(
     patient: StudyPatient | None,
     received_s: float | None = None,
 ) -> list[PlacedOrder]:
-    """The orders that a message is about. `received_s` is the arrival of one that has waited.
+    """The orders that a message is about.
+
+    `received_s` is the message's arrival time, if it has waited before being applied.
 
     Raises:
         LocalFault: one is of another patient, or a later message has changed it.

@@ -36,7 +36,7 @@ class PatientChange(Frozen):
     old: StudyPatient
     """The patient as the sender knew them. Only the Patient ID is certain to be given."""
     values: dict[str, str]
-    """The new, checked values, by the fields of `Entry`. Others stay."""
+    """The new, checked values, by the fields of `Entry`. Other fields are unchanged."""
     is_merge: bool
 
     def entry(self, old: Entry) -> Entry:
@@ -55,7 +55,10 @@ class PatientChange(Frozen):
 
 
 async def update_worklist(node: NodeService, change: PatientChange) -> None:
-    """Change the patient's entries and orders. Orders come last, as they say whose entry it is."""
+    """Change the patient's worklist entries and orders.
+
+    The orders are changed last, because they are needed to tell which entries are the patient's.
+    """
     home, store = node.context.home, node.practice_store
     orders = await store.orders_of(change.old.number)
     of_sender = {each.name for each in orders if each.source == change.source}
@@ -99,7 +102,7 @@ async def propose(node: NodeService, change: PatientChange) -> None:
 
 
 async def confirm(node: NodeService, name: str) -> Proposal:
-    """Carry a proposal out, and return it.
+    """Carry out a proposal, and return it.
 
     Raises:
         LocalFault: it is not waiting, its studies have changed, or the correction is refused.

@@ -20,6 +20,6 @@ async def studies_with(node: NodeService, tag: int, value: str) -> list[Match]:
 
 
 async def own_studies_with(node: NodeService, tag: int, value: str) -> list[Match]:
-    """Like `studies_with`, without copies: another clinic's numbers mean something else."""
+    """Like `studies_with`, but without copies: another clinic's identifiers mean something else."""
     found, owns = await studies_with(node, tag, value), node.ownership.owns
     return await node.context.executor.read(lambda: [m for m in found if owns(study_uid_of(m))])

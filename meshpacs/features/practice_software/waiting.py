@@ -22,7 +22,7 @@ class WaitingView(Frozen):
 class RetriedView(Frozen):
     applied: int
     reasons: list[str]
-    """Why each of the others was refused again."""
+    """The reason for each message that was refused again."""
 
 
 async def waiting(node: NodeService, hl7_senders: RecentCallers) -> WaitingView:

@@ -35,7 +35,7 @@ UNCHANGED_S = {Extent.WHOLE: 0.0, Extent.UNKNOWN: 2.0, Extent.SHORT: 10.0}
 """Seconds for which a file must stay the same before it counts as written."""
 
 SHOW_WAIT_S = 15.0
-"""Seconds for which a browser waits for its request's file."""
+"""Seconds that a browser waits for the file with the request to show a patient."""
 
 
 class _File(Frozen, order=True):
@@ -51,7 +51,7 @@ class GdtFolder(Component):
     def __post_init__(self) -> None:
         self._requests = GdtRequests(self._node, self._outbox)
         self._pending: dict[_File, float] = {}
-        """When each file was first seen as it is now."""
+        """When each file was first seen in its current state."""
         self._applied: set[_File] = set()
         """Files that could not be removed yet."""
         self.worker = Worker(
@@ -85,7 +85,7 @@ class GdtFolder(Component):
             raise folder_fault(Path(config.gdt_folder), errors[0])
 
     async def patient_to_show(self, sender: str) -> StudyPatient:
-        """The patient of the request to show that a workstation has just written.
+        """The patient that a workstation has just asked to show, in a GDT file.
 
         Raises:
             LocalFault: there is none, or it is not clear which one is meant.

@@ -49,12 +49,12 @@ class RecordType(StrEnum):
 
 
 class Extent(Enum):
-    """What the lengths in a file say about its end."""
+    """Whether a file is complete, judging by the lengths that it states."""
 
     WHOLE = auto()
     UNKNOWN = auto()
     SHORT = auto()
-    """It is half written, or its lengths are wrong."""
+    """The file is half written, or its lengths are wrong."""
 
 
 CHARSETS = {"1": "ascii", "2": "cp437", "3": "cp1252"}

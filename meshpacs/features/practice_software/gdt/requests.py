@@ -35,7 +35,7 @@ from meshpacs.node.worklist.practice_store import OrderNumbers, RefusedMessage, 
 from meshpacs.typed.modalities import MODALITIES, codes_of
 
 SHOW_S = 60.0
-"""Seconds for which a request to show waits for its browser."""
+"""Seconds that a request to show a patient waits for its browser."""
 
 _FIELDS = {
     "patient_id": Field.PATIENT_ID, "patient_name": Field.FAMILY_NAME,
@@ -52,12 +52,15 @@ class FileName(Frozen):
     device: str
     sender: str
     modality: str
-    """From `gdt.devices`."""
+    """The device's modality, from `gdt.devices`."""
     of_result: str
 
 
 def file_name(name: str, devices: Sequence[str] = ()) -> FileName | None:
-    """None if it is no GDT file for one of these devices; without any, all are for this node."""
+    """Parse a file name; None if it is not a GDT file for one of these devices.
+
+    If no devices are given, all GDT files are for this node.
+    """
     modalities = {
         device.strip().upper(): modality.strip()
         for device, _, modality in (each.partition("=") for each in devices)
@@ -80,7 +83,7 @@ class GdtRequests(Component):
         self._store = self._node.practice_store
         self._store.retries["gdt"] = self._retry
         self._shown: dict[str, tuple[float, StudyPatient]] = {}
-        """The last request to show of each sender, and when it ends."""
+        """Each sender's last request to show a patient, and when it expires."""
 
     async def take(self, name: str, data: bytes, written_s: float) -> bool:
         """Apply a file, or keep it for staff. False: neither was possible."""
@@ -101,7 +104,7 @@ class GdtRequests(Component):
         await self._apply(refused.source.application, data, refused.received_s)
 
     async def _apply(self, name: str, data: bytes, written_s: float) -> None:
-        """Apply each usable record, and then raise the `LocalFault` of the first other one."""
+        """Apply each usable record, and then raise the `LocalFault` of the first unusable one."""
         parts = file_name(name, self._node.context.config.config.gdt_devices) or file_name(name)
         assert parts is not None
         records, faults = read_records(data), []
@@ -163,7 +166,9 @@ class GdtRequests(Component):
         await place_order(self._node, Order(source, numbers, entry, details=details))
 
     def pop_shown(self, sender: str) -> StudyPatient | None:
-        """Take the request to show of this sender, or the only one.
+        """Remove and return the patient that this sender has asked to show.
+
+        If no sender is given, the only pending request is used.
 
         Raises:
             LocalFault: several senders have asked.

@@ -28,7 +28,7 @@ LINE_CHARACTERS = 60
 
 
 async def send_file(config: ConfigFile, result: Result) -> bool:
-    """Put a result into the folder. False: its name is taken by one that was not read yet."""
+    """Write a result into the folder. False if an unread file already has its name."""
     folder = Path(config.config.gdt_results_folder or config.config.gdt_folder)
     try:
         return await trio.to_thread.run_sync(_write, folder, result, abandon_on_cancel=True)
@@ -59,7 +59,7 @@ def _write(folder: Path, result: Result) -> bool:
 
 
 def result_record(result: Result) -> bytes:
-    """Raises `ResultRefused` if GDT cannot hold the result."""
+    """Encode a result as a GDT record. Raises `ResultRefused` if GDT cannot hold the result."""
     order, patient = result.order, result.patient
     code = next((code for code, name in CHARSETS.items() if name == order.repeated("charset")), "3")
     charset = CHARSETS[code]

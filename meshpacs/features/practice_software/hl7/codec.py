@@ -29,10 +29,10 @@ ESCAPES = "FSRET"
 """The escape sequence of each delimiter, in the order of MSH-1 and MSH-2."""
 
 NULL = '""'
-"""The value that deletes what the receiver has, whereas an empty field leaves it."""
+"""The value that deletes the receiver's value, whereas an empty field leaves it unchanged."""
 
 SHORT_CHARACTERS = 1000
-"""Characters that are read of a value that is no report."""
+"""Maximum characters that are read of a value other than a report."""
 
 BARE = "EVN|NTE|ORC|PD1|PV1|PV2|RGS|TQ1"
 """Segments that senders write without any field."""
@@ -64,7 +64,7 @@ class Place(Frozen):
     segment: str
     field: int = 0
     sequence: int = 1
-    """Which of the segments with this name."""
+    """The segment's number among the segments with this name."""
 
     def __str__(self) -> str:
         name = self.segment + (f"[{self.sequence}]" if self.sequence > 1 else "")
@@ -86,7 +86,7 @@ def _narrow(data: bytes, codec: str) -> str:
 
 
 def _wide(narrow: str) -> str:
-    """The real text, without a last character that was cut."""
+    """Convert narrow text to real text, dropping a last character that was cut."""
     return narrow.encode("latin-1").decode(errors="ignore")
 
 
@@ -95,7 +95,10 @@ class _Syntax(Frozen):
     codec: str = "utf-8"
 
     def unescaped(self, text: str) -> str:
-        """Resolve escapes in narrow text. Unknown ones stay: some senders escape no backslash."""
+        """Resolve escapes in narrow text.
+
+        Unknown ones stay: some senders do not escape backslashes.
+        """
         if self.delimiters[3] not in text:
             return text
         mark = re.escape(self.delimiters[3])
@@ -138,7 +141,7 @@ class Segment(Frozen):
         return str(part)
 
     def text(self, field: int, component: int = 1, sub: int = 1, *, repetition: int = 1) -> str:
-        """A short value. It is cut, so that reading a huge one many times takes no time."""
+        """A short value. It is truncated, so that reading a huge value many times stays cheap."""
         raw = self.raw(field, component, sub, repetition)[:SHORT_CHARACTERS]
         return "" if raw == NULL else _wide(self.syntax.unescaped(raw)).strip()
 
@@ -182,7 +185,7 @@ def parse(data: bytes, default_charset: str = "") -> Message:
     except LocalFault as fault:
         raise Refusal(Place("MSH", 18), Code.TABLE_VALUE_NOT_FOUND, fault) from fault
     if not charset or (codec == "cp1252" and not data.isascii()):
-        with suppress(UnicodeDecodeError):  # real text in ISO 8859-1 is no valid UTF-8
+        with suppress(UnicodeDecodeError):  # real text in ISO 8859-1 is not valid UTF-8
             return _parsed(data, "utf-8")
     try:
         return _parsed(data, codec)
@@ -195,7 +198,7 @@ def parse(data: bytes, default_charset: str = "") -> Message:
 
 
 def parse_header(data: bytes) -> Segment:
-    """The MSH segment, also of a message whose rest is unreadable. Raises as `parse` does."""
+    """Parse the MSH segment, even if the rest of the message is unreadable. Raises like `parse`."""
     line, *_ = data[:4096].removeprefix(BOM_UTF8).lstrip().splitlines() or [b""]
     return _parsed(line, "latin-1").first("MSH")
 
@@ -238,7 +241,7 @@ def _parsed(data: bytes, codec: str) -> Message:
 
 
 def _structure(narrow: str, marks: str) -> list[Any]:
-    """The library's segments. It copies a value at each level, so long ones go around it."""
+    """Split a message with the library. It copies values at each level, so long ones bypass it."""
     values: dict[str, str] = {}
 
     def take_out(found: re.Match[str]) -> str:

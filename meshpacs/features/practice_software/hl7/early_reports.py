@@ -14,7 +14,10 @@ from meshpacs.node.worklist.practice_store import RefusedMessage
 
 
 class EarlyReports:
-    """It tries all of them at the start, as images may have come just before a stop."""
+    """Retries the refused reports.
+
+    It tries all of them at the start, as their images may have arrived just before a stop.
+    """
 
     def __init__(self, node: NodeService, receiver: Receiver) -> None:
         self._node, self._receiver = node, receiver

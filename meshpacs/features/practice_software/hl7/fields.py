@@ -136,9 +136,9 @@ def patient_values(pid: Segment, own_issuer: str) -> dict[str, Found]:
 
 
 def name_in(segment: Segment, field: int, start: int = 2) -> Found:
-    """A DICOM name from five components. Those of a doctor (XCN) follow an ID.
+    """A DICOM name from five components of a field. In a doctor's name (XCN) they follow an ID.
 
-    Of a patient's names the legal one counts, as a maiden name or an alias may come first.
+    Of a patient's names the legal one is used, as a maiden name or an alias may come first.
     """
     legal = (n for n in range(1, MOST_IDS + 1) if segment.text(field, 7, repetition=n) == "L")
     chosen = next(legal, 1) if start == 1 else 1
@@ -148,7 +148,7 @@ def name_in(segment: Segment, field: int, start: int = 2) -> Found:
 
 
 def moment_of(found: Found) -> datetime | None:
-    """A time stamp in local time. Raises `Refusal` if it is neither that nor empty."""
+    """A time stamp in local time. Raises `Refusal` if the field is neither a time nor empty."""
     if not found.text:
         return None
     if parts := _MOMENT.fullmatch(found.text):

@@ -12,7 +12,7 @@ HEAD_BYTES = 8192
 class Frame(Frozen):
     data: bytes
     is_whole: bool = True
-    """False: the message is too large, and `data` is only its beginning."""
+    """False if the message is too large, so that `data` is only its beginning."""
 
 
 def framed(message: bytes) -> bytes:

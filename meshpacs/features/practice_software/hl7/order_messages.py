@@ -31,7 +31,7 @@ UNBOOKED = ("cancelled", "deleted", "dc", "noshow")
 """States of an appointment (HL7 table 0278)."""
 
 SECTIONS = {"CUS": "US", "OUS": "US", "VUS": "US", "NMS": "NM", "EC": "ECG", "RAD": ""}
-"""The modality for the codes of OBR-24 (HL7 table 0074) that are no usual name of one."""
+"""The modality for each code of OBR-24 (HL7 table 0074) that is not a usual modality name."""
 
 REPEATED = {"application": 5, "facility": 6, "version": 12, "charset": 18}
 """The fields of MSH that the results of an order repeat."""
@@ -46,16 +46,16 @@ class _Request(Frozen):
     cancels: bool
     numbers: OrderNumbers
     place: Place
-    """The field of its order number."""
+    """The field that has the examination's order number."""
     start: Found
     values: dict[str, Found]
-    """By the fields of a worklist entry."""
+    """The values of the examination, by the fields of a worklist entry."""
     details: dict[str, str]
     study: Found
     procedure_id: str = ""
     step_id: str = ""
     only_changes: bool = False
-    """Whether it does not say that the examination is to be done."""
+    """Whether the message only changes the examination, without saying that it is to be done."""
 
 
 async def apply_orders(node: NodeService, message: Message, received_s: float | None) -> None:
@@ -201,7 +201,7 @@ def _appointments(message: Message) -> Iterator[_Request]:
 
 
 def _modality_in(*found: Found) -> str:
-    """The modality with which the first such text begins: `CT2` or `MRI knee`."""
+    """The first modality with which one of these texts begins, as in `CT2` or `MRI knee`."""
     for each in found:
         code, *others = codes_of(re.split(r"[\d\s_-]", each.text)[0])
         if code in GUESSED and not others:

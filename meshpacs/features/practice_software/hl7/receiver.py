@@ -1,8 +1,8 @@
 """`Receiver`: applies each HL7 message once, and makes its acknowledgement.
 
-The order is: effect, digest, acknowledgement, each of the first two durable. After a crash in
-between the sender repeats the message, and every effect is the same when it is made twice. The
-digest stops a repetition that comes after later messages, such as an order after its cancellation.
+The message's effect is made durable first, then its digest, and only then is it acknowledged. After
+a crash in between the sender repeats the message, and every effect is idempotent. The digest stops
+a repetition that comes after later messages, such as an order after its cancellation.
 """
 
 import re
@@ -62,7 +62,7 @@ ON_SUCCESS = ("AL", "SU")
 """The values of MSH-15 and MSH-16 that ask for a positive acknowledgement (HL7 table 0155)."""
 
 CUT = END
-"""Ends the stored beginning of a message that was too large. No whole message has this byte."""
+"""A byte that ends the stored beginning of an oversized message. No whole message contains it."""
 
 
 class Receiver:
@@ -79,7 +79,7 @@ class Receiver:
         self._store.retries["hl7"] = self._retry
 
     async def answer(self, frame: Frame, host: str) -> bytes | None:
-        """Apply or refuse a message, and return its acknowledgement; None if it is one itself."""
+        """Apply or refuse a message, and return its ACK; None if the message is itself an ACK."""
         message, refusal = Message(), None
         data = frame.data if frame.is_whole else frame.data + CUT
         async with self._one:
@@ -178,9 +178,10 @@ def _check_structure(message: Message) -> None:
 
 
 def _acknowledgement(header: Segment, refusal: Refusal | None, default_charset: str) -> bytes:
-    """The one ACK of a message, in its version and character set.
+    """The only ACK of a message, in the message's version and character set.
 
-    It is a commit acknowledgement if the sender asks for that, and expects no other after success.
+    It is a commit acknowledgement if the sender asks for that, and expects no application
+    acknowledgement after success.
     """
     mode = "C" if header.text(15) in ON_SUCCESS and header.text(16) not in ON_SUCCESS else "A"
     version = header.text(12) if VERSIONS.fullmatch(header.text(12)) else "2.5.1"

@@ -136,13 +136,13 @@ def _contents(part: Message) -> list[tuple[Place, str | bytes]]:
 
 
 def _is_content(obx: Segment) -> bool:
-    """Whether an observation is part of the report: no UID or link, and not withdrawn."""
+    """Whether an observation is part of the report: not a UID or a link, and not withdrawn."""
     is_uid = fields.is_study_uid(obx) or obx.text(3, 2).endswith("Instance UID")
     return not is_uid and obx.text(2) not in ("RP", "HD") and obx.text(11) not in ("D", "W")
 
 
 def _pdfs(observed: Iterable[Segment]) -> Iterator[tuple[Place, bytes]]:
-    """The documents in these OBX. Senders spread one over several, as OBX-5 may have only 64 K."""
+    """The documents in these OBX segments. One may span several, as OBX-5 is limited to 64 K."""
     documents: list[tuple[Segment, list[str]]] = []
     for obx in observed:
         piece = obx.syntax.unescaped(obx.raw(5, 5) or obx.raw(5, 4) or obx.raw(5))
@@ -234,7 +234,8 @@ async def _study_keys(node: NodeService, part: Message) -> list[tuple[int, Found
 def _is_patient(sent: StudyPatient, stored: StudyPatient, own_issuer: str) -> bool:
     """Whether the Patient IDs are equal, name or birth date agree, and neither contradicts.
 
-    Many modalities drop the sender's issuer, so the study may have this clinic's if both agree.
+    Many modalities drop the sender's issuer, so the study may have this clinic's issuer if both
+    name and birth date agree.
     """
     names, days = (sent.patient_name, stored.patient_name), (sent.birth_date, stored.birth_date)
     agree = [are_same_name(*names) or are_similar_names(*names)] if all(names) else []

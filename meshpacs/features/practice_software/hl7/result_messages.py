@@ -81,7 +81,7 @@ def _segments(result: Result) -> Iterator[codec.Fields]:
 
 
 def _texts(reports: tuple[ReportView, ...]) -> Iterator[str]:
-    """All reports so far: a corrected result replaces the text that the receiver has."""
+    """The texts of all reports so far, as a corrected result replaces the receiver's text."""
     for report in reports:
         signature = f"\n-- {report.signer}, {_signed(report):%Y-%m-%d %H:%M}" if reports[1:] else ""
         yield "Addendum:\n" * bool(report.predecessor) + report.text + signature

@@ -56,7 +56,7 @@ class Hl7Server:
         credentials: Callable[[], TlsCredentials | None],
         trim: Callable[[], object] = lambda: None,
     ) -> None:
-        """`trim` returns free memory to the system, of which each large message leaves much."""
+        """`trim` returns free memory to the system. Each large message leaves a lot of it."""
         self._node, self._credentials, self._trim = node, credentials, trim
         self._receiver = Receiver(node, reports)
         self._senders = senders

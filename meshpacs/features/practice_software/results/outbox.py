@@ -53,7 +53,7 @@ class Outbox(SqliteStore):
     # ------------------------------------------------------------ following the archive
 
     async def set_channels(self, on: Collection[Channel], now_us: Micros) -> dict[Channel, Micros]:
-        """Note which channels are turned on, and return since when."""
+        """Record which channels are turned on, and return the time since which each has been on."""
 
         def work(con: Connection) -> dict[Channel, Micros]:
             con.execute(f"DELETE FROM channels WHERE name NOT {_AMONG}", (json.dumps([*on]),))  # noqa: S608
@@ -64,7 +64,7 @@ class Outbox(SqliteStore):
         return await self.do(work) if on or self.exists else {}
 
     async def position(self) -> ChangePosition | None:
-        """Up to this change of the archive, all results are in the file."""
+        """The position in the archive's changes up to which all results are in the file."""
         return next(iter(await self.execute("SELECT * FROM position")), None)
 
     async def set_position(self, position: ChangePosition) -> None:
@@ -83,7 +83,11 @@ class Outbox(SqliteStore):
         )  # fmt: skip
 
     async def orders(self, study_uid: str, patient_id: str) -> dict[Channel, OrderReference]:
-        """A study's orders. Under another Patient ID they lack the numbers: it may be a mix-up."""
+        """A study's orders, by channel.
+
+        An order that was placed under another Patient ID is returned without its numbers: it may be
+        a mix-up.
+        """
         select, found = "SELECT channel, patient_id, document FROM orders WHERE study_uid = ?", {}
         for channel, ordered_for, document in await self.execute(select, study_uid):
             order = msgspec.json.decode(document, type=OrderReference)
@@ -101,7 +105,10 @@ class Outbox(SqliteStore):
     async def add(
         self, channel: Channel, study_uid: str, report_uid: str, now_us: Micros, instances: int = 0
     ) -> None:
-        """Add a result, unless it is known. Further images prolong the wait for the last one."""
+        """Add a result, unless it is known.
+
+        Each further image restarts the wait for the last one.
+        """
         # MSH-10 has up to 20 characters.
         name = sha256(f"{channel} {study_uid} {report_uid}".encode()).hexdigest()[:20]
         state = ResultState.WAITING if report_uid else ResultState.INCOMPLETE

@@ -185,10 +185,10 @@ class Results(Component):
         return [replace(e, reason=reason(e)) if e.state is ResultState.WAITING else e for e in rows]
 
     async def decide(self, result: str, *, send: bool) -> int:
-        """Send or dismiss the result with this id, or with "all" each that is complete.
+        """Send or dismiss the result with this id, or with "all" every complete result.
 
-        Returns their number. Images of a wrong worklist entry are sent only by their id.
-        Raises `LocalFault` if no unsent result has the id.
+        Returns their number. Images of a wrong worklist entry are sent only by their id. Raises
+        `LocalFault` if no unsent result has the id.
         """
         rows, name = await self.outbox.in_state(*UNSENT), result.strip().lower()
         if name == "all":

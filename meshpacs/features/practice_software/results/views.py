@@ -45,15 +45,15 @@ class ResultView(Frozen):
     """One row of the outbox."""
 
     id: str
-    """The same at each attempt, and the message control ID in HL7."""
+    """The result's id. It is the same at each attempt, and is the message control ID in HL7."""
     channel: Channel
     study_uid: str
     report_uid: str
-    """Empty if the result says that the images are complete."""
+    """The report's UID; empty if the result says that the images are complete."""
     state: ResultState
     changed_us: Micros
     reason: str
-    """Why it was refused."""
+    """Why the result was refused."""
 
 
 class Result(Frozen):
@@ -71,6 +71,6 @@ class Result(Frozen):
     time: str
     """HHMMSS, or empty."""
     link: str
-    """Empty if the node has no web page."""
+    """The link to the study; empty if the node has no web page."""
     reports: tuple[ReportView, ...]
-    """The new report at the end, after those that were signed before it."""
+    """The study's reports: those that were signed earlier, and then the new one."""

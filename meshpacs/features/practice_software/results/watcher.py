@@ -39,7 +39,7 @@ STEP_WAIT_US = 3600 * SECOND
 """How long after the last image a step may still end, or an image that it has listed arrive."""
 
 NO_IMAGES = frozenset({"SR", "DOC", "KO", "PR"})
-"""Modalities of instances that are added to a study, and are no examination by themselves."""
+"""Modalities of instances that are added to a study, and are not examinations by themselves."""
 
 WRONG_ENTRY = phrase("The modality reports that the wrong worklist entry was chosen.")
 
@@ -54,7 +54,7 @@ class OwnStudy(Frozen):
 
     uid: str
     records: tuple[Record, ...]
-    """One for each patient in it, as corrected."""
+    """One record for each patient in the study, with corrections applied."""
 
     @property
     def patient(self) -> StudyPatient:
@@ -69,7 +69,7 @@ class OwnStudy(Frozen):
 
 
 async def own_study(context: NodeContext, study_uid: str) -> OwnStudy | None:
-    """None if this clinic has received nothing of the study, or that is erased."""
+    """This clinic's part of a study; None if it has received nothing of it, or that is erased."""
     archive = context.archive
 
     def read() -> tuple[Record, ...]:
