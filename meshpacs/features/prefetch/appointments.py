@@ -23,7 +23,10 @@ class Appointment(Frozen):
     """An examination that is scheduled, or whose first image has arrived."""
 
     study: Match
-    """The study that it becomes, with `PERSON_TAGS`, UID, accession number and `DESCRIBING`."""
+    """The study that the examination will become.
+
+    It has `PERSON_TAGS`, the UID, the accession number and `DESCRIBING`.
+    """
     start: str
     """Local time, as YYYYMMDDHHMMSS; empty if it has no date."""
 
@@ -51,10 +54,10 @@ class Plan(Mutable):
     appointment: Appointment
     person: Person
     priors: dict[str, Match] = field(default_factory=dict)
-    """By UID, the most relevant first."""
+    """The priors by their UID, the most relevant first."""
     lacking: set[str] = field(default_factory=set)
     silent: tuple[NodeId, ...] = ()
-    """Members that are off, and have never answered or have a prior that is lacking."""
+    """Members that are off, and have either never answered or have a prior that is not here."""
     unlinked: tuple[NodeId, ...] = ()
     """The `silent` members without a link. They are asked as soon as they have one."""
     is_searched: bool = False

@@ -1,7 +1,7 @@
 """`Prefetcher`: fetches the priors of appointments, and keeps them in the cache until then.
 
-The plans follow from the worklist and today's new studies, and are made anew after a restart.
-`prefetch.json` has what cannot be derived. It names studies, and no patients.
+The plans are derived from the worklist and today's new studies, and are rebuilt after a restart.
+`prefetch.json` has the state that cannot be derived. It names studies, and no patients.
 """
 
 from collections import deque
@@ -236,7 +236,10 @@ class Prefetcher(Component):
             self._failed |= {uid for uid in plan.lacking if not self._holders(plan.priors[uid])}
 
     def _only_in_part(self, study_uids: set[str]) -> set[str]:
-        """The studies that are only partly fetched. No search shows it while the holder is off."""
+        """The given studies that are only partly fetched.
+
+        No search reveals that while the holder is off.
+        """
         archive, manifests = self._context.archive, self._fetcher.manifests
         return {
             uid
@@ -246,7 +249,7 @@ class Prefetcher(Component):
         }
 
     async def _keep(self, *, is_complete: bool) -> None:
-        """Keep the selected priors. Let the others go, once it is known that nobody needs them."""
+        """Keep the selected priors. Release the others once it is known that nobody needs them."""
         stored, plans = self._stored, self._plans.values()
         selected = {uid for plan in plans for uid in plan.priors}
         is_complete = is_complete and all(plan.is_searched for plan in plans)
@@ -355,7 +358,10 @@ class Prefetcher(Component):
             raise Unavailable("Not all of its instances are available.")
 
     async def _space(self, study_uid: str = "") -> float:
-        """Bytes that a prior may have. Others leave the cache for it, but no prefetched ones."""
+        """The bytes available for a prior.
+
+        Other studies are evicted from the cache to make space for it, but prefetched ones are not.
+        """
         archive, config = self._context.archive, self._context.config.config
         free = await self._context.executor.read(archive.free_bytes)
         taken = sum(size for uid, size in self._stored.sizes.items() if uid != study_uid)

@@ -1,4 +1,4 @@
-"""`ScheduledNames`: names the patients of the worklist, also while prefetch is off.
+"""`ScheduledNames`: names the patients of the worklist, even while prefetch is off.
 
 A workstation then finds their priors at separate practices by any query, as it does elsewhere.
 """
