@@ -26,7 +26,10 @@ RETRY_S = 30.0
 """Seconds until a failed fetch is repeated."""
 
 ALERT_S, FAILED_ALERT_S = 60.0, 900.0
-"""Least seconds between two alerts, which each name all news; and after a failed one."""
+"""The minimum seconds between two alerts, and the pause after a failed alert.
+
+Each alert names all news.
+"""
 
 
 class Arrivals(Component):
@@ -93,7 +96,10 @@ class Arrivals(Component):
         archive = self._context.archive
 
         async def check_space(size: int) -> None:
-            """No member may fill the disk that the modalities need, unless a user waits, too."""
+            """Refuse the fetch if the disk is low, unless a user is waiting for it, too.
+
+            No member may fill the disk that the modalities need.
+            """
             free = await self._context.executor.read(archive.free_bytes) - archive.keep_free_bytes
             if size > free - LOW_DISK_BYTES and handle.fetch.callers == 1:
                 raise LocalFault(

@@ -42,7 +42,7 @@ LOOK_S = 2.0
 """Seconds until a new link to a member is noticed."""
 
 RETRY_S, REPEAT_S = 30.0, 3600.0
-"""Seconds until a message is repeated that was not acknowledged, and one that was."""
+"""Seconds until an unacknowledged message is repeated, and until an acknowledged one is."""
 
 CONTACT_S = 60.0
 """Seconds for one contact. The next one continues where it has ended."""
@@ -89,7 +89,7 @@ class QuestionExchange(Component):
         return peer in self._context.own_reader_lists()[1]
 
     def contact(self, peer: NodeId) -> trio.Event:
-        """Send a member what it has not acknowledged. The event is set after that attempt."""
+        """Send a member its unacknowledged messages. The event is set after that attempt."""
         self._contacts[peer].due_s = -inf
         self.worker.wake()
         return self._contacts[peer].ended
@@ -145,9 +145,10 @@ class QuestionExchange(Component):
             self.worker.wake()
 
     async def _as_told(self, stored: StoredQuestion) -> StoredQuestion:
-        """A question without its answers while one of their reports is on its way to the owner.
+        """A question as it is sent to the other clinic.
 
-        So the report of an answered question can be read, even if this node is off by then.
+        Its answers are left out while one of their reports is still on its way to the owner. So the
+        report of an answered question can be read, even if this node is off by then.
         """
         reports = {uid for each in stored.answers for uid in each.reports}
         waiting = await self._submissions.store.signed() if reports and not stored.is_sent else ()
@@ -224,7 +225,7 @@ class QuestionExchange(Component):
     async def _merge(
         self, question_id: bytes, state: QuestionState, answers: tuple[QuestionAnswer, ...]
     ) -> QuestionNoted:
-        """Store what the other clinic knows of a question, and return what this one knows."""
+        """Store the other clinic's state of a question, and return this clinic's state."""
         _check_answers(answers)
         now_s = self._context.clock.wall_s()
 
@@ -244,12 +245,12 @@ class QuestionExchange(Component):
 
 
 def _replaced(old: StoredQuestion, new: StoredQuestion, present: StoredQuestion) -> StoredQuestion:
-    """`new`, unless the question has changed since it was `old`."""
+    """Return `new`, unless the stored question has changed since it was `old`."""
     return new if present == old else present
 
 
 def _acknowledged(told: StoredQuestion, present: StoredQuestion) -> StoredQuestion:
-    """A question as told, unless this clinic has changed it while `told` was on its way."""
+    """Mark a question as acknowledged, unless it was changed here while `told` was on its way."""
 
     def news(each: StoredQuestion) -> object:
         return (each.is_ended, each.confined) if each.is_sent else _update_of(each)

@@ -1,4 +1,4 @@
-"""`Questions`: what users do with questions: send, list, open, answer, decline and withdraw."""
+"""`Questions`: lets users send, list, open, answer, decline and withdraw questions."""
 
 import hashlib
 import secrets
@@ -47,7 +47,10 @@ SHOWN = tuple(
 
 
 class Questions(Component):
-    """Its methods take a question's id in hexadecimal, or its beginning, and raise `LocalFault`."""
+    """The operations on questions.
+
+    Its methods take a question's id in hexadecimal, or a prefix of it, and raise `LocalFault`.
+    """
 
     _context: NodeContext
     _store: QuestionStore
@@ -230,15 +233,15 @@ class Questions(Component):
     # ------------------------------------------------------------ showing
 
     def are_offered(self) -> bool:
-        """Whether there are questions, or clinics to ask."""
+        """Whether to offer the feature to users: there are questions, or clinics to ask."""
         return bool(self._store.by_id or self._context.other_archives())
 
     def count(self) -> int:
-        """The questions that wait for an answer here, and those with an answer that is new."""
+        """Count the questions that wait for an answer here, and those with a new answer."""
         return sum(map(_needs_attention, self._store))
 
     async def page(self, offset: int = 0) -> views.QuestionList:
-        """Some questions: first those that need attention, urgent ones ahead; then the newest."""
+        """A page of questions: those that need attention, urgent ones first, then the newest."""
 
         def rank(each: StoredQuestion) -> tuple[bool, bool, int]:
             is_due = _needs_attention(each)

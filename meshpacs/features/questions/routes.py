@@ -17,7 +17,7 @@ ROUTES.call("POST /v1/questions/withdraw", "questions", Questions.withdraw)
 
 @ROUTES.add("GET /v1/questions")
 async def _list(questions: Questions, *, offset: str = "") -> object:
-    """50 at a time."""
+    """Returns 50 questions at a time."""
     if not re.fullmatch("[0-9]{0,9}", offset):
         raise LocalFault("`offset` is not a whole number.")
     return await questions.page(int(offset or 0))

@@ -13,7 +13,7 @@ from meshpacs.node.signed_notes.store import NoteStore
 
 
 class QuestionRules(Component):
-    """Its methods are for worker threads."""
+    """Applies the decisions about studies to questions. Its methods are for worker threads."""
 
     _context: NodeContext
     _access: ReadAccess
@@ -65,7 +65,7 @@ class QuestionRules(Component):
         return "".join(sorted({f"{each.patient_id}\n" for each in patients}))
 
     def is_erased(self, question: Question, *, or_restricted: bool) -> bool:
-        """Whether the owner of one of its studies has erased that since the question was sent."""
+        """Whether an owner has erased one of the question's studies since the question was sent."""
         for each in question.studies:
             erasure = self._notes.erased(each.study_uid, each.origin, restricted=or_restricted)
             if erasure and erasure.withdraws(each.erased_version + 1):
@@ -73,7 +73,7 @@ class QuestionRules(Component):
         return False
 
     def applied(self, stored: StoredQuestion) -> StoredQuestion:
-        """A question as it must be after the present decisions about its studies."""
+        """Return a question as the current decisions about its studies require it to be."""
         if self.is_erased(stored.question, or_restricted=not stored.is_sent):
             return stored.removed()
         if not stored.is_sent or not stored.study_uids:
@@ -89,7 +89,7 @@ class QuestionRules(Component):
             or self.is_erased(stored.question, or_restricted=True)
         ):
             return stored.withdrawn()
-        absent = self._context.archive.absent_studies(stored.confined)  # absence is no consent
+        absent = self._context.archive.absent_studies(stored.confined)  # absence is not consent
         confined = tuple(uid for uid in uids if uid in confined or uid in absent)
         if confined != stored.confined:
             return replace(stored, confined=confined, is_told=False)

@@ -35,11 +35,11 @@ class StoredQuestion(Frozen):
     renewed_s: int = 0
     """The time of the first answer, if the grant still lasted then."""
     is_withdrawn: bool = False
-    """The sender keeps it, and the receiver must remove it."""
+    """Whether the question is withdrawn. The sender keeps it, and the receiver must remove it."""
     is_told: bool = False
     """Whether the other clinic has acknowledged this node's last change."""
     is_seen: bool = True
-    """False: the sender's users have not opened its last answer."""
+    """False if the sender's users have not opened the question's last answer."""
     is_alerted: bool = True
     unfetched: tuple[str, ...] = ()
     confined: tuple[str, ...] = ()
@@ -74,7 +74,11 @@ class StoredQuestion(Frozen):
 
     @property
     def gives_grant(self) -> bool:
-        """Not before its delivery: the receiver must know first what it may not pass on."""
+        """Whether the question grants its receiver access to the studies.
+
+        It does not before its delivery, because the receiver must first know which studies it may
+        not pass on.
+        """
         without = QuestionState.WAITING, QuestionState.DECLINED
         return self.state not in without and not self.is_ended
 
@@ -84,7 +88,10 @@ class StoredQuestion(Frozen):
     def advanced(
         self, state: QuestionState, answers: tuple[QuestionAnswer, ...], now_s: int
     ) -> "StoredQuestion":
-        """With the later of two states, and all answers. Order and repetition do not matter."""
+        """Merge another state into the question: the later state wins, and all answers are kept.
+
+        Order and repetition do not matter.
+        """
         renews = self.state < state == QuestionState.ANSWERED and not self.is_expired(now_s)
         return replace(
             self,

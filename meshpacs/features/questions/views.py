@@ -44,7 +44,7 @@ class QuestionView(Frozen):
     is_fetching: bool
     granted_until_us: Micros
     problem: str
-    """Why it makes no progress, if that is known."""
+    """Why the question makes no progress, if that is known."""
 
 
 class QuestionList(Frozen):
@@ -58,4 +58,4 @@ class ClinicView(Frozen):
     node: NodeId
     name: str
     problem: str
-    """Why it cannot receive one; empty if it can."""
+    """Why the clinic cannot receive a question; empty if it can."""
