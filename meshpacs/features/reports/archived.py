@@ -43,7 +43,7 @@ class ArchivedReports(Component):
         return {entry.sop_uid: entry for part in parts for entry in part}
 
     async def add(self, report: ReportView, pdf: bytes = b"") -> bool:
-        """Store a report durably. False: the study has one with its UID already.
+        """Store a report durably. False if the study already has a report with its UID.
 
         Raises:
             LocalFault: this clinic does not own the study, or it cannot have another report.

@@ -178,7 +178,7 @@ def _references(study_uid: str, entries: Iterable[InstanceEntry], more: Json) ->
 def read_reports(metadata: Iterable[bytes]) -> list[ReportView]:
     """The reports among instances in DICOM JSON, in the order in which they were stored.
 
-    Those of other programs come first, by their time.
+    Reports made by other programs come first, sorted by their time.
     """
     found = []
     for document in map(msgspec.json.decode, metadata):

@@ -31,7 +31,7 @@ class ReportStates(Frozen):
         return cls(wanted, await store.studies(signed=False), await store.studies(signed=True))
 
     def of(self, match: Match) -> ReportState:
-        """The state of a study. A draft comes first, so that no addendum is forgotten."""
+        """The state of a study. A draft takes precedence, so that no addendum is forgotten."""
         if (uid := study_uid_of(match)) in self._drafted:
             return ReportState.DRAFT
         return ReportState.REPORTED if match.reported or uid in self._signed else ReportState.UNREAD

@@ -53,7 +53,7 @@ NOTES = frozenset({"PR", "KO"})
 NO_IMAGES = NOTES.union(REPORT_MODALITIES)
 
 DELIVERY_S = 3.0
-"""Seconds that a signer waits for the study's owner. Then the report waits by itself."""
+"""Seconds that a signer waits for the study's owner. Delivery then goes on in the background."""
 
 
 class Reports(Component):
@@ -109,7 +109,7 @@ class Reports(Component):
     # ------------------------------------------------------------ writing
 
     async def save_draft(self, draft: DraftView) -> DraftView:
-        """Store a draft durably; see `ReportStore.save`. Only a first one needs the study."""
+        """Store a draft durably; see `ReportStore.save`. Only a first draft needs the study."""
         check_size(draft.text, draft.key_images)
         known = await self.store.origins(draft.study_uid)
         origin = known[0] if known else await self._origin(draft.study_uid)
@@ -216,7 +216,7 @@ class Reports(Component):
         return await self._archived.get(study_uid, uid)
 
     async def _origin(self, study_uid: str) -> StudyOrigin:
-        """The origin with the most images: an attachment or a measurement does not make one."""
+        """The study's origin with the most images. Attachments and measurements do not count."""
         await self._gate.check_reader(LocalUser(), study_uid)
         await self._attachments.learn_owners(study_uid)
         origins = await self._context.executor.read(self._ownership.origins, study_uid)

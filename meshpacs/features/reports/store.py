@@ -37,7 +37,10 @@ class StudyOrigin(NamedTuple):
     study_uid: str
     origin: NodeId
     erased: int
-    """The manifest version of its last erasure of the study. A later erasure removes the texts."""
+    """The manifest version of the node's last erasure of the study.
+
+    A later erasure removes the drafts and reports.
+    """
 
 
 class SignedReport(NamedTuple):
@@ -102,7 +105,10 @@ class ReportStore(SqliteStore):
         await self.execute(update, json.encode(report), report.uid)
 
     async def remove(self, study_uid: str, name: str = "") -> int:
-        """Remove one draft or report, or all of a study, also from the log. Returns how many."""
+        """Remove one draft or report, or all of a study's; returns their number.
+
+        They are also removed from SQLite's write-ahead log.
+        """
         delete = "DELETE FROM texts WHERE study_uid = ? AND ? IN ('', id) RETURNING 1"
         removed = await self.execute(delete, study_uid, name)
         await self.empty_log()

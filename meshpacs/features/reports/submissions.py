@@ -41,7 +41,7 @@ REFUSED_S = 600.0
 """Seconds after which refused reports are submitted again: a restriction can end."""
 
 SIGNED = "signed a report"
-"""The detail in the audit log."""
+"""The detail of the audit entry for a signed report."""
 
 
 class Submissions(Component):

@@ -21,14 +21,14 @@ class ReportStatus(StrEnum):
     PRELIMINARY = "preliminary"
     FINAL = "final"
     CORRECTED = "corrected"
-    """It replaces its predecessor. An addendum is final, and adds to its predecessor."""
+    """The report replaces its predecessor. An addendum instead is final, and adds to it."""
 
 
 class ReportSource(StrEnum):
     SIGNED = "signed"
-    """By a user of meshpacs."""
+    """A user of meshpacs has signed the report."""
     RECEIVED = "received"
-    """From practice software."""
+    """The report was received from practice software."""
     OTHER = "other"
     """Another program has made the DICOM instance."""
 
@@ -54,7 +54,7 @@ class ReportView(Frozen):
     waits_for: str = ""
     """The study's owner, until it has stored the report."""
     refusal: str = ""
-    """Why the owner has not stored it: `refused`, `old_release` or `left`."""
+    """Why the owner has not stored the report: `refused`, `old_release` or `left`."""
 
 
 class DraftView(Frozen):
