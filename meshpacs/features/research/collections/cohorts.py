@@ -1,4 +1,4 @@
-"""`Cohorts`: which studies of this clinic may be counted or released, and whose they are."""
+"""`Cohorts`: selects the studies of this clinic that may be counted or released, with patients."""
 
 import hmac
 from collections.abc import Collection, Iterable, Iterator
@@ -27,7 +27,10 @@ def keyed(key: bytes, text: str) -> bytes:
 
 
 def _identity(patient: StudyPatient, issuer: str) -> PatientId:
-    """Two people can have one Patient ID, so the birth date counts too, or else the name."""
+    """A key that identifies one person.
+
+    Two people can have the same Patient ID, so the key includes the birth date, or else the name.
+    """
     if not patient.number:
         return PatientId(patient.study_uid, "")
     which = patient.birth_date or fold_name(patient.patient_name)
@@ -86,7 +89,7 @@ class Cohorts(Component):
         return len([*islice(patients, max(fewest, 0))]) >= fewest
 
     def _patients(self, study_uids: Iterable[str]) -> Iterator[PatientId]:
-        """Each patient of the eligible studies once, also one with linked Patient IDs."""
+        """Yield each patient of the eligible studies once, even one with linked Patient IDs."""
         seen, uids = set[PatientId](), iter(sorted(study_uids))
         while batch := [*islice(uids, STUDIES_AT_ONCE)]:
             for patient in self.eligible(batch).values():
@@ -115,7 +118,7 @@ class Cohorts(Component):
         ]
 
     def subjects(self, study_uids: Iterable[str]) -> list[Subject]:
-        """The eligible studies, without series of which another clinic owns a part."""
+        """The eligible studies, without the series that another clinic partly owns."""
         subjects = []
         for uid, patient in self.eligible(study_uids).items():
             owned = self._ownership.origins(uid)
@@ -138,7 +141,7 @@ class Cohorts(Component):
         return Original(study_uid, who, keyed(key, patients[0].number), self._erasures(study_uid))
 
     def has_changed(self, original: Original, key: bytes) -> bool:
-        """Whether any clinic has erased or restricted a part of it, or it has another patient."""
+        """Whether a clinic has erased or restricted part of an original, or its patient changed."""
         if not self._erasures(original.study_uid) <= original.notes:
             return True
         archive, uid = self._context.archive, original.study_uid

@@ -1,4 +1,4 @@
-"""`Collection`: a second archive, which no search, retrieval or copy of the clinic knows."""
+"""`Collection`: a second archive, hidden from the clinic's searches, retrievals and copies."""
 
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
@@ -56,7 +56,7 @@ class Shared(Frozen):
     audit: AuditLog
     crypto: RosterCrypto
     has_changed: Callable[[Original, bytes], bool]
-    """Whether an original was erased or has another patient, by a collection's key."""
+    """Returns whether an original was erased or has another patient, given a collection's key."""
     codecs: Codecs
 
 
@@ -101,13 +101,13 @@ class Collection:
         self.has_news = True
         """Whether the readers are to be told that they should ask."""
         self.worker: Worker
-        """Keeps it in step with the other members."""
+        """The worker that keeps the collection in step with the other members."""
         self.preparation: Worker
-        """Does the work that `state.work` names."""
+        """The worker that does the work that `state.work` names."""
         self.scope = trio.CancelScope()
         self.stopped = trio.Event()
         self.links: set[trio.CancelScope] = set()
-        """The scopes of the links that it serves. They end before its archive is closed."""
+        """The cancel scopes of the links being served. They end before the archive is closed."""
         self.is_saved = True
         """False after a failed or cancelled `save`. The next round tries again."""
         self.progress, self.failure = (0, 0), ""
@@ -124,7 +124,10 @@ class Collection:
         return not self.definition.community or self.state.decision == "accepted"
 
     def use_releases(self, releases: Iterable[documents.SignedRelease]) -> None:
-        """Choose each study's source: of two, the one with more. Either can withdraw it."""
+        """Apply releases, and choose each study's source.
+
+        If two sources offer a study, the one that has more of it is chosen. Either can withdraw it.
+        """
         self.releases |= {each.source: each for each in releases}
         self.state.releases = {node.hex(): each.packed for node, each in self.releases.items()}
         newest = [each for _, each in sorted(self.releases.items())]

@@ -206,7 +206,10 @@ class Collections(Registry):
         return sorted(map(self._context.name_of, silent))
 
     async def _carry_out_end(self, collection: Collection) -> list[NodeId]:
-        """Delete its studies, and tell the sources. Returns those that have not answered."""
+        """Delete an ended collection's studies, and tell the sources.
+
+        Returns the sources that have not answered.
+        """
         async with collection.asking:
             if collection.scope.cancel_called:
                 return []
@@ -242,7 +245,7 @@ class Collections(Registry):
             await (self.opt_outs.add([patient]) if is_on else self.opt_outs.end(patient))
         finally:
             with trio.move_on_after(RECEIPTS_S, shield=True):
-                await self.look_again()  # also if this call fails or is cancelled
+                await self.look_again()  # even if this call fails or is cancelled
         for collection in self.all():
             await self.sources.refresh(collection)
         if is_on and self.unopened:
@@ -272,7 +275,11 @@ class Collections(Registry):
         seen: object = None
 
         async def poll_originals() -> None:
-            """Corrections and links have no event. Until this sees them, the gate withholds."""
+            """Refresh the offers if the state of the cohorts has changed.
+
+            Corrections and links have no event, so they are polled. Until this sees them, the gate
+            withholds the studies.
+            """
             nonlocal seen
             if seen != (now := self.sources.cohorts.state()):
                 await self.sources.refresh(collection)

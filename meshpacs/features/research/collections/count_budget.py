@@ -1,7 +1,7 @@
-"""The counts that each asker has had in a month. Their ε add up to the budget that is spent.
+"""The privacy budget: the counts that each asker has had in a month, whose ε values add up.
 
-An answer and its cost are one row, so neither is stored without the other. No row has a word of
-the query, which may be a name.
+An answer and its cost are one row, so neither is stored without the other. No row has a word of the
+query, which may be a name.
 """
 
 import hashlib
@@ -28,7 +28,7 @@ class StoredCount(NamedTuple):
     patients: int
     margin: int
     is_rare: bytes
-    """0 or 1 for each word of the query, in sorted order."""
+    """For each word of the query, in sorted order, 1 if it is rare and 0 if not."""
 
 
 class CountBudget(Frozen):
@@ -47,7 +47,7 @@ class CountBudget(Frozen):
         return max(0, int(min(MAX_COUNTS_A_MONTH - counts, (self.total - spent) // self.epsilon)))
 
     def stored(self, query: TextQuery, con: Connection) -> StoredCount | None:
-        """The answer that this query has had; None if it is new.
+        """The stored answer to this query; None if the query is new.
 
         Raises:
             LocalFault: it is new, and the budget is spent.

@@ -157,7 +157,7 @@ class Counts:
             await link.receive()  # the asker closes the link
 
     async def _count(self, asker: NodeId, text: str) -> Count:
-        """The answer, once it is durable. No refusal depends on who matches."""
+        """Return the answer, once it is durable. No refusal depends on which patients match."""
         context, config, store = self._context, self._context.config.config, self._registry.store
         allowed = config.research_count_for
         member = context.roster.members().get(asker)

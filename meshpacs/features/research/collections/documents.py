@@ -93,7 +93,7 @@ class OfferedStudy(Frozen):
 
     study_uid: str
     root: Digest
-    """`study_root` of its instances."""
+    """The `study_root` of the study's instances."""
     instances: int
     pseudonym: str
     linked: tuple[str, ...] = ()
@@ -110,7 +110,11 @@ class Release(Frozen):
     """The source's name."""
     offered: tuple[OfferedStudy, ...]
     withdrawn: tuple[str, ...]
-    """Readers delete only these, never an absent study: the source may have been restored."""
+    """The UIDs of the withdrawn studies.
+
+    Readers delete only these, never a study that is merely absent from the release: the source may
+    have been restored from a backup.
+    """
 
 
 class Withdrawal(Frozen):
@@ -142,7 +146,7 @@ class SignedRelease(Frozen):
     """The release as it was signed."""
     base_digest: Digest
     release: Release
-    """The release as the withdrawal leaves it."""
+    """The release without its withdrawn studies."""
     digest: bytes
     """The digest of the newer document, which a reader's receipt names."""
     withdrawal: bytes = b""

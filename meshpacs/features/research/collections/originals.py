@@ -1,7 +1,7 @@
 """`Originals`: finds the released studies whose originals were erased or given to another patient.
 
 A source asks after every change in its archive or its notes. Reading each original would take
-seconds, so only those are read that the index has changed, or that a note withdraws.
+seconds, so only those are read that have changed in the index, or that a note withdraws.
 """
 
 import threading
@@ -28,10 +28,10 @@ class Originals(Component):
         self._lock = threading.Lock()
         self._archive, self._transaction = self._context.archive, -1
         self._unchanged: dict[str, tuple[Original, Digest]] = {}
-        """The originals that were unchanged at that transaction, with their digests in notes."""
+        """The originals that were unchanged at the last check, with the digests that notes use."""
 
     def changed(self, offers: Mapping[str, Offer], key: bytes) -> list[str]:
-        """Those of the offered studies whose originals have changed."""
+        """The offered studies whose originals have changed."""
         with self._lock:
             self._trace(offers, key)
             self._forget_changed()

@@ -25,7 +25,7 @@ FEWEST = 10
 class PrivateCount(Frozen):
     patients: int
     margin: int
-    """The noise is within this in at least 95 % of counts."""
+    """The bound within which the noise stays in at least 95 % of counts."""
     rare: frozenset[str]
     """The words that have matched nothing."""
 
@@ -56,7 +56,7 @@ def private_count(
 
 
 def _can_match(query: TextQuery, rare: frozenset[str]) -> bool:
-    """False if the query needs a rare word, so that its count would be mere noise."""
+    """Whether a query can match at all. If it needs a rare word, its count would be mere noise."""
     if isinstance(query, Term):
         return rare.isdisjoint(query.words)
     if isinstance(query, Not):
@@ -65,7 +65,7 @@ def _can_match(query: TextQuery, rare: frozenset[str]) -> bool:
 
 
 def margin(epsilon: Fraction) -> int:
-    """The least bound that `discrete_laplace` keeps with a probability of 95 %."""
+    """The smallest bound within which `discrete_laplace` stays with a probability of 95 %."""
     return math.ceil(math.log(40 / (1 + math.exp(-epsilon))) / epsilon) - 1
 
 

@@ -1,4 +1,4 @@
-"""`Readers`: asks the sources for their releases, deletes what they withdraw, fetches the rest."""
+"""`Readers`: asks the sources for their releases, deletes withdrawn studies, fetches the rest."""
 
 import hashlib
 from collections.abc import Iterable
@@ -25,7 +25,7 @@ ASK_S = 30.0
 """Seconds that all members of a collection have to answer."""
 
 FAILURES = 3
-"""Fetches from one source that may fail in a row. Then it is left until the next round."""
+"""Consecutive failed fetches after which a source is skipped until the next round."""
 
 
 async def ask_all(
@@ -63,7 +63,7 @@ class Readers:
             try:
                 if before != (collection.state.answers, collection.releases):
                     await collection.save()
-            except MeshError as fault:  # studies are deleted also if the disk is full
+            except MeshError as fault:  # studies are deleted even if the disk is full
                 unsaved = fault
             await self._delete_withdrawn(collection)
             if unsaved is not None:
@@ -134,7 +134,7 @@ class Readers:
     # ------------------------------------------------------------ fetches
 
     async def fetch_all(self, collection: Collection) -> bool:
-        """Fetch what a project lacks, from all sources at once. True if nothing is missing."""
+        """Fetch a project's missing studies from all sources at once. True if none is left."""
         collection.failure = ""
 
         async def fetch_from(source: NodeId) -> None:

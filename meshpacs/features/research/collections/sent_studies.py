@@ -1,7 +1,8 @@
 """`SentStudies`: which readers of collections have pseudonymised copies of a clinic's studies.
 
 Only the source knows which study went where: a note about single studies would let a clinic that
-reads the collection identify patients. So its note names just the reader, for a successor.
+reads the collection identify patients. So the source's note names only the reader, which a
+successor needs to know.
 """
 
 import hashlib
@@ -31,7 +32,7 @@ class SentStudies(Component):
         self._context, self._store = self._registry.shared.context, self._exchange.store
 
     async def of(self, collection: Collection) -> Sent:
-        """Each study that a reader has got bytes of, and whether it has confirmed a deletion."""
+        """Each study sent to a reader, even in part, and whether its deletion is confirmed."""
         select, state = "SELECT study_uid, reader FROM sent WHERE collection = ?", collection.state
         rows = await self._registry.store.execute(select, collection.id)
         return [
@@ -105,9 +106,13 @@ class SentStudies(Component):
         return self._names(each.about for each in former if each.by in owners or was_ours(each.by))
 
     async def sign(self, collection: Collection, *, is_ended: bool = False) -> None:
-        """Keep an open note for each reader that has, or can get, studies of this source."""
+        """Sign and end notes, so that one is open for each reader of this source's studies.
+
+        A reader counts while it has studies of the collection from this source, or can get them.
+        The notes tell a successor which readers there are.
+        """
         node, offers = self._context.node, collection.state.offers.values()
-        if not offers:  # also if they were lost, so no note is ended
+        if not offers:  # even if they were lost, so no note is ended
             return
         readers: set[bytes] = set()
         if not is_ended:

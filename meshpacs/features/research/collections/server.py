@@ -83,7 +83,7 @@ class CollectionServer:
         return collection, answer
 
     async def _find(self, peer: NodeId, message: OpenCollection) -> Collection | None:
-        """The collection, which may be new; None if it has ended."""
+        """The collection that a member opens, which may be new here; None if it has ended."""
         context, registry = self._context, self._registry
         name, definition = read_definition(message.definition)
         parties = (*definition.sources, *definition.readers)

@@ -26,7 +26,10 @@ def next_number(collection: Collection) -> int:
 
 
 class Signer(Component):
-    """Callers hold `Collection.changing`. Readers get what is signed even if the disk is full."""
+    """Signs releases and withdrawals. Callers must hold `Collection.changing`.
+
+    Readers get a signed document even if the disk is too full to store it.
+    """
 
     _context: NodeContext
 

@@ -1,4 +1,4 @@
-"""`Sources`: what a clinic does with its part of a collection: prepare, release, withdraw."""
+"""`Sources`: prepares, releases and withdraws a clinic's part of a collection."""
 
 import hashlib
 from collections.abc import Awaitable, Callable, Iterable, Sequence
@@ -69,9 +69,10 @@ class Sources:
     # ------------------------------------------------------------ the key
 
     def own_key(self, collection: Collection) -> bytes:
-        """The key, if this source has it or may make it: the first does, and all of a community.
+        """The key for the pseudonyms, if this source has it or may make it.
 
-        It is derived from a signature that nobody else sees, so it survives the loss of a disk.
+        A project's first source makes it, and so does every source of a community. It is derived
+        from a signature that nobody else sees, so it survives the loss of a disk.
         """
         context, definition = self._context, collection.definition
         if not collection.state.key and (
@@ -83,7 +84,7 @@ class Sources:
         return collection.state.key
 
     async def key(self, collection: Collection) -> bytes:
-        """The key, which another source may have to give.
+        """The key for the pseudonyms. If this source cannot make it, the others are asked.
 
         Raises:
             Unavailable: none that has it answers.
@@ -155,7 +156,7 @@ class Sources:
     ) -> dict[str, StudyPatient]:
         """The eligible matches that are not released, have grown, or whose copies are gone.
 
-        `everything`: also those that were released or left out. For worker threads.
+        `everything` adds the matches that were released or left out. For worker threads.
         """
         self._context.archive.text.prepare_search()
         found = self.cohorts.matching(collection.definition.query)
@@ -199,7 +200,7 @@ class Sources:
         await self._begin(collection, "preparing")
 
     async def begin_release(self, collection: Collection) -> None:
-        """Release what was reviewed. It goes on in the background."""
+        """Release the reviewed studies. The work goes on in the background."""
         self._check_idle(collection)
         if collection.state.work != "reviewing":
             raise LocalFault(
@@ -244,7 +245,7 @@ class Sources:
             collection.preparation.wake()
 
     async def continue_work(self, collection: Collection) -> None:
-        """Do the work that the state names, also after a restart."""
+        """Do the work that the state names, even after a restart."""
         state, name, work = collection.state, review_name(collection), collection.state.work
         try:
             if work != "releasing":
@@ -410,7 +411,7 @@ class Sources:
             try:
                 if offers:
                     await self.signer.sign_withdrawal(collection)
-            except MeshError as fault:  # the files go also if the disk is full
+            except MeshError as fault:  # the files go even if the disk is full
                 unsaved = fault
             for offer in offers:
                 await collection.remove_study(offer.study.study_uid)
@@ -464,14 +465,17 @@ class Sources:
         return set(self._context.archive.absent_studies(uids))
 
     async def withdraw_deleted(self, study: RemovedStudy) -> None:
-        """No pseudonymised copy outlives the deletion of its original."""
+        """Withdraw a deleted study from all collections.
+
+        No pseudonymised copy may outlive the deletion of its original.
+        """
         for collection in self._registry.all():
             if (pseudonyms := collection.pseudonyms) is not None:
                 with logged("study_not_withdrawn"):
                     await self.withdraw(collection, [pseudonyms.uid(study.uid)])
 
     async def catch_up(self, collection: Collection, packed: bytes, reader: NodeId) -> None:
-        """Learn from a reader what this node has released since the backup that it came from."""
+        """After a restore, learn from a reader what this node has released since the backup."""
         newer, state = read_release(packed), collection.state
         if (newer.source, newer.release.collection) != (self._context.node, collection.id):
             raise PeerFault("It has returned a release that is not this node's.")

@@ -39,7 +39,7 @@ class Original(Frozen):
     number: bytes
     """A keyed digest of the Patient ID alone, for an opt-out after the study is gone."""
     notes: frozenset[bytes]
-    """The erasures that applied already."""
+    """The digests of the erasures that already applied at that time."""
 
 
 class Offer(Mutable):
@@ -47,13 +47,16 @@ class Offer(Mutable):
 
     study: OfferedStudy
     original: Original | None
-    """Its original; None if it was released after the backup that this home was restored from."""
+    """The study's original; None if it was released after the backup that restored this home."""
     reviewed: int = 0
     """The instances that the original had at its review, if that is known."""
     withdrawn: int = 0
-    """The release that has withdrawn it."""
+    """The number of the release that has withdrawn the study; 0 if none has."""
     is_blocked: bool = False
-    """Withdrawn after the restored backup, perhaps for an opt-out, so never offered again."""
+    """Whether the study is never offered again.
+
+    That is so if it was withdrawn after the restored backup was made, perhaps for an opt-out.
+    """
 
 
 class Answer(Frozen):
@@ -71,7 +74,7 @@ class State(Mutable):
     reason: str = ""
     is_notified: bool = False
     is_ended: bool = False
-    """Its creator has ended it here, and not all others know."""
+    """Whether this node, the creator, has ended the collection, and not all others know yet."""
     key: bytes = b""
     releases: dict[str, bytes] = field(default_factory=dict)
     answers: dict[str, Answer] = field(default_factory=dict)
@@ -81,7 +84,7 @@ class State(Mutable):
     receipts: dict[str, int] = field(default_factory=dict)
     """The newest release whose withdrawals each reader has carried out."""
     left_out: dict[str, int] = field(default_factory=dict)
-    """Originals of which a review has let nothing leave, each with its number of instances."""
+    """Originals that a review has excluded entirely, each with its number of instances."""
     work: Work = ""
     prepared: dict[str, int] = field(default_factory=dict)
     """The original studies in the review, each with its number of instances."""

@@ -19,7 +19,7 @@ class CountView(Frozen):
     epsilon: float | None = None
     """The count's ε. This and `margin` are None if the clinic runs 0.3.0."""
     margin: int | None = None
-    """The noise is within this in 95 % of counts."""
+    """The bound within which the noise stays in 95 % of counts."""
     rare_words: tuple[str, ...] = ()
     """The words that have matched nothing, as few patients seem to have them."""
     is_repeated: bool = False
@@ -58,7 +58,7 @@ class OwnPartView(Frozen):
     studies: int
     withdrawn: int
     left_out: int
-    """Studies of which a review has let nothing leave."""
+    """Studies that a review has excluded entirely."""
     unconfirmed: tuple[str, ...]
     """Readers that have received a withdrawn study, and not confirmed its deletion."""
     new_patients: int

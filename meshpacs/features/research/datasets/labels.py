@@ -37,10 +37,13 @@ SIGNS = {
     "+": " plus ", "<": " below ", ">": " above ", "≤": " at most ", "≥": " at least ",
     "<=": " at most ", ">=": " at least ",
 }  # fmt: skip
-"""Signs that tell keys apart. As words they can be columns of any program, and are no formulas."""
+"""Words for the signs that distinguish keys.
+
+With words, a key can name a column in any program, and is not taken for a formula.
+"""
 
 _SIGN = re.compile(r"[<>]=?|[+≤≥]|(?<=[\w(])[-–−](?!\w)|[-–−](?=\s*$)")
-"""Also a minus sign, as in `ER-`: a dash that joins no words."""
+"""Matches a sign. A dash that joins no words counts as a minus sign, as in `ER-`."""
 _NUMBER_OR_UID = re.compile(r"-?(0|[1-9]\d{0,10})(\.\d{0,10}[1-9])?|2\.25\.\d{5,}", re.ASCII)
 _ADDED_APOSTROPHES = re.compile(r"^'|(?<=[,;])'(?=[=+\-@])")
 
@@ -90,19 +93,19 @@ def parse_label(text: str) -> tuple[str, str]:
 
 
 def cell(text: str) -> str:
-    """A cell that no spreadsheet runs or changes. Plain numbers stay numbers, for programs."""
+    """A text as a cell that no spreadsheet runs or changes. Plain numbers stay numbers."""
     return text if _NUMBER_OR_UID.fullmatch(text) else as_text(text)
 
 
 class LabelTable(Frozen):
     labels: Labels
     ignored: tuple[str, ...]
-    """Headings that are columns of `series.csv`, and so no labels."""
+    """Headings that are columns of `series.csv`, and therefore not labels."""
     source: table_files.TableFile
 
 
 def read_table(file: Path, encoding: str = "") -> LabelTable:
-    """Read a table with a column of Series Instance UIDs. Empty cells say nothing.
+    """Read a table with a column of Series Instance UIDs. Empty cells are ignored.
 
     Raises:
         LocalFault: it cannot be read, or is ambiguous. The message names the line.

@@ -19,7 +19,7 @@ from meshpacs.features.research.datasets.views import SeriesView
 
 DEFINITION = "signed/definition.bin"
 RELEASED, DERIVED = "images", "derived"
-"""The folders of the instances that clinics have signed, and that the reader has stored."""
+"""The folders for the instances that clinics have signed, and for those the reader has stored."""
 
 SPLITS = ("training",) * 14 + ("validation",) * 3 + ("test",) * 3
 
@@ -93,7 +93,7 @@ def study_folder(series: SeriesView) -> str:
 
 
 def united(studies: Iterable[OfferedStudy]) -> dict[str, str]:
-    """For each pseudonym, the least of all that are linked with it, also through others."""
+    """For each pseudonym, the smallest of all that are linked with it, directly or indirectly."""
     groups: dict[str, set[str]] = {}
     for study in studies:
         group = set[str]().union(*(groups.get(e, {e}) for e in (study.pseudonym, *study.linked)))
@@ -153,7 +153,8 @@ def _datalist(
 ) -> object:
     """The data list in the format of the Medical Segmentation Decathlon.
 
-    A segmentation is no `label`: its frames need not be those of the image, or in their order.
+    A segmentation is not listed as a `label`: its frames need not be those of the image, or in
+    their order.
     """
 
     def path(each: SeriesView, row: dict[str, str]) -> str:

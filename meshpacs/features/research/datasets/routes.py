@@ -29,7 +29,7 @@ async def _labels(datasets: Datasets, *, name: str, labels: Labels = {}) -> obje
 async def _export(
     collections: Collections, datasets: Datasets, send: SendEvents, *, name: str
 ) -> object:
-    """An event `study` with the series of each study that is here; last the signed documents."""
+    """Sends an event `study` with the series of each study here, and then the signed documents."""
     studies = datasets.open(name)
     collection = studies.collection
     silent, labels = await _ask(collections, collection), await datasets.labels(collection)

@@ -30,7 +30,7 @@ from meshpacs.query.query import Query
 INSTANCE_NUMBER = tag_of("InstanceNumber")
 
 _fetching = WeakValueDictionary[tuple[Collection, str], trio.Lock]()
-"""A viewer sends many requests at once, and only one of them may replace a study."""
+"""A lock for each study. A viewer sends many requests at once, and only one may replace a study."""
 
 
 class CollectionStudies:
@@ -63,7 +63,7 @@ class CollectionStudies:
         return study is not None and (source == self.node or fetched == study.root)
 
     async def fetch(self, study_uid: str) -> None:
-        """Fetch a community's study. Those of a project come in the background."""
+        """Fetch a community's study. A project's studies are fetched in the background."""
         collection = self.collection
         if collection.definition.community and study_uid in collection.offered:
             async with _fetching.setdefault((collection, study_uid), trio.Lock()):

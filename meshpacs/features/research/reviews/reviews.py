@@ -51,7 +51,7 @@ class Subject(Frozen):
 
     study_uid: str
     patient: PatientId
-    """The pseudonym and the date shift derive from it."""
+    """The identity from which the pseudonym and the date shift derive."""
     series: tuple[str, ...] = ()
     """The selected series; empty for all."""
 
@@ -86,7 +86,7 @@ class Reviews(Component):
         """Inspect studies, which replace the earlier ones of this review. Decisions stay.
 
         It continues where an interrupted call has stopped, and returns early if the review is
-        discarded or prepared anew. `role` is the least one that may see the review on the page.
+        discarded or prepared again. `role` is the lowest role that may see the review on the page.
         """
         review, scope = self._review(name), trio.CancelScope()
         self._stop(name)
@@ -206,7 +206,7 @@ class Reviews(Component):
         return replace(view, fault=phrase(INTERRUPTED))
 
     async def role(self, name: str) -> str | None:
-        """The least role that may see a review; None if there is none."""
+        """The lowest role that may see a review; None if there is no such review."""
         if not NAME.fullmatch(name) or not await trio.Path(self._folder / name / FILE).exists():
             return None
 
@@ -238,7 +238,7 @@ class Reviews(Component):
         return key, to, given
 
     async def keep_draft(self, name: str, draft: bytes) -> None:
-        """Keep what a person has typed until the review is discarded."""
+        """Keep the text that a user has typed until the review is discarded."""
         await (await self._existing(name)).do(partial(store.set_settings, draft=draft))
 
     async def draft(self, name: str) -> bytes:

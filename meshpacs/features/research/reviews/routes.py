@@ -16,7 +16,7 @@ async def _show(reviews: Reviews, *, name: str = "") -> object:
 
 @ROUTES.add("POST /v1/reviews/decide")
 async def _decide(reviews: Reviews, *, name: str, decisions: Decisions) -> object:
-    """`tick` and `untick` list words, the other texts ids of series. Returns the review."""
+    """`tick` and `untick` list words; the other texts are ids of series. Returns the review."""
     await reviews.decide(name, decisions)
     return await reviews.view(name)
 

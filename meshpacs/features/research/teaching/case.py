@@ -165,7 +165,10 @@ def is_descriptor(value: bytes) -> bool:
 
 
 def similarity(one: bytes, other: bytes) -> int:
-    """1 plus the cosine of two descriptors, in thousandths: messages have no negative numbers."""
+    """The cosine similarity of two descriptors plus 1, in thousandths.
+
+    The 1 is added because messages have no negative numbers.
+    """
     first, second = array("b", one[1:]), array("b", other[1:])
     cosine = int(sum(map(mul, first, second))) / hypot(*first) / hypot(*second)
     return round(1000 * (1 + cosine))

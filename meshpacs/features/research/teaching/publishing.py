@@ -1,6 +1,6 @@
 """`Publishing`: a doctor drafts a case, reviews it, and publishes or withdraws it.
 
-A draft is kept in its review, so it is not backed up, and expires with that.
+A draft is kept in its review, so it is not backed up, and expires with the review.
 """
 
 import hashlib
@@ -163,7 +163,7 @@ class Publishing:
         return name
 
     async def review(self, name: str) -> tuple[Draft, ReviewView]:
-        """A draft with its review, which goes on if its preparation has stopped."""
+        """A draft with its review. If the review's preparation has stopped, it is resumed."""
         if not name.startswith(CASE_REVIEW) or not (packed := await self._reviews.draft(name)):
             raise no_review()
         draft = msgspec.msgpack.decode(packed, type=Draft)
