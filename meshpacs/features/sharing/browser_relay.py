@@ -1,7 +1,7 @@
-"""`BrowserRelay`: passes on the messages between a browser and the clinic whose link it has opened.
+"""`BrowserRelay`: relays messages between a browser and the clinic whose link it has opened.
 
 A clinic behind a router cannot be reached by browsers. Another member, the meeting place, connects
-them over a link of the mesh (PROTOCOL 15.2). It cannot read the messages.
+them over a link of the mesh (PROTOCOL 15.2). That member cannot read the messages.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -114,7 +114,7 @@ class BrowserRelay:
     async def connect(
         self, clinic: NodeId, address: str, ice: tuple[IceServer, ...]
     ) -> AsyncIterator[ViewerConnection]:
-        """Connect a browser at this address with a clinic. `ice` is what both can use (RFC 8445).
+        """Connect a browser at this address with a clinic. Both can use `ice` (RFC 8445).
 
         Raises (on entering):
             MeshError: the clinic cannot be reached.

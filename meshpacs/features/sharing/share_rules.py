@@ -27,7 +27,8 @@ class ShareRules:
     def decisions(self, study_uid: str) -> dict[str, int]:
         """The erasures, restrictions and changes of the patient, each with its Unix time.
 
-        An erasure of single instances is none of them: it only takes these out of the link.
+        An erasure of single instances is not included: it only takes these instances out of the
+        link.
         """
         notes = self._notes(study_uid)
         return {each.digest[:NAME_BYTES].hex(): each.note.at_s for each in notes}
