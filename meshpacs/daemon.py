@@ -85,13 +85,13 @@ class Process(Mutable):
 
     sessions: Sessions = field(default_factory=Sessions)
     web: dict[str, str] = field(default_factory=dict)
-    """The address that a value of `web.listen` has got, so that the page keeps its port."""
+    """The bound address for each value of `web.listen`, so that the page keeps its port."""
     is_ready: bool = False
     """Whether the last start has succeeded."""
 
 
 class _DicomParts(Frozen):
-    """What the DICOM server shares with the other servers, and with a migration."""
+    """The parts that the DICOM server shares with the other servers and with a migration."""
 
     credentials: Callable[[], tls_key_store.TlsCredentials | None]
     registry: AeRegistry
@@ -106,10 +106,10 @@ async def serve(
     only_neighbours: tuple[NodeId, ...] = (),
     process: Process | None = None,
 ) -> None:
-    """Run until a signal or the admin API stops the node, and restart it when that is asked for.
+    """Run until a signal or the admin API stops the node, and restart it on request.
 
-    With `only_neighbours` the overlay is frozen, for measurements and tests. `process` is what
-    `meshpacs setup` hands over.
+    With `only_neighbours` the overlay is frozen, for measurements and tests. `process` is the state
+    that `meshpacs setup` hands over.
 
     Raises:
         LocalFault: the home is in use, or a server cannot listen on its address.
@@ -133,7 +133,10 @@ async def serve(
 
 
 def _reverted(previous: ConfigFile, fault: MeshError) -> ConfigFile:
-    """Write back the values with which the node ran, as an administrator may have only the page."""
+    """After a failed restart, write back the settings with which the node last ran.
+
+    The page may be an administrator's only way to correct them, so the node must come up again.
+    """
     log.warning("restart_failed", what=fault.what)
     previous.reload()
     values = previous.started_with
@@ -191,7 +194,7 @@ async def _serve_once(
 
 
 async def _start_dicom_parts(node: WholeNode, watchers: trio.Nursery) -> _DicomParts:
-    """Read the TLS keys and the AEs, and start their workers and those of the process."""
+    """Read the TLS keys and the AE registry, and start their workers and the process's."""
     home, config = node.context.home, node.context.config
     tls_keys = tls_key_store.CredentialsWatcher(home)
     await tls_keys.refresh()
@@ -220,7 +223,7 @@ async def _start_dicom_parts(node: WholeNode, watchers: trio.Nursery) -> _DicomP
 
 
 def _http_apps(node: WholeNode, parts: _DicomParts, sessions: Sessions) -> tuple[ASGIApp, ASGIApp]:
-    """The page with DICOMweb, and the admin API."""
+    """Create two ASGI apps: the page with DICOMweb, and the admin API."""
     home, config = node.context.home, node.context.config.config
     callers = _web_callers(node, sessions)
     sharing = Sharing(node, callers)
@@ -286,7 +289,7 @@ async def _wait_for_stop(node: WholeNode) -> threading.Timer:
 
 
 def _page_address(node: WholeNode, web: str) -> str:
-    """The address for links to the page that is served at `web`; with HTTPS if there is one."""
+    """The address to use in links to the page served at `web`. An HTTPS address is preferred."""
     pages = page_addresses(web, node.context.config.started_with.web_public_url)
     return next((each for each in pages if each.startswith("https:")), "".join(pages[:1]))
 
@@ -315,9 +318,9 @@ async def _serve_web(
     *,
     task_status: trio.TaskStatus[str] = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Serve the page and DICOMweb on `web.listen`, beyond this host only over TLS.
+    """Serve the page and DICOMweb on `web.listen`; other hosts are served only over TLS.
 
-    `bound` has the address that the setting had got before a restart.
+    `bound` maps the setting to the address that was bound before a restart.
 
     Raises:
         LocalFault: the address cannot be used, or it needs TLS and there is no usable key.
@@ -402,7 +405,10 @@ def _report_ready(
 def _ready_in_words(
     config: Config, web: str, dicom: tuple[str, ...], dicom_tls: tuple[str, ...]
 ) -> str:
-    """The addresses that users need. The first word is the same as for scripts."""
+    """The ready message for people, with the addresses that they need.
+
+    It begins with the same word as the message for scripts.
+    """
     lines = [f"ready - {config.name} is running. Ctrl-C stops it."]
     lines += [f"  web page  {url}" for url in page_addresses(web, config.web_public_url)]
     lines += [f"  DICOM     {config.ae_titles[0]} at {each}" for each in dicom]
@@ -413,7 +419,10 @@ def _ready_in_words(
 async def _obey_signals(
     node: WholeNode, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
 ) -> None:
-    """Stop the node at the first signal; a second one ends the process as the system does."""
+    """Stop the node at the first signal; a second signal has its default effect.
+
+    SIGHUP only reloads the configuration.
+    """
     wanted = [signal.SIGINT, signal.SIGTERM]
     if sys.platform == "win32":
         wanted.append(signal.SIGBREAK)
@@ -431,7 +440,7 @@ async def _obey_signals(
 
 
 def _process_workers(node: WholeNode) -> tuple[Worker, ...]:
-    """The workers that a node has only as a process of its own."""
+    """The workers that run only when the node has a process of its own."""
 
     async def reload_if_changed() -> None:
         if node.context.config.touched:
@@ -458,7 +467,7 @@ async def _reload(node: WholeNode) -> None:
 
 
 def _exit_after(seconds: float) -> threading.Timer:
-    """End the process if the clean stop takes longer.
+    """End the process if the clean shutdown exceeds its time limit.
 
     A worker thread may wait for a failing disk, which must not prevent a restart of the service.
     This uses a thread, since the event loop itself may be blocked.
@@ -477,10 +486,10 @@ def _exit_after(seconds: float) -> threading.Timer:
 # ---------------------------------------------------------------- systemd
 
 START_REPORT_S = 60.0
-"""Seconds between two reports that the node still starts."""
+"""Seconds between two reports to systemd that the node is still starting."""
 
 START_LIMIT_S = 600
-"""Seconds from such a report after which systemd ends a process that has sent no further one."""
+"""Seconds after such a report until systemd ends a process that has not sent another."""
 
 
 @asynccontextmanager
@@ -531,13 +540,16 @@ def notify_systemd(state: str) -> None:
 # two shared ones 28 MB.
 
 ARENAS = 2
-"""Measured: as fast as sixteen, since code that allocates much holds Python's lock."""
+"""Maximum number of malloc arenas.
+
+Measured: as fast as sixteen, since code that allocates much holds Python's global lock.
+"""
 
 M_ARENA_MAX = -8
 """Option of mallopt(3)."""
 
 RETURN_MEMORY_S = 60.0
-"""Seconds between two returns of free memory, which take a thread a few milliseconds."""
+"""Seconds between two attempts to return free memory. Each takes a thread a few milliseconds."""
 
 
 NEW_OBJECTS = 20_000

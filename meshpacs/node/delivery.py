@@ -44,8 +44,10 @@ ORDER_S = 20.0
 """Seconds in which the order must arrive on a new link."""
 
 RESULT_READ_S = 5.0
-"""Seconds that the ordering member has to read the result and close the link. If this node closed
-it first, unread data would reset the connection and lose the result."""
+"""Seconds that the ordering member has to read the result and close the link.
+
+If this node closed it first, unread data would reset the connection and lose the result.
+"""
 
 COMMENT_CHARACTERS = 256
 """Length of a result's comment; DICOM shows 64."""
@@ -229,7 +231,7 @@ class DeliveryService:
     # ------------------------------------------------------------ orders of other members
 
     async def serve(self, link: Link) -> None:
-        """Carry out one member's order. Never raises for what the member does."""
+        """Carry out one member's order. Never raises for the member's faults."""
         peer = link.peer
         began_s = trio.current_time()
         try:

@@ -132,7 +132,7 @@ class Network:
         self.context.connections.report_fault(node, what)
 
     def _own_addresses(self) -> tuple[str, ...]:
-        """Where this node itself answers on this host."""
+        """The addresses on this host at which this node itself answers."""
         listening = self.context.listening
         return (*on_this_host(listening), *advertised(listening, ()))
 

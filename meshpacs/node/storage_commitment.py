@@ -101,7 +101,7 @@ class CommitmentsView(Frozen):
     transactions: tuple[TransactionView, ...] = ()
     """The oldest open and given-up requests."""
     repaired: str = ""
-    """Repair at the last start."""
+    """The repair that was made at the last start, as a sentence; empty if there was none."""
 
 
 class RequestNotAccepted(Unavailable):
@@ -136,7 +136,7 @@ class CommitmentStore(SqliteStore):
     """The requests of one node, in an SQLite file. All methods are for trio tasks."""
 
     def __init__(self, path: Path, wall: Callable[[], Micros]) -> None:
-        """For `open`. `wall` returns Unix microseconds."""
+        """Use `open` instead. `wall` returns Unix microseconds."""
         super().__init__(path, SCHEMA)
         self.connect()
         self._wall = wall
