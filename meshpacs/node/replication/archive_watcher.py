@@ -45,13 +45,13 @@ class _StudyNow(Frozen):
 
     study: LeasedStudy
     own: bool
-    """This clinic owns some of it."""
+    """Whether this clinic owns part of the study."""
     lost: bool
-    """The disk has lost some of it, or it has grown after a deletion."""
+    """Whether the disk has lost part of the study, or the study has grown after a deletion."""
     restricted: bool
-    """No other clinic may have it."""
+    """Whether no other clinic may have the study."""
     erased: bool
-    """Some of it was erased at all members."""
+    """Whether part of the study was erased at all members."""
     given_up: bool
 
 
@@ -65,7 +65,7 @@ class ArchiveWatcher:
         on_lost: Callable[[NodeId], None],
         rules: StudyRules,
     ) -> None:
-        """`on_change` follows each change; `on_lost` gets the coordinator of a lost copy."""
+        """`on_change` is called after each change, `on_lost` with a lost copy's coordinator."""
         self._node = context.node
         self._executor = context.executor
         self._clock = context.clock
@@ -130,7 +130,7 @@ class ArchiveWatcher:
             self._changing[uid] = _ChangingStudy(known.first_s if known else now_s, now_s, position)
 
     async def catch_up(self) -> bool:
-        """For a report: note own studies that are back, or whose restriction has changed.
+        """Before a report, record own studies that are back or whose restriction has changed.
 
         Returns whether other studies are not recorded yet, because they may still be growing.
         """
@@ -223,9 +223,10 @@ class ArchiveWatcher:
         return coordinator
 
     async def incomplete(self) -> tuple[str, ...]:
-        """Own studies that lack instances which nobody keeps, and that the archive has not lost.
+        """This clinic's studies that lack instances which no member keeps.
 
-        Only their other instances have come back after `delete` or the loss of the disk.
+        Studies that the archive lists as lost are left out. This happens if only some instances
+        have come back after `delete` or the loss of the disk.
         """
         store, archive = self._store, self._executor.archive
         if not (known := await store.call(store.fact, INCOMPLETE, [])):

@@ -21,7 +21,10 @@ SHOWN = 10
 def copy_problems(
     copies: CopiesView, absent: Collection[NodeId], now_us: Micros, *, alone: bool, settled: bool
 ) -> Iterator[Problem]:
-    """Judge the copies. `absent` members cannot be reached; `alone`: there is no other member."""
+    """Report problems with the copies.
+
+    `absent` are the members that cannot be reached; `alone` says that there is no other member.
+    """
     risks = [*missing_studies(copies.lost_studies, copies.lost, copies.missing, copies.incomplete)]
     for member in copies.members:
         risks += _holder_problems(member, now_us, is_absent=member.node in absent)
@@ -142,9 +145,9 @@ def _holder_problems(
 
 
 def _owed(copies: CopiesView, absent: Collection[NodeId], *, alone: bool, settled: bool) -> Problem:
-    """Why studies have too few copies, and when they will have enough.
+    """Report why studies have too few copies, and when they will have enough.
 
-    `settled`: this node has run long enough to have made some.
+    `settled` says that this node has run long enough to have made some copies.
     """
     studies = counted(copies.owed, "study has", "studies have")
     once = ""
@@ -230,7 +233,7 @@ def _about(seconds: int) -> str:
 
 
 def unknown_members(context: NodeContext) -> Iterator[Problem]:
-    """Report names in the lists of holders and readers that no single member has."""
+    """Report names in the lists of holders and readers that do not match exactly one member."""
     members = [node for node in context.roster.members() if node != context.node]
     config = context.config.config
     for key, entries in (

@@ -252,9 +252,10 @@ class CopyMaker(Component):
             )
 
     def _held(self, accepted: AcceptedStudy, done: FetchDone) -> LeasedStudy | None:
-        """The study's state here, or None if the offerer had more. Runs in a worker thread.
+        """The state of the study here; None if the offerer had more. Runs in a worker thread.
 
-        The lease covers further instances, too, and offered ones that are inactive versions here.
+        The lease also covers instances beyond the offer, and offered ones that are inactive
+        versions here.
         """
         study = accepted.study
         entries = self._archive.study_entries(study.study_uid)

@@ -42,7 +42,7 @@ _COPIES = (
 
 
 class _ByMember(Frozen):
-    """Numbers of studies, as in `CopyMemberView`."""
+    """Numbers of studies for each member, as in `CopyMemberView`."""
 
     holds: Counter[NodeId] = field(default_factory=Counter)
     unproved: Counter[NodeId] = field(default_factory=Counter)
@@ -119,11 +119,14 @@ class CopyReport(Component):
         )
 
     async def missing(self) -> tuple[list[str], int]:
-        """Only `lost_studies` and `missing` of the overview, which is faster."""
+        """Only the overview's `lost_studies` and `missing`, which is faster than all of it."""
         return await self._store.do(lambda con: ([*self._store.table.lost()], self._absent(con)[0]))
 
     def _absent(self, con: sqlite3.Connection) -> tuple[int, int]:
-        """Own studies that only others keep and that need copies: lost here, and deleted here."""
+        """Count this clinic's studies that need copies and that only other members keep.
+
+        Returns the number that were lost here, and the number that were deleted here.
+        """
         node = self._context.node
         missing, deleted = con.execute(
             "SELECT total(NOT deleted), total(deleted) FROM (SELECT"  # noqa: S608

@@ -58,7 +58,7 @@ class CopyServer(Component):
     _demand: UsageReports
 
     async def serve(self, link: Link) -> None:
-        """Answer one member until its link ends. Nothing that a member does raises an error."""
+        """Answer one member until its link ends. Never raises for the member's faults."""
         peer = link.peer
         member = self._context.roster.members().get(peer)
         if member is None or member.role is not Role.MEMBER:

@@ -85,14 +85,14 @@ class OwnCopy(Frozen):
     origin: NodeId
     decider: NodeId
     leaving: bool
-    """Its lease is not renewed, so that it can be evicted."""
+    """Whether the copy's lease is no longer renewed, so that the copy can be evicted."""
 
 
 class CopyStore(SqliteStore):
     """The open file. Use its synchronous methods and its tables only through `do` or `call`."""
 
     def __init__(self, path: Path, node: NodeId, least: int, started_s: int) -> None:
-        """For `open`. `least` and `started_s` are those of `LeaseTable`."""
+        """Use `open` instead. `least` and `started_s` are passed to `LeaseTable`."""
         super().__init__(path, SCHEMA)
         con = self._con = self.connect()
         self._node = node
@@ -212,7 +212,7 @@ class CopyStore(SqliteStore):
             self.resumed.add(study_uid)
 
     def forget_study(self, study_uid: str) -> None:
-        """Neither hold, offer nor accept a study any more, unless somebody stores it again."""
+        """Stop holding, offering and accepting a study, unless somebody stores it again."""
         self.table.forget_study(study_uid)
         self.offers.drop_accepted(study_uid)
         self._con.execute("DELETE FROM offers WHERE study_uid = ?", (study_uid,))

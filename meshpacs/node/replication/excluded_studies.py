@@ -1,7 +1,7 @@
-"""`ExcludedStudies`: a clinic outside an owner's `copies.members` passes nothing on.
+"""`ExcludedStudies`: a clinic outside an owner's `copies.members` passes none of its studies on.
 
-Its users may fetch the owner's studies. Other members neither find nor get them here, except the
-owner, and an allowed member that takes over a lease (PROTOCOL 10.8).
+That clinic's users may fetch the owner's studies. Other members neither find nor get them here,
+except the owner, and an allowed member that takes over a lease (PROTOCOL 10.8).
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping
@@ -24,7 +24,7 @@ ROSTER_S = 1.0
 
 
 class ExcludedStudies:
-    """The rule of the gate. It also applies while this node's replication is off."""
+    """The gate's rule for these studies. It applies even while this node's replication is off."""
 
     def __init__(
         self, context: NodeContext, rules: StudyRules, store: Callable[[], CopyStore | None]
@@ -34,7 +34,7 @@ class ExcludedStudies:
         self._rules = rules
         self._store = store
         self._lists: Mapping[NodeId, tuple[NodeId, ...]] = {}
-        """By origin whose owner excludes this node, the members that it allows."""
+        """For each origin whose owner excludes this node, the members that the owner allows."""
         self._lists_s = -inf
         self._studies: dict[str, tuple[NodeId, ...]] = {}
         """The studies whose origins are all in `_lists`, each with its origins."""
@@ -74,7 +74,10 @@ class ExcludedStudies:
         return self._lists
 
     async def _leased(self, origins: Collection[NodeId]) -> Collection[str]:
-        """Studies of these origins with a lease here: their owner has changed its list, or left."""
+        """The studies of these origins that have a lease here.
+
+        Such a lease remains if the owner has changed its list, or has left.
+        """
         store = self._store()
         if store is not None and origins and self._studies:
             with suppress(MeshError):
@@ -106,7 +109,7 @@ class ExcludedStudies:
     def _read(
         self, excluding: frozenset[NodeId], uids: Iterable[str]
     ) -> dict[str, tuple[NodeId, ...]]:
-        """The studies among these that only excluding origins have received. For worker threads."""
+        """The given studies whose origins all exclude this node. For worker threads."""
         origins = ((uid, tuple(map(NodeId, self._context.archive.manifests(uid)))) for uid in uids)
         return {
             uid: its

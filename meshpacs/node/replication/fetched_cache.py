@@ -76,7 +76,10 @@ class FetchedCache(Component):
     def __post_init__(self) -> None:
         self._changes = StudyChanges(self._context.executor, self._note_changed, BATCH)
         self._place: int | None = None
-        """While all studies are compared: how many were, which orders those found by their age."""
+        """The number of studies compared so far, while all are being compared.
+
+        It serves to order the copies that are found by their age.
+        """
         self._retries: dict[str, tuple[float, float]] = {}
         """By study whose eviction failed: the time of the retry, and the current back-off."""
         self._dropped = 0

@@ -44,8 +44,10 @@ COUNTED_AT_ONCE = 200
 """Studies recounted in one transaction when a member goes or returns: about 10 ms."""
 
 STARTING_S = 60.0
-"""Seconds in which a member that has restarted is contacted until it answers: releases before 0.4.0
-refuse requests while they start."""
+"""Seconds for which a restarted member is contacted again until it answers.
+
+Releases before 0.4.0 refuse requests while they start.
+"""
 
 CONTACT_S = 3600.0
 """Time limit of a contact, so that one slow member cannot block the renewal of all leases."""
@@ -80,7 +82,8 @@ class HourlyContacts:
     ) -> None:
         """`hourly` runs before each round of contacts, and `asks` with each member that is online.
 
-        `on_change` is called when other members can take copies, or other copies count.
+        `on_change` is called when the members that can take copies change, or the copies that
+        count.
         """
         self._context = context
         self._membership = membership
@@ -115,7 +118,7 @@ class HourlyContacts:
         self._next_s = -inf
         """When the next hourly contact is due, in trio's clock."""
         self._checked = trio.Event()
-        """Set once `hourly` was called: no lease is renewed before."""
+        """Set once `hourly` has been called. No lease is renewed before that."""
         self._on_demand = Worker(
             "due_contacts", self._contact_due, UNTIL_WOKEN, prepare=self._checked.wait
         )
@@ -130,7 +133,7 @@ class HourlyContacts:
         }
 
     def candidates(self) -> list[Candidate]:
-        """Members that get offers: the partners among those that each owner allows, and itself."""
+        """The members that get offers: this node, and the partners that each owner allows."""
         context, online = self._context, self.online()
         able = {node: member.hours for node, member in online.items() if member.free_bytes > 0}
         own_hours, chosen = self.hours().get(context.node, 0), dict[NodeId, None]()
@@ -152,7 +155,8 @@ class HourlyContacts:
     def coordinators(self, owners: Collection[NodeId]) -> list[NodeId]:
         """The other members that may coordinate a study of these owners.
 
-        If one is gone or none is known, that can be any holder: so all that are online.
+        If an owner is gone, or no owner is known, any holder can be the coordinator. All members
+        that are online are returned then.
         """
         members, known = self._members(), self._context.roster.members()
         found = [owner for owner in owners if owner in members and owner not in self.gone]
@@ -191,7 +195,7 @@ class HourlyContacts:
     # ------------------------------------------------------------ every hour
 
     async def load(self) -> None:
-        """Read what earlier contacts have found. Call it before the workers run."""
+        """Load the results of earlier contacts. Call it before the workers run."""
         known = await self._store.call(self._store.fact, "contacts", {})
         # A newer version may have stored more keys.
         self._memory = _Memory(
@@ -216,7 +220,7 @@ class HourlyContacts:
         return min(self._times.look_s, self._next_s - trio.current_time())
 
     async def _contact_due(self) -> None:
-        """Contact the members at once that are due."""
+        """Start the contacts that are due, without waiting for the hourly round."""
         for peer in [one for one in self._due if one not in self._contacting]:
             del self._due[peer]
             self._on_demand.start_soon(self._contact_returned, peer)
@@ -324,7 +328,7 @@ class HourlyContacts:
         await self._store.call(self._store.keep_fact, "contacts", memory)
 
     async def recount(self) -> None:
-        """Count the copies anew, because studies have other owners or allowed holders."""
+        """Recount the copies, because the owners or allowed holders of studies have changed."""
         await self.ready.wait()
         await self._update_gone(await self._store.call(self._store.partners))
 

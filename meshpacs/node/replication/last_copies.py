@@ -1,4 +1,4 @@
-"""`LastCopies`: fetches own studies of which no member has a lease, but one may have a cached copy.
+"""`LastCopies`: fetches this clinic's studies that have no lease left, but may have a cached copy.
 
 Caches report to nobody, so only a query finds such a copy, and only while its holder is online.
 """
@@ -16,7 +16,10 @@ from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.node.replication.intervals import Intervals
 
 LONGEST_PAUSE_HOURS = 5
-"""Less than a working day, and no divisor of 24, so that each clinic is asked while it is open."""
+"""The longest pause between two queries for a lost study.
+
+It is less than a working day and does not divide 24, so that each clinic is asked while it is open.
+"""
 
 
 class LastCopies(Component):
@@ -31,7 +34,7 @@ class LastCopies(Component):
         """By study: when to ask again, and the pause before that."""
 
     async def fetch_next(self) -> None:
-        """Ask for one study, as each takes a query to everyone."""
+        """Try to fetch one lost study. Only one, because each needs a query to all members."""
         first = -inf, self._times.offer_s / 2
         retries = self._retries = {uid: self._retries.get(uid, first) for uid in await self._lost()}
         uid = min(retries, key=retries.__getitem__, default="")

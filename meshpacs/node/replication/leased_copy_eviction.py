@@ -73,7 +73,7 @@ class LeasedCopyEviction(Component):
         await self.remove_released()
 
     async def remove_released(self) -> None:
-        """Delete the data of released copies, also after a crash. Fetched studies stay."""
+        """Delete the data of released copies, even after a crash. Fetched studies stay."""
         for uid, fetched in await self._store.call(self._store.removals):
             if not fetched:
                 try:

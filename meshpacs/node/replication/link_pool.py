@@ -46,7 +46,7 @@ class _OpenLink(Mutable):
     link: Link | None = None
     """The link; None until it is dialled."""
     fault: MeshError | None = None
-    """Why it could not be dialled."""
+    """Why the link could not be dialled."""
     dialled: trio.Event = field(default_factory=trio.Event)
     """Set when `link` or `fault` is known, or the node stops."""
     ended: trio.Event = field(default_factory=trio.Event)
@@ -166,7 +166,7 @@ class Requests:
     """Sends requests about copies, and waits for the answer to each."""
 
     def __init__(self, link: Link) -> None:
-        """Nobody else may use the link."""
+        """The link must not be used by anything else."""
         self.boot = link.boot
         """The member's boot number."""
         self._link = link

@@ -1,7 +1,8 @@
 """`OfferCheck`: a link for copies carries a study only to a member to which it was offered.
 
-Copies pass no owner's list and are not audited, so without this check any member could read any
-study unseen. A holder that has not made the offer asks the coordinator (PROTOCOL 10.12).
+Copies are not checked against the owners' lists and are not audited, so without this check any
+member could read any study unnoticed. A holder that has not made the offer asks the coordinator
+(PROTOCOL 10.12).
 """
 
 import sqlite3
@@ -28,7 +29,7 @@ class OfferCheck(Component):
         self._context.requests.serve(AskOffered, self._answer)
 
     async def may_copy(self, member: NodeId, study_uid: str) -> bool:
-        """Whether a member owns a study, has a lease of it, or was offered it."""
+        """Whether a member owns a study, has a lease for it, or was offered it."""
         context, access = self._context, self._access
         owners = await context.executor.read(access.owners, study_uid)
         if member in owners and not await access.unreadable(member, [study_uid]):

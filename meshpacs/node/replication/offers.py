@@ -26,14 +26,17 @@ REPORTS_KEPT = 1_000
 """Reports from which the speed is computed."""
 
 FIRST_ANSWERS_S = 10.0
-"""Seconds to wait for the members' space after a start, or the fastest would get all studies."""
+"""Seconds to wait after a start for the members to report their space.
+
+Otherwise the fastest member would get all studies.
+"""
 
 PAUSE_S = 0.5
 """Shortest time in seconds between two rounds, as leases arrive one after another."""
 
 
 class Offers(Component):
-    """Chooses who shall hold a study, and offers it."""
+    """Chooses the members that should hold a study, and offers it to them."""
 
     _context: NodeContext
     _store: CopyStore
@@ -65,7 +68,7 @@ class Offers(Component):
         return sum(size for _, size in self._copied) / max(now_s - first_s, 1.0)
 
     async def _prepare(self) -> None:
-        """Have open offers repeated, and wait until members have said how much space they have."""
+        """Mark open offers for repetition, and wait until members have reported their space."""
         await self._store.call(self._store.offers.repeat_offers)
         with trio.move_on_after(FIRST_ANSWERS_S):
             await self.contacts.ready.wait()

@@ -1,4 +1,4 @@
-"""`PendingWrites`: notes in memory that wait to be stored, and stay if that fails."""
+"""`PendingWrites`: notes in memory that wait to be stored, and are kept if storing fails."""
 
 from collections.abc import Awaitable, Callable
 from typing import Generic, TypeVar
@@ -10,7 +10,7 @@ MOST_NOTES = 10_000
 
 
 class PendingWrites(Generic[Note]):
-    """Notes that nobody waits for. Equal ones are kept once."""
+    """Notes that are stored in the background. Equal notes are kept only once."""
 
     def __init__(self) -> None:
         self._notes: dict[Note, None] = {}
@@ -28,7 +28,10 @@ class PendingWrites(Generic[Note]):
         write: Callable[[list[Note]], Awaitable[object]],
         waits: Callable[[Note], bool] = lambda _: False,
     ) -> None:
-        """Pass the notes that do not wait to `write`. If it fails, they stay pending."""
+        """Pass the notes to `write`, except those for which `waits` is true.
+
+        If `write` fails, the notes stay pending.
+        """
         notes = [note for note in self._notes if not waits(note)]
         if notes:
             await write(notes)

@@ -63,7 +63,7 @@ class PopularStudies:
         )
 
     async def of_study(self, coordinator: NodeId, study_uid: str) -> Demand | None:
-        """A study's demand; None if nobody has used it, or its coordinator does not say it."""
+        """A study's demand; None if nobody has used it, or its coordinator does not report it."""
         context, question = self._context, AskPopular(study_uid)
         answer: Popular | NoAnswer = NoAnswer.SILENT
         if coordinator == context.node:

@@ -62,7 +62,7 @@ PROGRESS_S = 0.25
 """Seconds between two reports of progress."""
 
 DISK_FREE_S = 5.0
-"""Seconds to wait for another export or import that ends."""
+"""Seconds to wait for another export or import to end."""
 
 OnProgress = Callable[[DiskProgress], Awaitable[None]]
 
@@ -114,14 +114,14 @@ class Replicator:
         self.lost: Mapping[str, bool] = {}
         """A recent result of `LeaseTable.lost`, for searches."""
         self._parts: _Parts | None = None
-        """None while replication is off, or the disk has failed."""
+        """The running parts; None while replication is off, or after the disk has failed."""
         self.started = trio.Event()
         """Set once the parts work for the first time, or are known to be off or failing."""
         self._used = PendingWrites[str]()
         """Studies that users here have used."""
         self._uses = PendingUses()
         self.pinned: list[Callable[[], Collection[str]]] = []
-        """Each returns studies that the cache must keep for another feature."""
+        """Functions that each return the studies that the cache must keep for another feature."""
         self.popular = PopularStudies(context, access, lambda: self.store)
         self.offer_check = OfferCheck(context, access, lambda: self.store)
         self.excluded = ExcludedStudies(context, rules, lambda: self.store)
@@ -386,9 +386,9 @@ class Replicator:
     async def import_from_disk(
         self, disk: Path, on_progress: OnProgress, *, from_former: bool = False
     ) -> DiskImportView:
-        """Take the copies that a portable disk has for this node.
+        """Import the copies that a portable disk has for this node.
 
-        `from_former`: also if the clinic that wrote them has left the mesh.
+        With `from_former`, do so even if the clinic that wrote them has left the mesh.
 
         Raises:
             LocalFault: the disk has no copies for this node.
@@ -479,7 +479,7 @@ class Replicator:
             await parts.store.do(lambda _: [*map(restrict, study_uids)])
 
     async def _note_restored(self, study_uid: str) -> None:
-        """Let a study count again that was restored, or whose erasure was stopped."""
+        """Count a study again after it was restored, or after its erasure was stopped."""
         parts, archive = self._parts, self._context.archive
         if parts is None:
             return

@@ -35,7 +35,7 @@ class StudyRules(Frozen):
     verified_by: Callable[
         [NodeId, str, Collection[Digest]], Awaitable[Collection[Digest] | None]
     ] = _unverified
-    """Async: the given contents that a member has just verified; None if it cannot."""
+    """Async: has a member verify contents, and returns the intact ones; None if it cannot."""
 
     def owners(self, study_uid: str, archive: Archive) -> list[NodeId]:
         """The present owners of a study, by the manifests that are here."""

@@ -30,7 +30,7 @@ class Takeover(Component):
     _store: CopyStore
     _rules: StudyRules
     _on_change: Callable[[], Awaitable[None]]
-    """Counts the copies anew."""
+    """Recounts the copies."""
 
     def __post_init__(self) -> None:
         self._owners: tuple[Mapping[NodeId, NodeId], Mapping[NodeId, Collection[NodeId]]] = {}, {}
@@ -52,9 +52,10 @@ class Takeover(Component):
                 self._compared = active
 
     async def note_owners(self) -> None:
-        """Store the present successors and allowed holders.
+        """Store the current successors and allowed holders.
 
-        Another member may act on a change before `run` has seen it, so each request comes here.
+        Another member may act on a change before this node's worker has seen it, so this is also
+        called for each request.
         """
         context = self._context
         owners = {origin: self._rules.owner_of(origin) for origin in context.names()}

@@ -37,7 +37,7 @@ PendingUses = PendingWrites[tuple[str, NodeId]]
 
 
 class UsageReports(Component):
-    """Collects uses, and lets the `DemandTable` decide how many copies each study shall have."""
+    """Collects uses, and lets the `DemandTable` decide how many copies each study should have."""
 
     _context: NodeContext
     _store: CopyStore
@@ -190,7 +190,7 @@ class UsageReports(Component):
 
 
 def _note_own_use(con: sqlite3.Connection, study_uid: str, now_s: int, instances: int) -> bool:
-    """Record a use; return whether it is news: the day's first, or with more instances."""
+    """Record a use; return whether it is the day's first, or has another number of instances."""
     before = con.execute(
         "SELECT used_s / ?, instances FROM uses WHERE study_uid = ?", (DAY_S, study_uid)
     ).fetchone()

@@ -14,33 +14,33 @@ class CopyMemberView(Frozen):
     node: NodeId
     name: str
     takes_part: bool
-    """Whether it gives and takes copies; a node of an older version does not."""
+    """Whether the member gives and takes copies; a node of an older release does not."""
     gone: bool
     absent_hours: int
-    """Hours of its usual online time that it has missed since it was last online."""
+    """Hours of its usual online time that the member has missed since it was last online."""
     away_until_us: Micros
     offered_bytes: int
-    """Space that it offers for copies."""
+    """Space that the member offers for copies."""
     used_bytes: int
     holds: int
-    """Studies that it keeps for this node."""
+    """Studies that the member keeps for this node."""
     held_for_it: int
     unproved: int = 0
-    """Studies of which it could not prove that it still has them."""
+    """Studies for which the member has failed a storage proof."""
     online: bool = True
-    """Whether it has answered the last contact."""
+    """Whether the member answered the last contact."""
     heard_us: Micros = 0
-    """When it last answered a contact; 0 if unknown."""
+    """When the member last answered a contact; 0 if unknown."""
     excluded: int = 0
-    """Studies that it keeps although `copies.members` does not allow it."""
+    """Studies that the member keeps although `copies.members` does not allow that."""
     allowed: bool = True
-    """Whether `copies.members` lets it keep this clinic's studies."""
+    """Whether `copies.members` lets the member keep this clinic's studies."""
     failing: bool = False
-    """Whether its archive's disk is missing."""
+    """Whether the disk of the member's archive is missing."""
     outdated: bool = False
-    """Whether its version does not know the `copies.members` of other clinics."""
+    """Whether the member's release ignores the `copies.members` of other clinics."""
     unreachable: bool = False
-    """Whether this node's last dial to it has failed. `online` can be an hour old."""
+    """Whether this node's last dial to the member failed. `online` can be an hour old."""
 
 
 class CacheView(Frozen):
@@ -49,9 +49,9 @@ class CacheView(Frozen):
     studies: int = 0
     bytes: int = 0
     most_bytes: int | None = None
-    """`copies.cache_gib`; None: no limit."""
+    """The size limit, from `copies.cache_gib`; None if there is no limit."""
     dropped: int = 0
-    """Studies since replication was started."""
+    """Studies that were dropped from the cache since replication was started."""
 
 
 class CopiesView(Frozen):
@@ -121,7 +121,7 @@ class PopularStudyView(Frozen):
 
 
 class PopularView(Frozen):
-    """The most used studies, first the one with the highest demand."""
+    """The most used studies, the one with the highest demand first."""
 
     studies: tuple[PopularStudyView, ...]
     unheard: tuple[str, ...] = ()
@@ -145,7 +145,7 @@ class DiskExportView(Frozen):
 
     folder: Path
     node: NodeId
-    """The member that shall take the copies."""
+    """The member that is to receive the copies."""
     name: str
     studies: int
     """Studies written."""
@@ -158,7 +158,7 @@ class DiskExportView(Frozen):
     """Studies that did not fit."""
     left_bytes: int
     others: int
-    """Studies that need copies, and that other members shall get."""
+    """Studies that need copies, and that are meant for other members."""
     other_disks: int
     """Studies that are on the way to the member on other disks."""
     no_space: int
@@ -177,7 +177,7 @@ class DiskImportView(Frozen):
     studies: int
     """Copies made."""
     bytes: int
-    """Bytes read for them."""
+    """Bytes that were read for these copies."""
     held: int
     """Studies of which this node had the copy already."""
     no_space: int

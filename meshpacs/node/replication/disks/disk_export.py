@@ -60,7 +60,7 @@ class _Plan(Mutable):
     owed: int = 0
     """All studies here that need a copy, and that the receiver may get."""
     others: int = 0
-    """Studies that other members shall get."""
+    """Studies that are meant for other members."""
     other_disks: int = 0
     """Studies that are on the way on other disks."""
     no_space: int = 0
@@ -119,7 +119,7 @@ class DiskExport(Component):
             )
 
     async def run(self, *, every: bool) -> DiskExportView:
-        """Write the studies; with `every` also those that other members or disks shall have.
+        """Write the studies. `every` includes those meant for other members or other disks.
 
         Raises:
             MeshError: the disk, the archive's disk or its bucket has failed. Complete studies stay.

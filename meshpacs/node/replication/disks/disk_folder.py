@@ -39,7 +39,7 @@ KEY_FILE = "disk.key"
 
 FAMILY = b"meshpacs disk "
 MAGICS = {False: FAMILY + b"1\n", True: FAMILY + b"2\n"}
-"""How the key file begins, by whether chunks are compressed. The number is that of the format."""
+"""The first line of the key file, by whether chunks are compressed. It has the format's number."""
 
 DISK_CONTEXT = b"meshpacs/disk/1"
 
@@ -56,7 +56,7 @@ class DiskKey(Frozen):
     writer: NodeId
     receiver: NodeId
     secret: bytes
-    """Names and keys of all files are derived from it."""
+    """The secret from which the names and keys of all files are derived."""
 
 
 class SignedDiskKey(Frozen):
@@ -71,7 +71,7 @@ class KeyFile(Frozen):
 
     salt: bytes
     receiver: bytes
-    """`_receiver_tag`, so that other members can say for whom the disk is."""
+    """The `_receiver_tag`, by which other members can tell whom the disk is for."""
     for_receiver: bytes
     """A packed `SignedDiskKey`, sealed for the receiver."""
     for_writer: bytes
@@ -82,7 +82,7 @@ class OtherReceiver(LocalFault):
     """The copies are for another node."""
 
     def __init__(self, receiver: NodeId | None) -> None:
-        """`receiver` is None if it is no member of this mesh."""
+        """`receiver` is None if that node is not a member of this mesh."""
         super().__init__("These copies are for another node.")
         self.receiver = receiver
 
@@ -202,8 +202,8 @@ class DiskFolder(Frozen):
     def remove_others(self, kept: set[str]) -> int:
         """Remove all studies but these, and the remains of interrupted exports.
 
-        Links are removed, too: somebody may have put them there so that this node changes files
-        elsewhere. Returns how many complete studies were removed.
+        Symbolic links are removed, too: somebody may have put them there so that this node changes
+        files elsewhere. Returns how many complete studies were removed.
         """
         removed = 0
         for path in self.path.iterdir():
@@ -218,7 +218,7 @@ class DiskFolder(Frozen):
 
 
 def copy_folders(disk: Path) -> list[Path]:
-    """The folders with copies on a disk, or in a folder of it; this one itself if it is one."""
+    """The folders with copies on a disk or in a folder, or that folder itself if it has copies."""
     folders = [disk, *filter(_is_real_folder, sorted(disk.glob(f"{FOLDER_PREFIX}*")))]
     return [folder for folder in folders if (folder / KEY_FILE).is_file()]
 
@@ -228,7 +228,7 @@ def _is_real_folder(path: Path) -> bool:
 
 
 def is_on_own_disk(folder: Path, home: Home) -> bool:
-    """Whether a folder is on this host's own disk: probably no portable one is mounted there."""
+    """Whether a folder is on this host's own disk, so that probably no portable disk is mounted."""
     own = {path.stat().st_dev for path in (home.folder, Path(home.folder.anchor))}
     return folder.stat().st_dev in own
 

@@ -1,7 +1,8 @@
 """The files of studies on a portable disk: encrypted pieces, in parts (PROTOCOL 13.3).
 
-Each study is a file of its own, in parts because FAT32 has no larger ones. Its first part gets its
-name last, when all parts are durable: a study is complete if it has one.
+Each study is a file of its own, split into parts because FAT32 limits the size of files. The first
+part gets its name last, when all parts are durable, so a study is complete if its first part
+exists.
 
 Everything is synchronous, for worker threads. Errors of the disk are raised as `OSError`.
 """
@@ -209,7 +210,7 @@ class _Boxes:
     """Encrypts the pieces of one file: XChaCha20-Poly1305 with the piece's number as nonce.
 
     The salt gives each written file a key of its own, so that no two pieces share key and nonce,
-    also if a study is written again.
+    even if a study is written again.
     """
 
     def __init__(self, secret: bytes, salt: bytes) -> None:
@@ -220,7 +221,7 @@ class _Boxes:
         return bindings.crypto_aead_xchacha20poly1305_ietf_encrypt(plain, None, nonce, self._key)
 
     def open(self, number: int, sealed: bytes) -> bytes | None:
-        """Decrypt; None if it was changed or cut off."""
+        """Decrypt a piece; None if it was changed or cut off."""
         if len(sealed) < TAG_BYTES:
             return None
         nonce = number.to_bytes(NONCE_BYTES, "big")

@@ -140,9 +140,9 @@ class DiskImport(Component):
         )
 
     async def run(self, *, from_former: bool) -> DiskImportView:
-        """Take all studies that are for this node.
+        """Import all studies that are for this node.
 
-        `from_former`: also if the clinic that wrote the disk has left the mesh.
+        With `from_former`, do so even if the clinic that wrote the disk has left the mesh.
 
         Raises:
             LocalFault: there are none, or they are not accepted.
