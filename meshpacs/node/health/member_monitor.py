@@ -394,7 +394,7 @@ class MemberMonitor(Component):
         named = (n for n, each in self._records.items() if node in (each.neighbours or ()))
         return list(dict.fromkeys(filter(None, (record.witness, *named))))[:2]
 
-    async def _ask(self, node: NodeId, question: AskCondition) -> OwnCondition | None:
+    async def _ask(self, node: NodeId, query: AskCondition) -> OwnCondition | None:
         """Ask one member. The handshake alone shows that an older release is online."""
         context, record = self._context, self._record(node)
         member = context.roster.members().get(node)
@@ -403,11 +403,11 @@ class MemberMonitor(Component):
             record.was_dialled = True
             if not _is_monitoring(link):
                 return None
-            answer = await request(link, question, OwnCondition)
+            answer = await request(link, query, OwnCondition)
             self._note_fault(node, answer.condition, answer.age_ms)
             record.offset_us = answer.wall_us - context.clock.wall()
             record.neighbours = answer.neighbours[: len(self._records)]
-            for other in record.neighbours if question.ping is None else ():
+            for other in record.neighbours if query.ping is None else ():
                 known = self._records.get(other)
                 if known and known.condition in ABSENT:  # now it has a witness
                     self._schedule(other, SOON_S)
@@ -428,9 +428,9 @@ class MemberMonitor(Component):
         return answer if isinstance(answer := answers[node], OwnCondition) else None
 
     async def _answer(self, link: Link) -> None:
-        context, question, hears = self._context, await link.receive(), False
-        assert isinstance(question, AskCondition)
-        if question.ping is not None and (control := context.connections.control(question.ping)):
+        context, query, hears = self._context, await link.receive(), False
+        assert isinstance(query, AskCondition)
+        if query.ping is not None and (control := context.connections.control(query.ping)):
             asked_s = trio.current_time()
             control.post(Ping(0))
             await trio.sleep(WITNESS_S)

@@ -53,9 +53,9 @@ class QueryPath:
         hops = sorted(map(hop, answers), key=lambda h: (not h.hops, h.hops, h.name.casefold()))
         return QueryPathView(report.took_us, report.complete, tuple(hops))
 
-    async def _answer(self, peer: NodeId, question: AskTrace) -> Trace:
+    async def _answer(self, peer: NodeId, query: AskTrace) -> Trace:
         def work(engine: Engine, _now: Micros) -> tuple[Trace, list[Effect]]:
-            return _trace(engine, peer, question.query_id), []
+            return _trace(engine, peer, query.query_id), []
 
         return await self._context.engine_driver.call(work)
 

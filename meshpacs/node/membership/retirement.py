@@ -52,7 +52,7 @@ class Retirement:
         self._unreleased = unreleased
         context.requests.serve(AskUnreleased, self._answer)
 
-    async def _answer(self, _peer: NodeId, _question: AskUnreleased) -> Unreleased:
+    async def _answer(self, _peer: NodeId, _request: AskUnreleased) -> Unreleased:
         return Unreleased(*await self._context.executor.read(self._unreleased))
 
     async def _unreleased_at(self, node: NodeId) -> Unreleased | None:

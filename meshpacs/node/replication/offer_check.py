@@ -40,9 +40,9 @@ class OfferCheck(Component):
         if is_offered:
             return True
         asked = (owners | coordinators).intersection(context.other_archives()) - {member}
-        question = AskOffered(study_uid, member)
+        query = AskOffered(study_uid, member)
         answers = await ask_members(
-            context.connections, asked, lambda link: request(link, question, Offered), ANSWER_S,
+            context.connections, asked, lambda link: request(link, query, Offered), ANSWER_S,
             "offer_unconfirmed",
         )  # fmt: skip
         if Offered(offered=True) in answers.values():
@@ -52,8 +52,8 @@ class OfferCheck(Component):
         limits = access.lists.limits(member)
         return is_unknown and (limits is None or owners <= limits.open_origins)
 
-    async def _answer(self, _peer: NodeId, question: AskOffered) -> Offered:
-        return Offered((await self._look_up(question.member, question.study_uid))[0])
+    async def _answer(self, _peer: NodeId, query: AskOffered) -> Offered:
+        return Offered((await self._look_up(query.member, query.study_uid))[0])
 
     async def _look_up(self, member: NodeId, study_uid: str) -> tuple[bool, set[NodeId]]:
         """Whether this node knows of an offer or a lease, and the coordinator if it knows one."""

@@ -64,30 +64,30 @@ class PopularStudies:
 
     async def of_study(self, coordinator: NodeId, study_uid: str) -> Demand | None:
         """A study's demand; None if nobody has used it, or its coordinator does not report it."""
-        context, question = self._context, AskPopular(study_uid)
+        context, query = self._context, AskPopular(study_uid)
         answer: Popular | NoAnswer = NoAnswer.SILENT
         if coordinator == context.node:
-            answer = await self._answer(coordinator, question)
+            answer = await self._answer(coordinator, query)
         elif coordinator in context.other_archives():
-            answer = (await self._ask([coordinator], question))[coordinator]
+            answer = (await self._ask([coordinator], query))[coordinator]
         if isinstance(answer, NoAnswer) or not answer.studies:
             return None
         study = answer.studies[0]
         return Demand(study.demand / 100, study.clinics, study.wanted)
 
     async def _ask(
-        self, nodes: Iterable[NodeId], question: AskPopular
+        self, nodes: Iterable[NodeId], query: AskPopular
     ) -> dict[NodeId, Popular | NoAnswer]:
         return await ask_members(
             self._context.connections,
             nodes,
-            lambda link: request(link, question, Popular),
+            lambda link: request(link, query, Popular),
             ANSWER_S,
             "popular_studies_unheard",
         )
 
-    async def _answer(self, peer: NodeId, question: AskPopular) -> Popular:
-        studies = await self._most_used(question.study_uid)
+    async def _answer(self, peer: NodeId, query: AskPopular) -> Popular:
+        studies = await self._most_used(query.study_uid)
         uids = [each.study_uid for each in studies]
         unreadable = await self._access.unreadable(peer, uids, also_absent=True)
         return Popular(tuple(each for each in studies if each.study_uid not in unreadable))
