@@ -155,7 +155,7 @@ class Config(Frozen):
     dicom_tls_listen: Annotated[tuple[str, ...], Setting(
         "dicom.tls_listen", '["0.0.0.0:2762"]',
         "Where modalities and workstations connect with TLS. `meshpacs dicom tls init` creates "
-"the node's certificate.",
+        "the node's certificate.",
         restart=True, kind="listen",
     )] = ()
     trust_host: Annotated[bool, Setting(
@@ -198,7 +198,7 @@ class Config(Frozen):
     hl7_tls_listen: Annotated[tuple[str, ...], Setting(
         "hl7.tls_listen", '["0.0.0.0:2576"]',
         "Where practice software sends HL7 with TLS. The node presents the certificate of its web "
-"page.",
+        "page.",
         restart=True, kind="listen",
     )] = ()
     hl7_hosts: Annotated[tuple[str, ...], Setting(
@@ -232,9 +232,8 @@ class Config(Frozen):
         'The folder into which practice software writes GDT requests; "" turns GDT off.',
     )] = ""
     gdt_results_folder: Annotated[str, Setting(
-        "gdt.results_folder", '"/srv/gdt/results"', (
-"The folder for GDT results, if it differs from that for requests."
-),
+        "gdt.results_folder", '"/srv/gdt/results"',
+        "The folder for GDT results, if it differs from that for requests.",
     )] = ""
     gdt_devices: Annotated[tuple[str, ...], Setting(
         "gdt.devices", '["SONO=US", "ROE1=DX"]',
@@ -332,9 +331,8 @@ class Config(Frozen):
         f"{COPIES_LEAST}.", range=(0, MAX_MEMBERS),
     )] = 0
     copies_most: Annotated[int, Setting(
-        "copies.most", "6", (
-"How many clinics store a study that many clinics use."
-), range=(0, MAX_MEMBERS),
+        "copies.most", "6",
+        "How many clinics store a study that many clinics use.", range=(0, MAX_MEMBERS),
     )] = COPIES_MOST
     copies_space_gib: Annotated[int, Setting(
         "copies.space_gib", "100",
@@ -365,7 +363,7 @@ class Config(Frozen):
     prefetch_priors: Annotated[int, Setting(
         "prefetch.priors", "5",
         "How many priors to fetch for each examination: those of its body region first, then the "
-"newest.",
+        "newest.",
         range=(1, limits.MAX_PREFETCH_PRIORS),
     )] = limits.PREFETCH_PRIORS
     prefetch_days: Annotated[int, Setting(
@@ -413,7 +411,7 @@ class Config(Frozen):
     backup_time: Annotated[str, Setting(
         "backup.time", '"18:30"',
         "The local time of the backup. If the node is off then, it makes the backup after its "
-"next start.",
+        "next start.",
         kind="time",
     )] = "01:30"
     notify_mail: Annotated[tuple[str, ...], Setting(

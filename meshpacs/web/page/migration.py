@@ -55,8 +55,8 @@ class MigrationViews(Views):
                 await migration.release([form["study"]] if "study" in form else None)
             else:
                 raise LocalFault(
-                    "The submitted form does not say what to do with the migration.",
-                    "Reload the page, and use one of its buttons.",
+                    "The submitted form is incomplete or invalid.",
+                    "Reload the page, and send it from there.",
                 )
         except MeshError as error:
             return await self.show(request, error, form if "source" in form else None)

@@ -113,8 +113,8 @@ class ReportViews(Views):
             )
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             raise LocalFault(
-                "The submitted form does not say what to do with the migration.",
-                "Reload the page, and use one of its buttons.",
+                "The submitted form is incomplete or invalid.",
+                "Reload the page, and send it from there.",
             ) from error
         if body.user != caller_of(request).name:  # another user signed in from another tab
             raise LocalFault("You are not signed in.", "Sign in, and try again.")

@@ -118,8 +118,8 @@ async def table_download(request: Request, rows: list[PseudonymRow]) -> Response
 def _number(text: str) -> int:
     if not re.fullmatch("[0-9]{1,9}", text):
         raise LocalFault(
-            "The submitted form does not say what to do with the migration.",
-            "Reload the page, and use one of its buttons.",
+            "The submitted form is incomplete or invalid.",
+            "Reload the page, and send it from there.",
         )
     return int(text)
 

@@ -78,8 +78,8 @@ class Studies(Views):
             after = msgspec.json.decode(form.get("after", ""), type=Position)
         except (ValueError, msgspec.DecodeError) as error:
             raise LocalFault(
-                "The submitted form does not say what to do with the migration.",
-                "Reload the page, and use one of its buttons.",
+                "The submitted form is incomplete or invalid.",
+                "Reload the page, and send it from there.",
             ) from error
         key, uid = (text[:MAX_VALUE_CHARACTERS] for text in after)
         return _show(request, replace(search, pages=(*search.pages, (key, uid))))

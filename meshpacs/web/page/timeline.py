@@ -75,8 +75,8 @@ class TimelineViews(Views):
         form, study = await read_form(request), request.path_params["study"]
         if form.get("same") not in ("yes", "no"):
             raise LocalFault(
-                "The submitted form does not say what to do with the migration.",
-                "Reload the page, and use one of its buttons.",
+                "The submitted form is incomplete or invalid.",
+                "Reload the page, and send it from there.",
             )
         other, same = form.get("other", ""), form["same"] == "yes"
         await self._node.patients.decide(study, other, caller_of(request).name, same=same)

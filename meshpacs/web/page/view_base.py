@@ -282,8 +282,8 @@ async def read_form(request: Request) -> ImmutableMultiDict[str, str]:
         return ImmutableMultiDict(parse_qsl(body.decode("ascii"), keep_blank_values=True))
     except ValueError as error:
         raise LocalFault(
-            "The submitted form does not say what to do with the migration.",
-            "Reload the page, and use one of its buttons.",
+            "The submitted form is incomplete or invalid.",
+            "Reload the page, and send it from there.",
         ) from error
 
 
