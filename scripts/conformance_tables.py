@@ -26,9 +26,10 @@ from meshpacs.web.dicomweb.app import OPERATIONS
 
 Row = tuple[str, ...]
 
+SYNTAX_ROOT = "1.2.840.10008.1.2"
 STORAGE_ROOT = "1.2.840.10008.5.1.4.1.1"
 INSTANCE_PATH = "/studies/{study}/series/{series}/instances/{instance}"
-"""The tables write `…` for these two, which most of their rows would repeat."""
+"""The tables write `…` for these three, which most of their rows would repeat."""
 
 FIND, RETRIEVE, MPPS = "C-FIND", "C-GET, C-MOVE", "N-CREATE, N-SET"
 
@@ -164,7 +165,8 @@ def _storage_classes() -> Iterator[Row]:
 def _transfer_syntaxes() -> Iterator[Row]:
     for keyword, uid in uids.SYNTAX_KEYWORDS.items():
         decoded = "with `pixel`" if uid in uids.DECODABLE_SYNTAXES else "no"
-        yield keyword, uid, "yes" if uid in uids.UNCOMPRESSED_SYNTAXES else decoded
+        short = uid.replace(f"{SYNTAX_ROOT}.", "…")
+        yield keyword, short, "yes" if uid in uids.UNCOMPRESSED_SYNTAXES else decoded
 
 
 def _character_sets() -> Iterator[Row]:

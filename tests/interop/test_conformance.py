@@ -16,7 +16,7 @@ from pydicom.encaps import encapsulate
 from pydicom.uid import CTImageStorage, ExplicitVRLittleEndian, ImplicitVRLittleEndian
 from pynetdicom import AE, build_context, build_role, evt
 
-from conformance_tables import INSTANCE_PATH, STORAGE_ROOT
+from conformance_tables import INSTANCE_PATH, STORAGE_ROOT, SYNTAX_ROOT
 from meshpacs.common.addresses import parse_address
 from meshpacs.dataset.uids import PATIENT_ROOT_FIND, STUDY_ROOT_FIND, STUDY_ROOT_GET
 from meshpacs.dicom.protocol import statuses
@@ -147,6 +147,7 @@ def test_each_storage_class_is_stored_and_found(node):
 
 @pytest.mark.parametrize(("name", "syntax", "converted"), rows("transfer syntaxes"))
 def test_each_transfer_syntax_is_stored_and_returned(node, web, name, syntax, converted):
+    syntax = syntax.replace("…", f"{SYNTAX_ROOT}.")
     sent = instance(f"2.25.2.{syntax[14:]}", syntax=syntax)
     if converted != "yes":
         sent.add_new("PixelData", "OB", encapsulate([b"frame!"]))
