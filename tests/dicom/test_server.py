@@ -209,7 +209,7 @@ async def test_an_acceptor_with_a_tiny_maximum_length_is_not_used() -> None:
         serve = functools.partial(trio.serve_tcp, answer, 0, host="127.0.0.1")
         (listener,) = await nursery.start(serve)
         _, port = listener.socket.getsockname()
-        with pytest.raises(Unavailable, match="takes 6 bytes"):
+        with pytest.raises(Unavailable, match="accepts only 6 bytes"):
             async with open_association(
                 AeEndpoint("127.0.0.1", port, "A", "B"), (VERIFICATION, PLAIN)
             ):

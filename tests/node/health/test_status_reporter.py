@@ -224,7 +224,7 @@ async def test_the_wrong_clock_of_a_peer_is_reported(tmp_path):
 
         await nord.context.engine_driver.call(off)
         (trouble,) = (await nord.service.status.report()).troubles
-        assert trouble.what.startswith("The clock of Sued is 90 s behind this one, since ")
+        assert trouble.what.startswith("The clock of Sued has been 90 s behind this one since ")
         assert "NTP" in trouble.mend
 
 
