@@ -142,7 +142,7 @@ def test_the_list_shows_the_status_and_which_images_have_arrived(home, monkeypat
     monkeypatch.setattr(schedule, "Client", lambda _: SimpleNamespace(get=lambda *_, **__: answer))
     done = CliRunner().invoke(meshpacs, ["schedule", "list", "--home", str(home.folder)])
     assert "completed, no entry" in done.output
-    assert "4 of 5 received, 2 removed since, 1 under another patient" in done.output
+    assert "4 of 5 received, 2 removed since then, 1 under another patient" in done.output
 
 
 def test_the_rules_for_typed_values_do_not_apply_to_stored_ones(home):

@@ -82,7 +82,7 @@ async def test_a_missing_report_is_none() -> None:
 
 async def test_a_refused_request_is_an_error() -> None:
     for classes, status, words in (
-        (("1.2.840.10008.1.1",), 0, "no storage commitment"),
+        (("1.2.840.10008.1.1",), 0, "not storage commitment"),
         ((STORAGE_COMMITMENT,), 0x0213, "status 0213"),
     ):
         ae = AE("FAR")
