@@ -15,7 +15,7 @@ from meshpacs.dataset.attributes import PATIENT_NAME, STUDY_INSTANCE_UID, Level,
 from meshpacs.dataset.dates import DAY_US, parse_da
 from meshpacs.dataset.person_names import TRANSLITERATED, fold_groups
 from meshpacs.query.order import STUDY_DATE
-from meshpacs.query.query import NamedPatient, Query, QueryPurpose
+from meshpacs.query.query import NamedPatient, Placeholder, Query, QueryPurpose
 
 BIRTH_DATE = tag_of("PatientBirthDate")
 
@@ -97,7 +97,7 @@ def is_covered(
 
     Order and punctuation do not count, and one of the two may lack a further name. But then they
     must share a family name and a given name that tell patients apart, as `Baby` and `Thi` do not.
-    A placeholder is never covered.
+    A family name of one word always does, as in `Male^Tom`. A placeholder is never covered.
     """
     for group in _components(name):
         plain = [word for part in group for word in part]
@@ -105,6 +105,8 @@ def is_covered(
             continue
         stored = {*map(key, plain)}
         parts = [{key(word) for word in part if word not in _COMMON} for part in group if part]
+        if len(group[0]) == 1:
+            parts[0] = {key(group[0][0])}
         for words in named:
             is_similar = len(words & set[str]().union(*parts)) > 1
             is_similar &= words < stored or stored < words
@@ -126,8 +128,8 @@ def is_whole(patient: NamedPatient) -> bool:
 
 
 def is_abbreviated(name: str) -> bool:
-    """Whether a name is whole only by an initial or a common word, so it covers no longer name."""
-    groups = ([word for word in words if word not in _COMMON] for words in _words(name))
+    """Whether a name is whole only by an initial, so it does not cover the name written out."""
+    groups = _words(name)
     return all(sum(len(word) > 1 or not word.islower() for word in each) < 2 for each in groups)
 
 
@@ -153,6 +155,17 @@ def named_by_keys(query: Query) -> tuple[NamedPatient, ...]:
 def named_in(query: Query) -> tuple[NamedPatient, ...]:
     """All patients whom a query names, by its matching keys or in `Query.named`."""
     return (*named_by_keys(query), *filter(is_whole, query.named or ()))
+
+
+def placeholder_in(query: Query) -> Placeholder | None:
+    """Which value of a search is a placeholder, if any."""
+    typed = query.named or ()
+    names = (*(each.name for each in typed), *exact_values(query, PATIENT_NAME))
+    if any(map(is_placeholder, names)):
+        return "name"
+    dates = (*(each.birth_date for each in typed), *exact_values(query, BIRTH_DATE))
+    days = [*filter(None, map(birth_day, dates))]
+    return "birth_date" if days and max(days) <= UNKNOWN_DATE.toordinal() else None
 
 
 def is_for_upkeep(query: Query) -> bool:

@@ -4,7 +4,7 @@ Section numbers are those of docs/protocol.md.
 """
 
 from enum import StrEnum
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 from meshpacs.common import limits
 from meshpacs.common.errors import LocalFault
@@ -223,6 +223,9 @@ class MemberAnswer(Frozen):
     """Studies that the member's text index lacks so far, if the query has a text."""
 
 
+Placeholder = Literal["name", "birth_date"]
+
+
 class ReaderLimits(Frozen):
     """The owners that do not let this clinic browse their studies (5.12)."""
 
@@ -231,6 +234,8 @@ class ReaderLimits(Frozen):
     blocked_by: tuple[NodeId, ...]
     is_named: bool
     """Whether the query has named its patient."""
+    placeholder: Placeholder | None = None
+    """The value that has kept the query from naming a patient, because strangers share it."""
 
     @property
     def missing(self) -> tuple[NodeId, ...]:

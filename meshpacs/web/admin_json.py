@@ -93,6 +93,7 @@ def _report_json(report: CompletenessReport, names: Mapping[NodeId, str]) -> Jso
 def _limits_json(limits: ReaderLimits, names: Mapping[NodeId, str]) -> Json:
     return {
         "named": limits.is_named,
+        "placeholder": limits.placeholder,
         "named_only": [member_json(node, names) for node in limits.named_only],
         "blocked_by": [member_json(node, names) for node in limits.blocked_by],
     }

@@ -13,6 +13,7 @@ from meshpacs.query.naming import (
     is_covered,
     is_for_upkeep,
     named_in,
+    placeholder_in,
     whole_names,
 )
 from meshpacs.query.parser import parse_query
@@ -48,6 +49,7 @@ from meshpacs.query.typed_search import read_search
         ("Nguyen Thi", "Nguyen Thi Lan", False),
         ("Nguyễn Lan", "Nguyen^Thi Lan", True),
         ("Karl von", "von der Heide^Karl", False),
+        ("Tom Male", "Male^Tom Peter", True),
         ("Morrison Van", "Morrison^Van", True),
         ("Müller Anna a b c d e f g h i", "Müller^Anna", False),
     ],
@@ -132,9 +134,25 @@ def test_an_initial_is_no_given_name_but_a_character_can_be():
     assert [*filter(is_abbreviated, names)] == ["Meier^A.", "Иванов^И"]
 
 
-def test_a_search_with_a_common_word_for_the_given_name_is_not_complete():
-    names = "Zwirn^Baby", "Nguyen^Thi", "Nguyen^Thi Lan", "de la Cruz^Ana"
-    assert [*filter(is_abbreviated, names)] == ["Zwirn^Baby", "Nguyen^Thi"]
+@pytest.mark.parametrize("name", ["Joseph Baby", "Tom Male", "Tran Thi", "Le Thi"])
+def test_a_name_with_a_common_word_names_its_patient_in_full(name):
+    (query,) = read_search(f"{name} 1982-02-03", (), date(2026, 1, 1)).queries
+    assert [is_abbreviated(each.name) for each in named_in(query)] == [False]
+    assert is_covered(name.replace(" ", "^"), whole_names(name))
+    assert placeholder_in(query) is None
+
+
+@pytest.mark.parametrize(
+    ("text", "value"),
+    [
+        ("Unknown Unknown", "name"),
+        ("John Doe 1982-02-03", "name"),
+        ("Meier Anna 1900-01-01", "birth_date"),
+        ("Meier Anna", None),
+    ],
+)
+def test_a_search_knows_which_of_its_values_is_a_placeholder(text, value):
+    assert placeholder_in(read_search(text, (), date(2026, 1, 1)).queries[0]) == value
 
 
 def test_a_query_for_upkeep_asks_only_who_holds_a_study() -> None:

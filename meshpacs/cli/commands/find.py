@@ -280,11 +280,16 @@ def _limits(report: Json) -> Iterable[str]:
         yield f"{member['name']} has blocked this clinic, so its studies are not shown."
     if names := sorted(member["name"] for member in report.get("named_only", ())):
         who = f"{', '.join(names)} {'answer' if names[1:] else 'answers'} only for a named patient"
-        yield (
-            f"{who}: a shortened name would find nothing there."
-            if report["named"]
-            else f"{who}. Complete the search: meshpacs find FAMILY GIVEN BIRTH_DATE"
-        )
+        if report["named"]:
+            yield f"{who}. If a study is missing, check that you have typed the full name."
+        elif value := report.get("placeholder"):
+            yield f"{who}, and this {value.replace('_', ' ')} counts as a placeholder."
+            yield (
+                "Ask the other clinic to send the study. In an emergency, ask for its UID, and run "
+                "`meshpacs fetch STUDY_UID --emergency REASON`."
+            )
+        else:
+            yield f"{who}. Complete the search: meshpacs find FAMILY GIVEN BIRTH_DATE"
 
 
 def _unindexed(name: str, count: int) -> str:

@@ -25,7 +25,14 @@ from meshpacs.node.core.context import NodeContext
 from meshpacs.node.patients.person import PERSON_TAGS, patient_in
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.readers.access import ReadAccess
-from meshpacs.query.naming import birth_day, exact_values, is_abbreviated, is_whole, named_in
+from meshpacs.query.naming import (
+    birth_day,
+    exact_values,
+    is_abbreviated,
+    is_whole,
+    named_in,
+    placeholder_in,
+)
 from meshpacs.query.query import NamedPatient, Query, ReaderLimits, Row
 
 AUTOMATIC_SHARE = 0.8
@@ -68,7 +75,8 @@ class PatientNaming(Component):
         named = tuple(dict.fromkeys(named))[:MAX_NAMED_PATIENTS]
         is_named = is_named and not all(is_abbreviated(each.name) for each in named)
         asked = replace(query, named=named or None)
-        return asked, ReaderLimits(limits.named_only, limits.blocked_by, is_named)
+        placeholder = None if is_named else placeholder_in(query)
+        return asked, ReaderLimits(limits.named_only, limits.blocked_by, is_named, placeholder)
 
     async def name(self, patients: Collection[StudyPatient]) -> tuple[NamedPatient, ...]:
         """Add grants for patients whom no user has typed; return the names that queries may use."""

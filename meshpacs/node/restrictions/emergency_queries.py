@@ -17,8 +17,8 @@ from meshpacs.query.naming import (
     BIRTH_DATE,
     exact_values,
     is_covered,
-    is_placeholder,
     named_in,
+    placeholder_in,
     whole_names,
 )
 from meshpacs.query.order import ACCESSION
@@ -63,8 +63,7 @@ def identifies(request: Query, *, is_limited: bool) -> bool:
 
 def is_about_unidentified(query: Query) -> bool:
     """Whether the name in a search is a placeholder for an unidentified patient."""
-    typed = [each.name for each in query.named or ()]
-    return any(map(is_placeholder, (*typed, *exact_values(query, PATIENT_NAME))))
+    return placeholder_in(query) == "name"
 
 
 def requested_study(request: Query) -> str:

@@ -10,6 +10,7 @@ import pytest
 import trio
 from pydicom import dcmread
 
+from meshpacs.cli.commands.find import completeness
 from meshpacs.common.errors import Damaged, LocalFault, MeshError
 from meshpacs.common.members import Member
 from meshpacs.common.patient_id import PatientId
@@ -29,6 +30,7 @@ from meshpacs.query.delivery import DeliveryOrder, DeliveryResult, SubOperationC
 from meshpacs.query.parser import parse_query
 from meshpacs.query.query import Status
 from meshpacs.query.typed_search import read_search
+from meshpacs.web.admin_json import query_json
 from tests.node.outgoing.test_gate import Clinics
 from tests.node.readers.practices import (
     ANNA,
@@ -320,6 +322,10 @@ async def test_an_unidentified_patient_opens_no_other_one_except_by_the_uid(thre
     assert await listed(sued, *unknown) == {OWN}
     typed = read_search("Unknown Unknown 1900-01-01", (), date(2026, 1, 1)).queries
     for queries in (typed, [parse_query(unknown, Level.STUDY)]):
+        found = query_json(await sued.service.patients.search(queries[0]))
+        said = " ".join(completeness(found["report"]))
+        assert "this name counts as a placeholder" in said
+        assert "Complete the search" not in said
         with pytest.raises(LocalFault, match="unidentified patients share this name"):
             await declare(queries, "CPR")
     await declare([parse_query([f"StudyInstanceUID={stranger}"], Level.STUDY)], "CPR")
