@@ -6,8 +6,8 @@ from contextlib import suppress
 from pathlib import Path
 
 from meshpacs.cli.client import Client, NodeNotRunning
-from meshpacs.cli.output import Json, Lines, tally_lines
-from meshpacs.common import decision_rows
+from meshpacs.cli.output import Json, Lines, tally_lines, warning
+from meshpacs.common import decision_rows, quoting
 from meshpacs.common.decision_rows import Decision, Kind, find_tables, read_decisions
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.tally import NotDone, Tally
@@ -22,11 +22,9 @@ class ImportedDecisions:
     def __init__(self, home: Home, paths: Sequence[Path], issuer: str) -> None:
         """Read all tables. Raises `LocalFault` for a bad one, before anything is imported."""
         self._home, self._issuer = home, issuer
-        candidates = [each for each in paths if _has_table_name(each)]
+        candidates = [each for each in paths if _has_table_name(each) and each.is_file()]
         is_alone = len(candidates) == len(paths)
         named = [each for each in candidates if is_alone or decision_rows.is_decision_table(each)]
-        self.other_tables = [each for each in candidates if each not in named]
-        """Other programs' tables, as in `import folder/*`. They are skipped like any other file."""
         self.other_paths = tuple(each for each in paths if each not in named)
         self._named = [each.resolve() for each in named]
         files = dict.fromkeys((*self._named, *find_tables(self.other_paths)))
@@ -36,17 +34,47 @@ class ImportedDecisions:
             if file not in self._named:
                 decision_rows.check_count(file, len(rows))
         self._done, self._not_done = Counter[Kind](), list[NotDone]()
+        self._skipped, self._warnings = set[Path](), list[str]()
+        for path in self.other_paths:  # deeper tables are found only with the images
+            with suppress(OSError):
+                files_here = path.iterdir() if path.is_dir() else (path,)
+                for file in sorted(filter(Path.is_file, filter(_has_table_name, files_here))):
+                    self.note_skipped(str(file))
 
     def note_skipped(self, name: str) -> None:
-        """Report a table of decisions that was found only while the images were imported.
+        """Note a skipped file, if its name is that of a table and it is not applied.
 
-        It lies deeper in a folder than tables are looked for.
+        A valid table counts as not done, unless it is an edited one that an export has set aside.
         """
         file = Path(name)
-        if file.name == decision_rows.FILE and file.resolve() not in self._tables:
-            with suppress(LocalFault):  # another program's table, or one in a zip file
-                reason = f"{file} was found only after the images. Import it by its name."
+        if not _has_table_name(file) or file.resolve() in {*self._tables, *self._skipped}:
+            return
+        self._skipped.add(file.resolve())
+        how = f"`meshpacs import {quoting.quote(name)}`"
+        if not file.is_file():  # it is in a zip file
+            self._warnings.append(
+                f"{file} is not applied. To apply it, unpack and import it alone."
+            )
+            return
+        if not decision_rows.is_decision_table(file):
+            self._warnings.append(
+                f"{file} is not a table of decisions, and is not applied. If it should be one, "
+                f"{how} says what is wrong."
+            )
+            return
+        self._warnings.append(
+            f"{file} is not applied, so its restrictions and opt-outs do not protect these images. "
+            f"To apply it, run {how}."
+        )
+        with suppress(LocalFault):  # the import by its name says what is wrong
+            if not file.name.startswith("decisions-edited-"):
+                reason = f"{file} was not applied. Import it by its name."
                 self._not_done.append(NotDone("", reason, len(read_decisions(file))))
+
+    def warnings(self) -> Lines:
+        """Yield a warning for each table that was skipped since the last call."""
+        while self._warnings:
+            yield warning(self._warnings.pop(0))
 
     def check(self) -> None:
         """Check the decisions before any image is imported.
@@ -110,4 +138,4 @@ class ImportedDecisions:
 
 def _has_table_name(path: Path) -> bool:
     """Whether a path is a CSV file with "decisions" in its name."""
-    return path.suffix.lower() == ".csv" and "decisions" in path.name.lower() and path.is_file()
+    return path.suffix.lower() == ".csv" and "decisions" in path.name.lower()

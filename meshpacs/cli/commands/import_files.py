@@ -62,11 +62,7 @@ def import_(paths: tuple[Path, ...], issuer: str, home: Home) -> Output:
     from meshpacs.cli.imported_decisions import ImportedDecisions
 
     decisions = ImportedDecisions(home, paths, issuer)
-    for file in decisions.other_tables:
-        yield warning(
-            f"{file} is not a table of decisions, and is skipped. "
-            "If it should be one, import it alone to see what is wrong."
-        )
+    yield from decisions.warnings()
     decisions.check()
     decisions.send(holds=False)
     summary, not_stored = dict.fromkeys(COUNTS, 0) | {"finished": True}, list[Json]()
@@ -74,6 +70,7 @@ def import_(paths: tuple[Path, ...], issuer: str, home: Home) -> Output:
         summary, not_stored = import_paths(
             home, decisions.other_paths, issuer, decisions.note_skipped
         )
+    yield from decisions.warnings()
     decisions.send(holds=True)
     tally = decisions.tally()
     is_empty = not (summary["stored"] or summary["unchanged"] or not_stored or tally["expected"])

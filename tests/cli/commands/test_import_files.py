@@ -12,6 +12,7 @@ import pytest
 
 from meshpacs.cli import client
 from meshpacs.cli.commands import import_files
+from meshpacs.cli.imported_decisions import ImportedDecisions
 from meshpacs.cli.output import print_lines
 from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.home import Home
@@ -185,6 +186,29 @@ def test_a_damaged_table_of_decisions_stops_the_import(
     image.touch()
     assert "decisions.csv" in str(node.run("import", str(image), str(table)).exception)
     assert node.mesh.asked == []
+
+
+@pytest.mark.parametrize(
+    ("name", "rows", "said", "failed"),
+    [
+        ("our-decisions.csv", "restriction,7", "To apply it", 1),
+        ("decisions.csv", "restricton,7", "To apply it", 0),
+        ("decisions-edited-1.csv", "restriction,7", "To apply it", 0),
+        ("triage-decisions.csv", "admit,7", "is not a table of decisions", 0),
+    ],
+)
+def test_a_table_in_a_folder_is_named_once_and_before_the_images(
+    tmp_path: Path, name: str, rows: str, said: str, failed: int
+) -> None:
+    home, folder = create_home(tmp_path / "home"), tmp_path / "images"
+    (folder / "deep").mkdir(parents=True)
+    (folder / "image").write_bytes(instance("1.2.3"))
+    for table in (folder / name, folder / "deep" / name):
+        table.write_text(f"decision,patient_id\n{rows}")
+    assert len([*ImportedDecisions(home, [folder], "").warnings()]) == 1
+    result = run("--home", str(home.folder), "import", str(folder))
+    assert " ".join(result.stderr.split()).count(said) == 2
+    assert (result.return_value or 0) == failed
 
 
 def test_an_export_with_decisions_is_not_imported_without_a_running_node(tmp_path: Path) -> None:
