@@ -27,6 +27,8 @@ def _heading(each: Json) -> str:
         kinds.append(each["status"])
     by = filter(None, (each["signer"], each["clinic"], clock(each["signed_us"])))
     line = f"{' · '.join(words[kind] for kind in kinds)}: {', '.join(by)}."
+    if each["is_replaced"]:
+        line += " " + words["replaced"]
     if each["waits_for"]:
         line += " " + words[each["refusal"] or "waits"].format(clinic=each["waits_for"])
     return line

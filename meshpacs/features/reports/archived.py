@@ -1,5 +1,7 @@
 """`ArchivedReports`: reads reports in this archive, and adds them to this clinic's studies."""
 
+from collections.abc import Collection
+
 import trio
 
 from meshpacs.common.errors import LocalFault, Unavailable
@@ -8,7 +10,7 @@ from meshpacs.common.limits import MAX_REPORTS_PER_STUDY
 from meshpacs.common.structs import Component, replace
 from meshpacs.features.attachments.attachments import Attachments
 from meshpacs.features.reports.documents import read_reports, report_file
-from meshpacs.features.reports.views import ReportSource, ReportView
+from meshpacs.features.reports.views import ReportSource, ReportStatus, ReportView
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.outgoing.gate import Gate, LocalUser
 from meshpacs.node.ownership.ownership import Ownership
@@ -42,8 +44,12 @@ class ArchivedReports(Component):
         parts = (*self._ownership.origins(study_uid).values(), here)
         return {entry.sop_uid: entry for part in parts for entry in part}
 
-    async def add(self, report: ReportView, pdf: bytes = b"") -> bool:
+    async def add(
+        self, report: ReportView, pdf: bytes = b"", parent: str = "", beside: Collection[str] = ()
+    ) -> bool:
         """Store a report durably. False if the study already has a report with its UID.
+
+        `parent` and `beside` are as in `Reports.receive`.
 
         Raises:
             LocalFault: this clinic does not own the study, or it cannot have another report.
@@ -56,10 +62,12 @@ class ArchivedReports(Component):
                 return False
             if len(earlier := await self.of_study(study_uid)) >= MAX_REPORTS_PER_STUDY:
                 raise LocalFault("The study has {n} reports.").format(n=len(earlier))
+            replaces = False
             if report.source is ReportSource.RECEIVED:
-                report = replace(report, predecessor=_predecessor(earlier, is_pdf=bool(pdf)))
+                others = [each for each in earlier if each.uid not in beside]
+                report, replaces = _placed(report, others, parent)
             study = await self._attachments.check(study_uid)
-            pieces = report_file(report, pdf, study, entries, len(earlier) + 1)
+            pieces = report_file(report, pdf, study, entries, len(earlier) + 1, replaces=replaces)
             await self._attachments.store(pieces, f"report of {report.clinic}")
         return True
 
@@ -71,12 +79,36 @@ class ArchivedReports(Component):
         raise Unavailable("The report is no longer in this archive.")
 
 
-def _predecessor(earlier: list[ReportView], *, is_pdf: bool) -> str:
-    """The UID of the received report that the next one replaces or adds to; empty if none.
+def _placed(report: ReportView, earlier: list[ReportView], parent: str) -> tuple[ReportView, bool]:
+    """A received report with its predecessor, and whether it replaces that or adds to it.
 
-    Addenda are skipped, so that a correction replaces the findings. One message can have both a
-    text and a PDF document, so a report in the same format comes first.
+    It replaces the document with its own number, or else the `parent`, and is an addendum if that
+    is one. A new addendum replaces only its preliminary version, as some senders give one number to
+    all documents of a study. Without a match, it follows the latest findings.
     """
-    received = [e for e in earlier if e.source is ReportSource.RECEIVED and not e.is_addendum]
-    found = [each for each in received if each.is_pdf == is_pdf] or received
-    return found[-1].uid if found else ""
+    received = [each for each in earlier if each.source is ReportSource.RECEIVED]
+    named = _versions(received, report.document_uid) or _versions(received, parent)
+    if report.is_addendum:
+        drafts = [e for e in named if e.status is ReportStatus.PRELIMINARY and not e.is_replaced]
+        named = [each for each in drafts if each.is_addendum]
+
+    def rank(each: ReportView) -> tuple[bool, bool, bool]:
+        """One message can have both a text and a PDF document, so the same format comes first."""
+        return not each.is_addendum, each.is_pdf == report.is_pdf, not each.is_replaced
+
+    if not (found := named or [each for each in received if not each.is_addendum]):
+        return report, False
+    before = max(reversed(found), key=rank)
+    is_addendum = report.is_addendum or before.is_addendum
+    placed = replace(report, predecessor=before.uid, is_addendum=is_addendum)
+    return placed, before.is_addendum == is_addendum
+
+
+def _versions(received: list[ReportView], document_uid: str) -> list[ReportView]:
+    """The reports with a document number, and those that have replaced them; the oldest first."""
+    found: dict[str, ReportView] = {}
+    for each in received if document_uid else ():
+        before = found.get(each.predecessor)
+        if each.document_uid == document_uid or (before and before.is_addendum == each.is_addendum):
+            found[each.uid] = each
+    return [*found.values()]

@@ -14,6 +14,7 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import SECOND, Micros
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import MAX_KEY_IMAGES, MAX_REPORT_CHARACTERS
+from meshpacs.common.structs import replace
 from meshpacs.dataset.dates import DAY_US, parse_dt
 from meshpacs.dataset.person_names import person_name
 from meshpacs.dataset.uids import ENCAPSULATED_PDF, uid_from
@@ -72,12 +73,19 @@ def report_text(typed: str) -> str:
 
 
 def report_file(
-    report: ReportView, pdf: bytes, study: Json, entries: Mapping[str, InstanceEntry], number: int
+    report: ReportView,
+    pdf: bytes,
+    study: Json,
+    entries: Mapping[str, InstanceEntry],
+    number: int,
+    *,
+    replaces: bool,
 ) -> list[bytes]:
     """The pieces of the file of a study's report with this `number`.
 
     `study` has the attributes of patient and study, and `entries` its instances. References to
-    others are left out: they were erased after the report was signed.
+    others are left out: they were erased after the report was signed. `replaces` says whether the
+    report replaces its predecessor, or adds to it.
     """
     at = datetime.fromtimestamp(report.signed_us / SECOND, UTC).astimezone()
     moment, is_final = f"{at:%Y%m%d%H%M%S.%f%z}", report.status is not ReportStatus.PRELIMINARY
@@ -93,9 +101,11 @@ def report_file(
         ConceptNameCodeSequence=_code(TITLE),
         VerificationFlag="VERIFIED" if is_final and (name or pdf) else "UNVERIFIED",
     )
+    if report.document_uid:
+        own |= attributes(ObservationUID=report.document_uid)
     if before := entries.get(report.predecessor):
         purpose = attributes(PurposeOfReferenceCodeSequence=_code(ADDENDED))
-        earlier = _references(report.study_uid, [before], purpose if report.is_addendum else {})
+        earlier = _references(report.study_uid, [before], {} if replaces else purpose)
         own |= attributes(PredecessorDocumentsSequence=earlier)
     if pdf:
         own |= attributes(AcquisitionDateTime=moment)
@@ -181,13 +191,54 @@ def read_reports(metadata: Iterable[bytes]) -> list[ReportView]:
     Reports made by other programs come first, sorted by their time.
     """
     found = []
+    successors: dict[str, list[Json]] = {}
     for document in map(msgspec.json.decode, metadata):
         if _name(document) in REPORT_TITLES:
             report = _read(document)
             is_numbered = report.source is not ReportSource.OTHER
             number = _number(document, "InstanceNumber") if is_numbered else 0
             found.append((number, report.signed_us, report.uid, report))
-    return [report for *_, report in sorted(found)]
+            for uid in _earlier_versions(document, report.source):
+                successors.setdefault(uid, []).append(document)
+    return [
+        replace(e, is_replaced=any(not _is_enclosure(s, e) for s in successors.get(e.uid, ())))
+        for *_, e in sorted(found)
+    ]
+
+
+def _predecessors(document: Json) -> list[Json]:
+    return items_in(
+        document,
+        "PredecessorDocumentsSequence",
+        "ReferencedSeriesSequence",
+        "ReferencedSOPSequence",
+    )
+
+
+def _is_addended(reference: Json) -> bool:
+    purposes = items_in(reference, "PurposeOfReferenceCodeSequence")
+    return any(text_in(each, "CodeValue") == ADDENDED[0] for each in purposes)
+
+
+def _earlier_versions(document: Json, source: ReportSource) -> list[str]:
+    """The UIDs of the predecessors that a report does not add to. `report_state.js` must agree.
+
+    A report that was signed here only ever adds, although those of 0.4.0 do not say so.
+    """
+    before = () if source is ReportSource.SIGNED else _predecessors(document)
+    return [text_in(each, "ReferencedSOPInstanceUID") for each in before if not _is_addended(each)]
+
+
+def _is_enclosure(document: Json, before: ReportView) -> bool:
+    """Whether a PDF document may have come together with its predecessor, which then stays valid.
+
+    0.4.0 has stored each document of a message as the successor of the one before it.
+    """
+    return (
+        text_in(document, "SOPClassUID") == ENCAPSULATED_PDF
+        and not text_in(document, "ObservationUID")
+        and _status(document) is before.status is not ReportStatus.CORRECTED
+    )
 
 
 def _read(document: Json) -> ReportView:
@@ -196,17 +247,11 @@ def _read(document: Json) -> ReportView:
         text_in(each, "VerifyingObserverName")
         for each in items_in(document, "VerifyingObserverSequence")
     ] + [text_in(each, "PersonName") for each in content if _name(each) == OBSERVER[0]]
-    before = items_in(
-        document,
-        "PredecessorDocumentsSequence",
-        "ReferencedSeriesSequence",
-        "ReferencedSOPSequence",
-    )
+    before = _predecessors(document)
     model = text_in(document, "ManufacturerModelName")
     source = next((each for each in MODELS if MODELS[each] == model), ReportSource.OTHER)
     if source is ReportSource.OTHER:
-        purposes = items_in(before[-1], "PurposeOfReferenceCodeSequence") if before else ()
-        is_addendum = any(text_in(each, "CodeValue") == ADDENDED[0] for each in purposes)
+        is_addendum = any(map(_is_addended, before[-1:]))
     else:  # it may lack a predecessor, and those of 0.4.0 lack the purpose
         is_addendum = text_in(document, "SeriesDescription") == ADDENDUM[2]
     return ReportView(
@@ -228,6 +273,7 @@ def _read(document: Json) -> ReportView:
         is_pdf=text_in(document, "SOPClassUID") == ENCAPSULATED_PDF,
         series_uid=text_in(document, "SeriesInstanceUID"),
         is_addendum=is_addendum,
+        document_uid=text_in(document, "ObservationUID"),
     )
 
 

@@ -1,6 +1,6 @@
 """`Reports`: lists, drafts, signs and receives the reports of a study."""
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from datetime import datetime
 from hashlib import sha256
 
@@ -192,10 +192,15 @@ class Reports(Component):
         signer: str = "",
         signed_at: datetime | None = None,
         is_addendum: bool = False,
+        number: str = "",
+        parent: str = "",
+        beside: Collection[str] = (),
     ) -> ReportView:
         """Store a text or PDF document of practice software as a report, durably.
 
-        The same `key`, content and status give the same report again.
+        The same `key`, content and status give the same report again. `number` identifies the
+        document in all its versions, and `parent` is the number of another one that it replaces.
+        `beside` are the UIDs of the reports from the same message, none of which it replaces.
 
         Raises:
             LocalFault: the content cannot be used, or the study is not this clinic's.
@@ -207,11 +212,13 @@ class Reports(Component):
         kind = status.value + " addendum" * is_addendum
         uid = uid_from(ascii((study_uid, key, kind, text, sha256(pdf).hexdigest())))
         at_us = round(signed_at.timestamp() * SECOND) if signed_at else wall_us()
+        own, parent = (each and uid_from(ascii((study_uid, each))) for each in (number, parent))
         report = ReportView(
             uid, study_uid, text, signer, self._context.config.config.name, at_us,
-            status=status, source=ReportSource.RECEIVED, is_addendum=is_addendum,
+            status=status, source=ReportSource.RECEIVED, is_pdf=bool(pdf),
+            is_addendum=is_addendum, document_uid=own,
         )  # fmt: skip
-        if await self._archived.add(report, pdf):
+        if await self._archived.add(report, pdf, parent, beside):
             self._audit.note(Event.IMPORTED, study_uid, detail="received a report")
         return await self._archived.get(study_uid, uid)
 

@@ -50,7 +50,11 @@ class ReportView(Frozen):
     is_pdf: bool = False
     series_uid: str = ""
     is_addendum: bool = False
-    """The report adds to its predecessor, which stays valid."""
+    """The report adds to the findings, which stay valid. It may replace an earlier addendum."""
+    is_replaced: bool = False
+    """A later report of the study replaces this one."""
+    document_uid: str = ""
+    """Stands for the number that practice software has given to all versions of this document."""
     waits_for: str = ""
     """The study's owner, until it has stored the report."""
     refusal: str = ""

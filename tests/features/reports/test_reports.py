@@ -97,6 +97,18 @@ async def test_a_received_report_is_stored_once_in_each_status(nord, tmp_path, c
     assert [each.status for each in await reports.stored("1.1")] == [*ReportStatus]
 
 
+async def test_a_pdf_without_a_number_replaces_a_report_only_in_another_status(nord, tmp_path):
+    reports = nord.service.reports
+    await reports.receive("1.1", "k", TEXT, number="1")
+    await reports.receive("1.1", "k", PDF)  # as 0.4.0 has stored the rest of a message
+    assert [each.is_replaced for each in await reports.stored("1.1")] == [False, False]
+    await reports.receive("1.1", "k", PDF, status=ReportStatus.CORRECTED, number="2")
+    stored = await reports.stored("1.1")
+    assert [each.is_replaced for each in stored] == [False, True, False]
+    for each in stored[::2]:
+        await validated(nord, each, tmp_path / "out")
+
+
 async def test_signing_twice_gives_one_report_and_an_unseen_one_stops_it(nord):
     reports = nord.service.reports
     async with trio.open_nursery() as nursery:

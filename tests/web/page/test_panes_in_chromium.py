@@ -234,6 +234,19 @@ def test_an_addendum_that_0_4_0_has_signed_does_not_replace_its_report(show, tmp
     expect(show(study).locator(".report-state")).to_contain_text("Has an addendum")
 
 
+def test_a_corrected_pdf_replaces_a_text_but_one_that_came_with_it_does_not(show, tmp_path):
+    study = Study(tmp_path)
+    findings = reference(study.report(1, "Nodule.", CompletionFlag="COMPLETE"))
+    earlier = item(ReferencedSeriesSequence=[item(ReferencedSOPSequence=[findings])])
+    for number, title in (2, "Report"), (3, "Corrected report"):
+        study.report(
+            number, "", Modality="DOC", SOPClassUID="1.2.840.10008.5.1.4.1.1.104.1",
+            SeriesDescription=title, PredecessorDocumentsSequence=[earlier],
+        )  # fmt: skip
+    state = show(study).locator(".report-state")
+    expect(state).to_have_text("Replaced by a later report: 2026-03-04 03:30")
+
+
 def test_the_reports_of_two_people_in_one_series_are_each_below_their_name(show, clinics, tmp_path):
     study = Study(tmp_path)
     study.report(1, "Of Eva.")

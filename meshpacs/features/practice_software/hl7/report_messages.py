@@ -33,7 +33,8 @@ from meshpacs.node.worklist.practice_store import OrderNumbers, name_for
 from meshpacs.query.merge import Match
 from meshpacs.query.order import ACCESSION
 
-ADDENDUM, REVISIONS = "T06", ("T08", "T10")
+ADDENDUM, REPLACEMENT = "T06", "T10"
+REVISIONS = "T08", REPLACEMENT
 DOCUMENTS = "T02", "T04", ADDENDUM, *REVISIONS
 """The trigger events of MDM that carry a document."""
 
@@ -58,6 +59,8 @@ class _Report(Frozen):
     status: ReportStatus
     signer: str
     signed_at: datetime | None
+    number: str
+    parent: str
 
 
 async def apply_reports(
@@ -82,15 +85,27 @@ async def apply_reports(
             signer = signer or first_of(*others, name_in(part.first("OBX"), 16)).text
             signed = fields.moment_of(first_of(at(txa, 22, 15), at(obr, 22), at(txa, 4)))
             study_uid = await _study_of(node, group.first("PID"), part)
-            found.append(_Report(study_uid, contents, status, signer, signed))
+            number = _document_number(header, txa, 12)
+            # In the other events, the parent is the report that an addendum adds to.
+            parent = _document_number(header, txa, 13) if event == REPLACEMENT else ""
+            found.append(_Report(study_uid, contents, status, signer, signed, number, parent))
+    stored: set[str] = set()
     for each in found:
         key = name_for(fields.source_of(header), each.signer, each.signed_at)
         for place, content in each.contents:
             with fields.located(place, Code.DATA_TYPE_ERROR):
-                await reports.receive(
+                report = await reports.receive(
                     each.study_uid, key, content, status=each.status, signer=each.signer,
-                    signed_at=each.signed_at, is_addendum=event == ADDENDUM,
+                    signed_at=each.signed_at, is_addendum=event == ADDENDUM, number=each.number,
+                    parent=each.parent, beside=stored,
                 )  # fmt: skip
+            stored.add(report.uid)
+
+
+def _document_number(header: Segment, txa: Segment, field: int) -> str:
+    """A document's number together with its sender; empty if the field has none."""
+    number = first_of(at(txa, field), at(txa, field, 3)).text
+    return number and name_for(fields.source_of(header), number)
 
 
 def _results(patient: Message) -> Iterator[Message]:

@@ -58,7 +58,7 @@ def _segments(result: Result) -> Iterator[codec.Fields]:
     )
     numbers: dict[int, codec.Value] = {2: placer, 3: order.numbers.filler or result.accession}
     # Table 0123: stored and not verified, final, corrected.
-    status = ("R", "F", "C")[min(len(reports), 2)]
+    status = "R" if not reports else "C" if reports[1:] or reports[0].is_addendum else "F"
     request: dict[int, codec.Value] = {
         1: "1", 4: (order.repeated("service", "IMAGING"), result.description),
         7: result.date and result.date + result.time, 18: result.accession, 24: "RAD", 25: status,
@@ -84,7 +84,8 @@ def _texts(reports: tuple[ReportView, ...]) -> Iterator[str]:
     """The texts of all reports so far, as a corrected result replaces the receiver's text."""
     for report in reports:
         signature = f"\n-- {report.signer}, {_signed(report):%Y-%m-%d %H:%M}" if reports[1:] else ""
-        yield "Addendum:\n" * bool(report.predecessor) + report.text + signature
+        text = "See the PDF document in the study." if report.is_pdf else report.text
+        yield "Addendum:\n" * report.is_addendum + text + signature
 
 
 def _signed(report: ReportView) -> datetime:

@@ -29,9 +29,9 @@ from meshpacs.features.practice_software.results.watcher import (
     WRONG_ENTRY,
     channels_on,
     own_study,
-    signed_reports,
 )
 from meshpacs.features.reports.reports import Reports
+from meshpacs.features.reports.views import ReportSource, ReportStatus, ReportView
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
@@ -53,6 +53,24 @@ UNSENT = ResultState.INCOMPLETE, ResultState.WAITING, ResultState.REFUSED
 
 _TURNED_OFF = phrase("No receiver is set.")
 _BUSY = phrase("The practice software has not read the previous result.")
+
+
+def _up_to(stored: list[ReportView], uid: str) -> list[ReportView]:
+    """The reports of a result, with the signed one that has this UID last; none if that is gone.
+
+    An addendum may overwrite the receiver's own report, so the valid received ones go with it.
+    """
+    if (new := next((each for each in stored if each.uid == uid), None)) is None:
+        return []
+    earlier = stored[: stored.index(new)]
+
+    def belongs(each: ReportView) -> bool:
+        if each.source is ReportSource.SIGNED:
+            return each in earlier
+        is_valid = not each.is_replaced and each.status is not ReportStatus.PRELIMINARY
+        return new.is_addendum and is_valid and each.source is ReportSource.RECEIVED
+
+    return [*filter(belongs, stored), new]
 
 
 class Results(Component):
@@ -135,9 +153,7 @@ class Results(Component):
         uid = row.study_uid
         await self._gate.wait_hidden(uid)
         study = await own_study(self._context, uid)
-        reports = await signed_reports(self._reports, uid) if row.report_uid else []
-        while reports and reports[-1].uid != row.report_uid:
-            reports.pop()
+        reports = _up_to(await self._reports.stored(uid), row.report_uid) if row.report_uid else []
         if row.report_uid and not reports:
             if await self._context.executor.read(
                 self._context.archive.studies_of, [row.report_uid]

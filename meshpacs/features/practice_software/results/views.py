@@ -73,4 +73,4 @@ class Result(Frozen):
     link: str
     """The link to the study; empty if the node has no web page."""
     reports: tuple[ReportView, ...]
-    """The study's reports: those that were signed earlier, and then the new one."""
+    """The study's reports: the earlier ones that the new one adds to, and then the new one."""

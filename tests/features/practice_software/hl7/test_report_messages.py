@@ -3,8 +3,10 @@
 import re
 from base64 import encodebytes
 
+import msgspec
 import pytest
 
+from meshpacs.cli.commands.report import _heading
 from meshpacs.features.practice_software.hl7.early_reports import EarlyReports
 from tests.features.practice_software.hl7.messages import ANNA, message, order, result, segment
 from tests.web.page.test_patients import BELA, browser
@@ -57,6 +59,37 @@ async def test_an_addendum_leaves_the_findings_valid_and_a_correction_replaces_t
     assert await printed_after("T06", "Phoned.") == [("Report", ""), ("Addendum", "")]
     findings, addendum, corrected = await printed_after("T10", "No nodule.")
     assert (findings[1], addendum[1], corrected[1]) == ("Replaced", "", "")
+
+
+@pytest.mark.parametrize(
+    ("messages", "expected"),
+    [  # event, TXA-12, TXA-13, TXA-17; Report or Addendum, in lower case if it is replaced
+        ("T02,1,,AU T06,2,1,AU T10,3,2,AU T10,4,2,AU", "RaaA"),
+        ("T02,1,,AU T06,2,1,AU T08,2,1,AU T10,3,1,AU", "raAR"),
+        ("T02,1,,AU T06,2,1,PA T04,2,1,AU", "RaA"),
+        ("T02,1,,AU T06,2,1,PA T06,2,1,AU", "RaA"),
+        ("T02,1,,PA T06,1,,AU T06,1,,AU T04,1,,AU", "rAAR"),
+        ("T02,,,AU T06,,,AU T10,3,2,AU T02,,,AU", "rArR"),
+    ],
+)
+async def test_the_document_numbers_decide_what_is_replaced(clinic, messages, expected):
+    await clinic.add_study()
+    for n, each in enumerate(messages.split()):
+        event, number, parent, state = each.split(",")
+        txa = segment("TXA", {12: number, 13: parent, 15: "A1", 17: state})
+        await clinic.accept(message(f"MDM^{event}", ANNA, txa, f"OBX|1|TX|||Text {n}"))
+    stored = await clinic.node.reports.stored("1.1")
+    assert "".join("RAra"[e.is_addendum + 2 * e.is_replaced] for e in stored) == expected
+    headings = map(_heading, msgspec.to_builtins(stored))
+    assert ["Replaced" in each for each in headings] == [*map(str.islower, expected)]
+
+
+async def test_the_text_and_pdf_of_one_message_do_not_replace_each_other(clinic):
+    await clinic.add_study()
+    pdf, txa = f"OBX|2|ED|||^AP^PDF^Base64^{PDF}", segment("TXA", {12: "1", 15: "A1"})
+    for event, replaced in ("T02", [False] * 2), ("T08", [True, True, False, False]):
+        await clinic.accept(message(f"MDM^{event}", ANNA, txa, "OBX|1|TX|||Text", pdf))
+        assert [each.is_replaced for each in await clinic.node.reports.stored("1.1")] == replaced
 
 
 async def test_a_report_never_reaches_the_study_of_another_patient(clinic):

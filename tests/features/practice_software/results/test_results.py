@@ -54,6 +54,18 @@ async def test_images_report_and_addendum_are_each_sent_once_and_in_order(practi
     assert sum(e.detail.endswith("software sent") for e in await service.audit.who("", ONE)) == 3
 
 
+async def test_an_addendum_to_a_received_report_is_a_correction_with_both_texts(practice):
+    reports = practice.node.service.reports
+    await practice.store(ONE)
+    for text in "Wrong side.", "Nodule.":
+        await reports.receive(ONE, "key", text)
+    await reports.sign(ONE, "Later.", signer="Dr. C")
+    await practice.settle()
+    assert sent(practice, "OBR", 25)[-1] == "C"
+    assert sent(practice, "OBX", 5)[-1].startswith("Nodule.")
+    assert "Addendum:\nLater." in sent(practice, "OBX", 5)[-1]
+
+
 async def test_a_study_with_its_own_uid_answers_the_order_only_for_its_patient(practice):
     accession = (await practice.order("1.9")).accession
     await practice.store(ONE, AccessionNumber=accession)

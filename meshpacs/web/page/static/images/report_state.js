@@ -19,10 +19,17 @@ function signature(written) {
   return [prefix, given, middle, family, suffix].filter(Boolean).join(" ");
 }
 
+/** Whether a PDF document may have come together with its predecessor, which then stays valid. `read_reports` must agree. */
+function isEnclosure(pdf, before) {
+  const isPreliminary = (each) => (text(each, "00080060") === "SR" ? text(each, "0040A491") !== "COMPLETE" : text(each, "0040A493") === "UNVERIFIED");
+  const isCorrected = (each) => text(each, "0008103E") === "Corrected report";
+  return !text(pdf, "0040A171") && isPreliminary(pdf) === isPreliminary(before) && ![pdf, before].some(isCorrected);
+}
+
 /** The lines about the other reports of the patient's study that name this one as their predecessor. */
-async function successors({ instance, person }, { study, source, texts }) {
+async function successors({ instance, person }, before, { study, source, texts }) {
   const others = study.series
-    .filter(({ kind, modality }) => kind === "report" && modality !== "KO")
+    .filter(({ kind, modality }) => ["report", "pdf"].includes(kind) && modality !== "KO")
     .flatMap(({ frames }) => frames)
     .filter((other) => other.instance.uid !== instance.uid && other.person === person);
   const lines = [];
@@ -34,7 +41,8 @@ async function successors({ instance, person }, { study, source, texts }) {
       .find((each) => text(each, "00081155") === instance.uid);
     const isAddendum = text(items(reference, "0040A170")[0], "00080100") === ADDENDED || text(document, "00081090") === EDITOR;
     const when = moment(text(document, "00080023") + text(document, "00080033"), texts);
-    if (reference) lines.push([isAddendum ? texts.report_addended : texts.report_replaced, when].filter(Boolean).join(": "));
+    const isPdf = text(document, "00080060") === "DOC";
+    if (reference && (isAddendum || !isPdf || !isEnclosure(document, before))) lines.push([isAddendum ? texts.report_addended : texts.report_replaced, when].filter(Boolean).join(": "));
     if (!document) lines.push(texts.report_unchecked);
   }
   return [...new Set(lines)];
@@ -50,7 +58,7 @@ export async function reportState(frame, document, context) {
     const parts = [signature(text(observer, "0040A075")), text(observer, "0040A027")].map(isolate);
     return `${texts.report_signed} ${[...parts, moment(text(observer, "0040A030"), texts)].filter(Boolean).join(", ")}`;
   });
-  const later = text(document, "00080060") === "KO" ? [] : await successors(frame, context);
+  const later = text(document, "00080060") === "KO" ? [] : await successors(frame, document, context);
   const isFinal = verification === "VERIFIED" && preliminary !== "PRELIMINARY" && completion !== "PARTIAL" && !later.length;
   return { lines: [...later, state, ...(verification === "VERIFIED" ? signers : [])].filter(Boolean), isFinal };
 }
