@@ -84,24 +84,29 @@ def _placed(report: ReportView, earlier: list[ReportView], parent: str) -> tuple
 
     It replaces the document with its own number, or else the `parent`, and is an addendum if that
     is one. A new addendum replaces only its preliminary version, as some senders give one number to
-    all documents of a study. Without a match, it follows the latest findings.
+    all documents of a study. Without a match, it follows the latest findings. A preliminary report
+    never replaces a final one.
     """
+    preliminary = ReportStatus.PRELIMINARY
     received = [each for each in earlier if each.source is ReportSource.RECEIVED]
     named = _versions(received, report.document_uid) or _versions(received, parent)
     if report.is_addendum:
-        drafts = [e for e in named if e.status is ReportStatus.PRELIMINARY and not e.is_replaced]
+        drafts = [e for e in named if e.status is preliminary and not e.is_replaced]
         named = [each for each in drafts if each.is_addendum]
 
-    def rank(each: ReportView) -> tuple[bool, bool, bool]:
+    def rank(each: ReportView) -> tuple[bool, ...]:
         """One message can have both a text and a PDF document, so the same format comes first."""
-        return not each.is_addendum, each.is_pdf == report.is_pdf, not each.is_replaced
+        is_format, is_final = each.is_pdf == report.is_pdf, each.status is not preliminary
+        return not each.is_addendum, is_format, not each.is_replaced, is_final
 
     if not (found := named or [each for each in received if not each.is_addendum]):
         return report, False
     before = max(reversed(found), key=rank)
     is_addendum = report.is_addendum or before.is_addendum
-    placed = replace(report, predecessor=before.uid, is_addendum=is_addendum)
-    return placed, before.is_addendum == is_addendum
+    replaces = before.is_addendum == is_addendum
+    if replaces and report.status is preliminary and before.status is not preliminary:
+        return replace(report, is_addendum=is_addendum), False
+    return replace(report, predecessor=before.uid, is_addendum=is_addendum), replaces
 
 
 def _versions(received: list[ReportView], document_uid: str) -> list[ReportView]:

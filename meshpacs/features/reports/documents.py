@@ -201,7 +201,7 @@ def read_reports(metadata: Iterable[bytes]) -> list[ReportView]:
             for uid in _earlier_versions(document, report.source):
                 successors.setdefault(uid, []).append(document)
     return [
-        replace(e, is_replaced=any(not _is_enclosure(s, e) for s in successors.get(e.uid, ())))
+        replace(e, is_replaced=any(_replaces(s, e) for s in successors.get(e.uid, ())))
         for *_, e in sorted(found)
     ]
 
@@ -227,6 +227,15 @@ def _earlier_versions(document: Json, source: ReportSource) -> list[str]:
     """
     before = () if source is ReportSource.SIGNED else _predecessors(document)
     return [text_in(each, "ReferencedSOPInstanceUID") for each in before if not _is_addended(each)]
+
+
+def _replaces(document: Json, before: ReportView) -> bool:
+    """Whether a new version replaces its predecessor.
+
+    A preliminary report never replaces a final one, although 0.4.0 has stored it as its successor.
+    """
+    is_late = _status(document) is ReportStatus.PRELIMINARY is not before.status
+    return not is_late and not _is_enclosure(document, before)
 
 
 def _is_enclosure(document: Json, before: ReportView) -> bool:

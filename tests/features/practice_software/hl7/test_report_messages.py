@@ -70,6 +70,8 @@ async def test_an_addendum_leaves_the_findings_valid_and_a_correction_replaces_t
         ("T02,1,,AU T06,2,1,PA T06,2,1,AU", "RaA"),
         ("T02,1,,PA T06,1,,AU T06,1,,AU T04,1,,AU", "rAAR"),
         ("T02,,,AU T06,,,AU T10,3,2,AU T02,,,AU", "rArR"),
+        ("T02,1,,AU T02,1,,PA", "RR"),
+        ("T02,1,,AU T02,1,,PA T08,1,,AU", "rRR"),
     ],
 )
 async def test_the_document_numbers_decide_what_is_replaced(clinic, messages, expected):
