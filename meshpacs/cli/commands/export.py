@@ -171,6 +171,11 @@ def _lines(done: Json) -> Lines:
     if not done["can_render"]:
         yield warning("For pictures, the node needs `pip install 'meshpacs[pixel]'`.")
     yield from tally_lines(done["tally"], "exported")
+    if partial := done.get("own_part_only"):
+        yield warning(
+            f"Of {count_studies(partial)}, the export has only this clinic's own part. "
+            "Another clinic withholds the rest."
+        )
     if done["unheard"]:
         names = ", ".join(done["unheard"])
         yield warning(f"No complete answer from {names}. Other clinics may have more.")

@@ -121,6 +121,7 @@ class Medium:
             missing=self.missing,
             unheard=self._unheard,
             tally=Tally.of(len(entries) + self.missing, written, not_done),
+            own_part_only=sum(each.study.part is not None for each in self._selected),
         )
 
     async def _write_study(

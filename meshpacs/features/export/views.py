@@ -42,6 +42,8 @@ class ExportView(Frozen):
     unheard: tuple[str, ...]
     """Names of the clinics that have not answered, and may have more."""
     tally: Tally
+    own_part_only: int = 0
+    """Studies of which this clinic may read, and has exported, only its own instances."""
 
 
 class OmissionKind(StrEnum):

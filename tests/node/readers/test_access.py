@@ -1,7 +1,7 @@
 """Grants, blocked members and offers, between three whole nodes."""
 
 import sqlite3
-from contextlib import closing
+from contextlib import closing, nullcontext
 from datetime import date
 from functools import partial
 from unittest.mock import AsyncMock
@@ -220,7 +220,10 @@ async def test_an_attachment_gives_its_owner_only_that_part(three, tmp_path, end
     ):
         assert {each.record[sop_uid][0] for each in found.matches} == letters
     assert await retrieved(sued) == (await retrievals.find_metadata(STUDY)).wanted == letters
-    (exported,) = (await sued.service.exports.for_patient([STUDY]))._selected
+    medium = await sued.service.exports.for_patient([STUDY])
+    (exported,) = medium._selected
+    view = await medium.write(lambda *_: nullcontext(AsyncMock()), lambda _: "")
+    assert view.own_part_only == 1
     assert {each.sop_uid for each in exported.entries} == letters
     await ArchiveExport(sued.service, tmp_path / "all", (), verify=False).run(AsyncMock())
     files = (each for each in tmp_path.glob("all/**/DICOM/**/*") if each.is_file())
