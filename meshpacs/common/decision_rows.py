@@ -165,7 +165,7 @@ def check_count(file: Path, rows: int) -> None:
     """Raise `LocalFault` if the table of an export has fewer rows than the export has written."""
     if rows < (written := _rows_written(_readme(file.parent)) or 0):
         raise LocalFault(
-            f"The export wrote {written} decisions into {file}, and {rows} are left.",
+            f"{file} has lost rows: the export wrote {written}, and it now has {rows}.",
             "Copy it again. If rows were removed on purpose, name the table beside the folder.",
         )
 

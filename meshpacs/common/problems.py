@@ -13,6 +13,8 @@ SUBJECTS = frozenset((
 values, such as numbers, times and causes, may change while a problem lasts."""
 
 FIRST_WORDINGS = {
+    "{name} still keeps {studies}, although copies.members or readers.blocked bars it.":
+        "{name} still keeps {studies}, although copies.members does not allow it.",
     "Instances of these studies are missing from the disk ({count} in all): {studies}{more}.":
         "The disk has lost instances ({count} in all) of these studies: {studies}{more}.",
     "Other clinics keep no copies of this clinic's studies, except for those that they have "

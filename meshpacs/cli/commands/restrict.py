@@ -37,7 +37,7 @@ def _emergency_lines(opened: Json) -> Iterator[str]:
         studies = plural(opened["studies"], "restricted study", "restricted studies")
         yield f"{studies} opened until {clock(opened['until_us'])}."
     else:
-        yield "No restricted study of this patient was opened."
+        yield "Emergency access is recorded. No clinic has reported a restricted study to open."
     if opened["unclear"]:
         yield "Several patients may match. Give the whole name. Add the birth date."
         yield "For an unidentified patient, ask the other clinic for the Study Instance UID."

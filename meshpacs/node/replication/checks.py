@@ -132,7 +132,7 @@ def _holder_problems(
         ).format(held=held, name=name, day=day_of(member.heard_us))
     if member.excluded:
         what = phrase(
-            "{name} still keeps {studies}, although copies.members does not allow it.",
+            "{name} still keeps {studies}, although copies.members or readers.blocked bars it.",
             name=name,
             studies=counted(member.excluded, "study", "studies"),
         )

@@ -188,7 +188,7 @@ async def test_a_table_that_has_lost_a_row_or_leading_zeros_stops_the_import(mes
     with pytest.raises(LocalFault, match="line 2: The Patient ID is 7, but 007"):
         ImportedDecisions(nord.home, [out], "")
     file.write_bytes(written.splitlines()[0])
-    with pytest.raises(LocalFault, match="0 are left"):
+    with pytest.raises(LocalFault, match="it now has 0"):
         ImportedDecisions(nord.home, [out], "")
     assert ImportedDecisions(nord.home, [out, file], "").tally()["complete"]
 
