@@ -72,8 +72,14 @@ class QuestionRules(Component):
                 return True
         return False
 
+    def _is_ended_by_block(self, sent: StoredQuestion) -> bool:
+        """Whether this clinic has blocked the receiver of a question that has not expired."""
+        limits = self._access.lists.limits(sent.peer)
+        is_blocked = limits is not None and self._context.node in limits.blocked_by
+        return is_blocked and not sent.is_expired(self._context.clock.wall_s())
+
     def applied(self, stored: StoredQuestion) -> StoredQuestion:
-        """Return a question as the current decisions about its studies require it to be."""
+        """Return a question as the current decisions about its studies and receiver require."""
         if self.is_erased(stored.question, or_restricted=not stored.is_sent):
             return stored.removed()
         if not stored.is_sent or not stored.study_uids:
@@ -85,6 +91,7 @@ class QuestionRules(Component):
         lacks_consent = any(self.patient_id(uid) != agreed.get(uid) for uid in confined)
         if not stored.is_withdrawn and (
             (lacks_consent and (agreed or stored.is_open))
+            or self._is_ended_by_block(stored)
             or any(uid in restricted for uid in uids)
             or self.is_erased(stored.question, or_restricted=True)
         ):

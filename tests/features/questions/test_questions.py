@@ -106,6 +106,8 @@ async def test_the_grant_is_for_these_studies_and_this_clinic_and_ends(three, en
             await reaches(three.sued)
         case "block":
             await three.change(three.west, blocked=("Sued",))
+            await reaches(three.sued)
+            await three.change(three.west, blocked=())
     assert not await listed(three.sued)
     with pytest.raises(NoHolderFound):
         await three.sued.fetch(STUDY)
