@@ -5,6 +5,7 @@ import re
 from meshpacs.web.users import UserRole
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.whole_nodes import local_mesh
+from tests.waiting import until
 from tests.web.page.browser import Browser
 
 
@@ -38,3 +39,19 @@ async def test_a_person_who_states_a_reason_sees_the_restricted_studies(tmp_path
         ]
         assert trouble.what.startswith("eva at Sued")
         assert (await person.post("/studies/emergency", {"reason": "unconscious"})).status == 400
+
+
+async def test_a_search_for_an_unidentified_patient_says_which_value_is_a_placeholder(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        sued = await mesh.member("Sued", await mesh.founder(readers_browse=()))
+        await until(lambda: sued.context.roster.reader_lists)
+        (tmp_path / "web").mkdir()
+        person = Browser(sued.service, tmp_path / "web", UserRole.VIEWER)
+        await person.sign_in()
+        for text, said in (
+            ("John Doe 1982-02-03", "This name counts as a placeholder"),
+            ("Anna Meier 1900-01-01", "This birth date counts as a placeholder"),
+            ("Joseph Baby 1982-02-03", "If a study is missing"),
+        ):
+            address = (await person.post("/studies", {"text": text})).headers["location"]
+            assert said in (await person.get(address.replace("?", "/found?"))).body.decode()
