@@ -9,7 +9,6 @@ from meshpacs.features.questions import set_up as questions
 from meshpacs.features.reports import set_up as reports
 from meshpacs.features.research import set_up as research
 from meshpacs.features.sharing import set_up as sharing
-from meshpacs.node.core.config_file import ConfigView
 from meshpacs.node.service import NodeService
 
 
@@ -30,8 +29,3 @@ class WholeNode(NodeService):
         self.share_rules, self.browser_relay, self.signed_manifests = sharing.set_up(self)
         self.practice_software = practice_software.set_up(self, self.reports, self.migration)
         self.results = self.practice_software.results
-
-    async def reload(self) -> ConfigView:
-        view = await super().reload()
-        await self.questions.review_soon()  # a block withdraws questions
-        return view

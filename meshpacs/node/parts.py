@@ -175,6 +175,7 @@ class NodeParts:
         self._before_serving: list[Step] = []
         self._tasks: list[Callable[..., Awaitable[None]]] = []
         self._added_workers: list[Worker] = []
+        self._after_reload: list[Step] = []
         self._at_stop: list[Step] = []
 
     # ------------------------------------------------------------ for features
@@ -193,6 +194,10 @@ class NodeParts:
     def add_workers(self, *workers: Worker) -> None:
         """Start workers once the node serves members."""
         self._added_workers += workers
+
+    def after_reload(self, step: Step) -> None:
+        """Run a step whenever changed settings have taken effect."""
+        self._after_reload.append(step)
 
     def at_stop(self, step: Step) -> None:
         """Run a short step when the node stops, even after an error."""

@@ -188,6 +188,8 @@ class NodeService(NodeParts):
         if not view.refused:
             self.list_notes.worker.wake()
             await self.membership.publish()
+            for step in self._after_reload:
+                await step()
         return view
 
     async def change_settings(

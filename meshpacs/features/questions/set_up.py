@@ -24,6 +24,7 @@ def set_up(node: NodeService, reports: Reports) -> Questions:
     )  # fmt: skip
     node.copies.pinned.append(arrivals.kept)
     node.note_exchange.on_new(WITHDRAWALS, questions.review_soon)
+    node.after_reload(questions.review_soon)  # a block withdraws questions
     node.before_serving(exchange.start)
     node.add_workers(*questions.workers)
     return questions
