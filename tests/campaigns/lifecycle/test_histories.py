@@ -124,7 +124,7 @@ SWITCHED_OFF = {
     "lists": (ReaderLists, "limits", lambda *_: None, Rule.UNREADABLE),
     "own users": (ReaderLists, "limits", _only_for_others, Rule.UNREADABLE),
     "answers": (Gate, "left_out", Gate.withheld, Rule.UNREADABLE),
-    "gate": (Gate, "check_reader", AsyncMock(), Rule.UNREADABLE),
+    "gate": (Gate, "check_reader", AsyncMock(return_value=None), Rule.UNREADABLE),
     "blocks": (NodeContext, "own_reader_lists", _without_blocks, Rule.UNREADABLE),
     "expiry": ("meshpacs.node.readers.grants.GRANT_S", 10**9, Rule.UNREADABLE),
     "grants": (Grants, "cover", lambda *_: False, Rule.READABLE),
