@@ -19,8 +19,8 @@ def quick_digests() -> Iterator[pytest.MonkeyPatch]:
 
 @pytest.fixture(scope="module")
 def chromium() -> Iterator[Browser]:
-    """Debian's Chromium."""
-    program = shutil.which("chromium")
+    """Debian's Chromium. Its headless shell opens a page in less than half of the time."""
+    program = shutil.which("chromium-headless-shell") or shutil.which("chromium")
     if program is None:
         pytest.skip("chromium is not installed; scripts/setup --peers installs it")
     with sync_playwright() as playwright:
