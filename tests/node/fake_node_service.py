@@ -480,7 +480,7 @@ class FakeNodeService:
 
     @asynccontextmanager
     async def fetch(
-        self, study_uid: str, *, to: Path | None = None
+        self, study_uid: str, *, to: Path | None = None, or_part: bool = False
     ) -> AsyncIterator[FakeFollowing]:
         self._remember("fetch", study_uid, to)
         yield FakeFollowing(self.done)

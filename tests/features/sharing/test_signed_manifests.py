@@ -7,6 +7,7 @@ import msgpack
 from meshpacs.common.ids import short
 from meshpacs.mesh.fetching.manifest import read_body, read_signed
 from meshpacs.mesh.membership.keys import read_chain
+from meshpacs.node.core.context import NodeContext
 from tests.mesh.fetching.fetch_nodes import instance
 from tests.node.corrections.test_corrections import send
 from tests.node.whole_nodes import local_mesh, study
@@ -57,7 +58,7 @@ async def test_a_clinic_without_a_known_name_is_called_by_its_id(tmp_path, monke
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
         await nord.take_in(tmp_path / "in", {"a": study(1)})
-        monkeypatch.setattr(nord.service, "names", dict)
+        monkeypatch.setattr(NodeContext, "names", lambda _: {})
         assert [*await signers(nord)] == [short(nord.service.node)]
 
 

@@ -77,6 +77,7 @@ def test_it_shows_a_signed_report(node, open_page, tmp_path):
     page = open_page(node, "/studies", role="viewer")
     page.set_default_timeout(60_000)
     page.goto(f"/viewer/viewer?StudyInstanceUIDs={uid}")
+    page.locator("[data-cy=study-browser-thumbnail] img").wait_for()
     page.locator("[data-cy=study-browser-thumbnail-no-image]").dispatch_event("dblclick")
     for text in ("Lunge unauffällig.", "fracture.", "Eva Muster"):
         page.get_by_text(text).first.wait_for()

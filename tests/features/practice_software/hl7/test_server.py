@@ -20,7 +20,7 @@ from tests.features.practice_software.hl7.messages import ANNA, exchange, order
 from tests.node.whole_nodes import local_mesh
 from tests.web.page.test_patients import browser
 
-INTEROP = Path(__file__).parents[2] / "interop"
+INTEROP = Path(__file__).parents[3] / "interop"
 ANY_PORT = ("127.0.0.1:0",)
 
 

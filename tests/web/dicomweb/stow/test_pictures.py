@@ -108,7 +108,7 @@ def test_what_could_not_be_shown_is_refused(content, media_type, words):
 def test_plain_pixels_must_fill_the_image():
     described = attributes(Rows=2, Columns=2, BitsAllocated=8)
     assert made(b"\xff\xd8\xff\0", "", described).PixelData == b"\xff\xd8\xff\0"
-    with pytest.raises(Refused, match="describe 4"):
+    with pytest.raises(Refused, match="describes 4"):
         made(b"12", "", described)
 
 
