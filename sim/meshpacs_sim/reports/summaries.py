@@ -206,7 +206,7 @@ COPY_COUNTS = {
     "copies_over_needed": "copies made for each that was needed",
     "holders": "clinics that hold a study",
     "stored_gb": "GB stored at a clinic, on average over the days",
-    "fullest": "studies at the fullest clinic, in multiples of the mean",
+    "fullest": "studies at the fullest clinic, in times the mean",
 }
 
 
@@ -260,7 +260,7 @@ def _copies(runs: Runs) -> Measures:
 def _viewers(runs: Runs) -> Measures:
     """The measures of how the browsers of `[viewers]` loaded their study."""
     totals = [run.totals for run in runs if run.scenario.viewers.count]
-    label = "bytes sent by the clinic, in multiples of the study's size"
+    label = "bytes sent by the clinic, in times the study"
     yield "clinic_sent", label, mean_of_runs, [each["clinic_sent"] for each in totals]
     complete = [complete_us(each) for each in totals if each["clinic_lost_us"] < 0]
     label = "seconds until the first browser had the whole study"
