@@ -62,7 +62,7 @@ def test_the_report_compares_strategies_and_has_no_searches() -> None:
         for values in ({"viewers.strategy": name} for name in ("meshpacs", "alone"))
     ]
     page = html_of(ResultFolder.of(runs)).decode()
-    for text in ("strategy alone", "in multiples of the study", "each browser"):
+    for text in ("strategy alone", "in times the study", "each browser"):
         assert text in page
     for text in ("messages per query", "No query is counted", "By number of copies"):
         assert text not in page
