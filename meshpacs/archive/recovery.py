@@ -215,8 +215,10 @@ def compare_files(storage: Storage, report: RepairReport) -> Iterator[None]:
         while removed := storage.index.write(partial(_finish_deletions, blobs=blobs)):
             report.removed += sum(removed)
             yield
+        with_rows = _subfolders_with_rows(storage.index)
         for fetched, subfolder, sizes in blobs.walk():
-            has_files = bool(sizes)
+            if not (has_files := bool(sizes)) and subfolder not in with_rows:
+                continue
             unindexed += yield from _compare_subfolder(
                 storage, report, subfolder, sizes, fetched=fetched
             )
@@ -296,24 +298,35 @@ def _remove(path: Path) -> bool:
     return True
 
 
+def _subfolders_with_rows(index: IndexDatabase) -> set[str]:
+    """The subfolders in which the index expects a file. It takes one lookup for each."""
+    found, after = set[str](), b""
+    while roots := index.column(
+        "SELECT root FROM contents WHERE root > ? ORDER BY root LIMIT 1", after
+    ):
+        found.add(roots[0][:1].hex())
+        after = roots[0][:1] + b"\xff" * 32
+    return found
+
+
 def _compare_subfolder(
     storage: Storage,
     report: RepairReport,
-    subfolder: Path,
+    subfolder: str,
     sizes: dict[str, int],
     *,
     fetched: bool,
 ) -> Generator[None, None, list[BlobName]]:
     """Compare one subfolder of blobs with its rows; returns the blobs to be added to the index."""
     blobs, write = storage.blobs, storage.index.write
-    rows = _read_rows(storage.index, subfolder.name, fetched=fetched)
+    rows = _read_rows(storage.index, subfolder, fetched=fetched)
     differing = [name for name, size in rows if sizes.pop(name.file, None) != size]
     yield from _remove_differing(storage, report, differing)
     unlisted = []
     for file in sizes:  # those without a row
         name = BlobName.parse(file, fetched=fetched)
-        if name is None or blobs.path(name).parent != subfolder:
-            blobs.move_to_damaged(subfolder / file)
+        if name is None or name.root[:1].hex() != subfolder:
+            blobs.move_to_damaged(blobs.subfolder_path(subfolder, fetched=fetched) / file)
             report.damaged += 1
         else:
             unlisted.append(name)

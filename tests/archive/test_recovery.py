@@ -315,6 +315,7 @@ def test_an_image_stored_while_files_are_compared_is_not_lost(
             return list(read_rows(index, subfolder, fetched=fetched))
 
         monkeypatch.setattr(recovery, "_read_rows", store_after_listing)
+        monkeypatch.setattr(recovery, "_subfolders_with_rows", lambda _: {root[:1].hex()})
         for _ in archive.compare_files():
             pass
         assert archive.repaired == RepairReport(is_new_index=True)

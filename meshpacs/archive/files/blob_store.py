@@ -260,14 +260,17 @@ class BlobStore:
         with suppress(FileNotFoundError):
             disk.replace_file(path, self.damaged / path.name)
 
-    def walk(self) -> Iterator[tuple[bool, Path, dict[str, int]]]:
-        """Yield each subfolder of blobs: whether they were fetched, its path, and sizes by name."""
+    def subfolder_path(self, subfolder: str, *, fetched: bool) -> Path:
+        return self._blobs[fetched] / subfolder
+
+    def walk(self) -> Iterator[tuple[bool, str, dict[str, int]]]:
+        """Yield each subfolder of blobs: whether they were fetched, its name, and sizes by file."""
         for fetched, blobs in self._blobs.items():
             for subfolder in SUBFOLDERS:
-                yield fetched, blobs / subfolder, _sizes(blobs / subfolder)
+                yield fetched, subfolder, _sizes(f"{blobs}/{subfolder}")
 
 
-def _sizes(folder: Path) -> dict[str, int]:
+def _sizes(folder: str) -> dict[str, int]:
     sizes = {}
     with os.scandir(folder) as entries:
         for entry in entries:
@@ -281,7 +284,8 @@ def _create_subfolders(blobs: Path) -> None:
 
     Creating them on demand would halve an archive's speed for its first few hundred instances.
     """
-    existing = {subfolder.name for subfolder in blobs.iterdir()}
+    existing = {*os.listdir(blobs)}  # noqa: PTH208 - a `Path` for each would double the time
     for name in SUBFOLDERS:
         if name not in existing:
-            (blobs / name).mkdir(exist_ok=True)
+            with suppress(FileExistsError):
+                os.mkdir(f"{blobs}/{name}")  # noqa: PTH102

@@ -156,18 +156,18 @@ class BackupImages(BlobStore):
     def _path_text(self, name: BlobName) -> str:
         return f"{self.folder}/{_place(self._coding, name)}"
 
-    def walk(self) -> Iterator[tuple[bool, Path, dict[str, int]]]:
+    def walk(self) -> Iterator[tuple[bool, str, dict[str, int]]]:
         coding = self._coding
         plain = {coding.subfolder(each): each for each in SUBFOLDERS}
         for fetched, subfolder, stored in super().walk():
-            first = plain[subfolder.name]
+            first = plain[subfolder]
             sizes = {
                 name.file: coding.plain_size(size)
                 for file, size in stored.items()
                 if (name := coding.parse_image(file, fetched=fetched))
                 if name.root[:1].hex() == first
             }
-            yield fetched, subfolder.with_name(first), sizes
+            yield fetched, first, sizes
 
     def names(self) -> Iterator[BlobName]:
         for fetched, _, sizes in self.walk():
@@ -512,7 +512,7 @@ def is_in_bucket(index: sqlite3.Connection, name: BlobName) -> bool:
 def lacking(store: BlobStore, index: sqlite3.Connection) -> Iterator[BlobName]:
     """The images of an index that a store does not have."""
     for fetched, subfolder, sizes in store.walk():
-        for file, (name, size) in listed_images(index, subfolder.name, fetched).items():
+        for file, (name, size) in listed_images(index, subfolder, fetched).items():
             if size is not None and sizes.get(file) != size:
                 yield name
 

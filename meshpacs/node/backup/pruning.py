@@ -111,7 +111,7 @@ class Review(Mutable):
         """The backup's images that the archive lacks."""
         store = self.backup.images(create=False)
         for fetched, subfolder, sizes in store.walk():
-            listed = listed_images(self.index, subfolder.name, fetched)
+            listed = listed_images(self.index, subfolder, fetched)
             for file in sizes:
                 name, size = listed.get(file) or (BlobName.parse(file, fetched=fetched), None)
                 if name is not None and size is None:

@@ -310,7 +310,7 @@ def _names(store: BlobStore, index: Connection | None, record: BackupRecord) -> 
             yield name
     if index is None or (record.missing_images and not record.retained):
         for fetched, subfolder, sizes in store.walk():
-            listed = {} if index is None else listed_images(index, subfolder.name, fetched)
+            listed = {} if index is None else listed_images(index, subfolder, fetched)
             unlisted = (BlobName.parse(file, fetched=fetched) for file in sizes.keys() - listed)
             yield from filter(None, unlisted)
 

@@ -26,8 +26,6 @@ import outcome
 import trio
 import trio.testing
 
-from meshpacs.archive.files.blob_store import BlobStore
-
 T = TypeVar("T")
 
 EPOCH_S = 2_083_312_800
@@ -111,9 +109,6 @@ class Simulation(trio.abc.Instrument):
             **{
                 f"os.{f.__name__}": self._noting_folder(f) for f in (os.link, os.rename, os.replace)
             },
-            "meshpacs.archive.files.blob_store.BlobStore.walk": lambda store, walk=BlobStore.walk: (
-                each for each in walk(store) if each[1].name in self.used_folders
-            ),
             "trio.open_tcp_listeners": self._listen,
             "trio.open_tcp_stream": self._connect,
             "trio.to_thread.run_sync": self._run_in_task,
