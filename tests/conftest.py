@@ -5,13 +5,16 @@ import os
 import subprocess
 import sys
 import traceback
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 import trio
 from hypothesis import HealthCheck, settings
+from nacl.pwhash import argon2id
 
 from meshpacs.archive.files import disk_space
+from meshpacs.archive.files.blob_store import SUBFOLDERS
 from meshpacs.common import workers
 from meshpacs.common.acting_user import NOBODY, act_for
 from meshpacs.common.limits import RESERVE_FILE_BYTES
@@ -70,6 +73,7 @@ def pytest_collection():
         return (yield)
     finally:
         gc.freeze()
+        gc.set_threshold(20_000, 10, 10)  # as `daemon.collect_seldom` does
         gc.enable()
 
 
@@ -114,6 +118,27 @@ def sparse_reserve():
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(disk_space, "_allocate", lambda file: os.ftruncate(file, RESERVE_FILE_BYTES))
         yield
+
+
+@pytest.fixture(autouse=True)
+def quick_digests():
+    """Make the digests of passwords cheap. Each takes a tenth of a second otherwise."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(argon2id, "OPSLIMIT_INTERACTIVE", argon2id.OPSLIMIT_MIN)
+        patch.setattr(argon2id, "MEMLIMIT_INTERACTIVE", argon2id.MEMLIMIT_MIN)
+        yield patch
+
+
+@pytest.fixture
+def tmp_path(tmp_path):
+    """Remove the empty subfolders of archives at the end, five times faster than pytest would."""
+    yield tmp_path
+    for parent, folders, _ in os.walk(tmp_path):
+        if len(folders) == len(SUBFOLDERS):
+            for name in folders:
+                with suppress(OSError):
+                    os.rmdir(f"{parent}/{name}")  # noqa: PTH106
+            folders.clear()
 
 
 @pytest.fixture(autouse=True, scope="session")

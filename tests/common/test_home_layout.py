@@ -4,11 +4,14 @@ import inspect
 import re
 import shutil
 from contextlib import closing, suppress
+from functools import cache
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 import trio
 
+from meshpacs.archive.files.blob_store import SUBFOLDERS
 from meshpacs.archive.s3.home_files import S3HomeFiles
 from meshpacs.common.errors import MeshError
 from meshpacs.common.home_layout import (
@@ -29,6 +32,7 @@ from meshpacs.dicom.tls_key_store import (
     read_trusted,
 )
 from meshpacs.dicom.x509_certificates import make_certificate
+from meshpacs.node.backup import protected_files
 from meshpacs.node.backup.backup import back_up, backups_made, encrypted_backups
 from meshpacs.node.backup.folder import BackupFolder
 from meshpacs.node.backup.old_home import OldHome
@@ -257,14 +261,38 @@ async def works(row, node):
     return False
 
 
+@pytest.fixture(scope="module")
+def templates(used, tmp_path_factory):
+    """The used home and its backup, without the reserve and the empty subfolders of blobs.
+
+    A start or a backup recreates them in less time than it takes to copy them.
+    """
+
+    def recreated(folder, names):
+        empty = (name for name in {*names} & {*SUBFOLDERS} if not any(Path(folder, name).iterdir()))
+        return ["reserve", *empty]
+
+    folder = tmp_path_factory.mktemp("templates")
+    shutil.copytree(used.home.folder, folder / "home", ignore=recreated)
+    shutil.copytree(used.backup, folder / "backup", ignore=recreated)
+    return folder
+
+
+@pytest.fixture(autouse=True, scope="module")
+def _each_key_is_checked_once():
+    """A backup tests the primes of RSA keys, which takes as long as all its other work."""
+    with pytest.MonkeyPatch.context() as patch:
+        load = cache(protected_files.load_pem_private_key)
+        patch.setattr(protected_files, "load_pem_private_key", load)
+        yield
+
+
 @pytest.fixture
-async def node(used, tmp_path):
+async def node(templates, tmp_path):
     """A stopped node with a copy of the used home."""
     async with local_mesh(tmp_path) as mesh:
         node = mesh.new_node("North")
-        shutil.copytree(
-            used.home.folder, node.home.folder, ignore=shutil.ignore_patterns("reserve")
-        )
+        shutil.copytree(templates / "home", node.home.folder)
         yield node
 
 
@@ -290,13 +318,13 @@ async def test_a_database_that_was_set_aside_stops_the_start_only_if_the_table_s
 @pytest.mark.slow
 @pytest.mark.parametrize("damage", DAMAGES)
 @pytest.mark.parametrize("row", DAMAGEABLE, ids=lambda row: row.name)
-async def test_a_damaged_file_ends_as_the_table_says(used, node, tmp_path, row, damage):
+async def test_a_damaged_file_ends_as_the_table_says(templates, node, tmp_path, row, damage):
     path = node.home.folder / row.name
     if path.is_dir():
         path = min(path.glob(IN_FOLDER.get(row, "*")))
     path.touch()  # `running.json` is there only after a kill
     name = path.relative_to(node.home.folder).as_posix()
-    backup = BackupFolder(shutil.copytree(used.backup, tmp_path / "backup"))
+    backup = BackupFolder(shutil.copytree(templates / "backup", tmp_path / "backup"))
     good = backup.complete_record().files.get(name)
 
     async def check_backup():

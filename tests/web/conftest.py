@@ -1,20 +1,10 @@
-"""A browser for the tests of pages, and passwords that are quick to check."""
+"""A browser for the tests of pages."""
 
 import shutil
 from collections.abc import Iterator
 
 import pytest
-from nacl.pwhash import argon2id
 from playwright.sync_api import Browser, sync_playwright
-
-
-@pytest.fixture(autouse=True)
-def quick_digests() -> Iterator[pytest.MonkeyPatch]:
-    """Make the digests of passwords cheap. Each takes a tenth of a second otherwise."""
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(argon2id, "OPSLIMIT_INTERACTIVE", argon2id.OPSLIMIT_MIN)
-        patch.setattr(argon2id, "MEMLIMIT_INTERACTIVE", argon2id.MEMLIMIT_MIN)
-        yield patch
 
 
 @pytest.fixture(scope="module")

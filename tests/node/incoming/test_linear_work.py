@@ -42,7 +42,10 @@ PIECE_BYTES = 4096
 
 @pytest.fixture
 def counted(monkeypatch):
-    """Counts the work within a context, also that of threads which are started from now on."""
+    """Counts the work within a context, including that of threads which start from now on.
+
+    The first context of each list of results only warms up.
+    """
     work = Counter()
 
     def count(*_):
@@ -55,6 +58,10 @@ def counted(monkeypatch):
 
     @contextmanager
     def counting(results):
+        if not results:  # it pays for imports and caches, which would take seconds to trace
+            yield
+            results.append(None)
+            return
         work.clear()
         tracemalloc.start()
         sys.setprofile(count)
@@ -72,7 +79,7 @@ def counted(monkeypatch):
 
 
 def check(results):
-    *_, short, long = results  # earlier ones have paid for imports and caches
+    _, short, long = results
     assert all(b < 2 * FACTOR * a for a, b in zip(short, long, strict=True)), results
 
 
@@ -225,7 +232,7 @@ def test_a_photo_with_very_many_exif_segments_is_refused_unread():
 
 def test_the_work_for_a_dicomdir_of_files_in_lower_case_is_linear(tmp_path: Path, counted):
     results = []
-    for count in (10, 10 * FACTOR):
+    for count in (10, 10, 10 * FACTOR):
         for number in range(count):
             (tmp_path / f"im{number}").touch()
         records = (item(element(0x0004_1500, "CS", b"IM%d" % n)) for n in range(count))
