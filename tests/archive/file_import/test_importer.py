@@ -542,6 +542,7 @@ def test_files_are_stored_in_groups_and_copies_once(
     assert list((archive.folder / "arriving").iterdir()) == []
 
 
+@pytest.mark.expensive
 def test_refused_files_are_not_kept_in_memory(archive: Archive, tmp_path: Path) -> None:
     folder = tmp_path / "in"
     folder.mkdir()

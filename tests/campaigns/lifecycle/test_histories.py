@@ -32,7 +32,7 @@ def runner(tmp_path_factory: pytest.TempPathFactory) -> Runner:
     return Runner(tmp_path_factory.mktemp("histories"))
 
 
-@pytest.mark.journey
+@pytest.mark.expensive
 @pytest.mark.parametrize("rule", FOUND)
 def test_a_history_that_has_found_a_fault_holds(runner: Runner, rule: str) -> None:
     steps = read_steps(FOUND[rule]["steps"])
