@@ -64,3 +64,16 @@ def test_each_mistake_is_reported_at_its_own_line(tmp_path, monkeypatch, capfd):
     found = re.findall(r"link.py:(\d+):\d+: (ASYNC\d+)", capfd.readouterr().out)
     marked = [(n, line[-8:]) for n, line in enumerate(SOURCE.split("\n"), 1) if "# ASYNC" in line]
     assert sorted((int(line), rule) for line, rule in found) == marked
+
+
+@pytest.mark.expensive
+def test_a_file_is_checked_again_unless_it_has_passed_as_it_is(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    source = "async def close():\n    try: await work()\n    finally: {}\n"
+    Path("link.py").write_text(source.format("pass"))
+    assert check_async.main(["."]) == 0
+    with monkeypatch.context() as patch:
+        patch.delattr(check_async, "subprocess")
+        assert check_async.main(["."]) == 0
+    Path("link.py").write_text(source.format("await work()"))
+    assert check_async.main(["."]) == check_async.main(["."]) == 1
