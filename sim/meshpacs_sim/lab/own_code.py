@@ -54,9 +54,8 @@ def import_current(name: str) -> ModuleType:
             # Python trusts its bytecode after an edit of the same size within the same second.
             with suppress(OSError):
                 Path(importlib.util.cache_from_source(str(file))).unlink()
-    module = importlib.import_module(name)
-    _imported[name] = digests
-    return module
+    _imported[name] = digests  # first, so that `with_own_line` knows a module whose import fails
+    return importlib.import_module(name)
 
 
 def code_digests(table: Any) -> dict[str, str]:

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from meshpacs.common.errors import LocalFault
-from meshpacs_sim.lab import Scenario, run, sweep
+from meshpacs_sim.lab import Scenario, own_code, run, sweep
 from meshpacs_sim.lab.grid import Grid
 from meshpacs_sim.reports.result_plots import plot
 from meshpacs_sim.strategies.protocol import SearchProtocol
@@ -28,6 +28,7 @@ RING = {
 @pytest.fixture(autouse=True)
 def module(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr(own_code, "_imported", {})  # as in a new process
     (tmp_path / EXAMPLE.name).write_text(EXAMPLE.read_text())
     yield tmp_path / EXAMPLE.name
     sys.modules.pop(EXAMPLE.stem, None)
