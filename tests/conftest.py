@@ -131,7 +131,7 @@ def quick_digests():
 
 @pytest.fixture
 def tmp_path(tmp_path):
-    """Remove the empty subfolders of archives at the end, five times faster than pytest would."""
+    """Remove the empty subfolders of archives at the end, with fewer system calls than pytest."""
     yield tmp_path
     for parent, folders, _ in os.walk(tmp_path):
         if len(folders) == len(SUBFOLDERS):

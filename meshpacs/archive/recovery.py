@@ -299,7 +299,7 @@ def _remove(path: Path) -> bool:
 
 
 def _subfolders_with_rows(index: IndexDatabase) -> set[str]:
-    """The subfolders in which the index expects a file. It takes one lookup for each."""
+    """The subfolders for which the index has contents. Each costs one lookup."""
     found, after = set[str](), b""
     while roots := index.column(
         "SELECT root FROM contents WHERE root > ? ORDER BY root LIMIT 1", after

@@ -284,8 +284,7 @@ def _create_subfolders(blobs: Path) -> None:
 
     Creating them on demand would halve an archive's speed for its first few hundred instances.
     """
-    existing = {*os.listdir(blobs)}  # noqa: PTH208 - a `Path` for each would double the time
+    existing = {subfolder.name for subfolder in blobs.iterdir()}
     for name in SUBFOLDERS:
         if name not in existing:
-            with suppress(FileExistsError):
-                os.mkdir(f"{blobs}/{name}")  # noqa: PTH102
+            (blobs / name).mkdir(exist_ok=True)
