@@ -170,7 +170,7 @@ def test_two_studies_are_marked_unless_they_are_known_to_be_of_one_person(nodes,
 
 def test_videos_and_images_of_one_series_are_scrolled(nodes, open_page, tmp_path):
     study = "1.2.826.0.1.13"
-    write_stack(tmp_path, study, (0, 0, 0))
+    write_stack(tmp_path, study, (0, 5, 10))  # at one height, they would open as three volumes
     video = pydicom.dcmread(tmp_path / f"{study}.2.dcm")
     video.file_meta.TransferSyntaxUID = "1.2.840.10008.1.2.4.102"
     video.NumberOfFrames = 40
