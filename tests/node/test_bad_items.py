@@ -26,7 +26,7 @@ from meshpacs.node.corrections.patient_corrections import typed_values
 from meshpacs.node.health.views import PeerState
 from meshpacs.node.outgoing import metadata_preparation
 from meshpacs.node.outgoing.gate import LinkVisitor
-from meshpacs.node.repair import scrubbing
+from meshpacs.node.repair import image_repair, scrubbing
 from meshpacs.node.replication.disks import disk_export
 from meshpacs.node.s3 import service
 from meshpacs.node.s3.setup import S3Setup
@@ -177,7 +177,7 @@ async def site(tmp_path, place, monkeypatch):
     monkeypatch.setattr(work, "LOOK_S", 0.02)
     monkeypatch.setattr(scrubbing.Scrubbing, "check_due", scrubbing.Scrubbing.check_next, False)
     monkeypatch.setattr(scrubbing.Scrubbing, "check_next", lambda _: trio.sleep_forever())
-    for reader in (metadata_preparation, text_indexing):  # they would meet the faults first
+    for reader in (metadata_preparation, text_indexing, image_repair):  # would meet faults first
         monkeypatch.setattr(reader, "LOOK_S", 1e9)
     with faulty_store() as store:
         async with local_mesh(tmp_path) as mesh:
