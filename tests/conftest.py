@@ -41,7 +41,7 @@ def pytest_addoption(parser):
         "--list-repeatable",
         type=Path,
         metavar="FILE",
-        help="list the failed tests in this file if each of them has the marker `live`",
+        help="list the failed tests in this file if each of them ran nodes in real time",
     )
     parser.addoption(
         "--cpu-budget",

@@ -1,4 +1,4 @@
-"""Only tests with real processes get a second chance."""
+"""Only tests with real nodes get a second chance."""
 
 import os
 import subprocess
@@ -10,6 +10,18 @@ import pytest
 PROJECT = Path(__file__).parents[1]
 
 LIVE = "import pytest\n@pytest.mark.live\ndef test_fails(): assert False\ndef test_passes(): pass"
+WITH_NODE = """
+import trio
+from tests.node.whole_nodes import local_mesh
+
+async def start(folder):
+    async with local_mesh(folder) as mesh:
+        await mesh.founder()
+
+def test_with_node(tmp_path):
+    trio.run(start, tmp_path)
+    assert False
+"""
 
 
 @pytest.mark.expensive
@@ -19,10 +31,12 @@ LIVE = "import pytest\n@pytest.mark.live\ndef test_fails(): assert False\ndef te
         ("", "test_live.py::test_fails\n"),
         ("def test_fails(): assert False", None),
         ("raise ImportError", None),
+        (WITH_NODE, "test_live.py::test_fails\ntest_other.py::test_with_node\n"),
+        (WITH_NODE + "def test_fails(): assert False", None),
     ],
-    ids=["alone", "beside an ordinary failure", "beside a broken file"],
+    ids=["alone", "ordinary failure", "broken file", "whole node", "failure after a whole node"],
 )
-def test_a_failure_is_repeatable_only_if_all_failed_tests_are_live(tmp_path, other, listed):
+def test_a_failure_is_repeatable_only_if_all_failed_tests_ran_nodes(tmp_path, other, listed):
     (tmp_path / "test_live.py").write_text(LIVE)
     (tmp_path / "test_other.py").write_text(other)
     plugins = ["-p", "xdist.plugin", "-p", "tests.conftest"]
@@ -30,7 +44,7 @@ def test_a_failure_is_repeatable_only_if_all_failed_tests_are_live(tmp_path, oth
     done = subprocess.run(
         [sys.executable, "-m", "pytest", *plugins, "-n", "1", "--list-repeatable=list"],
         cwd=tmp_path,
-        env=os.environ | alone | {"PYTHONPATH": str(PROJECT)},
+        env=os.environ | alone | {"PYTHONPATH": f"{PROJECT}{os.pathsep}{PROJECT / 'scripts'}"},
         capture_output=True,
         text=True,
         check=False,

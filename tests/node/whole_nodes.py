@@ -28,6 +28,7 @@ from meshpacs.query.merge import QueryResult
 from meshpacs.query.query import Query
 from testbed.nodes import free_ports
 from tests.mesh.fetching.fetch_nodes import instance
+from tests.repeatable import RepeatableFailures
 
 ANY_PORT = ("127.0.0.1:0",)
 ALL_STUDIES = Query(Level.STUDY)
@@ -76,6 +77,7 @@ class LocalNode:
 
     async def start(self) -> NodeService:
         self.closed = trio.Event()
+        RepeatableFailures.has_started_node = True
         node: NodeService = await self.nursery.start(self._run)
         self.running = node
         # After a restart it has the same address, as real nodes have.
