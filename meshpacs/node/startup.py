@@ -75,6 +75,7 @@ async def open_node(
     free_reserve_to_start(home.archive)
     with home.lock():
         stored_identity = read_stored_identity(home)
+        home.raise_format()
         values = config.config
         executor = await ArchiveExecutor.open(
             home.archive,

@@ -22,11 +22,12 @@ from meshpacs.common.phrases import phrase
 from meshpacs.common.text_files import decoded
 from meshpacs.windows.service_home import installed_home
 
-HOME_FORMAT = 1
+HOME_FORMAT = 2
 """The version of the home's format.
 
 A release increases it if it stores something that older versions would damage. That release writes
-the new number as `format` into `mesh.json` before it changes a home.
+the new number as `format` into `mesh.json` before it changes a home. Format 2 began with
+release 0.5.0: older releases would ignore decisions that it has stored.
 """
 
 
@@ -228,7 +229,14 @@ class Home(HomeLayout):
 
     def write_mesh_file(self, facts: Mapping[str, str]) -> None:
         """Write `mesh.json`. It is written last, since a home with this file has a node."""
-        disk.write_durably(self.mesh_file, json.dumps(dict(facts), indent=1).encode() + b"\n")
+        document = {"format": str(HOME_FORMAT), **facts}
+        disk.write_durably(self.mesh_file, json.dumps(document, indent=1).encode() + b"\n")
+
+    def raise_format(self) -> None:
+        """Make older releases refuse this home. Call it before a node changes anything in it."""
+        if (facts := self.facts()).pop("format", "1") != str(HOME_FORMAT):
+            with disk.disk_faults(self.folder):
+                self.write_mesh_file(facts)
 
     def facts(self) -> dict[str, str]:
         """Read `mesh.json`.

@@ -171,7 +171,7 @@ def test_a_home_has_a_node_once_mesh_json_exists(home):
         home.require_node()
     home.require_no_node()
     home.write_mesh_file({"mesh": "00", "name": "Nord"})
-    assert home.facts() == {"mesh": "00", "name": "Nord"}
+    assert home.facts() == {"format": "2", "mesh": "00", "name": "Nord"}
     home.require_node()
     with pytest.raises(LocalFault, match="already a node in"):
         home.require_no_node()
@@ -254,6 +254,13 @@ def test_hints_name_the_home_that_was_chosen(tmp_path: Path) -> None:
         select(None)
 
 
+def test_an_older_home_gets_the_present_format_and_keeps_its_facts(tmp_path):
+    home = Home(tmp_path)
+    home.mesh_file.write_text('{"mesh": "ab"}')
+    home.raise_format()
+    assert home.facts() == {"mesh": "ab", "format": "2"}
+
+
 def test_a_home_of_a_newer_version_is_refused_and_not_changed(tmp_path):
     home = Home(tmp_path)
     home.write_mesh_file({"mesh": "ab", "format": str(HOME_FORMAT + 1)})
@@ -261,5 +268,5 @@ def test_a_home_of_a_newer_version_is_refused_and_not_changed(tmp_path):
     with pytest.raises(LocalFault, match="meshpacs newer than"):
         home.facts()
     assert home.mesh_file.read_bytes() == before
-    home.write_mesh_file({"mesh": "ab"})  # as written before formats had numbers
+    home.mesh_file.write_text('{"mesh": "ab"}')  # as written before formats had numbers
     assert home.facts() == {"mesh": "ab"}
