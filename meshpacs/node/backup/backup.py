@@ -65,6 +65,9 @@ from meshpacs.node.core.init_join import read_identity, read_stored_identity
 ATTEMPTS = 20
 """Maximum attempts to copy the files and databases while images are being deleted."""
 
+CLOCK_ERROR_US = 3_600_000_000
+"""How far in the future a backup's time may be, and still count."""
+
 BACKUP_OLD_US = 8 * DAY_US
 """The age at which the newest backup becomes a problem. Many backups are made once a week."""
 
@@ -607,8 +610,11 @@ def backup_age(context: NodeContext) -> Iterator[Problem]:
     if unsafe and (lacks_paper(home) or not made):
         yield paper_problem(max(unsafe, key=unsafe.__getitem__))
     if made:
-        folder = max(made, key=made.__getitem__)
-        old = context.clock.wall() - made[folder] > BACKUP_OLD_US
+        # The age of a backup that a wrong clock has dated in the future is unknown.
+        now_us = context.clock.wall()
+        past = {each: at_us for each, at_us in made.items() if at_us < now_us + CLOCK_ERROR_US}
+        folder = max(past or made, key=made.__getitem__)
+        old = not past or now_us - made[folder] > BACKUP_OLD_US
         yield Problem(
             Health.DEGRADED if old else Health.FINE,
             "The last backup was made on {day}, in {folder}.",

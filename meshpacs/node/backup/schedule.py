@@ -71,10 +71,13 @@ class BackupSchedule:
 
     @property
     def failure(self) -> Failure | None:
-        """The last failure; None if the folder has changed or `meshpacs backup` succeeded since."""
-        failure = self._failure
-        is_current = failure and failure.folder == self._folder and failure.at_us > self.made_us
-        return failure if is_current else None
+        """The last failure; None if the folder has changed or `meshpacs backup` succeeded since.
+
+        A backup with a time in the future was made by a wrong clock, and so hides no failure.
+        """
+        if (failure := self._failure) is None or failure.folder != self._folder:
+            return None
+        return None if failure.at_us <= self.made_us <= wall_us() else failure
 
     def start(self, *, new: bool = False) -> None:
         """Start a backup now, unless one is running. `new` is passed to `back_up`.

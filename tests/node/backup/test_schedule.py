@@ -8,6 +8,7 @@ import pytest
 
 from meshpacs.archive.s3.home_files import S3HomeFiles
 from meshpacs.node.backup import schedule as module
+from meshpacs.node.backup.backup import note_made
 from meshpacs.node.backup.restore import check
 from meshpacs.node.backup.schedule import scheduled
 from meshpacs.node.core.config import Config
@@ -58,6 +59,22 @@ async def test_a_due_backup_is_made_and_a_failed_one_is_a_problem(tmp_path, monk
         schedule.start(new=True)
         await until(lambda: schedule.progress is None)
         assert not await failures()
+
+
+async def test_a_backup_from_the_future_hides_neither_its_age_nor_a_failure(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        north = await mesh.founder()
+        node, folder = north.service, tmp_path / "disk"
+
+        async def troubles():
+            return " ".join(each.what for each in (await node.health.report()).troubles)
+
+        note_made(north.home, folder, time.time_ns() // 1000 + 300 * DAY_US)
+        assert "The last backup was made" in await troubles()
+        await node.change_settings({"backup.folder": str(folder)})
+        node.backup_schedule.start()
+        await until(lambda: node.backup_schedule.progress is None)
+        assert "has failed" in await troubles()
 
 
 @pytest.mark.expensive

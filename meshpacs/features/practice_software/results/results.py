@@ -233,7 +233,7 @@ class Results(Component):
             )
         for name in Channel:
             own = [e for e in rows if e.channel is name and e.state is ResultState.WAITING]
-            if any(self._context.clock.wall() - each.changed_us > LATE_US for each in own):
+            if any(abs(self._context.clock.wall() - each.changed_us) > LATE_US for each in own):
                 found.append(
                     Problem(
                         Health.DEGRADED,
