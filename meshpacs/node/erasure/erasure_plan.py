@@ -8,7 +8,7 @@ from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset import attributes
-from meshpacs.dataset.attributes import Level, first_text, tag_of
+from meshpacs.dataset.attributes import Level, Record, first_text, tag_of
 from meshpacs.mesh.fetching.manifest import Manifest
 from meshpacs.mesh.fetching.manifest_store import contents_of
 from meshpacs.mesh.fetching.selection import Selection
@@ -17,6 +17,7 @@ from meshpacs.node.core.context import NodeContext
 from meshpacs.node.erasure.views import ErasedPatient
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.search.finder import ask_everyone
+from meshpacs.node.study_state.lost_studies import RECORDS as LOST_RECORDS
 from meshpacs.query.query import Query
 
 PERSON = attributes.PATIENT_ID, attributes.PATIENT_NAME, tag_of("PatientBirthDate")
@@ -79,6 +80,8 @@ def plan_erasure(
                 ours[origin] = some
             else:
                 theirs.setdefault(owner, []).extend(some)
+    if selection.whole and any(e.own and e.study_uid == uid for e in context.archive.losses()):
+        ours.setdefault(context.node, [])  # no manifest lists them, but a backup may have them
     own = [entry for entries in ours.values() for entry in entries]
     for owner in ownership.restricting(uid) - {*theirs, *ours}:
         if not own or not ownership.has_erased(owner, uid, own):
@@ -142,6 +145,10 @@ async def patients_of(context: NodeContext, plan: ErasurePlan) -> tuple[ErasedPa
     keys = ((attributes.STUDY_INSTANCE_UID, (plan.study_uid,)),)
     query = Query(Level.SERIES, keys, returns=(*PERSON, series))
     wanted = {entry.series_uid for entry in plan.selected}
+    if not wanted:  # the images are lost
+        lost = await context.executor.read(context.archive.lost_studies, LOST_RECORDS)
+        record = lost.get(plan.study_uid)
+        return (ErasedPatient(*_person_in(record), ()),) if record else ()
     rows, _ = await context.executor.search(query)
     if not wanted <= {first_text(row.record, series) for row in rows}:
         answers, _ = await ask_everyone(context, query)
@@ -149,6 +156,10 @@ async def patients_of(context: NodeContext, plan: ErasurePlan) -> tuple[ErasedPa
     found: dict[tuple[str, str, str], set[str]] = {}
     for record in (row.record for row in rows):
         if (uid := first_text(record, series)) in wanted:
-            patient_id, name, born = (first_text(record, tag).strip(" \0") for tag in PERSON)
-            found.setdefault((patient_id, name, born), set()).add(uid)
+            found.setdefault(_person_in(record), set()).add(uid)
     return tuple(ErasedPatient(*who, tuple(sorted(found[who]))) for who in sorted(found))
+
+
+def _person_in(record: Record) -> tuple[str, str, str]:
+    patient_id, name, born = (first_text(record, tag).strip(" \0") for tag in PERSON)
+    return patient_id, name, born

@@ -197,7 +197,8 @@ class Erasures(Component):
         archive, store, version = self._context.archive, self._store, 0
         for uid in study_uids:
             self._services.manifest_store.signed(uid)
-            version = max(version, archive.manifests(uid)[self._context.node][0] + MANIFESTS_AHEAD)
+            newest, _ = archive.manifests(uid).get(self._context.node, (0, b""))
+            version = max(version, newest + MANIFESTS_AHEAD)
             for each in store.table.notes.about(store.digest(uid), Act.ERASE):
                 if each.note.by == self._context.node:
                     version = max(version, each.note.number + 1)

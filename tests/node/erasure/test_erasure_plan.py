@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from meshpacs.common.errors import Damaged, LocalFault
+from meshpacs.common.errors import Damaged, LocalFault, MeshError
 from meshpacs.mesh.signed_notes.study_notes import MOST_PARTS, STOPPABLE_S, Act
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.erasure.test_erasures import FILES, erase, held, pass_a_week
@@ -202,6 +202,24 @@ async def test_an_erasure_deletes_damaged_files_and_ends_their_loss(tmp_path, mo
         assert not archive.losses()
         await pass_a_week(nord, monkeypatch)
         assert not list(archive.folder.rglob("*.dcm"))
+
+
+@pytest.mark.expensive
+async def test_the_owner_erases_a_study_that_has_lost_all_images_and_has_no_manifest(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        nord = await mesh.founder(copies_least=0)
+        archive = nord.context.archive
+        await nord.take_in(tmp_path / "in", {"0": FILES["0"]})
+        (entry,) = archive.study_entries(STUDY)
+        (file,) = archive.folder.glob("blobs/*/*.dcm")
+        file.unlink()
+        with pytest.raises(MeshError):
+            archive.verify(entry.root, entry.transfer_syntax)
+        assert archive.losses()
+        assert not archive.manifests(STUDY)
+        view = await nord.service.erasures.erase(STUDY, "requested", confirmed=True)
+        assert (view.erased, len(view.patients)) == (True, 1)
+        assert not archive.losses()
 
 
 async def test_an_erasure_deletes_the_damaged_databases_that_can_name_patients(
