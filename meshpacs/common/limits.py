@@ -497,7 +497,7 @@ MAX_KEPT_SEARCHES = 64
 MAX_KEPT_SEARCH_BYTES = 32 * MIB
 """Total size of the kept answers to searches: 300,000 matches or more."""
 KEPT_SEARCH_S = 600
-"""Time for which an answer is kept after its last use."""
+"""Time for which an answer is kept, unless a decision about a patient ends that sooner."""
 MAX_METADATA_BYTES = 48 * MIB
 """Size of one data set as DICOM JSON. Beyond it, more of its values become bulk data."""
 MAX_METADATA_VALUES = 6_000_000
@@ -513,8 +513,8 @@ MAX_VIEWED_ENTRIES = 10_000
 FRAME_INDEXES_BYTES = 8 * MIB
 """Memory for the positions of frames: those of 2,000 instances, or of one slide image."""
 
-FRAME_INDEX_IDLE_S = 300.0
-"""Seconds without a request after which the frames of an instance are searched again."""
+FRAME_INDEX_KEPT_S = 300.0
+"""Seconds after which the frames of an instance are searched again."""
 
 MAX_FRAMES_PER_REQUEST = 1_000
 """Frames in one request. Viewers ask for one."""

@@ -161,6 +161,7 @@ class NodeParts:
         self.network = network
         self.stores = stores
         self.context = context = network.context
+        self.revision = context.revision
         self.membership = network.membership
         self.commitments = stores.commitments
         self.work_items = stores.work_items
@@ -172,6 +173,14 @@ class NodeParts:
         self._create_administration(context, stores)
         self._connect_guards(context, stores.notes)
         self._add_checks()
+        self.revision.watch(
+            lambda: stores.notes.table.revision,
+            lambda: stores.decisions.revision,
+            lambda: stores.emergencies.now,
+            lambda: self.patient_links.revision,
+            lambda: context.roster.reader_lists,
+            lambda: context.config.config,
+        )
         self._before_serving: list[Step] = []
         self._tasks: list[Callable[..., Awaitable[None]]] = []
         self._added_workers: list[Worker] = []
@@ -242,7 +251,7 @@ class NodeParts:
         self.finder: Finder = Finder(context, self.fetcher.holdings, self.naming)
         self.patients = Patients(
             self.patient_links, self.finder.find_quickly, lambda: context.config.config.issuer,
-            context.issuers,
+            context.revision.now, context.issuers,
             lambda patient, what: self.audit.note(Event.CHANGED, patient=patient, detail=what),
             self.naming.name,
         )  # fmt: skip

@@ -19,7 +19,7 @@ import msgspec
 import trio
 
 from meshpacs.common import limits
-from meshpacs.common.cache import Cache
+from meshpacs.common.cache import Cache, unchanging
 from meshpacs.common.errors import LocalFault, MeshError, Unavailable
 from meshpacs.common.ids import Digest
 from meshpacs.common.instances import InstanceEntry
@@ -85,7 +85,9 @@ class Transcoder:
         self._threads = trio.CapacityLimiter(MAX_CONVERSIONS)
         self._failed: OrderedDict[Digest, None] = OrderedDict()
         """The most recent contents whose pixels could not be decoded."""
-        self._indexes = Cache[FrameIndex](limits.FRAME_INDEXES_BYTES, limits.FRAME_INDEX_IDLE_S)
+        self._indexes = Cache[FrameIndex](
+            limits.FRAME_INDEXES_BYTES, limits.FRAME_INDEX_KEPT_S, unchanging
+        )
 
     def frame_index(self, entry: InstanceEntry, read: Read) -> FrameIndex:
         """Find the frames of an instance that is not deflated. Call it in a thread.

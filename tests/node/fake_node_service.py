@@ -25,6 +25,7 @@ from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.audit_requests import AuditRequests
 from meshpacs.node.backup.partial_restore import Backups, RestoredImages
 from meshpacs.node.core.config_file import ConfigView
+from meshpacs.node.core.revision import Revision
 from meshpacs.node.corrections.corrections import Corrections
 from meshpacs.node.delivery import DeliveryService, OrderHandler, SharedDestinationView
 from meshpacs.node.erasure.erasure_list import ErasureList
@@ -432,8 +433,14 @@ class FakeNodeService:
         return frozenset(self.few_copies.intersection(sop_uids))
 
     @cached_property
+    def revision(self) -> Revision:
+        return Revision()
+
+    @cached_property
     def patients(self) -> Patients:
-        patients = Patients(PatientLinks(self.links_file), self._search, lambda: "NORD")
+        patients = Patients(
+            PatientLinks(self.links_file), self._search, lambda: "NORD", self.revision.now
+        )
         patients.not_asked_about = AsyncMock(return_value=())
         return patients
 

@@ -31,7 +31,7 @@ class FetchServices(Frozen):
     bulk: Bulk
     report_fault: Callable[[NodeId, str], None]
     names: Callable[[], Mapping[NodeId, str]]
-    correct: Callable[[str, Collection[NodeId]], None] = lambda _study, _origins: None
+    correct: Callable[[str, Collection[NodeId]], object] = lambda _study, _origins: None
     """Applies metadata corrections to a study whose instances the given members own.
 
     It is called in worker threads, before instances are passed on.

@@ -17,7 +17,7 @@ from hashlib import sha256
 from threading import Lock
 from typing import Protocol, TypeVar
 
-from meshpacs.common.cache import Cache
+from meshpacs.common.cache import Cache, unchanging
 from meshpacs.common.errors import PeerFault
 from meshpacs.common.ids import SECOND, Digest, NodeId, short
 from meshpacs.common.instances import Content, InstanceEntry
@@ -48,7 +48,7 @@ They take about 6 MB, at 574 bytes each (measured). With 50,000 a busy node's me
 """
 
 CACHED_S = 300.0
-"""Seconds after which an unused manifest leaves the cache. Without this limit a node kept the
+"""Seconds after which a manifest leaves the cache. Without this limit a node kept the
 manifests of all studies that it had ever seen, and its memory grew for more than an hour."""
 
 
@@ -97,7 +97,7 @@ class ManifestStore(Component):
     def __post_init__(self) -> None:
         self._lock = Lock()
         """Held while a version is created, so that no two versions get the same number."""
-        self._cache = Cache[Manifest](CACHED_ENTRIES, CACHED_S)
+        self._cache = Cache[Manifest](CACHED_ENTRIES, CACHED_S, unchanging)
 
     # ------------------------------------------------------------ this node's manifests
 

@@ -96,6 +96,8 @@ class NoteTable:
         other members do not send them again and again."""
         self._groups: list[bytes] = []
         """The cached result of `groups`, which is valid until a note is added."""
+        self.revision = object()
+        """Replaced whenever a note is added, except for the daily digests of audit logs."""
         # One transaction: notes that an earlier release has stored may be indexed here.
         con.execute("SAVEPOINT loading")
         self.disk = DiskNotes(con, query)
@@ -174,6 +176,8 @@ class NoteTable:
             )
             self._remember(number, signed, now_s, counted_s, over=over)
             added.append(signed)
+            if note.act != Act.RECORDED:
+                self.revision = object()
         return tuple(added)
 
     def _is_over(self, signed: SignedNote, counted_s: int) -> bool:

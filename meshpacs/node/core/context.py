@@ -22,6 +22,7 @@ from meshpacs.node.core.config_file import ConfigFile
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.init_join import StoredIdentity
 from meshpacs.node.core.member_requests import MemberRequests
+from meshpacs.node.core.revision import Revision
 from meshpacs.node.core.study_events import StudyEvents
 
 
@@ -41,6 +42,7 @@ class NodeContext(Mutable):
     engine_driver: EngineDriver
     requests: MemberRequests
     events: StudyEvents = field(default_factory=StudyEvents)
+    revision: Revision = field(default_factory=Revision)
     workers: Workers = field(default_factory=Workers)
     checks: HealthChecks = field(default_factory=HealthChecks)
     typed_addresses: dict[NodeId, str] = field(default_factory=dict)

@@ -161,7 +161,8 @@ class Corrections:
             self._without_manifests.discard(study_uid)
         else:
             self._without_manifests.add(study_uid)
-        use_notes(archive, self._store, node, self.ownership.owner_of, study_uid, origins)
+        if use_notes(archive, self._store, node, self.ownership.owner_of, study_uid, origins):
+            self._context.revision.advance()
 
     def _is_ours(self, signed: SignedNote) -> bool:
         """Whether this node or a predecessor has signed a note."""
@@ -230,14 +231,15 @@ def use_notes(
     owner_of: Callable[[NodeId], NodeId],
     study_uid: str,
     origins: Collection[NodeId],
-) -> None:
-    """Apply the corrections of this node and of the study's owners. For worker threads.
+) -> bool:
+    """Apply the corrections of this node and of the study's owners; False if nothing changes.
 
-    Their predecessors' corrections count, too: a successor may have imported the files again.
+    For worker threads. The corrections of their predecessors count, too: a successor may have
+    imported the files again.
     """
     notes, digest = store.table.notes, store.digest(study_uid)
     if not notes.about(digest, Act.CORRECT):
-        return
+        return False
     owners = {owner_of(each) for each in (node, *origins)}
     # Until a rebuilt index has its manifests again, a copy must not show the wrong patient.
     unknown = not origins and archive.lacks_manifests() and not archive.own_entries(study_uid)
@@ -251,8 +253,10 @@ def use_notes(
     for *_, rule in valid:
         correction.setdefault(rule.old, rule)
     came_from = valid[0][3] if valid else ""
-    if archive.use_correction(study_uid, tuple(correction.values())[:MOST_RULES], came_from):
-        log.info("study_corrected", study=study_uid, source="notes")
+    if not archive.use_correction(study_uid, tuple(correction.values())[:MOST_RULES], came_from):
+        return False
+    log.info("study_corrected", study=study_uid, source="notes")
+    return True
 
 
 def _rules(

@@ -168,7 +168,7 @@ class PatientCorrections(Component):
                     )
                 )
                 if confirmed:
-                    self._patients.forget(uid)
+                    self._context.revision.advance()
                     what = ", ".join(dict.fromkeys(each.keyword for each in views[-1].differences))
                     verb = "correction withdrawn" if values is None else "corrected"
                     of_part = f" in {', '.join((*part.series, *part.instances))}" if part else ""

@@ -227,6 +227,7 @@ class ErasedCopies(Component):
                 return False
             if count:
                 log.info("study_hidden", study=study_uid, instances=count)
+                self._context.revision.advance()
                 self._exchange.applied_studies += 1
                 await self._store.call(self._store.table.reset_hours, study)
                 acts = {each.note.act for each in self._store.table.notes.erasures(study)}
@@ -318,6 +319,7 @@ class ErasedCopies(Component):
 
         if count := await self._context.executor.write(restore):
             log.info("study_restored", erasure=name[:8], instances=count)
+            self._context.revision.advance()
             if study_uid:
                 await self._context.events.restored.tell(study_uid)
         if step is erasure_steps.HiddenStep.DELETE and await self._has_waited(study):

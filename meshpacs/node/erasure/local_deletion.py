@@ -177,6 +177,7 @@ class LocalDeletion(Component):
         self._holds.check_not_held(study_uid)
         with self._fetcher.block_fetches(study_uid):
             patient, aside = await self._context.executor.write(work)
+        self._context.revision.advance()
         log.info(
             "study_deleted",
             study=study_uid,

@@ -52,6 +52,12 @@ class PatientLinks:
     def __init__(self, file: Path) -> None:
         self._file = JsonFile(file, _Document, "link the patients again")
         self._state: tuple[_Document, _Decisions, _Decisions] | None = None
+        self.revision = 0
+        """The number of changes since the start."""
+
+    def _write(self, document: _Document) -> None:
+        self._file.write(document)
+        self.revision += 1
 
     def _read(self) -> tuple[_Document, _Decisions, _Decisions]:
         now, state = self._file.now, self._state
@@ -151,7 +157,7 @@ class PatientLinks:
             if same:
                 self._check_size(one, other, former)
             kept, rejected = ((*kept, new), rejected) if same else (kept, (*rejected, new))
-        self._file.write(_Document(kept, rejected))
+        self._write(_Document(kept, rejected))
 
     def _check_size(self, one: StudyPatient, other: StudyPatient, former: set[PatientLink]) -> None:
         links = {link for each in (one, other) for link, _ in self.links_of(each)} - former
@@ -166,9 +172,7 @@ class PatientLinks:
         both = self.all(), self.rejected()
         removed = [each for decisions in both for each in decisions if is_wanted(each)]
         if removed:
-            self._file.write(
-                _Document(*(tuple(e for e in each if not is_wanted(e)) for each in both))
-            )
+            self._write(_Document(*(tuple(e for e in each if not is_wanted(e)) for each in both)))
         return removed
 
     def remove_names(self, decisions: Collection[PatientLink]) -> None:
@@ -181,4 +185,4 @@ class PatientLinks:
             return replace(link, patients=(one, other))
 
         rejected = tuple(each for each in self.rejected() if each not in decisions)
-        self._file.write(_Document(tuple(map(without_names, self.all())), rejected))
+        self._write(_Document(tuple(map(without_names, self.all())), rejected))

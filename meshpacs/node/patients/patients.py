@@ -1,7 +1,6 @@
 """`Patients`: finds the studies of a person, and keeps the decisions of staff about matches."""
 
 import re
-from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
 from itertools import product
@@ -9,6 +8,7 @@ from typing import Protocol
 
 import trio
 
+from meshpacs.common.cache import Cache, Stamp
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.fetch_results import NoHolderFound
 from meshpacs.common.ids import NodeId
@@ -46,7 +46,7 @@ from meshpacs.query.order import ACCESSION, STUDY_DATE, STUDY_TIME
 from meshpacs.query.query import NamedPatient, Query, Status
 
 KNOWN_S = 60.0
-"""Seconds for which a study's patient is cached. A correction can change it."""
+"""Seconds for which a study's patient is cached, in case this node misses a decision."""
 
 
 DECISIONS = {
@@ -108,6 +108,7 @@ class Patients(Component):
     decisions: PatientLinks
     search: Search
     _issuer: Callable[[], str]
+    _revision: Stamp
     issuers: Callable[[], Mapping[NodeId, str]] = dict
     _audit: Callable[[PatientId, str], None] = lambda _patient, _what: None
     name: Callable[[Collection[StudyPatient]], Awaitable[tuple[NamedPatient, ...]]] = _none
@@ -117,8 +118,8 @@ class Patients(Component):
         self.not_asked_about: Callable[[str], Awaitable[Sequence[NodeId]]]
         """Returns the other clinics if the node's queries must not describe a study's patient."""
         self._changing = trio.Lock()
-        self._known: OrderedDict[str, tuple[float, Match]] = OrderedDict()
-        """Time and match of each study whose patient was asked for, the oldest first."""
+        self._known = Cache[Match](MAX_KNOWN_PATIENTS, KNOWN_S, self._revision, trio.current_time)
+        """The match of each study whose patient was asked for."""
         self._searches: dict[str, _PatientSearch] = {}
         """The running searches, by study."""
 
@@ -186,37 +187,25 @@ class Patients(Component):
         """
         if not is_uid(study_uid):
             raise LocalFault("This is not a Study Instance UID.", "Copy one from a search.")
-        while (match := self._known_match(study_uid)) is None:
-            search = self._searches.get(study_uid)
-            if search is None:
-                await self._search_patient(study_uid)
-                continue
+        while (match := self._known.get(study_uid)) is None:
+            if (search := self._searches.get(study_uid)) is None:
+                return self.person(await self._search_patient(study_uid))
             await search.ended.wait()  # a viewer asks for many images at once
             if search.fault is not None:
                 raise search.fault
         return self.person(match)
 
-    def forget(self, study_uid: str) -> None:
-        """Forget the patient of a study that was corrected."""
-        self._known.pop(study_uid, None)
-
-    def _known_match(self, study_uid: str) -> Match | None:
-        now = trio.current_time()
-        while self._known and now - next(iter(self._known.values()))[0] > KNOWN_S:
-            self._known.popitem(last=False)
-        _, match = self._known.get(study_uid, (0.0, None))
-        return match
-
-    async def _search_patient(self, study_uid: str) -> None:
+    async def _search_patient(self, study_uid: str) -> Match:
         self._searches[study_uid] = search = _PatientSearch()
+        revision = self._revision()
         try:
             match = await self._find_study(study_uid)
-            self._known[study_uid] = (trio.current_time(), match)
-            if len(self._known) > MAX_KNOWN_PATIENTS:
-                self._known.popitem(last=False)
         except MeshError as fault:
             search.fault = fault
             raise
+        else:
+            self._known.add(study_uid, match, 1, revision)
+            return match
         finally:
             del self._searches[study_uid]
             search.ended.set()
@@ -429,8 +418,6 @@ class Patients(Component):
             NoHolderFound: as for `person_of`.
         """
         self._with_issuer(PatientId("", ""))
-        for uid in (study_uid, other_uid):
-            self.forget(uid)  # another clinic may have corrected it
         one, other = (await self.match(study_uid, other_uid)).patients
         if are_identical(one, other) and same is False:
             raise LocalFault(

@@ -181,6 +181,8 @@ class Grants(Component):
         for uid in uids:  # replaced and never changed, as threads read them
             others = {key: each for key, each in studies.get(uid, {}).items() if key != question}
             studies[uid] = others | ({question: grant} if grant else {})
+        if grant is None:
+            self._context.revision.advance()
 
     def of_last_day(self, reader: NodeId) -> Iterator[tuple[Subject, Grant]]:
         """The grants that a clinic has got within 24 hours."""

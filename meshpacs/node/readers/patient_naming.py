@@ -5,11 +5,11 @@ patient or has scheduled one. It also repeats the name by which a study was foun
 were off then. If no owner limits this clinic, no name is added to any query.
 """
 
-from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 
 from meshpacs.archive.index.reader_filter import IndexedPatient
+from meshpacs.common.cache import Cache
 from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import NodeId
 from meshpacs.common.limits import MAX_KNOWN_PATIENTS, MAX_NAMED_PATIENTS
@@ -25,6 +25,7 @@ from meshpacs.node.core.context import NodeContext
 from meshpacs.node.patients.person import PERSON_TAGS, patient_in
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.readers.access import ReadAccess
+from meshpacs.node.readers.grants import GRANT_S
 from meshpacs.query.naming import (
     birth_day,
     exact_values,
@@ -50,7 +51,7 @@ class PatientNaming(Component):
         """Returns the given patients whose names must not leave this clinic automatically."""
         self.scheduled: Sequence[StudyPatient] = ()
         """The patients of the worklist."""
-        self._found: OrderedDict[str, NamedPatient] = OrderedDict()
+        self._found = Cache[NamedPatient](MAX_KNOWN_PATIENTS, GRANT_S, self._context.revision.now)
         """The patients of the studies that other members have returned lately."""
 
     @property
@@ -101,10 +102,7 @@ class PatientNaming(Component):
         for row in rows if self.is_needed else ():
             if (patient := _named(patient_in(row.record))).birth_date and patient.name:
                 for study in row.studies:
-                    self._found[study.study_uid] = patient
-                    self._found.move_to_end(study.study_uid)
-        while len(self._found) > MAX_KNOWN_PATIENTS:
-            self._found.popitem(last=False)
+                    self._found.add(study.study_uid, patient, 1, self._found.stamp())
 
     async def _implied(
         self, query: Query, *, for_own: bool

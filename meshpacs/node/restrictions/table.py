@@ -159,6 +159,8 @@ class DecisionTable:
             ).format(path=path, damaged=damaged)
         self.objections = {each: read_objections(self.select, each) for each in Purpose}
         self._facts: dict[str, frozenset[str]] = {}
+        self.revision = 0
+        """The number of changes of objections and consents since the start."""
         self.on_consent: Callable[[Collection[str]], None] = lambda _numbers: None
         """A callback that gets the Patient IDs whose consent may have changed."""
 
@@ -242,6 +244,7 @@ class DecisionTable:
                             (number, not issuer, "" if issuer in own else issuer),
                         )
             self.objections[purpose] = new
+            self.revision += 1
         self.on_consent([each.patient.number for each in unknown if is_care])
 
     def set_consents(self, given: Collection[Consent], ended: Iterable[PatientId] = ()) -> None:
@@ -252,6 +255,7 @@ class DecisionTable:
                 "REPLACE INTO decisions VALUES ('patient', 'care', 1, ?, ?, ?, ?, 0, 0, ?)",
                 ((e.patient.number, e.patient.issuer, e.by, e.at_us, e.date) for e in given),
             )
+        self.revision += 1
         self.on_consent([number for number, _ in ids])
 
 

@@ -207,6 +207,8 @@ class NoteExchange:
         except trio.Cancelled:  # their link has ended, and stored notes are never new again
             self.worker.start_soon(self._apply_new, new)
             raise
+        if new - {Act.RECORDED}:
+            self._context.revision.advance()
 
     async def _compare(self, peer: NodeId, link: Link) -> frozenset[str]:
         store, now_s, withdrawals = self.store, self.store.now_s, self.store.withdrawals

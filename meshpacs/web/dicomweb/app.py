@@ -60,7 +60,7 @@ def dicomweb_app(node: WholeNode, callers: Callers) -> ASGIApp:
     ]
     events = WebSocketRoute(ROOT + EVENTS, partial(send_events, node))
     app = Starlette(routes=[*routes, events], exception_handlers={HTTPException: _no_such_route})
-    app.state.kept_searches = PageCache()
+    app.state.kept_searches = PageCache(node.revision.now)
     protected = CallerMiddleware(app, callers)
 
     async def answer(scope: Scope, receive: Receive, send: Send) -> None:

@@ -6,6 +6,7 @@ from unittest.mock import AsyncMock
 import pytest
 import trio
 
+from meshpacs.common.cache import unchanging
 from meshpacs.common.errors import Damaged, LocalFault
 from meshpacs.common.fetch_results import NoHolderFound
 from meshpacs.common.limits import MAX_IDS_OF_PERSON
@@ -39,7 +40,7 @@ def patients(folder, *studies, issuer="NORD"):
         del local_only
         return QueryResult(studies, None, truncated=False, unresolved=0)
 
-    patients = Patients(PatientLinks(folder / "patients.json"), search, lambda: issuer)
+    patients = Patients(PatientLinks(folder / "patients.json"), search, lambda: issuer, unchanging)
     patients.not_asked_about = AsyncMock(return_value=())
     return patients
 
@@ -269,7 +270,7 @@ async def test_a_study_is_searched_once_for_many_requests_and_again_after_a_minu
         await trio.sleep(1)
         return QueryResult((study("1.1", issuer="NORD"),), None, truncated=False, unresolved=0)
 
-    found = Patients(PatientLinks(Path("no-links.json")), search, lambda: "NORD")
+    found = Patients(PatientLinks(Path("no-links.json")), search, lambda: "NORD", unchanging)
     async with trio.open_nursery() as nursery:
         for _ in range(20):
             nursery.start_soon(found.person_of, "1.1")
@@ -287,7 +288,7 @@ async def test_requests_that_wait_for_one_search_fail_with_it(autojump_clock):
         await trio.sleep(3)
         return QueryResult((), None, truncated=False, unresolved=0)
 
-    found = Patients(PatientLinks(Path("no-links.json")), search, lambda: "NORD")
+    found = Patients(PatientLinks(Path("no-links.json")), search, lambda: "NORD", unchanging)
 
     async def ask():
         with pytest.raises(NoHolderFound):

@@ -50,7 +50,8 @@ class Ups:
     def __init__(self, folder, role=TokenRole.STAFF):
         self.work_items = WorkItems(folder / "work-items.sqlite")
         callers, self.token = callers_with_token(folder / role, role)
-        self.app = dicomweb_app(SimpleNamespace(work_items=self.work_items), callers)
+        node = SimpleNamespace(work_items=self.work_items, revision=SimpleNamespace(now=int))
+        self.app = dicomweb_app(node, callers)
 
     async def __call__(self, method, path, body=None, **headers):
         headers = {"authorization": f"Bearer {self.token}"} | headers

@@ -1,6 +1,7 @@
 """Caches the answers to searches, from which clients get the later pages.
 
 That way no match is left out or repeated when a clinic leaves or a study arrives between two pages.
+After any decision about a patient, the next page is searched anew.
 """
 
 import zlib
@@ -10,6 +11,7 @@ from typing import Any
 import msgspec
 import trio
 
+from meshpacs.common.cache import Cache, Stamp
 from meshpacs.common.limits import KEPT_SEARCH_S, MAX_KEPT_SEARCH_BYTES, MAX_KEPT_SEARCHES
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.attributes import Record
@@ -48,39 +50,33 @@ class _KeptSearch(Frozen):
     """The answer, whose `matches` are compressed blocks."""
     count: int
     """Number of matches in the blocks."""
-    used_at: float
 
 
 class PageCache:
     """A cache of the answers to recent searches, by a key that identifies the search."""
 
-    def __init__(self) -> None:
-        self._kept: dict[Hashable, _KeptSearch] = {}
-        """The cached searches, the least recently used first."""
-        self._bytes = 0
-
-    async def keep(self, search: Hashable, answer: SearchAnswer) -> None:
-        """Keep an answer instead of the previous one, and drop old ones if there are too many."""
-        blocks = await trio.to_thread.run_sync(_compress, answer.matches)
-        self._drop(search)
-        self._kept[search] = _KeptSearch(
-            replace(answer, matches=blocks), len(answer.matches), trio.current_time()
+    def __init__(self, revision: Stamp) -> None:
+        self._kept = Cache[_KeptSearch](
+            MAX_KEPT_SEARCH_BYTES, KEPT_SEARCH_S, revision, trio.current_time
         )
-        self._bytes += sum(map(len, blocks))
-        while self._bytes > MAX_KEPT_SEARCH_BYTES or len(self._kept) > MAX_KEPT_SEARCHES:
-            self._drop(next(iter(self._kept)))
-        self._drop_unused()
+        self.revision = revision
+
+    async def keep(self, search: Hashable, answer: SearchAnswer, revision: object) -> None:
+        """Keep an answer instead of the previous one. `revision` was read before the search."""
+        blocks = await trio.to_thread.run_sync(_compress, answer.matches)
+        weight = max(sum(map(len, blocks)), MAX_KEPT_SEARCH_BYTES // MAX_KEPT_SEARCHES)
+        if weight <= MAX_KEPT_SEARCH_BYTES:
+            kept = _KeptSearch(replace(answer, matches=blocks), len(answer.matches))
+            self._kept.add(search, kept, weight, revision)
 
     def page(self, search: Hashable, first: int, last: int) -> SearchAnswer | None:
         """The matches from `first` up to but excluding `last`; None if they are not cached."""
-        self._drop_unused()
         kept = self._kept.get(search)
         if kept is None:
             return None
         is_whole = kept.count == kept.answer.total and not kept.answer.has_older
         if last > kept.count and not is_whole:
             return None
-        self._kept[search] = replace(self._kept.pop(search), used_at=trio.current_time())
         begin = first // MATCHES_PER_BLOCK
         blocks = kept.answer.matches[begin : -(-last // MATCHES_PER_BLOCK)]
         matches = [match for block in blocks for match in _decompress(block)]
@@ -93,16 +89,6 @@ class PageCache:
         if kept is None or not kept.answer.has_older:
             return None
         return self.page(search, 0, kept.count)
-
-    def _drop_unused(self) -> None:
-        now = trio.current_time()
-        for search in [s for s, kept in self._kept.items() if now - kept.used_at > KEPT_SEARCH_S]:
-            self._drop(search)
-
-    def _drop(self, search: Hashable) -> None:
-        kept = self._kept.pop(search, None)
-        if kept is not None:
-            self._bytes -= sum(map(len, kept.answer.matches))
 
 
 def _compress(matches: Sequence[bytes]) -> list[bytes]:

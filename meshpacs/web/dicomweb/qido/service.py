@@ -75,6 +75,7 @@ async def _find_page(node: Served, request: Request, asked: SearchRequest) -> Se
     key = (request.scope[CALLER].name, address, request.url.path, options)
     if first and (page := kept.page(key, first, last)):
         return page
+    revision = kept.revision()
     person, newest = person_in(request), kept.newest(key) if first else None
     work = search_newest if not first and person is None else search_all
     answer = await _until_disconnect(request, partial(work, node, asked, person))
@@ -83,7 +84,7 @@ async def _find_page(node: Served, request: Request, asked: SearchRequest) -> Se
     if newest is not None:
         answer = await trio.to_thread.run_sync(continued, newest, answer)
     if answer.total > last or answer.has_older:
-        await kept.keep(key, answer)
+        await kept.keep(key, answer, revision)
     return replace(answer, matches=answer.matches[first:last])
 
 

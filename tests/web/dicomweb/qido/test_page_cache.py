@@ -3,6 +3,7 @@
 import pytest
 import trio
 
+from meshpacs.common.cache import unchanging
 from meshpacs.common.limits import KEPT_SEARCH_S, MAX_KEPT_SEARCHES
 from meshpacs.web.dicomweb.qido import page_cache as kept_searches
 from meshpacs.web.dicomweb.qido.page_cache import (
@@ -36,43 +37,42 @@ def test_a_match_has_the_same_values_when_it_is_unpacked():
     ("first", "last"), [(0, 0), (0, 1), (99, 101), (100, 200), (249, 250), (240, 999), (300, 400)]
 )
 async def test_any_part_of_an_answer_can_be_read(first, last):
-    searches = PageCache()
-    await searches.keep("s", answer(250))
+    searches = PageCache(unchanging)
+    await searches.keep("s", answer(250), None)
     page = searches.page("s", first, last)
     assert dates(page) == [*range(250)][first:last]
     assert (page.total, page.missing) == (250, "Süd is missing.")
 
 
 async def test_a_part_that_is_not_kept_is_no_empty_page():
-    searches = PageCache()
-    await searches.keep("s", answer(250, total=1000))
+    searches = PageCache(unchanging)
+    await searches.keep("s", answer(250, total=1000), None)
     assert searches.page("s", 200, 250)
     assert searches.page("s", 200, 251) is None
     assert searches.page("t", 0, 1) is None
 
 
-async def test_old_answers_are_dropped_and_used_ones_stay(autojump_clock):
-    searches = PageCache()
+async def test_old_answers_are_dropped_and_use_does_not_prolong_them(autojump_clock):
+    searches = PageCache(unchanging)
     for n in range(MAX_KEPT_SEARCHES):
-        await searches.keep(n, answer(1))
+        await searches.keep(n, answer(1), None)
     assert searches.page(0, 0, 1)
-    await searches.keep("new", answer(1))
+    await searches.keep("new", answer(1), None)
     assert searches.page(0, 0, 1)
     assert searches.page(1, 0, 1) is None
-    await trio.sleep(KEPT_SEARCH_S)
+    await trio.sleep(KEPT_SEARCH_S - 1)
     assert searches.page(0, 0, 1)
     await trio.sleep(1)
-    assert searches.page(0, 0, 1)
-    assert searches.page(2, 0, 1) is None
+    assert searches.page(0, 0, 1) is None
 
 
 async def test_the_memory_for_all_answers_is_bounded(monkeypatch):
     monkeypatch.setattr(kept_searches, "MAX_KEPT_SEARCH_BYTES", 1200)
-    searches = PageCache()
+    searches = PageCache(unchanging)
     for n in range(9):
-        await searches.keep(n % 3, answer(200))
+        await searches.keep(n % 3, answer(200), None)
     kept = [n for n in range(3) if searches.page(n, 0, 1)]
     assert 0 < len(kept) < 3
     assert kept[-1] == 2
-    await searches.keep("large", answer(9000))
+    await searches.keep("large", answer(9000), None)
     assert searches.page("large", 0, 1) is None

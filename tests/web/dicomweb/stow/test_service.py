@@ -1,6 +1,7 @@
 """Storing files: what is good is kept, and each failure has its reason."""
 
 import io
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -85,7 +86,7 @@ async def test_a_client_that_falls_silent_is_not_waited_for(autojump_clock):
 
 
 async def test_a_viewer_cannot_store(tmp_path):
-    async with web_client(object(), tmp_path, TokenRole.VIEWER) as web:
+    async with web_client(Mock(spec=["revision"]), tmp_path, TokenRole.VIEWER) as web:
         answer = await web.post("/studies", *body(instance(1)))
         assert answer.status_code == 403
         assert "--role staff" in answer.json()["mend"]
@@ -116,6 +117,6 @@ async def test_a_file_can_be_the_whole_body_and_the_answer_says_if_it_is_not_use
 
 
 async def test_a_wrong_method_is_answered_with_all_methods_of_the_address(tmp_path):
-    async with web_client(object(), tmp_path) as web:
+    async with web_client(Mock(spec=["revision"]), tmp_path) as web:
         answer = await trio.to_thread.run_sync(web.session.put, f"{web.url}/studies")
         assert (answer.status_code, answer.headers["Allow"]) == (405, "GET, HEAD, OPTIONS, POST")
