@@ -17,7 +17,6 @@ from meshpacs.dataset.attributes import (
     STUDY_INSTANCE_UID,
     Level,
     first_text,
-    tag_of,
 )
 from meshpacs.dataset.uids import uid_from
 from meshpacs.features.attachments.attachments import Attachments, is_pdf_file
@@ -28,6 +27,13 @@ from meshpacs.features.reports.documents import (
     unknown_key_image,
 )
 from meshpacs.features.reports.store import StudyOrigin
+from meshpacs.features.reports.study_digest import (
+    MODALITY,
+    NO_IMAGES,
+    NOTES,
+    STUDY_TAGS,
+    check_unchanged,
+)
 from meshpacs.features.reports.submissions import SIGNED, Submissions
 from meshpacs.features.reports.views import (
     DraftView,
@@ -41,16 +47,10 @@ from meshpacs.node.audit.messages import Event
 from meshpacs.node.outgoing.gate import Gate, LocalUser, Withheld
 from meshpacs.node.outgoing.retrievals import Retrievals
 from meshpacs.node.ownership.ownership import Ownership
-from meshpacs.node.search.finder import Finder
+from meshpacs.node.search.finder import PATIENT_WAIT_S, Finder
+from meshpacs.node.search.match_pages import all_matches
 from meshpacs.query.delivery import is_uid
 from meshpacs.query.query import Query
-
-MODALITY = tag_of("Modality")
-
-NOTES = frozenset({"PR", "KO"})
-"""Modalities of instances that only refer to others."""
-
-NO_IMAGES = NOTES.union(REPORT_MODALITIES)
 
 DELIVERY_S = 3.0
 """Seconds that a signer waits for the study's owner. Delivery then goes on in the background."""
@@ -132,11 +132,12 @@ class Reports(Component):
         key: str = "",
         key_images: KeyImages = (),
         seen: Sequence[str] | None = None,
+        digest: str = "",
     ) -> ReportView:
         """Sign a report, or an addendum if the study has one. It is durable when this returns.
 
         The same content, signer and `key` give the same report again. `seen` are the UIDs of the
-        reports that the signer knows.
+        reports that the signer knows, and `digest` is the `study_digest` of what the signer saw.
 
         Raises:
             MeshError: nothing was signed.
@@ -157,6 +158,8 @@ class Reports(Component):
             entries = await context.executor.read(self._archived.entries, study_uid)
             if any(e not in entries or entries[e].modality in NO_IMAGES for e, _ in key_images):
                 raise unknown_key_image()
+            if digest:
+                await self._check_unchanged(study_uid, digest)
             final = [e.uid for e in earlier.values() if e.status is not ReportStatus.PRELIMINARY]
             report = ReportView(
                 uid, study_uid, text, signer, context.config.config.name, wall_us(), key_images,
@@ -173,6 +176,12 @@ class Reports(Component):
                 await self.store.sign(report, acting_user().name, origin)
         self._audit.note(Event.IMPORTED, study_uid, detail=SIGNED)
         return await (self._archived.get(study_uid, uid) if is_ours else self._submitted(report))
+
+    async def _check_unchanged(self, study_uid: str, digest: str) -> None:
+        query = Query(Level.IMAGE, ((STUDY_INSTANCE_UID, (study_uid,)),), STUDY_TAGS)
+        async with self._finder.find_pages(query, None, budget_us=PATIENT_WAIT_S * SECOND) as pages:
+            instances = await all_matches(pages.next)
+        check_unchanged(digest, instances)
 
     async def _submitted(self, report: ReportView) -> ReportView:
         with trio.move_on_after(DELIVERY_S):

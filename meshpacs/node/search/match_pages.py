@@ -5,7 +5,7 @@ of them over bulk links, and the rows of all holders are merged while they arriv
 sorted, the pages are not.
 """
 
-from collections.abc import Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import AsyncExitStack
 from functools import partial
 
@@ -19,7 +19,7 @@ from meshpacs.mesh.fetching.row_pages import RowPages
 from meshpacs.mesh.pending_query import AskHolders, PendingQuery, merge_answers, no_holdings
 from meshpacs.mesh.transport.link import MessageChannel
 from meshpacs.node.core.context import NodeContext
-from meshpacs.query.merge import QueryResult
+from meshpacs.query.merge import Match, QueryResult
 from meshpacs.query.paged_rows import PagedRows
 from meshpacs.query.query import CompletenessReport, Query, Row, Status
 
@@ -133,3 +133,13 @@ class MatchPages(Component):
 
     async def _dial(self, holder: NodeId) -> MessageChannel:
         return await self._stack.enter_async_context(self._context.connections.bulk(holder))
+
+
+async def all_matches(next_page: Callable[[], Awaitable[QueryResult | None]]) -> QueryResult:
+    """The matches of all pages, with the report of the last one."""
+    matches: list[Match] = []
+    last = QueryResult((), None, truncated=False, unresolved=0)
+    while (page := await next_page()) is not None:
+        matches += page.matches
+        last = page
+    return replace(last, matches=tuple(matches))

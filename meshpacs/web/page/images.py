@@ -13,15 +13,16 @@ from starlette.types import ASGIApp
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.ids import SECOND, Micros, short
 from meshpacs.common.logger import log
-from meshpacs.common.structs import replace
 from meshpacs.dataset import attributes
 from meshpacs.dataset.attributes import Level, first_text, tag_of
 from meshpacs.dataset.person_names import readable_names
+from meshpacs.features.reports.study_digest import PATIENT_TAGS, patient_digest, study_digest
 from meshpacs.features.research.datasets.studies import CollectionStudies
 from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.core.routes import SendEvents
 from meshpacs.node.core.view_json import Json
 from meshpacs.node.patients.person import patient_id_in
+from meshpacs.node.search.match_pages import all_matches
 from meshpacs.query.delivery import is_uid
 from meshpacs.query.merge import Match, QueryResult, reading_order
 from meshpacs.query.query import Query, Status
@@ -79,7 +80,9 @@ class Images(Views):
         for uid in studies:
             await self._prepare(uid)
             self._early.note_opened(uid)
-        return self._writer.page(request, "images.html", studies=studies)
+        return self._writer.page(
+            request, "images.html", studies=studies, revision=self._node.revision.now()
+        )
 
     @post("/images/{study}/prepare")
     async def prepare(self, request: Request) -> Response:
@@ -104,19 +107,30 @@ class Images(Views):
 
     @get("/images/{study}/count")
     async def count(self, request: Request) -> Response:
-        """Return the study's number of instances.
+        """Return what an open viewer polls to notice late images, and decisions.
 
-        An open viewer polls this to notice images that arrive late.
+        `withdrawn` says that images may be gone because of a decision, and not only out of reach.
         """
-        count = await self.count_instances(check_uid(request.path_params["study"]))
-        return JSONResponse({"count": count}, headers=HEADERS)
+        node, study = self._node, check_uid(request.path_params["study"])
+        revision, found = node.revision.now(), await self._find_study(study)
+        limits = found.report and found.report.limits
+        document = {
+            "count": _count(found),
+            "patient": patient_digest(found.matches),
+            "missing": self._missing(found),
+            "withdrawn": node.erasures.is_erased(study) or bool(limits and limits.blocked_by),
+            "revision": revision,
+        }
+        return JSONResponse(document, headers=HEADERS)
 
-    async def count_instances(self, study: str, *, local_only: bool = False) -> int:
-        """The number of instances of a study at the clinics that answer quickly."""
-        query = Query(Level.STUDY, ((attributes.STUDY_INSTANCE_UID, (study,)),), (INSTANCES,))
-        found = await self._node.finder.find_quickly(query, local_only=local_only)
-        counts = (first_text(match.record, INSTANCES) for match in found.matches)
-        return sum(map(int, filter(str.isdecimal, counts)))
+    async def count_here(self, study: str) -> int:
+        """The number of instances of a study in this archive."""
+        return _count(await self._find_study(study, local_only=True))
+
+    async def _find_study(self, study: str, *, local_only: bool = False) -> QueryResult:
+        keys = ((attributes.STUDY_INSTANCE_UID, (study,)),)
+        query = Query(Level.STUDY, keys, tuple(sorted((*PATIENT_TAGS, INSTANCES))))
+        return await self._node.finder.find_quickly(query, local_only=local_only)
 
     @get("/images/{study}/contents")
     async def contents(self, request: Request) -> ASGIApp:
@@ -143,7 +157,8 @@ class Images(Views):
                 nonlocal sent
                 if result.matches and (found := self.describe(texts, result)) != sent:
                     await self._begin_viewing(study, found)
-                    await send({"event": "contents", **found})
+                    digest = study_digest(result.matches)
+                    await send({"event": "contents", **found, "digest": digest})
                     sent = found
                     await send_annotations(here=True)
 
@@ -178,13 +193,8 @@ class Images(Views):
     async def find(self, study: str, options: Mapping[str, Any]) -> QueryResult:
         """All instances of a study; `options` are those of `Finder.find_pages`."""
         query = Query(Level.IMAGE, ((attributes.STUDY_INSTANCE_UID, (study,)),), RETURNED)
-        matches: list[Match] = []
-        last = QueryResult((), None, truncated=False, unresolved=0)
         async with self._served.finder.find_pages(query, None, **options) as pages:
-            while (page := await pages.next()) is not None:
-                matches += page.matches
-                last = page
-        return replace(last, matches=tuple(matches))
+            return await all_matches(pages.next)
 
     def _missing(self, result: QueryResult) -> list[str]:
         """The clinics that may have more of the study."""
@@ -328,6 +338,11 @@ def check_uid(uid: str) -> str:
     if not is_uid(uid) or not any(map(str.isdigit, uid)):
         raise LocalFault("The address names no study.", "Open one from the list of studies.")
     return uid
+
+
+def _count(studies: QueryResult) -> int:
+    counts = (first_text(match.record, INSTANCES) for match in studies.matches)
+    return sum(map(int, filter(str.isdecimal, counts)))
 
 
 def _uid(match: Match) -> str:

@@ -43,6 +43,8 @@ class EditorBody(Frozen):
     revision: int = 0
     seen: tuple[str, ...] = ()
     """The signed reports that the editor's panel shows."""
+    digest: str = ""
+    """The `study_digest` of the patient and the images that the viewer shows."""
 
 
 class ReportViews(Views):
@@ -74,14 +76,15 @@ class ReportViews(Views):
 
         Its draft is deleted, unless another tab has changed it.
         """
-        draft, seen = await self._read(request)
+        draft, body = await self._read(request)
         report = await self._node.reports.sign(
             draft.study_uid,
             draft.text,
             signer=signer_name(self._user(request)),
             key=draft.id,
             key_images=draft.key_images,
-            seen=seen,
+            seen=body.seen,
+            digest=body.digest,
         )
         await self._node.reports.save_draft(replace(draft, text="", key_images=()))
         return JSONResponse({"uid": report.uid}, headers=HEADERS)
@@ -101,8 +104,8 @@ class ReportViews(Views):
         caller = caller_of(request)
         return self._writer.callers.users.find(caller.name) if caller.session else None
 
-    async def _read(self, request: Request) -> tuple[DraftView, tuple[str, ...]]:
-        """Read the draft in a request, and the reports that the user has seen.
+    async def _read(self, request: Request) -> tuple[DraftView, EditorBody]:
+        """Read the draft in a request, and the whole body.
 
         A user without the right to report is refused.
         """
@@ -120,7 +123,7 @@ class ReportViews(Views):
             raise LocalFault("You are not signed in.", "Sign in, and try again.")
         study = check_uid(request.path_params["study"])
         content = body.text, body.key_images, body.revision, body.editor
-        return DraftView(body.id, study, body.user, *content), body.seen
+        return DraftView(body.id, study, body.user, *content), body
 
     async def _values(self, request: Request) -> dict[str, Any]:
         node, study = self._node, check_uid(request.path_params["study"])

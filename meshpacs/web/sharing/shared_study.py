@@ -171,7 +171,7 @@ class SharedStudy:
         share = _viewing(request).share
         if share.series:
             return JSONResponse({"count": len((await self._find(share)).matches)})
-        count = await self._images.count_instances(share.study_uid, local_only=True)
+        count = await self._images.count_here(share.study_uid)
         return JSONResponse({"count": count})
 
     async def _find(self, share: Share) -> QueryResult:

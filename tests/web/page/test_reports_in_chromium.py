@@ -94,3 +94,27 @@ def test_two_tabs_and_an_ended_session_lose_no_text(clinics, open_page, study):
     expect(second.locator("#report-text")).to_have_value("right")
     second.get_by_role("button", name="Edit this draft").click()
     expect(second.locator("#report-text")).to_have_value("left")
+
+
+def test_an_open_viewer_follows_a_correction_and_an_erasure_elsewhere(clinics, open_page, study):
+    page, asked, uid = open_page(clinics[0], study, role="staff"), [], study.rpartition("/")[2]
+    page.on("dialog", lambda dialog: (asked.append(dialog.message), dialog.accept()))
+    expect(page.locator("[data-part=who]")).to_contain_text("Muster")
+    page.locator("#report-toggle").click()
+    write(page, TEXT)
+    page.route("**/count", lambda route: route.fulfill(body="no JSON"))  # so it is not noticed
+    other = "--name", "Beispiel, Max", "--patient-id", "5002", "--birth-date", "1980-05-05"
+    clinics[1].run("correct", uid, *other, "--yes")
+    page.locator("#report-sign").click()
+    expect(page.locator("#report-problem")).to_contain_text("Nothing was signed")
+    assert "Muster" in asked[0]
+    expect(page.locator("[data-part=problem]")).to_contain_text("Beispiel")
+    page.locator("#report-sign").click()
+    expect(page.locator(".signed-report")).to_contain_text(SIGNER)
+    assert "Beispiel" in asked[1]
+
+    page.unroute("**/count")
+    clinics[1].run("erase", uid, "--reason", "requested", "--yes")
+    expect(page.locator("[data-part=state]")).to_contain_text("no longer available", timeout=30_000)
+    expect(page.locator("body")).not_to_contain_text("Beispiel")
+    expect(page.locator(".signed-report")).to_have_count(0)

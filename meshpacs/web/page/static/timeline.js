@@ -8,12 +8,13 @@ const YIELD_MS = 1000;
 const timeline = document.querySelector(".timeline");
 const priors = () => viewer.studies.slice(1);
 const query = () => String(new URLSearchParams(priors().map(({ uid }) => ["with", uid])));
+const showChecking = () => timeline.replaceChildren(document.querySelector("#checking").content.cloneNode(true));
 let loads = 0;
 
-async function load(focused) {
+async function load(focused, headers = {}) {
   const turn = ++loads;
   try {
-    const response = await fetch(`${timeline.dataset.address}?${query()}`, { headers: { Accept: "application/json" } });
+    const response = await fetch(`${timeline.dataset.address}?${query()}`, { headers: { Accept: "application/json", ...headers } });
     const text = await response.text();
     if (turn !== loads) return;
     if (!response.ok) {
@@ -23,9 +24,10 @@ async function load(focused) {
     timeline.innerHTML = text;
   } catch (error) {
     if (turn !== loads) return;
+    showChecking();
     timeline.querySelector("[role=status]").textContent = error.message;
     // Two studies are of two people unless the node says that they are not.
-    return timeline.querySelector("[role=alert]")?.removeAttribute("hidden");
+    return timeline.querySelector("[role=alert]").toggleAttribute("hidden", !priors().length);
   }
   for (const card of timeline.querySelectorAll("[data-uid]")) {
     offer(card, (pane) => change(card, () => open(card.dataset.uid, pane)));
@@ -66,9 +68,16 @@ function change(card, work) {
   history.replaceState(null, "", `${location.pathname}${query() && "?"}${query()}`);
   const full = document.querySelector("[data-part=full_viewer]");
   if (full) full.search = `StudyInstanceUIDs=${viewer.studies.map(({ uid }) => uid)}`;
-  timeline.replaceChildren(document.querySelector("#checking").content.cloneNode(true));
+  showChecking();
   load(card.dataset.uid);
 }
+
+const loadInBackground = () => load(document.activeElement?.dataset.uid, { "X-Background": "1" });
+viewer.view.addEventListener("revision-changed", loadInBackground);
+viewer.view.addEventListener("study-changed", () => {
+  showChecking();
+  loadInBackground();
+});
 
 // The search yields to the first image, unless it must say whether priors are of this patient.
 if (!priors().length) await Promise.race([firstPicture, new Promise((resolve) => setTimeout(resolve, YIELD_MS))]);

@@ -27,6 +27,10 @@ export function titleAndDay({ title, day }) {
   return [title && before, day && whole].filter(Boolean);
 }
 
+/** The names, birth dates and Patient IDs of a study's patients: normally one. */
+export const patientsIn = ({ people }) =>
+  people.map(({ names, born, number }) => joined(" · ", isolate(names[0]), born, number)).join("; ");
+
 /** What tells a part of a series or a volume from the others, such as "TE 80 ms". */
 export const namesText = (names = [], texts) =>
   names.map(([name, value]) => texts[`by_${name}`].replace("{n}", typeof value === "number" ? short(value) : value)).join(" · ");

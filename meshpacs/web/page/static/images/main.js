@@ -1,6 +1,7 @@
-/** The viewer on the page: loads a study and its priors from the node, and what arrives later. */
+/** The viewer on the page: loads a study and its priors from the node, and follows their changes. */
 
 import { opened, source } from "./first_image.js";
+import { patientsIn } from "./labels.js";
 import { lines } from "./lines.js";
 import { request } from "./source.js";
 import { Viewer } from "./viewer.js";
@@ -15,8 +16,10 @@ const JSON_TYPE = "application/json";
 const BACKGROUND = { "X-Background": "1" }; // it does not prolong the session
 const addressOf = (study, path) => `${view.dataset.address}/${study.uid}/${path}`;
 
+const patientOf = (contents) => contents?.digest.split("-")[0];
+
 /** Show what a study consists of, and then its presentation states. */
-async function load(study, response, isAgain = false) {
+async function load(study, response, { isAgain = false, isWithdrawn = false } = {}) {
   if (!response.ok) {
     const { what, mend } = await response.json().catch(() => ({}));
     throw new Error(what ? `${what} ${mend}` : `${texts.failed} (HTTP ${response.status})`);
@@ -29,18 +32,43 @@ async function load(study, response, isAgain = false) {
     else if (event.event === "contents" && isAgain) newest = event; // the first answers may lack images
     else if (event.event === "contents") study.update(event);
     else {
+      const before = study.contents;
+      const isCorrected = newest && before && patientOf(newest) !== patientOf(before);
       // Images stay listed while their clinic is silent.
-      if (newest && !(event.missing.length && newest.count < study.contents?.count)) {
+      if (newest && (isCorrected || isWithdrawn || !(event.missing.length && newest.count < before?.count))) {
         source.renew();
         study.update(newest);
       }
+      if (isCorrected) announce(texts.corrected.replace("{patient}", () => patientsIn(newest)));
       showMissing(study, event);
     }
   }
 }
 
-async function loadAgain(study) {
-  await load(study, await fetch(addressOf(study, "contents?later"), { headers: BACKGROUND }), true);
+async function loadAgain(study, isWithdrawn = false) {
+  const response = await fetch(addressOf(study, "contents?later"), { headers: BACKGROUND });
+  await load(study, response, { isAgain: true, isWithdrawn });
+}
+
+/** Say that a study has changed, and have the other parts of the page ask the node again. */
+function announce(text) {
+  for (const dialog of view.querySelectorAll("dialog[open]")) dialog.close();
+  Object.assign(view.querySelector("[data-part=problem]"), { hidden: !text, textContent: text });
+  view.dispatchEvent(new Event("study-changed"));
+}
+
+/** Bring a study up to date with the node's answer `now`; `known` is the previous one. */
+async function update(study, now, known) {
+  if (now.count) {
+    const hasChanged = now.count !== known.count || now.patient !== known.patient;
+    if (hasChanged) await loadAgain(study, now.withdrawn);
+    return hasChanged;
+  }
+  const isOutOfReach = ({ here, clinics }) => !here && clinics.every((name) => now.missing.includes(name));
+  if (!study.contents || (!now.withdrawn && study.contents.series.every(isOutOfReach))) return false;
+  study.withdraw(texts.withdrawn);
+  announce("");
+  return true;
 }
 
 /** Say which clinics may have more of a study, or that it is lost. */
@@ -59,11 +87,21 @@ export async function follow(study, query = "") {
   await (study === viewer.studies[0] ? opened : fetch(addressOf(study, `contents${query}`)))
     .then((response) => load(study, response))
     .catch((error) => study.fail(error.message));
-  if (!("grows" in view.dataset)) return;
-  const count = async () => (await (await request(fetch, addressOf(study, "count"), JSON_TYPE, null, BACKGROUND)).json()).count;
+  if (!("revision" in view.dataset)) return;
+  let known = { count: study.contents?.count ?? 0, patient: patientOf(study.contents) };
+  const check = async () => {
+    const now = await (await request(fetch, addressOf(study, "count"), JSON_TYPE, null, BACKGROUND)).json();
+    const hasChanged = await update(study, now, known);
+    known = now;
+    if (study === viewer.studies[0] && view.dataset.revision !== String(now.revision)) {
+      view.dataset.revision = now.revision;
+      view.dispatchEvent(new Event("revision-changed"));
+    }
+    return hasChanged;
+  };
   await firstPicture;
-  const { watch } = await import("./late_images.js");
-  watch(study, count, () => loadAgain(study), () => viewer.studies.includes(study));
+  const { watch } = await import("./study_watch.js");
+  watch(check, () => viewer.studies.includes(study));
 }
 
 for (const button of view.querySelectorAll("[data-opens]")) {
@@ -90,7 +128,7 @@ const reportButton = view.querySelector("#report-toggle");
 let reportPanel = null;
 reportButton?.addEventListener("click", async () => {
   const { ReportPanel } = await import("./report_panel.js");
-  (reportPanel ??= new ReportPanel(viewer)).toggle();
+  (reportPanel ??= new ReportPanel(viewer, () => loadAgain(viewer.studies[0]))).toggle();
 });
 reportButton?.removeAttribute("disabled");
 if (location.hash === "#report") firstPicture.then(() => reportPanel || reportButton?.click());

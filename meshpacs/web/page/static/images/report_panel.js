@@ -1,5 +1,6 @@
 /** The panel beside the viewer: a study's reports, and the editor that saves a draft as it is typed. */
 
+import { patientsIn } from "./labels.js";
 import { request } from "./source.js";
 
 const SAVE_MS = 500;
@@ -17,6 +18,7 @@ const contentOf = ({ text, key_images }) => JSON.stringify([text, key_images]);
 
 export class ReportPanel {
   #viewer;
+  #reloadStudy;
   #texts = JSON.parse(part("panel").dataset.texts);
   #editor = token();
   #draft = newDraft();
@@ -27,8 +29,8 @@ export class ReportPanel {
   #loads = 0;
   #styled;
 
-  constructor(viewer) {
-    this.#viewer = viewer;
+  constructor(viewer, reloadStudy) {
+    [this.#viewer, this.#reloadStudy] = [viewer, reloadStudy];
     const sheet = element("link", { rel: "stylesheet", href: new URL("../reports.css", import.meta.url) });
     this.#styled = new Promise((resolve) => (sheet.onload = sheet.onerror = resolve));
     document.head.append(sheet);
@@ -41,6 +43,11 @@ export class ReportPanel {
       if (dataset.document) this.#showDocument(dataset.document);
     };
     document.addEventListener("visibilitychange", () => (document.hidden ? this.#save() : this.#refresh()));
+    viewer.view.addEventListener("study-changed", () => {
+      part("list").replaceChildren();
+      if (this.#state) this.#state.html = "";
+      this.#refresh();
+    });
     addEventListener("beforeunload", (event) => {
       if (this.#isSaved) return;
       this.#save();
@@ -72,8 +79,8 @@ export class ReportPanel {
     return (await request(send, part("panel").dataset.address + path, "application/json", null, headers)).json();
   }
 
-  #post(path, seen) {
-    const body = JSON.stringify({ ...this.#draft, editor: this.#editor, user: part("panel").dataset.user, seen });
+  #post(path, more) {
+    const body = JSON.stringify({ ...this.#draft, editor: this.#editor, user: part("panel").dataset.user, ...more });
     return this.#ask(path, { method: "POST", body, keepalive: body.length < KEEPALIVE_CHARACTERS });
   }
 
@@ -188,16 +195,20 @@ export class ReportPanel {
 
   #sign() {
     const { signer, seen } = this.#state;
-    if (!confirm(this.#texts.sign_sure.replace("{name}", () => signer))) return;
+    const { contents, problem } = this.#viewer.studies[0];
+    if (!contents) return this.#say(problem || this.#viewer.texts.loading);
+    const values = { name: signer, patient: patientsIn(contents) };
+    if (!confirm(this.#texts.sign_sure.replace(/\{(\w+)\}/g, (_, key) => values[key]))) return;
     part("editor").disabled = true;
     this.#save();
     this.#inTurn(async () => {
       try {
-        await this.#post("/sign", seen);
+        await this.#post("/sign", { seen, digest: contents.digest });
         this.#edit(newDraft());
         this.#say("");
       } catch (error) {
         this.#say(error);
+        await this.#reloadStudy().catch(() => {}); // it may have changed
       }
       await this.#load().catch((error) => this.#say(error));
       part("editor").disabled = false;

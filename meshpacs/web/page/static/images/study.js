@@ -63,6 +63,14 @@ export class Study {
     this.#viewer.showStudy(this);
   }
 
+  /** Show nothing of the study any more, and say why. */
+  withdraw(problem) {
+    [this.contents, this.series, this.#thumbnails] = [null, [], []];
+    this.#list.children[1].replaceChildren();
+    this.note("");
+    this.fail(problem);
+  }
+
   /** Write below the list which clinics may have more. */
   note(text) {
     this.#list.lastChild.textContent = text;
@@ -193,7 +201,7 @@ export class Study {
     const [documents, { split }] = await Promise.all([this.#read(series), import("./dimensions.js")]);
     this.#partsOf = split;
     for (const each of documents) this.#documents.set(...each);
-    if (documents.size) this.#arrange();
+    if (documents.size && this.contents) this.#arrange();
   }
 
   async #readNotes(series) {

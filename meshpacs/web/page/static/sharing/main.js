@@ -106,9 +106,16 @@ async function show(channel, node) {
     viewer.onFirstPicture = async () => {
       if (!study.contents) return;
       loadAll();
-      const { watch } = await import("../images/late_images.js");
-      // Clinics with a release before 0.4.0 do not count.
-      if (study.contents.count) watch(study, async () => (await get("/count")).count, () => showContents().then(loadAll));
+      const { watch } = await import("../images/study_watch.js");
+      let known = study.contents.count;
+      const check = async () => {
+        const { count } = await get("/count");
+        const hasChanged = count && count !== known;
+        if (hasChanged) await showContents().then(loadAll);
+        known = count;
+        return hasChanged;
+      };
+      if (known) watch(check); // clinics with a release before 0.4.0 do not count
     };
     const contents = await showContents(opening);
     part("actions").hidden = !contents.download;

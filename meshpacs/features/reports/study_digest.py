@@ -1,0 +1,61 @@
+"""Digests by which an open view and *Sign* notice that a study has changed since it was shown."""
+
+from collections.abc import Collection, Iterable
+from hashlib import sha256
+
+from meshpacs.archive.index.reports import REPORT_MODALITIES
+from meshpacs.common.errors import LocalFault
+from meshpacs.dataset.attributes import SOP_INSTANCE_UID, stripped_text, tag_of
+from meshpacs.query.merge import Match, QueryResult
+
+MODALITY = tag_of("Modality")
+
+NOTES = frozenset({"PR", "KO"})
+"""Modalities of instances that only refer to others."""
+
+NO_IMAGES = NOTES.union(REPORT_MODALITIES)
+
+PATIENT_TAGS = tuple(map(tag_of, ("PatientName", "PatientID", "PatientBirthDate", "PatientSex")))
+"""The issuer is left out, since it can depend on which holder answers."""
+
+STUDY_TAGS = tuple(sorted((*PATIENT_TAGS, SOP_INSTANCE_UID, MODALITY)))
+"""The attributes that `study_digest` reads."""
+
+
+def patient_digest(matches: Iterable[Match]) -> str:
+    """The digest of the patients of one study, from its matches at any level."""
+    return _digest({tuple(stripped_text(m.record, tag) for tag in PATIENT_TAGS) for m in matches})
+
+
+def study_digest(instances: Collection[Match]) -> str:
+    """The digest of a study's patients and images. Reports and measurements do not count."""
+    images = {
+        stripped_text(each.record, SOP_INSTANCE_UID)
+        for each in instances
+        if stripped_text(each.record, MODALITY) not in NO_IMAGES
+    }
+    return f"{patient_digest(instances)}-{len(images)}-{_digest(images)}"
+
+
+def check_unchanged(seen: str, instances: QueryResult) -> None:
+    """Raise `LocalFault` unless a study's instances still have the `study_digest` that was seen.
+
+    Images may be missing while a clinic does not answer: that must not stop a doctor's work.
+    """
+    patient, count, _ = (now := study_digest(instances.matches)).split("-")
+    seen_patient, seen_count, *_ = (*seen.split("-"), "")
+    if patient != seen_patient:
+        raise LocalFault(
+            "The study's patient has changed since you opened it. Nothing was signed.",
+            "Check the name, the images and your text. Then sign again.",
+        )
+    has_fewer = seen_count.isdecimal() and int(count) < int(seen_count)
+    if now != seen and (instances.complete or not has_fewer):
+        raise LocalFault(
+            "The study's images have changed since you opened it. Nothing was signed.",
+            "Look at them, and then sign again.",
+        )
+
+
+def _digest(values: Iterable[object]) -> str:
+    return sha256(ascii(sorted(map(ascii, values))).encode()).hexdigest()[:16]

@@ -1,0 +1,37 @@
+"""*Sign* is refused if the patient or the images differ from those that the doctor saw."""
+
+from contextlib import nullcontext
+from types import SimpleNamespace
+
+import pytest
+
+from meshpacs.common.errors import LocalFault
+from meshpacs.dataset.attributes import tag_of
+from meshpacs.features.reports.study_digest import check_unchanged, study_digest
+from meshpacs.query.merge import Match
+
+
+def instance(uid, **texts):
+    texts = {"SOPInstanceUID": uid, "Modality": "CT", "PatientName": "Muster^Eva"} | texts
+    return Match({tag_of(name): (text,) for name, text in texts.items()}, ())
+
+
+SEEN = [instance("1"), instance("2")]
+
+
+@pytest.mark.parametrize(
+    ("now", "is_complete", "changed"),
+    [
+        (SEEN[::-1], True, ""),
+        ([*SEEN, instance("3", Modality="PR"), instance("4", Modality="SR")], True, ""),
+        (SEEN[:1], False, ""),
+        (SEEN[:1], True, "images"),
+        ([*SEEN, instance("3")], False, "images"),
+        ([SEEN[0], instance("3")], False, "images"),
+        ([instance("1", PatientName="Beispiel^Max")], False, "patient"),
+        ([], True, "patient"),
+    ],
+)
+def test_only_a_change_of_the_patient_or_the_images_counts(now, is_complete, changed):
+    with pytest.raises(LocalFault, match=changed) if changed else nullcontext():
+        check_unchanged(study_digest(SEEN), SimpleNamespace(matches=now, complete=is_complete))
