@@ -57,8 +57,8 @@ The *home* is a node's data directory. Only the node's user may read it.
 - **If damaged:** the headings say what happens. In the first two cases the file stays as it is
   until you replace or delete it. A missing file counts as empty, unless it is *required*.
 - **Import:** [`import OLD_HOME`](connect-clinics.md#join-again) takes the contents over.
-- **Patients:** it can contain names or Patient IDs. See
-  [erasure](erasure.md) for the records that are removed."""
+- **Patients:** the file can contain names or Patient IDs. Either it *follows decisions*, such as an
+  [erasure](erasure.md), or the column says which it keeps, or for how long."""
 
 
 def pages() -> dict[Path, str]:
@@ -165,7 +165,7 @@ def _home_page() -> Iterator[str]:
                 file.contents,
                 file.backup.value,
                 "yes" * file.imported,
-                "yes" * file.patients,
+                file.patients.value,
             )
             for file in files
             if file.damaged is outcome

@@ -34,6 +34,23 @@ class IfDamaged(Enum):
     UNREAD = "no effect"
 
 
+class Patients(Enum):
+    """Whether a file can contain names or IDs of patients. See also `Keeps`."""
+
+    NONE = ""
+    FOLLOWS = "follows decisions"
+    """A store reconciles the file with the decisions about patients; see `node/decisions/`."""
+
+
+@dataclass(frozen=True, slots=True)
+class Keeps:
+    """A file can contain patients, and no store reconciles it."""
+
+    value: str
+    """The reason."""
+
+
+NONE, FOLLOWS = Patients
 NO, YES, KEPT, KEPT_OFFLINE = InBackup
 STOPS, FAILS, ANEW, UNREAD = IfDamaged
 
@@ -50,12 +67,11 @@ class HomeFile:
     contents: str
     backup: InBackup
     damaged: IfDamaged
+    patients: Patients | Keeps
     required: bool = False
     """Whether a node refuses to start without it. Otherwise a missing file counts as empty."""
     imported: bool = False
     """Whether `import OLD_HOME` takes its contents over."""
-    patients: bool = False
-    """Whether it can contain names or IDs of patients."""
 
     @property
     def is_protected(self) -> bool:
@@ -76,173 +92,220 @@ class HomeLayout:
     folder: Path
 
     # ------------------------------------------------------------ beside other files
-    temporary = HomeFile("*.tmp", "a file that is being written", NO, UNREAD, patients=True)
-    locks = HomeFile("*.lock", "locks of changes and backups", NO, UNREAD)
+    temporary = HomeFile(
+        "*.tmp", "a file that is being written", NO, UNREAD,
+        Keeps("for a moment; a start removes it"),
+    )  # fmt: skip
+    locks = HomeFile("*.lock", "locks of changes and backups", NO, UNREAD, NONE)
     damaged_unreleased = HomeFile(
-        "unreleased.sqlite.damaged",
-        "mark: the list was lost; the start says what to do",
-        YES,
-        STOPS,
-    )
+        "unreleased.sqlite.damaged", "mark: the list was lost; the start says what to do", YES,
+        STOPS, NONE,
+    )  # fmt: skip
     damaged_decisions = HomeFile(
         "decisions.sqlite.damaged", "mark: the table was lost; the start says what to do", YES,
-        STOPS, patients=True,
+        STOPS, Keeps("until an administrator deletes it"),
     )  # fmt: skip
     damaged_stores = HomeFile(
-        "*.damaged", "a damaged database, after a new one was made", YES, UNREAD, patients=True
-    )
-    sqlite_logs = HomeFile("*.sqlite-*", "the log of an open database", NO, ANEW, patients=True)
+        "*.damaged", "a damaged database, after a new one was made", YES, UNREAD,
+        Keeps("until an erasure is due"),
+    )  # fmt: skip
+    sqlite_logs = HomeFile(
+        "*.sqlite-*", "the log of an open database", NO, ANEW,
+        Keeps("until a store has removed rows"),
+    )  # fmt: skip
 
     # ------------------------------------------------------------ the node in its mesh
-    identity_key = HomeFile("identity.key", "the node's private keys", KEPT, STOPS, required=True)
-    founder_key = HomeFile("founder.key", "the founder's private key", KEPT_OFFLINE, STOPS)
-    unconfirmed_key = HomeFile(
-        "founder.unconfirmed", "mark: the recovery key is not on paper yet", YES, UNREAD
+    identity_key = HomeFile(
+        "identity.key", "the node's private keys", KEPT, STOPS, NONE, required=True
     )
-    mesh_secret = HomeFile("mesh.secret", "the members' shared secret", KEPT, STOPS, required=True)
-    mesh_file = HomeFile("mesh.json", "the mesh's id and name", KEPT, STOPS, required=True)
-    roster_log = HomeFile("roster.log", "the signed roster", YES, STOPS, required=True)
-    torn_roster = HomeFile("roster.log.torn", "the roster's torn end, after a crash", YES, UNREAD)
-    boot_file = HomeFile("boot", "the last boot number", YES, ANEW)
-    last_heard = HomeFile("last-heard.json", "when each member was last heard", YES, ANEW)
-    copies = HomeFile("copies.sqlite", "leases, and who holds which study", YES, ANEW)
+    founder_key = HomeFile("founder.key", "the founder's private key", KEPT_OFFLINE, STOPS, NONE)
+    unconfirmed_key = HomeFile(
+        "founder.unconfirmed", "mark: the recovery key is not on paper yet", YES, UNREAD, NONE
+    )
+    mesh_secret = HomeFile(
+        "mesh.secret", "the members' shared secret", KEPT, STOPS, NONE, required=True
+    )
+    mesh_file = HomeFile("mesh.json", "the mesh's id and name", KEPT, STOPS, NONE, required=True)
+    roster_log = HomeFile("roster.log", "the signed roster", YES, STOPS, NONE, required=True)
+    torn_roster = HomeFile(
+        "roster.log.torn", "the roster's torn end, after a crash", YES, UNREAD, NONE
+    )
+    boot_file = HomeFile("boot", "the last boot number", YES, ANEW, NONE)
+    last_heard = HomeFile("last-heard.json", "when each member was last heard", YES, ANEW, NONE)
+    copies = HomeFile("copies.sqlite", "leases, and who holds which study", YES, ANEW, NONE)
 
     # ------------------------------------------------------------ settings and access
-    config = HomeFile("config.toml", "the settings", KEPT, STOPS, required=True)
-    token_file = HomeFile("admin.token", "the token of the admin API", YES, ANEW)
-    users_file = HomeFile("users.json", "users, password digests and TOTP keys", KEPT, FAILS)
-    tokens_file = HomeFile("tokens.json", "digests of the tokens of API clients", KEPT, FAILS)
-    shares_file = HomeFile("shares.json", "links to shared studies", KEPT, FAILS)
-    filters_file = HomeFile("filters.json", "users' study filters", KEPT, FAILS)
-    ae_registry_file = HomeFile("dicom-aes.toml", "the registry of AEs", KEPT, FAILS)
-    last_valid_aes = HomeFile("dicom-aes.last-valid.toml", "the last valid registry", YES, ANEW)
-    tls_key = HomeFile("dicom-tls/node.key", "the node's key for TLS", KEPT, FAILS)
-    tls_chain = HomeFile("dicom-tls/node.pem", "the node's certificate chain", KEPT, FAILS)
+    config = HomeFile("config.toml", "the settings", KEPT, STOPS, NONE, required=True)
+    token_file = HomeFile("admin.token", "the token of the admin API", YES, ANEW, NONE)
+    users_file = HomeFile("users.json", "users, password digests and TOTP keys", KEPT, FAILS, NONE)
+    tokens_file = HomeFile("tokens.json", "digests of the tokens of API clients", KEPT, FAILS, NONE)
+    shares_file = HomeFile("shares.json", "links to shared studies", KEPT, FAILS, NONE)
+    filters_file = HomeFile("filters.json", "users' study filters", KEPT, FAILS, NONE)
+    ae_registry_file = HomeFile("dicom-aes.toml", "the registry of AEs", KEPT, FAILS, NONE)
+    last_valid_aes = HomeFile(
+        "dicom-aes.last-valid.toml", "the last valid registry", YES, ANEW, NONE
+    )
+    tls_key = HomeFile("dicom-tls/node.key", "the node's key for TLS", KEPT, FAILS, NONE)
+    tls_chain = HomeFile("dicom-tls/node.pem", "the node's certificate chain", KEPT, FAILS, NONE)
     authority_key = HomeFile(
-        "dicom-tls/authority.key", "the key of the node's own authority", KEPT_OFFLINE, FAILS
+        "dicom-tls/authority.key", "the key of the node's own authority", KEPT_OFFLINE, FAILS, NONE
     )
     authority = HomeFile(
-        "dicom-tls/authority.pem", "the authority's certificate", KEPT_OFFLINE, FAILS
+        "dicom-tls/authority.pem", "the authority's certificate", KEPT_OFFLINE, FAILS, NONE
     )
-    page_chain = HomeFile("dicom-tls/page.pem", "the certificate chain of the page", KEPT, FAILS)
+    page_chain = HomeFile(
+        "dicom-tls/page.pem", "the certificate chain of the page", KEPT, FAILS, NONE
+    )
     page_authority_key = HomeFile(
-        "dicom-tls/page-authority.key", "the key of the page's authority", KEPT_OFFLINE, FAILS
-    )
+        "dicom-tls/page-authority.key", "the key of the page's authority", KEPT_OFFLINE, FAILS,
+        NONE,
+    )  # fmt: skip
     page_authority = HomeFile(
-        "dicom-tls/page-authority.pem", "the certificate that browsers trust", KEPT, FAILS
+        "dicom-tls/page-authority.pem", "the certificate that browsers trust", KEPT, FAILS, NONE
     )
-    dicom_tls = HomeFile("dicom-tls/", "trusted certificates, in `trusted/`", YES, FAILS)
-    viewer = HomeFile("viewer/", "the full viewer, if one was added", YES, FAILS)
-    next_viewer = HomeFile("viewer.*/", "a viewer that is being replaced", NO, UNREAD)
+    dicom_tls = HomeFile("dicom-tls/", "trusted certificates, in `trusted/`", YES, FAILS, NONE)
+    viewer = HomeFile("viewer/", "the full viewer, if one was added", YES, FAILS, NONE)
+    next_viewer = HomeFile("viewer.*/", "a viewer that is being replaced", NO, UNREAD, NONE)
     grants = HomeFile(
-        "grants.sqlite", "the patients whom clinics have named or fetched, as digests", NO, ANEW
-    )
-    audit_log = HomeFile("access/", "the audit log", KEPT_OFFLINE, FAILS, patients=True)
+        "grants.sqlite", "the patients whom clinics have named or fetched, as digests", NO, ANEW,
+        NONE,
+    )  # fmt: skip
+    audit_log = HomeFile("access/", "the audit log", KEPT_OFFLINE, FAILS, Keeps("IDs, as evidence"))
     pending_changes = HomeFile(
-        "pending-changes.json", "changes that wait for the audit log", YES, FAILS, patients=True
-    )
+        "pending-changes.json", "changes that wait for the audit log", YES, FAILS,
+        Keeps("until the audit log has them"),
+    )  # fmt: skip
 
     # ------------------------------------------------------------ images
     index = HomeFile(
-        "archive/index.sqlite", "the index of the images", YES, ANEW, imported=True, patients=True
-    )
+        "archive/index.sqlite", "the index of the images", YES, ANEW, Keeps("follows the images"),
+        imported=True,
+    )  # fmt: skip
     archive = HomeFile(
         "archive/", "the images, unless `archive.images` is set; the text index", YES, FAILS,
-        imported=True, patients=True,
+        Keeps("files stay as received; erased ones for seven days"), imported=True,
     )  # fmt: skip
-    owners = HomeFile("owners.sqlite", "who owns each study, for a rebuilt index", YES, ANEW)
-    archive_id = HomeFile("archive.id", "recognizes the folder of the images", NO, ANEW)
-    images_path = HomeFile("images.path", "`archive.images`, as it was last used", NO, FAILS)
-    replaced = HomeFile("archive.replaced", "mark: an empty archive was accepted", NO, UNREAD)
-    unreadable = HomeFile("unreadable.json", "images that could not be read, and why", NO, ANEW)
-    s3_key = HomeFile("s3/key", "the key of encrypted backups and of the images in S3", KEPT, FAILS)
-    s3_key_saved = HomeFile("s3/key.saved", "mark: a backup or a paper has the key", YES, FAILS)
-    s3_key_typed = HomeFile("s3/key.typed", "mark: the key was typed back from paper", YES, FAILS)
-    s3_key_entered = HomeFile("s3/key.entered", "mark: `s3 move` takes the folder over", NO, UNREAD)
-    s3_writer = HomeFile("s3/writer", "this home's id in the bucket's folder", NO, FAILS)
-    s3_restored = HomeFile("s3/restored", "mark: the folder was not taken over yet", NO, UNREAD)
-    s3_credentials = HomeFile("s3/credentials.json", "the credentials for S3", KEPT, FAILS)
-    s3_address = HomeFile("s3/bucket.json", "the bucket that has the images", KEPT, FAILS)
-    s3_trusted = HomeFile("s3/trusted.pem", "the public authorities and `archive.ca`", YES, ANEW)
-    s3_compare = HomeFile("s3/compare", "mark: the index and the bucket may differ", YES, UNREAD)
+    owners = HomeFile("owners.sqlite", "who owns each study, for a rebuilt index", YES, ANEW, NONE)
+    archive_id = HomeFile("archive.id", "recognizes the folder of the images", NO, ANEW, NONE)
+    images_path = HomeFile("images.path", "`archive.images`, as it was last used", NO, FAILS, NONE)
+    replaced = HomeFile("archive.replaced", "mark: an empty archive was accepted", NO, UNREAD, NONE)
+    unreadable = HomeFile(
+        "unreadable.json", "images that could not be read, and why", NO, ANEW, NONE
+    )
+    s3_key = HomeFile(
+        "s3/key", "the key of encrypted backups and of the images in S3", KEPT, FAILS, NONE
+    )
+    s3_key_saved = HomeFile(
+        "s3/key.saved", "mark: a backup or a paper has the key", YES, FAILS, NONE
+    )
+    s3_key_typed = HomeFile(
+        "s3/key.typed", "mark: the key was typed back from paper", YES, FAILS, NONE
+    )
+    s3_key_entered = HomeFile(
+        "s3/key.entered", "mark: `s3 move` takes the folder over", NO, UNREAD, NONE
+    )
+    s3_writer = HomeFile("s3/writer", "this home's id in the bucket's folder", NO, FAILS, NONE)
+    s3_restored = HomeFile(
+        "s3/restored", "mark: the folder was not taken over yet", NO, UNREAD, NONE
+    )
+    s3_credentials = HomeFile("s3/credentials.json", "the credentials for S3", KEPT, FAILS, NONE)
+    s3_address = HomeFile("s3/bucket.json", "the bucket that has the images", KEPT, FAILS, NONE)
+    s3_trusted = HomeFile(
+        "s3/trusted.pem", "the public authorities and `archive.ca`", YES, ANEW, NONE
+    )
+    s3_compare = HomeFile(
+        "s3/compare", "mark: the index and the bucket may differ", YES, UNREAD, NONE
+    )
 
     # ------------------------------------------------------------ decisions about patients
     notes = HomeFile(
         "notes.sqlite", "signed erasures, legal holds, restrictions and corrections", KEPT, ANEW,
-        imported=True,
+        NONE, imported=True,
     )  # fmt: skip
     decisions = HomeFile(
         "decisions.sqlite", "restrictions, opt-outs, consents, unreleased studies", KEPT, STOPS,
-        imported=True, patients=True,
+        Keeps("IDs, for future studies"), imported=True,
     )  # fmt: skip
     restrictions_file = HomeFile(
-        "restrictions.json", "current emergency access", KEPT, STOPS, imported=True, patients=True
-    )
+        "restrictions.json", "current emergency access", KEPT, STOPS, Keeps("IDs, for 24 hours"),
+        imported=True,
+    )  # fmt: skip
     unreleased = HomeFile(
-        "unreleased.sqlite", "of 0.3.0; moves into `decisions.sqlite`", YES, STOPS, imported=True
-    )
+        "unreleased.sqlite", "of 0.3.0; moves into `decisions.sqlite`", YES, STOPS, NONE,
+        imported=True,
+    )  # fmt: skip
     opt_outs_file = HomeFile(
-        "opt-outs.json", "of 0.3.0; moves into `decisions.sqlite`", YES, FAILS, imported=True,
-        patients=True,
+        "opt-outs.json", "of 0.3.0; moves into `decisions.sqlite`", YES, FAILS,
+        Keeps("until the first start"), imported=True,
     )  # fmt: skip
     patient_links_file = HomeFile(
-        "patients.json", "which patients are one person", KEPT, FAILS, patients=True
+        "patients.json", "which patients are one person", KEPT, FAILS, FOLLOWS
     )
-    rejections_file = HomeFile("rejections.json", "decisions on rejection notes", KEPT, STOPS)
-    moves_file = HomeFile("moves.json", "series that were moved to other studies", KEPT, FAILS)
+    rejections_file = HomeFile("rejections.json", "decisions on rejection notes", KEPT, STOPS, NONE)
+    moves_file = HomeFile(
+        "moves.json", "series that were moved to other studies", KEPT, FAILS, NONE
+    )
 
     # ------------------------------------------------------------ workflow
-    scheduled = HomeFile("scheduled/", "worklist entries", YES, FAILS, patients=True)
+    scheduled = HomeFile("scheduled/", "worklist entries", YES, FAILS, FOLLOWS)
     practice = HomeFile(
-        "practice.sqlite", "orders and waiting messages of practice software", YES, ANEW,
-        patients=True,
-    )  # fmt: skip
+        "practice.sqlite", "orders and waiting messages of practice software", YES, ANEW, FOLLOWS
+    )
     performed_steps = HomeFile(
-        "performed-steps.sqlite", "steps reported by MPPS", YES, ANEW, patients=True
+        "performed-steps.sqlite", "steps reported by MPPS", YES, ANEW, FOLLOWS
     )
-    results = HomeFile("results.sqlite", "results for practice software", YES, ANEW, patients=True)
-    work_items = HomeFile("work-items.sqlite", "work items of UPS-RS", YES, ANEW, patients=True)
-    commitments = HomeFile("commitments.sqlite", "requests for storage commitment", YES, ANEW)
+    results = HomeFile("results.sqlite", "results for practice software", YES, ANEW, FOLLOWS)
+    work_items = HomeFile("work-items.sqlite", "work items of UPS-RS", YES, ANEW, FOLLOWS)
+    commitments = HomeFile("commitments.sqlite", "requests for storage commitment", YES, ANEW, NONE)
     reports = HomeFile(
-        "reports.sqlite", "drafts, and reports that wait for the study's owner", YES, ANEW,
-        patients=True,
-    )  # fmt: skip
-    questions = HomeFile(
-        "questions.sqlite", "questions between clinics, and answers", KEPT, ANEW, patients=True
+        "reports.sqlite", "drafts, and reports that wait for the study's owner", YES, ANEW, FOLLOWS
     )
-    prefetch_file = HomeFile("prefetch.json", "prefetched priors", YES, ANEW)
-    migration_file = HomeFile("migration.json", "the source of a migration", KEPT, STOPS)
-    migration_studies = HomeFile("migration.sqlite", "the studies of a migration", YES, ANEW)
+    questions = HomeFile(
+        "questions.sqlite", "questions between clinics, and answers", KEPT, ANEW, FOLLOWS
+    )
+    prefetch_file = HomeFile("prefetch.json", "prefetched priors", YES, ANEW, NONE)
+    migration_file = HomeFile("migration.json", "the source of a migration", KEPT, STOPS, NONE)
+    migration_studies = HomeFile("migration.sqlite", "the studies of a migration", YES, ANEW, NONE)
 
     # ------------------------------------------------------------ research
-    collections_file = HomeFile("collections.sqlite", "collections: keys and labels", KEPT, ANEW)
-    collections = HomeFile("collections/", "the images of collections", NO, FAILS)
-    reviews = HomeFile("reviews/", "unfinished de-identifications", NO, FAILS, patients=True)
+    collections_file = HomeFile(
+        "collections.sqlite", "collections: keys and labels", KEPT, ANEW, NONE
+    )
+    collections = HomeFile("collections/", "the images of collections", NO, FAILS, NONE)
+    reviews = HomeFile("reviews/", "unfinished de-identifications", NO, FAILS, FOLLOWS)
 
     # ------------------------------------------------------------ operation
-    history = HomeFile("history.json", "recent figures, for the page's charts", YES, ANEW)
-    notified = HomeFile("notified.json", "problems that were sent as alerts", YES, ANEW)
-    backups = HomeFile("backups.json", "folders and times of backups", NO, ANEW)
-    encrypted_backups = HomeFile("backups-encrypted.json", "which folders have which key", NO, ANEW)
+    history = HomeFile("history.json", "recent figures, for the page's charts", YES, ANEW, NONE)
+    notified = HomeFile("notified.json", "problems that were sent as alerts", YES, ANEW, NONE)
+    backups = HomeFile("backups.json", "folders and times of backups", NO, ANEW, NONE)
+    encrypted_backups = HomeFile(
+        "backups-encrypted.json", "which folders have which key", NO, ANEW, NONE
+    )
     backup_work = HomeFile(
-        "backup.work/", "the lists of an encrypted backup in use", NO, UNREAD, patients=True
-    )
+        "backup.work/", "the lists of an encrypted backup in use", NO, UNREAD,
+        Keeps("until the backup ends"),
+    )  # fmt: skip
     inherited_backup = HomeFile(
-        "backups.inherited", "after a restore: `backup.folder`, until it is taken over", NO, UNREAD
-    )
+        "backups.inherited", "after a restore: `backup.folder`, until it is taken over", NO, UNREAD,
+        NONE,
+    )  # fmt: skip
     former = HomeFile(
         "former/", "protected files that were replaced", KEPT_OFFLINE, UNREAD,
-        patients=True,
+        Keeps("until an administrator deletes them"),
     )  # fmt: skip
-    restoring = HomeFile("restoring*.json", "an unfinished restore", NO, UNREAD)
-    restored = HomeFile("restored.json", "mark: restored, and no member heard yet", NO, UNREAD)
-    logs = HomeFile("logs/", "the log of the Windows service, and of `setup`", NO, UNREAD)
-    running_file = HomeFile("running.json", "process and addresses of the node", NO, ANEW)
-    lock_path = HomeFile("lock", "locked by the process that uses the home", NO, UNREAD)
+    restoring = HomeFile("restoring*.json", "an unfinished restore", NO, UNREAD, NONE)
+    restored = HomeFile(
+        "restored.json", "mark: restored, and no member heard yet", NO, UNREAD, NONE
+    )
+    logs = HomeFile("logs/", "the log of the Windows service, and of `setup`", NO, UNREAD, NONE)
+    running_file = HomeFile("running.json", "process and addresses of the node", NO, ANEW, NONE)
+    lock_path = HomeFile("lock", "locked by the process that uses the home", NO, UNREAD, NONE)
 
     def damaged_with_patients(self) -> list[Path]:
         """The damaged databases that were set aside and can name patients, with their logs."""
-        stores = (row for row in HOME_FILES if row.patients and row.name.endswith(".sqlite"))
+        stores = (
+            row for row in HOME_FILES if row.patients is not NONE and row.name.endswith(".sqlite")
+        )
         return [path for row in stores for path in self.folder.glob(f"{row.name}*.damaged")]
 
 

@@ -94,10 +94,12 @@ def _transliterated(text: str) -> str:
 
 def are_same_name(one: str, other: str) -> bool:
     """Whether two PN values have a group in common, whatever its case, accents and umlauts."""
-    first, second = (
-        {*fold_groups(name), *fold_groups(_transliterated(name))} - {""} for name in (one, other)
-    )
-    return not first.isdisjoint(second)
+    return not comparable_groups(one).isdisjoint(comparable_groups(other))
+
+
+def comparable_groups(name: str) -> set[str]:
+    """The folded groups of a PN value, also with transliterated umlauts."""
+    return {*fold_groups(name), *fold_groups(_transliterated(name))} - {""}
 
 
 def are_similar_names(one: str, other: str) -> bool:

@@ -34,10 +34,13 @@ from meshpacs.node.backup.restored_home import RestoredHome, missing_decisions
 from meshpacs.node.backup.schedule import BackupSchedule
 from meshpacs.node.core.checks import Check, Report
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.core.home import Home
 from meshpacs.node.core.own_addresses import local_port_worker
 from meshpacs.node.corrections.corrections import Corrections, use_notes
 from meshpacs.node.corrections.moves import SeriesMoves
 from meshpacs.node.corrections.patient_corrections import PatientCorrections
+from meshpacs.node.decisions.linked_patients import reconcile_links
+from meshpacs.node.decisions.node_decisions import NodeDecisions
 from meshpacs.node.delivery import DeliveryService
 from meshpacs.node.erasure.erased_copies import ErasedCopies
 from meshpacs.node.erasure.erasure_list import ErasureList
@@ -108,6 +111,7 @@ from meshpacs.node.signed_notes.store import NoteStore
 from meshpacs.node.storage_commitment import CommitmentCheck, CommitmentStore
 from meshpacs.node.study_state.lost_studies import LostStudies, still_lost
 from meshpacs.node.study_state.states import StudyStates
+from meshpacs.node.worklist.entry_files import reconcile_entries
 from meshpacs.node.worklist.performed_steps import PerformedSteps
 from meshpacs.node.worklist.practice_store import PracticeStore
 from meshpacs.node.worklist.work_items import WorkItems
@@ -124,6 +128,7 @@ GUARDS = (
     "audit.may_name",
     "patients.not_asked_about",
     "naming.kept_inside",
+    "decisions.apply_notes",
     "_hidden.without_consent",
     "context.engine_driver.answering",
 )
@@ -172,15 +177,8 @@ class NodeParts:
         self._create_services(context)
         self._create_administration(context, stores)
         self._connect_guards(context, stores.notes)
+        self._connect_stores(context, stores)
         self._add_checks()
-        self.revision.watch(
-            lambda: stores.notes.table.revision,
-            lambda: stores.decisions.revision,
-            lambda: stores.emergencies.now,
-            lambda: self.patient_links.revision,
-            lambda: context.roster.reader_lists,
-            lambda: context.config.config,
-        )
         self._before_serving: list[Step] = []
         self._tasks: list[Callable[..., Awaitable[None]]] = []
         self._added_workers: list[Worker] = []
@@ -237,6 +235,9 @@ class NodeParts:
         self.fetcher = FetchManager(context.node, archive, for_users)
         self.note_exchange = NoteExchange(context, notes)
         self.patient_links = PatientLinks(context.home.patient_links_file)
+        self.decisions = NodeDecisions(
+            context, self.note_exchange, self.ownership, self.patient_links
+        )
         self.audit = AuditLog(
             context.home.audit_log,
             context.config.config.name,
@@ -285,10 +286,7 @@ class NodeParts:
         )
         self.holds = LegalHolds(context, exchange, audit)
         self._retention = Retention(context, ownership)
-        traces = PatientTraces(
-            context, self.patients, ownership, exchange.store, self.performed_steps,
-            self.practice_store,
-        )  # fmt: skip
+        traces = PatientTraces(context, self.patients, ownership, exchange.store, self.decisions)
         self.erasure_list = ErasureList(context, exchange, ownership)
         self.erasures = erasures = Erasures(
             context,
@@ -302,6 +300,7 @@ class NodeParts:
             audit,
             traces,
             self.erasure_list,
+            self.decisions,
         )
         self.expired = ExpiredStudies(
             context, exchange, erasures, self.holds, self._retention, ownership, traces
@@ -371,7 +370,7 @@ class NodeParts:
         self._text_indexing = TextIndexing(context)
         self.patient_corrections = PatientCorrections(
             context, self.corrections, self.audit, self.finder.find_quickly, self.patients,
-            self.restrictions, self.opt_outs,
+            self.restrictions, self.opt_outs, self.decisions,
         )  # fmt: skip
         self.delivery = DeliveryService(
             context, self.membership, self.gate, self.access, self.retrievals
@@ -418,11 +417,29 @@ class NodeParts:
         self.audit.may_name = partial(self.access.may_read, context.node, also_absent=True)
         self.patients.not_asked_about = recipients.not_asked_about
         self.naming.kept_inside = recipients.secret_patients
+        self.decisions.apply_notes = self.corrections.apply_notes
         self._hidden.without_consent = self.consents.lacking
         lost = LostStudies(context, notes, lambda: copies.lost, recipients.withholds)
         context.engine_driver.answering = QueryAnswers(
             context, self.gate, self.access, self.activity, self.note_exchange.catch_up, lost.count
         )
+
+    def _connect_stores(self, context: NodeContext, stores: Stores) -> None:
+        """Name the sources of decisions, and the core's stores that follow them."""
+        self.revision.watch(
+            lambda: stores.notes.table.revision,
+            lambda: stores.decisions.revision,
+            lambda: stores.emergencies.now,
+            lambda: self.patient_links.revision,
+            lambda: context.roster.reader_lists,
+            lambda: context.config.config,
+        )
+        follow = self.decisions.follow
+        follow(partial(reconcile_entries, context.home), Home.scheduled)
+        follow(partial(reconcile_links, self.patients), Home.patient_links_file)
+        follow(self.performed_steps.reconcile, Home.performed_steps)
+        follow(self.practice_store.reconcile, Home.practice)
+        follow(self.work_items.reconcile, Home.work_items)
 
     def _check_guards(self) -> None:
         for guard in GUARDS:
@@ -476,7 +493,7 @@ class NodeParts:
             self.corrections, self.handovers, self.rejections,
             MetadataPreparation(context), self._text_indexing, self.performed_steps,
             self.scrubbing, self.image_repair, self.access_changes, self._restored,
-            self.backup_schedule, self.activity, self.monitor, self.practice_store,
+            self.backup_schedule, self.activity, self.monitor, self.practice_store, self.decisions,
         ):  # fmt: skip
             yield part.worker
         yield from (*self._relays.workers(), *self.restrictions.workers, *self.s3.workers)
@@ -497,6 +514,7 @@ class NodeParts:
         """Start everything; stop it when the context is left."""
         network, context = self.network, self.context
         self._check_guards()
+        self.decisions.check_stores()
         # Early, so that an address in use is reported before anything runs.
         context.listening = await network.listener.listen(context.config.config.mesh_listen)
         await self.access.grants.load()

@@ -19,6 +19,7 @@ from meshpacs.common.home_layout import (
     FAILS,
     HOME_FILES,
     NO,
+    NONE,
     STOPS,
     UNREAD,
     HomeLayout,
@@ -116,7 +117,7 @@ def test_an_encrypted_backup_has_the_same_files_and_shows_none(used):
 def test_only_the_files_that_the_table_says_name_patients(used):
     for name in files_in(used.home):
         if re.search(PATIENT, (used.home.folder / name).read_bytes()):
-            assert home_file(name).patients, name
+            assert home_file(name).patients is not NONE, name
 
 
 @pytest.mark.expensive

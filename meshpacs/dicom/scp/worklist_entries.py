@@ -5,7 +5,6 @@ because the worklist's folder may be a share that belongs to a RIS. The function
 even while the node is off.
 """
 
-import json
 import re
 import secrets
 import uuid
@@ -15,7 +14,7 @@ from datetime import UTC, date, datetime, timedelta
 from pathlib import Path
 
 from meshpacs.common.addresses import AE_TITLE_RULE, is_ae_title
-from meshpacs.common.disk import remove_file, write_secret
+from meshpacs.common.disk import remove_file
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import MAX_SCHEDULED_ENTRIES
 from meshpacs.common.phrases import phrase
@@ -33,7 +32,13 @@ from meshpacs.node.core.home import Home
 from meshpacs.node.core.pending_changes import record_change
 from meshpacs.node.patients.person import are_same_at_one_issuer
 from meshpacs.node.patients.views import StudyPatient
-from meshpacs.node.worklist.entry_files import EntryFile, changing, entry_files, remove_entry
+from meshpacs.node.worklist.entry_files import (
+    EntryFile,
+    changing,
+    entry_files,
+    remove_entry,
+    write_entry,
+)
 from meshpacs.query.typed_patient import check_characters, read_birth_date, read_name, read_sex
 from meshpacs.typed.days import read_day
 from meshpacs.typed.modalities import read_modality
@@ -205,7 +210,7 @@ def update_entry(home: Home, file: Path, change: Callable[[Entry], Entry]) -> No
     """
     with changing(home):
         if (old := read_entry(file)) and (entry := change(entry_of(old))) != entry_of(old):
-            _write(file, entry, _identifiers_of(old))
+            write_entry(file, json_entry(entry, _identifiers_of(old)))
             record_change(home.folder, f"changed worklist entry {entry.accession}")
 
 
@@ -230,7 +235,7 @@ def _save(home: Home, name: str, entry: Entry, order: Identifiers | None) -> tup
     taken = {each.accession for each in others} if not entry.accession else set()
     while not entry.accession or entry.accession in taken:
         entry = replace(entry, accession=f"{now:%y%m%d}{secrets.randbelow(10**5):05}")
-    _write(file, entry, identifiers)
+    write_entry(file, json_entry(entry, identifiers))
     record_change(home.folder, f"{'changed' if old else 'added'} worklist entry {entry.accession}")
     return entry, identifiers.study_uid
 
@@ -287,11 +292,6 @@ def _without_old(entries: list[EntryFile], today: date) -> list[EntryFile]:
 
 def _titles(home: Home) -> set[str]:
     return {each.title for each in read_ae_registry(home.ae_registry_file)}
-
-
-def _write(file: Path, entry: Entry, identifiers: Identifiers) -> None:
-    document = json_entry(entry, identifiers)
-    write_secret(file, json.dumps(document, ensure_ascii=False, indent=1).encode())
 
 
 def json_entry(entry: Entry, identifiers: Identifiers) -> dict[str, object]:

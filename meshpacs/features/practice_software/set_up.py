@@ -19,6 +19,7 @@ from meshpacs.features.practice_software.results.views import Channel
 from meshpacs.features.practice_software.results.watcher import ResultWatcher
 from meshpacs.features.reports.reports import Reports
 from meshpacs.node.core.checks import Report
+from meshpacs.node.core.home import Home
 from meshpacs.node.incoming.recent_callers import RecentCallers
 from meshpacs.node.service import NodeService
 
@@ -59,11 +60,12 @@ class PracticeSoftware(Component):
 def set_up(node: NodeService, reports: Reports, migration: Migration) -> PracticeSoftware:
     context = node.context
     outbox = Outbox(context.home.results)
-    results = Results(context, outbox, reports, node.gate, node.audit)
+    results = Results(context, outbox, reports, node.gate, node.audit, node.decisions)
     watcher = ResultWatcher(
         context, outbox, reports, node.performed_steps, node.practice_store,
-        lambda: migration.settings.source,
+        lambda: migration.settings.source, node.decisions,
     )  # fmt: skip
+    node.decisions.follow(results.reconcile, Home.results)
     node.add_workers(watcher.worker)
     context.checks.add(Report.HEALTH, results.problems, before=node.rejections.problems)
     gdt = GdtFolder(node, outbox)

@@ -41,6 +41,8 @@ from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import PREFETCH, PREFETCHED_FROM, Event
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.study_events import RemovedStudy
+from meshpacs.node.decisions.node_decisions import NodeDecisions
+from meshpacs.node.decisions.resolver import Resolver
 from meshpacs.node.patients.patients import Patients
 from meshpacs.node.patients.person import patient_id_in, study_uid_of
 from meshpacs.node.restrictions.recipients import No, Recipients
@@ -90,6 +92,7 @@ class Prefetcher(Component):
     _links: PrefetchLinks
     _audit: AuditLog
     _names: ScheduledNames
+    _decisions: NodeDecisions
 
     def __post_init__(self) -> None:
         self._file = JsonFile(self._context.home.prefetch_file, _Stored)
@@ -105,7 +108,6 @@ class Prefetcher(Component):
         self._failed: set[str] = set()
         self._too_large: dict[str, int] = {}
         self._context.events.deleted.add(self._note_deleted)
-        self._context.events.erased.add(self._note_removed)
         self._read_worklist: Scheduled
         self._worker = Worker("prefetch", self._look, LOOK_S)
 
@@ -167,6 +169,8 @@ class Prefetcher(Component):
     async def _look(self) -> float:
         """Bring plans and fetches up to date. Returns the pause, short if more searches are due."""
         count, is_on = self._context.config.config.prefetch_priors, self.is_on
+        if is_on and not await self._decisions.settled():
+            return SOON_S
         appointments = await self._appointments(self._read_worklist) if is_on else []
         await self._plan(appointments, self._plans if count == self._count else {})
         self._count, now_s, link = count, trio.current_time(), self._context.connections.control
@@ -280,11 +284,20 @@ class Prefetcher(Component):
         if study.uid in self._stored.kept:
             self._stored.deleted.add(study.uid)
             self._stored.sizes.pop(study.uid, None)
-        await self._note_removed(study)
+        self._search_again({study.uid})
 
-    async def _note_removed(self, study: RemovedStudy) -> None:
+    async def reconcile(self, resolver: Resolver) -> None:
+        """Select the priors again where one of them was erased, restricted or corrected."""
+
+        async def priors() -> list[str]:
+            await trio.lowlevel.checkpoint()
+            return [uid for plan in self._plans.values() for uid in plan.priors]
+
+        self._search_again(await resolver.decided(priors))
+
+    def _search_again(self, study_uids: Collection[str]) -> None:
         for plan in self._plans.values():
-            if study.uid in plan.priors:
+            if any(uid in study_uids for uid in plan.priors):
                 plan.due_s = -inf
                 self._worker.wake()
 

@@ -14,6 +14,7 @@ from meshpacs.common.workers import logged
 from meshpacs.dataset.attributes import Level
 from meshpacs.features.prefetch.appointments import Scheduled
 from meshpacs.mesh.replication.copy_count import DAY_S
+from meshpacs.node.decisions.node_decisions import NodeDecisions
 from meshpacs.node.patients.person import patient_in
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.readers.patient_naming import PatientNaming
@@ -27,6 +28,7 @@ RETRY_S = 300.0
 class ScheduledNames(Component):
     _finder: Finder
     _naming: PatientNaming
+    _decisions: NodeDecisions
 
     def __post_init__(self) -> None:
         self._due_s: dict[StudyPatient, float] = {}
@@ -35,10 +37,11 @@ class ScheduledNames(Component):
     async def name_due(self, read_worklist: Scheduled) -> None:
         if not self._naming.is_needed:
             return
+        is_settled = await self._decisions.settled()
         with logged("names_without_worklist"):
             await self._read_patients(read_worklist)
         now_s = trio.current_time()
-        due = [patient for patient, due_s in self._due_s.items() if due_s <= now_s]
+        due = [patient for patient, due_s in self._due_s.items() if is_settled and due_s <= now_s]
         for at in range(0, len(due), MAX_NAMED_PATIENTS):
             patients = due[at : at + MAX_NAMED_PATIENTS]
             pause_s = RETRY_S

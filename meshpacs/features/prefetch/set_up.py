@@ -15,7 +15,7 @@ def set_up(node: NodeService, migration: Migration) -> Prefetcher:
     prefetcher = Prefetcher(
         node.context, node.patients, node.recipients, node.erasures.is_restricted, node.fetcher,
         PrefetchLinks(node.context, node.member_sources, node.codecs), node.audit,
-        ScheduledNames(node.finder, node.naming),
+        ScheduledNames(node.finder, node.naming, node.decisions), node.decisions,
     )  # fmt: skip
 
     def note_stored(study_uid: str) -> None:
@@ -23,6 +23,7 @@ def set_up(node: NodeService, migration: Migration) -> Prefetcher:
             prefetcher.note_arrival(study_uid)
 
     node.context.events.stored.append(note_stored)
+    node.decisions.follow(prefetcher.reconcile)
     node.copies.pinned.append(prefetcher.kept)
     return prefetcher
 

@@ -32,6 +32,7 @@ from meshpacs.mesh.signed_notes.study_notes import END_OF_TIME_S
 from meshpacs.mesh.transport.link import Link
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.member_requests import NoAnswer, ask_members, request
+from meshpacs.node.decisions.node_decisions import NodeDecisions
 from meshpacs.node.readers.grants import GRANT_S
 from meshpacs.node.restrictions.confined import ConfinedStudies
 from meshpacs.query.delivery import is_uid
@@ -67,13 +68,16 @@ class QuestionExchange(Component):
     _confined: ConfinedStudies
     _submissions: Submissions
     _on_news: Callable[[], None]
+    _decisions: NodeDecisions
 
     def __post_init__(self) -> None:
         self.refusals: dict[bytes, QuestionRefusal] = {}
         """By question, why the other clinic has refused its last message."""
         self._contacts: defaultdict[NodeId, _Contact] = defaultdict(_Contact)
         self._receiving = trio.Lock()
-        self.worker = Worker("question_messages", self._contact_due, LOOK_S)
+        self.worker = Worker(
+            "question_messages", self._contact_due, LOOK_S, on_stop=self._store.file.close
+        )
         self._context.requests.serve(SendQuestion, self._receive)
         self._context.requests.serve(UpdateQuestion, self._receive_update)
 
@@ -107,8 +111,7 @@ class QuestionExchange(Component):
 
     async def _contact_due(self) -> None:
         context = self._context
-        # A restored node does not know yet whom it has restricted since its backup.
-        if not self._contacts or await trio.Path(context.home.restored).exists():
+        if not self._contacts or not await self._decisions.settled():
             return
         for peer in sorted(self._contacts.keys() & context.other_archives()):
             contact, link = self._contacts[peer], context.connections.control(peer)

@@ -14,7 +14,6 @@ from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.common.ids import SECOND, NodeId
 from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Component, replace
-from meshpacs.common.workers import Worker
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, stripped_text, tag_of
 from meshpacs.features.questions import views
 from meshpacs.features.questions.arrivals import Arrivals
@@ -25,15 +24,12 @@ from meshpacs.features.reports.reports import Reports
 from meshpacs.features.reports.views import ReportSource, ReportView
 from meshpacs.mesh.protocol.messages import Question, QuestionAnswer, QuestionRefusal, QuestionState
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.decisions.resolver import Resolver
 from meshpacs.node.patients.patients import Patients
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.readers.grants import GRANT_S
 from meshpacs.query.merge import Match
 from meshpacs.query.query import Query
-
-REVIEW_S = 60.0
-"""Seconds until consents and corrections reach the questions. Erasures and restrictions do so at
-once, and the gate does not wait for either."""
 
 ACKNOWLEDGED_S = 2.0
 """Seconds that a user waits for the other clinic, so that the result has the present state."""
@@ -62,16 +58,10 @@ class Questions(Component):
     _find_member: Callable[[str], NodeId]
 
     def __post_init__(self) -> None:
-        self._review = Worker("questions", self.review, REVIEW_S, on_stop=self._store.file.close)
-        self.workers = self._review, self._exchange.worker, *self._arrivals.workers
-        self._context.events.erased.add(self.review_soon)
-        self._context.events.restricted.add(self.review_soon)
+        self.workers = self._exchange.worker, *self._arrivals.workers
 
-    async def review_soon(self, _event: object = None) -> None:
-        self._review.wake()
-
-    async def review(self) -> None:
-        """Apply the decisions about studies to all questions."""
+    async def reconcile(self, _resolver: Resolver) -> None:
+        """Apply the decisions about studies and readers to all questions; see `rules.py`."""
         await self._reviewed([*self._store])
 
     async def _reviewed(self, some: Sequence[StoredQuestion]) -> list[StoredQuestion]:

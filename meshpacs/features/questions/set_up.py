@@ -6,7 +6,7 @@ from meshpacs.features.questions.questions import Questions
 from meshpacs.features.questions.rules import QuestionRules
 from meshpacs.features.questions.store import QuestionStore
 from meshpacs.features.reports.reports import Reports
-from meshpacs.mesh.signed_notes.study_notes import WITHDRAWALS
+from meshpacs.node.core.home import Home
 from meshpacs.node.service import NodeService
 
 
@@ -16,15 +16,14 @@ def set_up(node: NodeService, reports: Reports) -> Questions:
     rules = QuestionRules(context, node.access, node.ownership, node.recipients, node.stores.notes)
     arrivals = Arrivals(context, store, node.fetcher, node.audit, node.notifier.send)
     exchange = QuestionExchange(
-        context, store, rules, node.confined, reports.submissions, arrivals.wake
+        context, store, rules, node.confined, reports.submissions, arrivals.wake, node.decisions
     )
     questions = Questions(
         context, store, rules, exchange, arrivals, node.patients, reports,
         node.membership.find_member,
     )  # fmt: skip
     node.copies.pinned.append(arrivals.kept)
-    node.note_exchange.on_new(WITHDRAWALS, questions.review_soon)
-    node.after_reload(questions.review_soon)  # a block withdraws questions
+    node.decisions.follow(questions.reconcile, Home.questions)
     node.before_serving(exchange.start)
     node.add_workers(*questions.workers)
     return questions

@@ -6,6 +6,7 @@ from meshpacs.features.reports.reports import Reports
 from meshpacs.features.reports.store import ReportStore
 from meshpacs.features.reports.submissions import Submissions
 from meshpacs.node.core.checks import Report
+from meshpacs.node.core.home import Home
 from meshpacs.node.service import NodeService
 
 
@@ -14,8 +15,9 @@ def set_up(node: NodeService, attachments: Attachments) -> Reports:
     archived = ArchivedReports(context, gate, ownership, attachments)
     submissions = Submissions(
         context, ReportStore(context.home.reports), archived, node.note_exchange, ownership,
-        node.access, gate, retrievals, node.audit,
+        node.access, gate, retrievals, node.audit, node.decisions,
     )  # fmt: skip
+    node.decisions.follow(submissions.reconcile, Home.reports)
     node.add_workers(submissions.worker)
     context.checks.add(Report.HEALTH, submissions.problems, before=node.opt_outs.problems)
     return Reports(node.finder, submissions, ownership, gate, retrievals, attachments, node.audit)

@@ -23,11 +23,12 @@ from meshpacs.features.reports.documents import check_size, report_text
 from meshpacs.features.reports.store import ReportStore, SignedReport
 from meshpacs.features.reports.views import ReportView
 from meshpacs.mesh.protocol.messages import ReportAnswer, SubmitReport
-from meshpacs.mesh.signed_notes.study_notes import Act
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.member_requests import NoAnswer, ask_members, request
+from meshpacs.node.decisions.node_decisions import NodeDecisions
+from meshpacs.node.decisions.resolver import Resolver
 from meshpacs.node.outgoing.gate import Gate, OtherMember, Withheld
 from meshpacs.node.outgoing.retrievals import Retrievals
 from meshpacs.node.ownership.ownership import Ownership
@@ -54,20 +55,19 @@ class Submissions(Component):
     _gate: Gate
     _retrievals: Retrievals
     _audit: AuditLog
+    _decisions: NodeDecisions
 
     def __post_init__(self) -> None:
         self.worker = Worker("reports", self._submit_all, REFUSED_S, on_stop=self.store.close)
         self._context.requests.serve(SubmitReport, self._answer)
-        self._context.events.erased.add(lambda _: self.forget_erased())
-        self._exchange.on_new((Act.ERASE,), self.forget_erased)
 
     def erased_version(self, study_uid: str, origin: NodeId) -> int:
         """A number that grows when an origin's whole part of a study is erased."""
         erasure = self._exchange.store.erased(study_uid, origin, restricted=False)
         return 0 if erasure is None else erasure.version + erasure.whole
 
-    async def forget_erased(self) -> None:
-        """Remove the drafts and undelivered reports of erased studies."""
+    async def reconcile(self, _resolver: Resolver) -> None:
+        """Remove the drafts and undelivered reports of the studies that their origin has erased."""
         for study_uid, origin, erased in await self.store.origins():
             if self.erased_version(study_uid, origin) > erased:
                 await self.store.remove(study_uid)
@@ -93,7 +93,8 @@ class Submissions(Component):
     # ------------------------------------------------------------ at the signer's clinic
 
     async def _submit_all(self) -> object:
-        await self.forget_erased()
+        if await self.store.signed() and not await self._decisions.settled():
+            return RETRY
         silent, delayed = set[NodeId](), set[str]()
         for signed in await self.store.signed():
             report, owner = signed.report, self._ownership.owner_of(signed.origin)

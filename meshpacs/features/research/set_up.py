@@ -1,6 +1,5 @@
 """Adds reviews, collections, data sets and teaching cases to a node."""
 
-from meshpacs.common.workers import UNTIL_WOKEN, Worker
 from meshpacs.features.research.collections.cohorts import Cohorts
 from meshpacs.features.research.collections.collection_archive import Shared
 from meshpacs.features.research.collections.collections import Collections
@@ -9,12 +8,13 @@ from meshpacs.features.research.reviews.reviews import Reviews
 from meshpacs.features.research.teaching.case_search import CaseSearch
 from meshpacs.features.research.teaching.publishing import Publishing
 from meshpacs.node.core.checks import Report
+from meshpacs.node.core.home import Home
 from meshpacs.node.service import NodeService
 
 
 def set_up(node: NodeService) -> tuple[Reviews, Collections, Datasets, CaseSearch, Publishing]:
     reviews = Reviews(node.context, node.gate, node.audit, lambda: node.network.nursery)
-    node.add_workers(Worker("absent_reviews", reviews.forget_absent, UNTIL_WOKEN))
+    node.decisions.follow(reviews.reconcile, Home.reviews)
     node.at_stop(reviews.close)
     collections = _set_up_collections(node, reviews)
     cases = CaseSearch(collections, node.retrievals)
@@ -34,6 +34,7 @@ def _set_up_collections(node: NodeService, reviews: Reviews) -> Collections:
     collections = Collections(shared, cohorts, reviews, node.note_exchange)
     collections.notify = node.notifier.send
     node.erasure_list.released = collections.sent
+    node.decisions.follow(collections.look_again)
     node.add_task(collections.run)
     context.checks.add(Report.HEALTH, collections.problems, before=node.notifier.problems)
     context.checks.add(Report.HEALTH, collections.sent.problems)

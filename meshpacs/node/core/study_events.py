@@ -1,8 +1,7 @@
 """`StudyEvents`: notifies features of changes to studies.
 
-Events are not durable. A feature that stores data about studies must listen to `deleted` and
-`erased`, and also compare itself with the archive at its start. `Archive.changed_studies` is the
-durable way to follow new studies.
+Events are not durable, so a feature that stores data about studies or patients has a `reconcile`
+instead; see `decisions/`. `Archive.changed_studies` is the durable way to follow new studies.
 """
 
 from collections import Counter

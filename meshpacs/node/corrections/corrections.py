@@ -62,7 +62,7 @@ class Corrections:
         self._store = exchange.store
         self._exchange = exchange
         self._holds = holds
-        self._publishing = trio.Lock()
+        self._publishing, self._applying = trio.Lock(), trio.Lock()
         self._due_s = -math.inf
         """When the notes are next applied.
 
@@ -76,11 +76,20 @@ class Corrections:
 
     async def _keep_up(self) -> None:
         """Apply other clinics' corrections, and publish this clinic's."""
-        if self.worker.fault or trio.current_time() > self._due_s:
-            self._due_s = trio.current_time() + HOUR_S
-            await self._context.executor.write(self._use_notes)
+        await self.apply_notes()
         await self.apply_to_new()
         await self.publish()
+
+    async def apply_notes(self) -> None:
+        """Apply the corrections that members have sent, unless that has been done."""
+        async with self._applying:
+            if trio.current_time() > self._due_s:
+                self._due_s = trio.current_time() + HOUR_S
+                try:
+                    await self._context.executor.write(self._use_notes)
+                except BaseException:
+                    self._due_s = -math.inf
+                    raise
 
     async def apply_to_new(self) -> None:
         """Apply the notes to studies that have arrived: they may have been corrected earlier."""

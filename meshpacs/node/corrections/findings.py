@@ -18,6 +18,12 @@ def correction_findings(view: PatientCorrectionView) -> Iterator[str]:
             "{others} another name or birth date with this Patient ID. --patient corrects all.",
             others=counted(view.differing, "other study keeps", "other studies keep"),
         )
+    if view.entries_detached:
+        yield phrase(
+            "The former patient keeps these worklist entries, each with a new study: {entries}. "
+            "Have the modality read the worklist again before that examination.",
+            entries=", ".join(view.entries_detached),
+        )
 
 
 def version_findings(view: VersionsView) -> Iterator[str]:

@@ -7,6 +7,8 @@ from collections.abc import Collection, Mapping
 from datetime import UTC, datetime
 from functools import partial
 
+import trio
+
 from meshpacs.archive.versions.corrected_version import PatientCorrection
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import NodeId, short
@@ -28,6 +30,7 @@ from meshpacs.node.corrections.views import (
     PatientCorrectionView,
     UncorrectableView,
 )
+from meshpacs.node.decisions.node_decisions import NodeDecisions
 from meshpacs.node.patients.patients import (
     Patients,
     Search,
@@ -38,6 +41,7 @@ from meshpacs.node.patients.patients import (
 from meshpacs.node.patients.person import BIRTH_DATE, PERSON_TAGS, patient_id_in
 from meshpacs.node.restrictions.opt_outs import OptOuts
 from meshpacs.node.restrictions.restrictions import Restrictions
+from meshpacs.node.worklist.entry_files import entry_files
 from meshpacs.query import typed_patient
 from meshpacs.query.delivery import is_uid
 from meshpacs.query.merge import Match
@@ -94,6 +98,7 @@ class PatientCorrections(Component):
     _patients: Patients
     _restrictions: Restrictions
     _opt_outs: OptOuts
+    _decisions: NodeDecisions
 
     async def correct(
         self,
@@ -152,7 +157,8 @@ class PatientCorrections(Component):
         scope = 2 if part.instances else 1 if part.series else 0
         wanted = {uid: PatientCorrection(uid, values, selects, came_from, scope) for uid in studies}
         await self._keep_objections(studies, wanted, confirmed=confirmed)
-        views = []
+        views, is_by_staff = [], confirmed and not is_listed
+        entries = await self._entries_of(studies) if is_by_staff else set()
         for uid, match in studies.items():
             work = partial(archive.correct_patient, wanted[uid], confirmed=confirmed)
             executor = self._context.executor
@@ -168,24 +174,39 @@ class PatientCorrections(Component):
                     )
                 )
                 if confirmed:
-                    self._context.revision.advance()
-                    what = ", ".join(dict.fromkeys(each.keyword for each in views[-1].differences))
-                    verb = "correction withdrawn" if values is None else "corrected"
-                    of_part = f" in {', '.join((*part.series, *part.instances))}" if part else ""
-                    verb += " as the old PACS lists it" * is_listed
-                    self._audit.note(Event.CHANGED, uid, detail=f"{verb}: {what}{of_part}")
-                    log.info(
-                        "study_corrected", study=uid, source="migration" if is_listed else "staff"
-                    )
+                    self._note(views[-1], part, is_undone=values is None, is_listed=is_listed)
         if confirmed:  # at once, as the notes end the share links of a study whose patient changed
             with logged("corrections_stopped"):
                 await self._corrections.publish()
+        if is_by_staff:  # a migration's many corrections are left to the worker
+            with logged("decisions_not_applied"):
+                await self._decisions.reconcile(studies)
+            entries -= await self._entries_of(studies)
         return PatientCorrectionView(
             studies=tuple(views),
             elsewhere=tuple(UncorrectableView(uid, names) for uid, names in others.items()),
             differing=differing,
             corrected=confirmed,
+            entries_detached=tuple(sorted(entries)),
         )
+
+    def _note(
+        self, study: CorrectedStudyView, part: StudyPart, *, is_undone: bool, is_listed: bool
+    ) -> None:
+        """Record that a study was corrected."""
+        self._context.revision.advance()
+        what = ", ".join(dict.fromkeys(each.keyword for each in study.differences))
+        verb = "correction withdrawn" if is_undone else "corrected"
+        verb += " as the old PACS lists it" * is_listed
+        of_part = f" in {', '.join((*part.series, *part.instances))}" if part else ""
+        self._audit.note(Event.CHANGED, study.study_uid, detail=f"{verb}: {what}{of_part}")
+        source = "migration" if is_listed else "staff"
+        log.info("study_corrected", study=study.study_uid, source=source)
+
+    async def _entries_of(self, study_uids: Collection[str]) -> set[str]:
+        """The accession numbers of the worklist entries that refer to these studies."""
+        entries = await trio.to_thread.run_sync(entry_files, self._context.home)
+        return {each.accession for each in entries if each.study_uid in study_uids}
 
     async def _studies_here(
         self, study_uid: str, patient_id: PatientId | None, part: StudyPart, *, one_patient: bool

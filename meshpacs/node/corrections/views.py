@@ -79,6 +79,8 @@ class PatientCorrectionView(Frozen):
     differing: int
     """Other studies with the same Patient ID that keep another name or birth date."""
     corrected: bool
+    entries_detached: tuple[str, ...] = ()
+    """The accession numbers of the former patient's worklist entries, which got a new study."""
 
 
 class MoveView(Frozen):

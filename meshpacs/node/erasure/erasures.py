@@ -29,6 +29,7 @@ from meshpacs.mesh.signed_notes.study_notes import (
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.decisions.node_decisions import NodeDecisions
 from meshpacs.node.erasure.erased_copies import ErasedCopies
 from meshpacs.node.erasure.erasure_list import ID_CHARACTERS, ErasureList, erasure_id
 from meshpacs.node.erasure.erasure_plan import ErasurePlan, patients_of, plan_erasure
@@ -59,6 +60,7 @@ class Erasures(Component):
     _audit: AuditLog
     _traces: PatientTraces
     listing: ErasureList
+    decisions: NodeDecisions
 
     def __post_init__(self) -> None:
         self._store = self._exchange.store
@@ -103,7 +105,7 @@ class Erasures(Component):
         old = {*self._exchange.unsupporting, *self._exchange.overfull(self._context.node)}
         if not plan.is_known_to_all(self._context.node):
             old |= self._context.outdated_members()
-        name_of, traces = self._context.name_of, await self._traces.find(plan)
+        name_of, traces = self._context.name_of, await self._traces.preview(plan)
         # A founder can erase a former member's study without being one of its readers.
         released = await self.listing.released.laboratories([study_uid], is_planned=True)
         may_name = await self._context.executor.read(self._audit.may_name, study_uid)
@@ -121,7 +123,7 @@ class Erasures(Component):
             owners=tuple(map(name_of, plan.owners)),
             former_owners=tuple(map(name_of, filter(self._ownership.has_left, plan.owners))),
             laboratories=released[study_uid],
-            traces=traces.view,
+            traces=traces,
             names=self._context.names(),
         )
         if not confirmed:
@@ -134,6 +136,7 @@ class Erasures(Component):
             kept_s = timegm(date.fromisoformat(until).timetuple()) + 2 * 24 * 3600  # in any zone
         if series or instances:
             await self._context.events.parts_erased.tell(plan.covered)
+        await self._traces.sign([plan])
         notes = await self.sign(plan, reason, max(0, min(kept_s, END_OF_TIME_S)))
         waiting = any(self._state(each) is ErasureState.WAITING for each in notes)
         log.info("erasure_signed", study=study_uid, reason=reason, waiting=waiting)
@@ -141,7 +144,7 @@ class Erasures(Component):
             self._audit.note(Event.CHANGED, study_uid, detail=f"erasure signed: {reason}")
         await self.erased_copies.apply()
         self._exchange.contact()
-        await self._traces.remove(traces)
+        await self.decisions.reconcile([study_uid])
         ids = tuple(map(erasure_id, notes))
         return replace(view, erased=not waiting, waiting=waiting, ids=ids)
 
@@ -233,6 +236,7 @@ class Erasures(Component):
         await self.erased_copies.apply()
         self._exchange.contact()
         views = await self.listing.views(found)
+        await self.decisions.reconcile([view.study_uid for view in views])
         for study_uid in dict.fromkeys(view.study_uid for view in views if view.studies == 1):
             self._audit.note(Event.CHANGED, study_uid, detail=how)
         for batch in (view for view in views if view.studies > 1):

@@ -1,6 +1,7 @@
 """`ExpiredStudies`: erases the studies whose retention period has ended, many by one note."""
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import contextmanager
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import NodeId
@@ -61,6 +62,7 @@ class ExpiredStudies(Component):
             batched |= not is_single
         await self._erasures.erased_copies.apply()
         self._exchange.contact()
+        await self._erasures.decisions.reconcile(expired)
 
         def waits(study_uid: str) -> bool:
             erasures = notes.about(self._store.digest(study_uid), *ERASURES)
@@ -83,28 +85,27 @@ class ExpiredStudies(Component):
         self, study_uids: Sequence[str], left: dict[str, str], *, is_single: bool
     ) -> None:
         """Sign the erasure of up to `MOST_STUDIES` studies, and add those that stay to `left`."""
-        context, plans, traces = self._context, list[ErasurePlan](), {}
+        context, plans = self._context, list[ErasurePlan]()
         for uid in study_uids:
-            try:
+            with _leaving(uid, left):
                 await self._retention.check(uid)  # checks each patient in the study
                 plan = await context.executor.read(
                     plan_erasure, context, self._ownership, Selection(uid)
                 )
-                traces[uid] = await self._traces.find(plan, plans)
                 self._holds.check_not_held(uid)
+                plans.append(plan)
+        await self._traces.sign(plans)
+        for plan in plans:
+            with _leaving(plan.study_uid, left):
+                self._holds.check_not_held(plan.study_uid)  # again: one may have come meanwhile
                 if is_single:
                     await self._erasures.sign(plan, EraseReason.EXPIRED, 0)
-            except LocalFault as fault:
-                left[uid] = fault.what
-                continue
-            plans.append(plan)
-            if plan.owners:
-                owners = ", ".join(map(context.name_of, plan.owners))
-                left[uid] = f"It stays until it is also erased by {owners}."
+        plans = [each for each in plans if each.study_uid not in left]
         if not is_single:
             await self._sign_batches(plans)
-        for plan in plans:
-            await self._traces.remove(traces[plan.study_uid])
+        for plan in (each for each in plans if each.owners):
+            owners = ", ".join(map(context.name_of, plan.owners))
+            left[plan.study_uid] = f"It stays until it is also erased by {owners}."
 
     async def _sign_batches(self, plans: Sequence[ErasurePlan]) -> None:
         """Sign a batch for each origin, split where the hourly limit is reached."""
@@ -134,3 +135,12 @@ class ExpiredStudies(Component):
         (stored,) = store.table.disk.batches_beginning(batch.digest)
         if self._context.is_founder and store.table.notes.state(stored) is ErasureState.WAITING:
             await store.write(Act.BATCH_APPROVE, batch.digest, as_founder=True)
+
+
+@contextmanager
+def _leaving(study_uid: str, left: dict[str, str]) -> Iterator[None]:
+    """After a `LocalFault`, note why a study stays, and continue after the block."""
+    try:
+        yield
+    except LocalFault as fault:
+        left[study_uid] = fault.what

@@ -70,7 +70,7 @@ def plan_findings(view: EraseView) -> Iterator[str]:
     )
     yield from naming(RECEIPTS["unsupported"], unsupporting)
     yield from laboratory_findings(view.laboratories)
-    yield from _traces(view.traces, phrase("Removed" if view.ids else "This also removes"))
+    yield from _traces(view.traces, phrase("Removed" if view.erased else "This also removes"))
 
 
 def _traces(traces: TracesView, verb: str) -> Iterator[str]:

@@ -44,6 +44,8 @@ class PatientLink(Frozen):
     at_us: Micros
     patients: tuple[StudyPatient, StudyPatient] | None = None
     """The two people, since two can share one Patient ID. Links of 0.2.0 lack them."""
+    is_merge: bool = False
+    """Whether the practice software has merged the first patient into the second."""
 
 
 class PatientView(Frozen):

@@ -22,6 +22,7 @@ from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.sqlite_store import SqliteStore
 from meshpacs.node.core.study_changes import Changed, StudyChanges
+from meshpacs.node.decisions.resolver import Outcome, Resolver, Subject
 from meshpacs.node.patients.person import are_same_at_one_issuer, patient_in
 from meshpacs.node.signed_notes.store import NoteStore
 from meshpacs.node.worklist.mpps_status import SCHEMA, PerformedStep, State, decode_step
@@ -31,6 +32,8 @@ KEPT_S = 30 * 24 * 3600
 
 LOOK_S = 5.0
 """Poll interval in seconds for arrived images and expired steps."""
+
+_AMONG = "IN (SELECT value FROM json_each(?))"
 
 
 class StepExists(LocalFault):
@@ -167,6 +170,24 @@ class PerformedSteps(Component):
             await self._store.do(work)
             await self._store.empty_log()
 
+    async def reconcile(self, resolver: Resolver) -> None:
+        """Remove the steps of erased studies and patients.
+
+        A step stays when its study is reassigned: it then shows staff that the images are another
+        patient's.
+        """
+
+        async def studies() -> list[str]:
+            rows = await self._store.execute("SELECT DISTINCT study_uid FROM steps")
+            return [uid for (uid,) in rows]
+
+        if not self._store.exists:
+            return
+        steps = await self.of_studies(await resolver.decided(studies))
+        steps += await self._select(f"patient_id {_AMONG}", json.dumps(resolver.erased_ids()))
+        found = await resolver.resolve([(each, _subject(each)) for each in steps])
+        await self.remove([each for each in found if found[each] is Outcome.ERASED])
+
     # ------------------------------------------------------------ reading
 
     async def _select(self, condition: str, value: object) -> list[PerformedStep]:
@@ -181,15 +202,10 @@ class PerformedSteps(Component):
         return await self._select("day = ?", day)
 
     async def of_studies(self, uids: Collection[str]) -> list[PerformedStep]:
-        among = "study_uid IN (SELECT value FROM json_each(?))"
-        return await self._select(among, json.dumps([*uids])) if uids else []
+        return await self._select(f"study_uid {_AMONG}", json.dumps([*uids])) if uids else []
 
     async def with_patient_id(self, number: str) -> list[PerformedStep]:
         return await self._select("patient_id = ?", number)
-
-    @property
-    def may_have_steps(self) -> bool:
-        return self._store.exists
 
     async def _note_arrivals(self, study_uids: Changed) -> None:
         for step in await self.of_studies(study_uids):
@@ -245,6 +261,11 @@ class PerformedSteps(Component):
 
 
 _encode = msgspec.json.encode
+
+
+def _subject(step: PerformedStep) -> Subject:
+    day = "" if step.state.final else step.start_date
+    return Subject(step.orders[0].study_uid, step.patient, step.changed_s, day)
 
 
 def _check_limits(con: Connection) -> None:

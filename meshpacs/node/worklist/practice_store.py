@@ -1,9 +1,10 @@
 """`PracticeStore`: the orders, refused messages and proposals that came from practice software.
 
-`features/practice_software/` fills it. It is part of the core so that erasures reach it. The first
-message creates the file, and each row has a time at which it expires.
+`features/practice_software/` fills it. The first message creates the file, and each row has a time
+at which it expires.
 """
 
+import json
 from collections.abc import Awaitable, Callable, Collection
 from datetime import UTC, datetime
 from hashlib import sha256
@@ -19,10 +20,9 @@ from meshpacs.common.ids import SECOND
 from meshpacs.common.phrases import from_stored, joined, to_stored
 from meshpacs.common.structs import Component, Frozen, replace
 from meshpacs.common.workers import Worker
-from meshpacs.dataset.person_names import are_same_name
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.sqlite_store import SqliteStore
-from meshpacs.node.patients.person import are_same_at_one_issuer
+from meshpacs.node.decisions.resolver import Outcome, Resolver, Subject, detached_uid
 from meshpacs.node.patients.views import StudyPatient
 
 T = TypeVar("T")
@@ -276,41 +276,55 @@ class PracticeStore(Component):
     async def proposals(self) -> list[Proposal]:
         return await self._select(Proposal, "proposals")
 
-    # ------------------------------------------------------------ erasure
+    # ------------------------------------------------------------ decisions
 
-    async def names_of_study(self, study_uid: str) -> set[str]:
-        """The orders and refused messages that name a study."""
-        orders = await self._select(PlacedOrder, "orders WHERE study_uid = ?", study_uid)
-        refused = {each.name for each in await self.refused() if each.study_uid == study_uid}
-        return refused | {each.name for each in orders}
+    async def reconcile(self, resolver: Resolver) -> None:
+        """Remove the rows of erased studies and patients; detach orders from reassigned studies."""
 
-    async def names_of_patient(self, patient: StudyPatient, today: str) -> set[str]:
-        """The rows that name a patient, except for the orders of appointments.
+        async def studies() -> list[str]:
+            return [uid for (uid,) in await self._rows("SELECT DISTINCT study_uid FROM orders")]
 
-        A refused message may have a wrong name, so its Patient ID is enough. An unreadable one
-        counts if it has this ID anywhere.
-        """
-        if not (number := patient.number):
-            return set()
-
-        def is_namesake(named: StudyPatient) -> bool:
-            return not named.number and are_same_name(named.patient_name, patient.patient_name)
-
-        rows = await self._rows("SELECT name FROM refused WHERE instr(data, ?)", number.encode())
-        names = {
-            each.name
-            for each in await self.refused()
-            if any(named.number == number or is_namesake(named) for named in each.patients)
-            or (not each.patients and (each.name,) in rows)
-        }
-        for order in await self.orders_of(number):
-            is_over = order.cancelled or order.date < today
-            if is_over and are_same_at_one_issuer(order.patient, patient):
-                names.add(order.name)
+        if not self.is_used:
+            return
+        among = "IN (SELECT value FROM json_each(?))"
+        wanted = map(json.dumps, ([*await resolver.decided(studies)], resolver.erased_ids()))
+        source = f"orders WHERE study_uid {among} OR patient_id {among}"
+        orders = await self._select(PlacedOrder, source, *wanted)
+        rows = [
+            (e.name, Subject(e.study_uid, e.patient, e.received_s, "" if e.cancelled else e.date))
+            for e in orders
+        ]
         for proposal in await self.proposals():
-            if any(are_same_at_one_issuer(each, patient) for each in (proposal.old, proposal.new)):
-                names.add(proposal.name)
-        return names
+            patients = proposal.old, proposal.new
+            rows += ((proposal.name, Subject("", each, proposal.received_s)) for each in patients)
+        for message in await self.refused():
+            for patient in await self._patients_in(message, resolver):
+                subject = Subject(message.study_uid, patient, message.received_s, is_checked=False)
+                rows.append((message.name, subject))
+        found = await resolver.resolve(rows)
+        await self.remove([name for name in found if found[name] is Outcome.ERASED])
+        for order in (each for each in orders if found.get(each.name) is Outcome.REASSIGNED):
+            await self._detach(order)
+
+    async def _patients_in(self, message: RefusedMessage, resolver: Resolver) -> list[StudyPatient]:
+        """The patients of a refused message. An unreadable one has any erased ID in its bytes."""
+        if message.patients:
+            return [*message.patients]
+        select = (
+            "SELECT value FROM refused, json_each(?)"
+            " WHERE name = ? AND instr(data, CAST(value AS BLOB))"
+        )
+        erased = resolver.erased_ids(message.received_s)
+        rows = await self._rows(select, json.dumps(erased), message.name) if erased else []
+        return [StudyPatient(number, "", "", "") for (number,) in (*rows, ("",))]
+
+    async def _detach(self, order: PlacedOrder) -> None:
+        """Give an order the new UID of its entry, unless a message has changed it meanwhile."""
+        new = replace(order, study_uid=detached_uid(order.study_uid, order.patient))
+        await self._rows(
+            "UPDATE orders SET study_uid = ?, document = ? WHERE name = ? AND document = ?",
+            new.study_uid, msgspec.json.encode(new), order.name, msgspec.json.encode(order),
+        )  # fmt: skip
 
 
 def not_waiting() -> LocalFault:

@@ -13,7 +13,16 @@ import trio
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import MAX_WORK_ITEM_BYTES, MAX_WORK_ITEMS
 from meshpacs.node.core.sqlite_store import SqliteStore
-from meshpacs.node.worklist.work_item_rules import Event, Json, events_of_new, new_item, state_of
+from meshpacs.node.decisions.resolver import Outcome, Resolver, Subject, detached_uid
+from meshpacs.node.patients.views import StudyPatient
+from meshpacs.node.worklist.work_item_rules import (
+    Event,
+    Json,
+    events_of_new,
+    first_value,
+    new_item,
+    state_of,
+)
 
 KEEP_FINAL_S = 30 * 24 * 3600
 """Seconds until final work items are deleted, unless a subscriber has a deletion lock."""
@@ -26,6 +35,8 @@ WORKLIST = "1.2.840.10008.5.1.4.34.5"
 
 FILTERED_WORKLIST = "1.2.840.10008.5.1.4.34.5.1"
 """Subscriptions to this UID are for the work items that match a filter."""
+
+STUDY_UID, INPUTS = "0020000D", "00404021"
 
 SCHEMA = """
 CREATE TABLE IF NOT EXISTS items (
@@ -60,7 +71,7 @@ class WorkItems(SqliteStore):
     """The work items of a running node."""
 
     def __init__(self, path: Path) -> None:
-        super().__init__(path, SCHEMA)
+        super().__init__(path, SCHEMA, "PRAGMA secure_delete = ON")
         self._channels: dict[str, set[trio.MemorySendChannel[tuple[str, Event]]]] = {}
         """Open notification connections by AE title."""
 
@@ -128,6 +139,35 @@ class WorkItems(SqliteStore):
 
         titles, events = await self.do(work)
         self._tell(titles, uid, events)
+
+    async def reconcile(self, resolver: Resolver) -> None:
+        """Remove the items of erased studies and patients; detach those of reassigned studies.
+
+        A detached item has the new UID in its inputs, too, so that no performer gets another
+        person's images.
+        """
+
+        def read(con: Connection) -> dict[str, Subject]:
+            rows = con.execute("SELECT uid, document, changed_s FROM items")
+            return {uid: _subject(msgspec.json.decode(item), at_s) for uid, item, at_s in rows}
+
+        def apply(con: Connection) -> None:
+            for uid, outcome in found.items():
+                if outcome is Outcome.ERASED:
+                    con.execute("DELETE FROM items WHERE uid = ?", (uid,))
+                    continue
+                old, patient = subjects[uid].study_uid, subjects[uid].patient
+                con.execute(
+                    "UPDATE items SET document = CAST(replace(document, ?, ?) AS BLOB)"
+                    " WHERE uid = ?",
+                    (f'"{old}"', f'"{detached_uid(old, patient)}"', uid),
+                )
+            _delete_old(con)
+
+        subjects = await self.do(read) if self.exists else {}
+        if found := await resolver.resolve([*subjects.items()]):
+            await self.do(apply)
+            await self.empty_log()
 
     # ------------------------------------------------------------ subscribers
 
@@ -199,6 +239,21 @@ class WorkItems(SqliteStore):
             for channel in channels:
                 with suppress(trio.WouldBlock):
                     channel.send_nowait((uid, event))
+
+
+def _subject(item: Json, changed_s: int) -> Subject:
+    """An item's patient, and its study, or else that of its first input."""
+    name, first_input = first_value(item, "00100010"), first_value(item, INPUTS)
+    groups = name.values() if isinstance(name, dict) else [name]
+    number, issuer, born, study_uid, start = (
+        str(first_value(item, tag) or "").strip()
+        for tag in ("00100020", "00100021", "00100030", STUDY_UID, "00404005")
+    )
+    if not study_uid and isinstance(first_input, dict):
+        study_uid = str(first_value(first_input, STUDY_UID))
+    day = start[:8] if start[:8].isdecimal() and not state_of(item).final else ""
+    patient = StudyPatient(number, issuer, "=".join(map(str, groups)), born)
+    return Subject(study_uid, patient, changed_s, day)
 
 
 def _read(con: Connection, uid: str) -> Json:

@@ -142,7 +142,7 @@ async def test_under_opt_in_a_study_goes_no_further_until_a_consent(three, is_wi
         await sued.service.questions.send("Nord", (NEW,), TEXT, consent=True)
     await west.start()
     await west.service.consents.give("Muster-7")
-    await west.service.questions.review()
+    await west.service.decisions.reconcile(())
     await until(lambda: NEW not in sued.service.recipients.kept_inside())
 
 

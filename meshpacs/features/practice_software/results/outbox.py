@@ -82,16 +82,18 @@ class Outbox(SqliteStore):
             study_uid, order.source.format.upper(), order.name, order.patient.number, document,
         )  # fmt: skip
 
-    async def orders(self, study_uid: str, patient_id: str) -> dict[Channel, OrderReference]:
+    async def orders(
+        self, study_uid: str, patient_ids: Collection[str]
+    ) -> dict[Channel, OrderReference]:
         """A study's orders, by channel.
 
-        An order that was placed under another Patient ID is returned without its numbers: it may be
-        a mix-up.
+        An order that was placed under none of these Patient IDs is returned without its numbers: it
+        may be a mix-up.
         """
         select, found = "SELECT channel, patient_id, document FROM orders WHERE study_uid = ?", {}
         for channel, ordered_for, document in await self.execute(select, study_uid):
             order = msgspec.json.decode(document, type=OrderReference)
-            if ordered_for != patient_id:
+            if ordered_for not in patient_ids:
                 order = replace(order, numbers=OrderNumbers(), issuer="")
             found[Channel(channel)] = order
         return found
@@ -129,6 +131,16 @@ class Outbox(SqliteStore):
 
     async def remove(self, result: ResultView) -> None:
         await self.execute("DELETE FROM results WHERE id = ?", result.id)
+
+    async def studies(self, among: Collection[str] | None = None) -> list[str]:
+        """The studies with an order or an unsent result: all of them, or those `among` some."""
+        select = "SELECT study_uid FROM orders UNION SELECT study_uid FROM results WHERE state != ?"
+        if among is None:
+            rows = await self.execute(select, ResultState.SENT)
+        else:
+            select = f"SELECT * FROM ({select}) WHERE study_uid {_AMONG}"  # noqa: S608
+            rows = await self.execute(select, ResultState.SENT, json.dumps([*among]))
+        return [uid for (uid,) in rows]
 
     async def forget(self, study_uid: str) -> None:
         """Remove a study's orders and unsent results."""

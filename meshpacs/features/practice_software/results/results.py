@@ -36,9 +36,10 @@ from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.study_changes import LOOK_S
-from meshpacs.node.core.study_events import RemovedStudy
+from meshpacs.node.decisions.node_decisions import NodeDecisions
+from meshpacs.node.decisions.resolver import Resolver
 from meshpacs.node.outgoing.gate import Gate, LocalUser
-from meshpacs.node.patients.person import are_same_at_one_issuer, patient_in
+from meshpacs.node.patients.person import patient_in
 from meshpacs.query.order import moment_of
 
 Send = Callable[[Result], Awaitable[bool]]
@@ -52,6 +53,7 @@ RETRY_S = 1.0, 30.0
 UNSENT = ResultState.INCOMPLETE, ResultState.WAITING, ResultState.REFUSED
 
 _TURNED_OFF = phrase("No receiver is set.")
+_RESTORED = phrase("It comes from a backup, and waits for the decisions that other clinics know.")
 _BUSY = phrase("The practice software has not read the previous result.")
 
 
@@ -79,9 +81,9 @@ class Results(Component):
     _reports: Reports
     _gate: Gate
     _log: AuditLog
+    _decisions: NodeDecisions
 
     def __post_init__(self) -> None:
-        context = self._context
         self.page = ""
         """The web page's address for workstations, if there is one."""
         self._senders: Mapping[Channel, Send] = {}
@@ -94,12 +96,13 @@ class Results(Component):
         }  # fmt: skip
         self._tried_s: dict[Channel, dict[str, float]] = {each: {} for each in Channel}
         """When each study was tried. After a fault it goes last, as it may be the cause."""
-        context.events.erased.add(self._forget)
-        context.events.deleted.add(self._forget)
 
-    async def _forget(self, study: RemovedStudy) -> None:
-        if self.outbox.exists and await own_study(self._context, study.uid) is None:
-            await self.outbox.forget(study.uid)
+    async def reconcile(self, resolver: Resolver) -> None:
+        """Remove the orders and unsent results of which this clinic's study is gone."""
+        if self.outbox.exists:
+            for uid in await self.outbox.studies(await resolver.decided(self.outbox.studies)):
+                if await own_study(self._context, uid) is None:
+                    await self.outbox.forget(uid)
 
     # ------------------------------------------------------------ sending
 
@@ -116,7 +119,8 @@ class Results(Component):
         for uid in tried_s.keys() - {each.study_uid for each in waiting}:
             del tried_s[uid]
         for row in sorted(waiting, key=lambda each: tried_s.get(each.study_uid, 0)):
-            if channel in channels_on(self._context.config.config):
+            is_settled = await self._decisions.settled(row.changed_us)
+            if is_settled and channel in channels_on(self._context.config.config):
                 await self._send(row)
 
     async def _send(self, row: ResultView) -> None:
@@ -165,15 +169,16 @@ class Results(Component):
         await self._gate.open(LocalUser(), uid, None)
         if not study.patient.number:
             raise ResultRefused("The study has no Patient ID.")
-        if not all(are_same_at_one_issuer(study.patient, patient_in(e)) for e in study.records):
+        if not all(self._decisions.is_same(study.patient, patient_in(e)) for e in study.records):
             raise ResultRefused("The study has images of several patients.")
-        orders = await self.outbox.orders(uid, study.patient.number)
+        known_as = self._decisions.known_as(study.patient)
+        orders = await self.outbox.orders(uid, [each.number for each in known_as])
         moment = moment_of(study.records[0])
         path = f"/IHEInvokeImageDisplay?requestType=STUDY&studyUID={quote(uid, safe='')}"
         return Result(
             id=row.id,
             order=orders.get(row.channel, OrderReference()),
-            patient=study.patient,
+            patient=known_as[0],
             sex=study.text("PatientSex"),
             study_uid=uid,
             accession=study.accession,
@@ -193,6 +198,8 @@ class Results(Component):
         def reason(row: ResultView) -> str:
             if row.channel not in on:
                 return _TURNED_OFF
+            if self._decisions.is_from_backup(row.changed_us):
+                return _RESTORED
             if fault := self.workers[row.channel].fault:
                 return fault.what
             was_tried = row.study_uid in self._tried_s[row.channel]
@@ -214,7 +221,7 @@ class Results(Component):
             raise LocalFault("No such result is waiting.", "It may have been sent in the meantime.")
         for row in rows:
             state = ResultState.WAITING if send else ResultState.DISMISSED
-            if state is not row.state:
+            if state is not row.state or self._decisions.is_from_backup(row.changed_us):
                 await self.outbox.set_state(row, state, self._context.clock.wall())
             self.workers[row.channel].wake()
             if not send:

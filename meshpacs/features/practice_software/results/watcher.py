@@ -22,7 +22,8 @@ from meshpacs.features.reports.views import ReportSource, ReportView
 from meshpacs.node.core.config import Config
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.study_changes import LOOK_S, Changed, StudyChanges
-from meshpacs.node.patients.person import are_same_at_one_issuer, patient_in
+from meshpacs.node.decisions.node_decisions import NodeDecisions
+from meshpacs.node.patients.person import patient_in
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.worklist.mpps_status import PerformedStep
 from meshpacs.node.worklist.performed_steps import PerformedSteps
@@ -92,6 +93,7 @@ class ResultWatcher(Component):
     _performed: PerformedSteps
     _practice: PracticeStore
     _migration_source: Callable[[], str]
+    _decisions: NodeDecisions
 
     def __post_init__(self) -> None:
         context = self._context
@@ -115,7 +117,8 @@ class ResultWatcher(Component):
         if on:
             await self._changes.poll()
             for result in await outbox.in_state(ResultState.INCOMPLETE):
-                await self._check_complete(result)
+                if not self._decisions.is_from_backup(result.changed_us):
+                    await self._check_complete(result)
             if self._failed:
                 raise next(iter(self._failed.values()))
 
@@ -136,9 +139,9 @@ class ResultWatcher(Component):
         context, outbox, now_us = self._context, self._outbox, self._context.clock.wall()
         placed = await self._practice.orders_for(study.uid, study.accession)
         for order in sorted(placed, key=lambda each: each.study_uid == study.uid):
-            if are_same_at_one_issuer(order.patient, study.patient):
+            if self._decisions.is_same(study.patient, order.patient):
                 await outbox.keep_order(study.uid, order)
-        orders = await outbox.orders(study.uid, study.patient.number)
+        orders = await outbox.orders(study.uid, [study.patient.number])
         others = {*context.issuers().values()} - {context.config.config.issuer}
         for channel, since_us in (self._since or {}).items():
             if channel not in orders and (channel is Channel.GDT or study.patient.issuer in others):

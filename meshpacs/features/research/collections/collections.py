@@ -29,9 +29,9 @@ from meshpacs.features.research.collections.status_reporter import CollectionSta
 from meshpacs.features.research.collections.views import OptOutView
 from meshpacs.features.research.reviews.reviews import Reviews
 from meshpacs.mesh.protocol.messages import OpenCollection, WantCount
-from meshpacs.mesh.signed_notes.study_notes import Act
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.member_requests import NoAnswer
+from meshpacs.node.decisions.resolver import Resolver
 from meshpacs.node.signed_notes.exchange import NoteExchange
 from meshpacs.query.typed_text import clean_text
 from meshpacs.typed.days import read_day
@@ -70,12 +70,9 @@ class Collections(Registry):
         self.status = CollectionStatusReporter(self, self.sources, self.sent)
         self.notify: Callable[[Iterable[Problem]], Awaitable[None]] | None = None
         """Sends an alert to the administrator."""
-        exchange.on_new({Act.OPT_OUT, Act.PATIENT_OPT_OUT}, self.look_again)
         context.requests.serve_opened(WantCount, self.counts.serve)
         context.requests.serve_opened(OpenCollection, CollectionServer(self, self.sources).serve)
         context.events.deleted.add(self.sources.withdraw_deleted)
-        context.events.erased.add(self.look_again)
-        context.events.restricted.add(self.look_again)
         self._ended: list[Collection] = []
         self._remover = Worker("collection_removal", self._remove_ended, UNTIL_WOKEN)
 
@@ -90,7 +87,7 @@ class Collections(Registry):
             with trio.move_on_after(CLOSE_S, shield=True):
                 await self.store.close()
 
-    async def look_again(self, _event: object = None) -> None:
+    async def look_again(self, _resolver: Resolver | None = None) -> None:
         """Let each source check for studies that it must withdraw."""
         for collection in self.all():
             if collection.state.offers:

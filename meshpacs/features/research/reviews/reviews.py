@@ -31,7 +31,7 @@ from meshpacs.deidentification.views import Decisions, ReviewView, SeriesView
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.core.study_events import RemovedStudy
+from meshpacs.node.decisions.resolver import Resolver
 from meshpacs.node.outgoing.gate import Gate, OpenStudy, Recipient, Withheld, noted_as
 
 INTERRUPTED = "The preparation was interrupted. Prepare it again."
@@ -70,8 +70,6 @@ class Reviews(Component):
         self._open: dict[str, Review] = {}
         self._preparing: dict[str, set[trio.CancelScope]] = defaultdict(set)
         self._locks: dict[str, trio.Lock] = defaultdict(trio.Lock)
-        self._context.events.deleted.add(self._forget)
-        self._context.events.erased.add(self._forget)
 
     async def prepare(
         self,
@@ -337,25 +335,34 @@ class Reviews(Component):
         with disk_faults(self._folder):
             return await trio.to_thread.run_sync(read)
 
-    async def forget_absent(self) -> None:
-        """Forget the studies that left the archive just before the node stopped."""
-        executor = self._context.executor
+    async def reconcile(self, resolver: Resolver) -> None:
+        """Forget the studies of which an inspected instance has left the archive."""
         for name in await self.changed_at():
-            with suppress(MeshError):
-                review = self._review(name)
-                query = "SELECT DISTINCT scope FROM series"
-                for (uid,) in await review.do(lambda con: con.execute(query).fetchall()):  # noqa: B023
-                    if not await executor.read(executor.archive.study_entries, uid):
-                        await review.do(partial(_delete_study, uid))
+            with suppress(MeshError):  # a damaged review must not stop an erasure
+                await self._reconcile(name, resolver)
+
+    async def _reconcile(self, name: str, resolver: Resolver) -> None:
+        review, read, archive = (
+            self._review(name),
+            self._context.executor.read,
+            self._context.archive,
+        )
+        studies = partial(review.do, _studies)
+        uids = {*await studies()}
+        gone = {*await read(archive.absent_studies, uids)}
+        for uid in uids.intersection(await resolver.decided(studies)) - gone:
+            here = {each.root for each in await read(archive.study_entries, uid)}
+            if not await review.do(partial(_inspected, uid)) <= here:
+                gone.add(uid)
+        if gone and name.startswith(CASE_REVIEW):  # its draft is about that study
+            await self.discard(name)
+            return
+        for uid in gone:
+            await review.do(partial(_delete_study, uid))
 
     async def close(self) -> None:
         """End the worker processes. Call it in a shielded scope."""
         await self._workers.close()
-
-    async def _forget(self, removed: RemovedStudy) -> None:
-        for name in await self.changed_at():
-            with suppress(MeshError):  # a damaged review must not stop an erasure
-                await self._review(name).do(partial(_delete_study, removed.uid))
 
     def _stop(self, name: str) -> None:
         for scope in self._preparing.get(name, ()):
@@ -402,6 +409,15 @@ def _settings(study_uid: str, con: Connection) -> tuple[bytes, Recipient, Subjec
     subject = msgspec.json.decode(row[0], type=Subject) if row else None
     to = msgspec.json.decode(store.setting(con, "to"), type=kind)
     return store.setting(con, "key"), to, subject
+
+
+def _studies(con: Connection) -> list[str]:
+    return [uid for (uid,) in con.execute("SELECT scope FROM scopes")]
+
+
+def _inspected(study_uid: str, con: Connection) -> set[bytes]:
+    select = "SELECT name FROM instances JOIN series ON series = id WHERE scope = ?"
+    return {root for (root,) in con.execute(select, (study_uid,))}
 
 
 def _set_missing(study_uid: str, con: Connection) -> None:

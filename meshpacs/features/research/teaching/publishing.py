@@ -5,12 +5,11 @@ A draft is kept in its review, so it is not backed up, and expires with the revi
 
 import hashlib
 from collections.abc import Iterator
-from contextlib import suppress
 from functools import partial
 
 import msgspec
 
-from meshpacs.common.errors import LocalFault, MeshError
+from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import SECOND
 from meshpacs.common.limits import MAX_DIAGNOSIS_CHARACTERS, MAX_DISCUSSION_CHARACTERS
 from meshpacs.common.phrases import phrase
@@ -42,7 +41,6 @@ from meshpacs.features.research.teaching.case import (
 from meshpacs.features.research.teaching.case_search import community_named, own_study
 from meshpacs.json_xml.json_reader import Json
 from meshpacs.json_xml.keywords import text_in
-from meshpacs.node.core.study_events import RemovedStudy
 from meshpacs.node.outgoing.gate import CollectionReader, OpenStudy
 from meshpacs.node.restrictions.recipients import No
 from meshpacs.transcoding.jobs import Rendering
@@ -90,14 +88,6 @@ class Publishing:
     def __init__(self, collections: Collections, reviews: Reviews) -> None:
         self._collections, self._reviews = collections, reviews
         self._sources, self._context = collections.sources, collections.shared.context
-        self._context.events.deleted.add(self._forget)
-        self._context.events.erased.add(self._forget)
-
-    async def _forget(self, removed: RemovedStudy) -> None:
-        with suppress(MeshError):  # a damaged review must not stop an erasure
-            for name in await self._reviews.changed_at():
-                if name.startswith(_review_prefix(removed.uid)):
-                    await self._reviews.discard(name)
 
     def _subject(self, study_uid: str) -> Subject:
         """A study as a review's subject. For threads. Raises `LocalFault` if not publishable."""

@@ -1,0 +1,180 @@
+"""`NodeDecisions`: has each store reconciled, at the start and after every new revision.
+
+Whatever the node sends by itself waits for `settled` first. Users' requests never wait for it.
+"""
+
+from collections.abc import Awaitable, Callable, Collection, Iterable
+from contextlib import suppress
+from typing import TypeVar
+
+import trio
+
+from meshpacs.common.errors import Damaged, LocalFault, MeshError
+from meshpacs.common.home_layout import FOLLOWS, HOME_FILES, HomeFile
+from meshpacs.common.ids import Micros
+from meshpacs.common.structs import Component, replace
+from meshpacs.common.workers import Worker, logged
+from meshpacs.mesh.signed_notes.study_notes import AUTOMATIC, Act
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.core.study_changes import LOOK_S
+from meshpacs.node.core.study_events import RemovedStudy
+from meshpacs.node.decisions.erased_patients import ErasedPatient, ErasedPatients
+from meshpacs.node.decisions.resolver import Probe, Resolver
+from meshpacs.node.ownership.ownership import Ownership
+from meshpacs.node.patients.patient_links import PatientLinks
+from meshpacs.node.patients.person import are_same_at_one_issuer
+from meshpacs.node.patients.views import StudyPatient
+from meshpacs.node.signed_notes.exchange import CATCH_UP_S, NoteExchange
+
+Kind = TypeVar("Kind", bound=Resolver)
+
+Reconcile = Callable[[Resolver], Awaitable[None]]
+"""Brings a store in line with the decisions. Repeating it changes nothing more.
+
+It never deletes images or appointments, nor anything that a restriction's end would need, and never
+gives a row to another person.
+"""
+
+
+class NodeDecisions(Component):
+    _context: NodeContext
+    _exchange: NoteExchange
+    _ownership: Ownership
+    _links: PatientLinks
+
+    def __post_init__(self) -> None:
+        self.erased_patients = ErasedPatients(self._context, self._exchange.store)
+        self._stores: dict[HomeFile, Reconcile] = {}
+        self._others: list[Reconcile] = []
+        self._reconciling = trio.Lock()
+        self._reconciled: int | None = None
+        """The revision at the beginning of the last pass over all stores."""
+        self.apply_notes: Callable[[], Awaitable[None]]
+        """A guard without a default: applies the notes that the exchange only stores."""
+        restored = self._context.home.restored
+        self._restored_us = restored.stat().st_mtime_ns // 1000 if restored.exists() else None
+        self._started_s = trio.current_time()
+        self.worker = Worker("decisions", self._keep_up, LOOK_S, delay_s=LOOK_S)
+        self._exchange.on_new({*Act} - {*AUTOMATIC}, self._wake)
+        self._context.events.deleted.add(self._note_deleted)
+
+    def follow(self, reconcile: Reconcile, file: HomeFile | None = None) -> None:
+        """Have `reconcile` called. `file` is its store, if that can name patients."""
+        if file is None:
+            self._others.append(reconcile)
+        else:
+            self._stores[file] = reconcile
+
+    def check_stores(self) -> None:
+        """Raise `LocalFault` if the home has a file with patients that nothing reconciles."""
+        for row in HOME_FILES:
+            path = self._context.home.folder / row.name
+            if row.patients is FOLLOWS and row not in self._stores and path.exists():
+                raise LocalFault(
+                    "{path} can name patients, and this node lacks the feature that erases them.",
+                    "Start the node with `meshpacs up`, or remove that file.",
+                ).format(path=path)
+
+    # ------------------------------------------------------------ who is who
+
+    def known_as(self, patient: StudyPatient) -> list[StudyPatient]:
+        """A patient of this clinic, and all whom staff have linked with that person.
+
+        After a merge in the practice software, the surviving patient is the first. Many modalities
+        drop the issuer of that software, so an issuer that is no clinic's counts as this one's.
+        """
+        own, found = self._context.config.config.issuer, [patient]
+        spellings = [patient]
+        if patient.issuer not in self._context.issuers().values():
+            spellings.append(replace(patient, issuer=own))
+        with suppress(Damaged):  # without the links, nobody is taken for somebody else
+            links = dict(link for each in spellings for link in self._links.links_of(each))
+            found += (each for each in links.values() if isinstance(each, StudyPatient))
+            for link in sorted(links, key=lambda each: each.at_us):
+                if link.is_merge and link.patients and link.first.number == found[0].number:
+                    found.insert(0, link.patients[1])
+        return [*dict.fromkeys(found)]
+
+    def is_same(self, one: StudyPatient, other: StudyPatient) -> bool:
+        """Whether two patients of this clinic are one person, by their data or by a link."""
+        return any(are_same_at_one_issuer(each, other) for each in self.known_as(one))
+
+    # ------------------------------------------------------------ before sending
+
+    async def settled(self, made_us: Micros = 0) -> bool:
+        """Wait until this node may send a row by itself. False: it must try again later.
+
+        That is when it has the notes of a member, and its stores follow them. While no member
+        answers, this takes a few seconds at most. `made_us` is when the row was last changed.
+        """
+        if self.is_from_backup(made_us):
+            return False
+        with trio.move_on_at(self._started_s + CATCH_UP_S):  # the home may be from a snapshot
+            while not self._exchange.is_current:
+                await trio.sleep(0.05)
+        await self._exchange.catch_up()
+        await self.apply_notes()
+        if self._reconciled != self._context.revision.now():
+            await self.worker.catch_up()
+        return True
+
+    def is_from_backup(self, made_us: Micros) -> bool:
+        """Whether a row has been restored, and no member has said since what was decided."""
+        restored_us = self._restored_us
+        return bool(restored_us and made_us <= restored_us) and self._context.home.restored.exists()
+
+    # ------------------------------------------------------------ passes
+
+    async def reconcile(self, study_uids: Collection[str]) -> None:
+        """Apply a command's decision about these studies to the stores now.
+
+        Raises:
+            MeshError: a store has failed. The others are reconciled, and the worker tries again.
+        """
+        await self._run(await self._resolver(frozenset(study_uids)), self._stores.values())
+
+    async def named_in_stores(self, patients: Collection[ErasedPatient]) -> set[ErasedPatient]:
+        """Those of the patients whose erasure would remove a row."""
+        probe = self._new(Probe, patients, ())
+        if patients:
+            await self._run(probe, self._stores.values())
+        return probe.named
+
+    async def _wake(self) -> None:
+        self.worker.wake()
+
+    async def _note_deleted(self, study: RemovedStudy) -> None:
+        with logged("decisions_not_applied"):
+            await self.reconcile([study.uid])
+
+    async def _keep_up(self) -> None:
+        revision = self._context.revision.now()
+        if revision != self._reconciled or self.worker.fault:
+            try:
+                await self._run(await self._resolver(None), (*self._stores.values(), *self._others))
+            finally:
+                self._reconciled = revision
+
+    async def _resolver(self, only: Collection[str] | None) -> Resolver:
+        erased = await trio.to_thread.run_sync(self.erased_patients.all)
+        return self._new(Resolver, erased, only)
+
+    def _new(
+        self, kind: type[Kind], erased: Iterable[ErasedPatient], only: Collection[str] | None
+    ) -> Kind:
+        by_id: dict[str, list[ErasedPatient]] = {}
+        for each in sorted(erased, key=lambda each: each.at_s):
+            by_id.setdefault(each.number, []).append(each)
+        store, marks = self._exchange.store, self.erased_patients.marks
+        return kind(self._context, store, self._ownership, self.is_same, marks, by_id, only)
+
+    async def _run(self, resolver: Resolver, stores: Iterable[Reconcile]) -> None:
+        faults = []
+        async with self._reconciling:
+            for reconcile in stores:
+                try:
+                    await reconcile(resolver)
+                except MeshError as fault:
+                    faults.append(fault)
+        if faults:
+            raise faults[0]

@@ -1,0 +1,186 @@
+"""`Resolver`: says what has become of the study and the patient that a stored row names.
+
+It reads the signed notes and the index, and stores nothing. Who may get a study is another
+question, which `restrictions/recipients.py` answers.
+"""
+
+import time
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from enum import Enum
+from typing import NamedTuple, TypeVar
+
+from meshpacs.archive.index.stored_corrections import read_rule
+from meshpacs.common.structs import Component
+from meshpacs.dataset.person_names import are_same_name
+from meshpacs.dataset.uids import uid_from
+from meshpacs.mesh.signed_notes.study_notes import ERASURES, WITHDRAWALS, Act, origin_of, parts_of
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.decisions.erased_patients import ErasedPatient
+from meshpacs.node.ownership.ownership import Ownership
+from meshpacs.node.patients.person import patient_in
+from meshpacs.node.patients.views import StudyPatient
+from meshpacs.node.signed_notes.store import NoteStore
+from meshpacs.query.naming import is_placeholder
+
+Key = TypeVar("Key")
+
+DECIDING = (*WITHDRAWALS, Act.CORRECT)
+
+
+class Subject(NamedTuple):
+    """The study and the patient that a row names. Either may be empty."""
+
+    study_uid: str
+    patient: StudyPatient
+    made_s: float
+    """When the row was last changed. An erasure does not cover later rows."""
+    day: str = ""
+    """The date (DA) of an appointment. One that was still ahead outlasts its patient's erasure."""
+    is_checked: bool = True
+    """Whether the patient's data passed a check. If not, the Patient ID or the name is enough."""
+
+
+class Outcome(Enum):
+    ERASED = "erased"
+    """The study or the patient was erased: the row must go."""
+    REASSIGNED = "reassigned"
+    """The study was corrected to another person: the row must stop referring to it."""
+
+
+def detached_uid(study_uid: str, patient: StudyPatient) -> str:
+    """The Study Instance UID that replaces a reassigned one. It is the same in all stores."""
+    return uid_from(ascii(("detached", study_uid, patient.number)))
+
+
+class Resolver(Component):
+    """The decisions, as one pass of `NodeDecisions` sees them."""
+
+    _context: NodeContext
+    _store: NoteStore
+    _ownership: Ownership
+    _is_same: Callable[[StudyPatient, StudyPatient], bool]
+    _marks: Callable[[StudyPatient], frozenset[str]]
+    _erased: Mapping[str, Sequence[ErasedPatient]]
+    """The erased patients, by Patient ID."""
+    _only: Collection[str] | None
+    """The studies that a command has just decided about; None if the pass is about all."""
+
+    # ------------------------------------------------------------ to find rows in a large store
+
+    async def decided(self, candidates: Callable[[], Awaitable[Iterable[str]]]) -> Collection[str]:
+        """The studies that may have been erased, restricted or corrected.
+
+        `candidates` reads the studies that a store names. It is called only if that is necessary.
+        """
+        if self._only is not None or not self._store.table.count((*DECIDING, Act.BATCH)):
+            return self._only or ()
+        uids = await candidates()
+        return await self._context.executor.read(lambda: {*filter(self._is_decided, uids)})
+
+    def erased_ids(self, after_s: float = 0) -> list[str]:
+        """The Patient IDs of the patients who were erased after this time."""
+        erased = self._erased.items()
+        return [number for number, some in erased if number and some[-1].at_s > after_s]
+
+    def _is_decided(self, study_uid: str) -> bool:
+        if self._only is not None:
+            return study_uid in self._only
+        return bool(self._store.table.notes.about(self._store.digest(study_uid), *DECIDING))
+
+    # ------------------------------------------------------------ the question
+
+    async def resolve(self, rows: Sequence[tuple[Key, Subject]]) -> dict[Key, Outcome]:
+        """The outcome for each row that a decision affects. A row may have several subjects."""
+
+        def work() -> dict[Key, Outcome]:
+            found: dict[Key, Outcome] = {}
+            for key, subject in rows:
+                if found.get(key) is not Outcome.ERASED and (outcome := self._outcome(subject)):
+                    found[key] = outcome
+            return found
+
+        return await self._context.executor.read(work) if rows else {}
+
+    def _outcome(self, subject: Subject) -> Outcome | None:
+        if any(self._erased_s(each.study_uid) for each in self._notes_about_patient(subject)):
+            return Outcome.ERASED
+        if not (subject.study_uid and self._is_decided(subject.study_uid)):
+            return None
+        if subject.made_s < self._erased_s(subject.study_uid):
+            return Outcome.ERASED
+        return Outcome.REASSIGNED if self._is_reassigned(subject) else None
+
+    def _notes_about_patient(self, subject: Subject) -> list[ErasedPatient]:
+        """The erasures of a row's patient that cover the row."""
+        patient, is_checked = subject.patient, subject.is_checked
+        if patient.number or is_checked:
+            candidates = self._erased.get(patient.number, ())
+        else:
+            candidates = [each for some in self._erased.values() for each in some]
+        if not candidates:
+            return []
+        marks = self._marks(patient)
+
+        def is_meant(erased: ErasedPatient) -> bool:
+            if patient.number:
+                return not (is_checked and marks.isdisjoint(erased.marks))
+            if is_checked:
+                return patient.study_uid == erased.study_uid and not marks.isdisjoint(erased.marks)
+            return bool(patient.patient_name) and marks <= erased.marks
+
+        return [
+            each
+            for each in candidates
+            if subject.made_s < each.at_s and is_meant(each)
+            if subject.day < time.strftime("%Y%m%d", time.localtime(each.at_s))
+        ]
+
+    def _erased_s(self, study_uid: str) -> int:
+        """When the last part of a study was erased; 0 if an owner still has one."""
+        ownership, erasures = self._ownership, self._store.table.notes.erasures
+        notes = [e.note for e in erasures(self._store.digest(study_uid)) if e.note.act in ERASURES]
+        if not notes or ownership.origins(study_uid):
+            return 0
+        others = ownership.restricting(study_uid)
+        if not all(ownership.is_restriction_erased(each, study_uid) for each in others):
+            return 0
+        if not self._context.archive.manifests(study_uid):  # so absence says nothing
+            notes = [e for e in notes if ownership.is_ours(origin_of(e)) and not parts_of(e)]
+        return max((each.at_s for each in notes), default=0)
+
+    def _is_reassigned(self, subject: Subject) -> bool:
+        """Whether a corrected study has only people who are certainly not the row's patient."""
+        uid, store, archive = subject.study_uid, self._store, self._context.archive
+        notes = store.table.notes
+        corrections = [e for e in notes.about(store.digest(uid), Act.CORRECT) if not notes.ends(e)]
+        if not corrections:
+            return False
+        if here := archive.study_patients([uid]).get(uid):
+            records = here.records
+        else:  # the home may be older than the study
+            own = (
+                e.note for e in corrections if e.by_founder or self._ownership.is_ours(e.note.by)
+            )
+            rules = (read_rule(store.unseal(uid, each.sealed) or b"") for each in own)
+            records = [{**rule.old_values, **rule.values} for rule in rules if rule is not None]
+        people = [*map(patient_in, records)]
+        return bool(people) and all(self._is_other(subject.patient, each) for each in people)
+
+    def _is_other(self, named: StudyPatient, present: StudyPatient) -> bool:
+        """Whether two of Patient ID, name and birth date differ. One may be a typing error."""
+        names = named.patient_name, present.patient_name
+        pairs = (named.number, present.number), (named.birth_date, present.birth_date)
+        differences = sum(all(pair) and pair[0] != pair[1] for pair in pairs)
+        differences += all(names) and not are_same_name(*names)
+        is_identified = named.number == present.number and is_placeholder(named.patient_name)
+        return differences > 1 and not is_identified and not self._is_same(named, present)
+
+
+class Probe(Resolver):
+    """Changes no row, and only notes which of some patients the stores name."""
+
+    def __post_init__(self) -> None:
+        self.named: set[ErasedPatient] = set()
+
+    def _outcome(self, subject: Subject) -> None:
+        self.named.update(self._notes_about_patient(subject))
