@@ -12,7 +12,7 @@ from meshpacs.dataset.attributes import STUDY_INSTANCE_UID
 from meshpacs.dicom.scp.worklist_entries import Entry, Identifiers, InvalidValue, save_ordered
 from meshpacs.features.practice_software.studies import studies_with
 from meshpacs.node.patients.patients import may_be
-from meshpacs.node.patients.person import are_same_at_one_issuer, patient_in
+from meshpacs.node.patients.person import patient_in
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.service import NodeService
 from meshpacs.node.worklist.entry_files import remove_entry
@@ -87,7 +87,7 @@ async def place_order(
         )
     if order.study_uid != study_uid:  # the images must not join another patient's study
         for study in await studies_with(node, STUDY_INSTANCE_UID, order.study_uid):
-            if not are_same_at_one_issuer(patient_in(study.record), entry.patient):
+            if not node.decisions.is_same(patient_in(study.record), entry.patient):
                 fault = LocalFault("Another patient has this Study Instance UID.")
                 raise InvalidValue("study_uid", fault)
     await node.restrictions.resolver.note_ordered(entry.patient.patient_id)

@@ -59,6 +59,7 @@ async def update_worklist(node: NodeService, change: PatientChange) -> None:
 
     The orders are changed last, because they are needed to tell which entries are the patient's.
     """
+    await _keep_objections(node, change)
     home, store = node.context.home, node.practice_store
     orders = await store.orders_of(change.old.number)
     of_sender = {each.name for each in orders if each.source == change.source}
@@ -76,6 +77,19 @@ async def update_worklist(node: NodeService, change: PatientChange) -> None:
     for order in orders:
         if is_meant(order.name, order.patient):
             await store.save_order(replace(order, patient=change.patient(order.patient)))
+
+
+async def _keep_objections(node: NodeService, change: PatientChange) -> None:
+    """Extend a patient's restriction and opt-out to a new Patient ID, before any image has it."""
+    old, new = change.old.patient_id, change.patient(change.old).patient_id
+    if new == old:
+        return
+    for objections in (node.restrictions, node.opt_outs):
+        found = await objections.covering(old)
+        if found and not await objections.covering(new):
+            issuer = found[0].patient.issuer if new.issuer == old.issuer else ""
+            is_withdrawal = all(each.is_withdrawal for each in found)
+            await objections.add([replace(new, issuer=issuer)], is_withdrawal=is_withdrawal)
 
 
 async def propose(node: NodeService, change: PatientChange) -> None:
@@ -119,7 +133,9 @@ async def confirm(node: NodeService, name: str) -> Proposal:
     if not uids:
         raise LocalFault("No study still has this patient's former data.", "Dismiss this one.")
     if proposal.kind == "link":
-        await node.patients.keep_decision(old, proposal.new, acting_user().name, same=True)
+        await node.patients.keep_decision(
+            old, proposal.new, acting_user().name, same=True, is_merge=True
+        )
     else:
         here = await studies_with(node, PATIENT_ID, old.number)
         with_id = {study_uid_of(m) for m in here if patient_in(m.record).issuer == old.issuer}

@@ -132,7 +132,15 @@ class PatientLinks:
             if isinstance(patient, PatientId) or is_meant(patient, ours, theirs)
         ]
 
-    def decide(self, one: StudyPatient, other: StudyPatient, by: str, *, same: bool | None) -> None:
+    def decide(
+        self,
+        one: StudyPatient,
+        other: StudyPatient,
+        by: str,
+        *,
+        same: bool | None,
+        is_merge: bool = False,
+    ) -> None:
         """Link two patients or reject their match. With `same=None`, withdraw the decision.
 
         Raises:
@@ -153,7 +161,7 @@ class PatientLinks:
             # The time identifies a decision.
             last_us = max((each.at_us for each in (*kept[-1:], *rejected[-1:])), default=0)
             at_us = max(wall_us(), last_us + 1)
-            new = PatientLink(one.patient_id, other.patient_id, by, at_us, (one, other))
+            new = PatientLink(one.patient_id, other.patient_id, by, at_us, (one, other), is_merge)
             if same:
                 self._check_size(one, other, former)
             kept, rejected = ((*kept, new), rejected) if same else (kept, (*rejected, new))

@@ -428,10 +428,17 @@ class Patients(Component):
         return await self.match(study_uid, other_uid)
 
     async def keep_decision(
-        self, one: StudyPatient, other: StudyPatient, by: str, *, same: bool | None
+        self,
+        one: StudyPatient,
+        other: StudyPatient,
+        by: str,
+        *,
+        same: bool | None,
+        is_merge: bool = False,
     ) -> None:
+        decide = partial(self.decisions.decide, one, other, by, same=same, is_merge=is_merge)
         async with self._changing:
-            await trio.to_thread.run_sync(partial(self.decisions.decide, one, other, by, same=same))
+            await trio.to_thread.run_sync(decide)
         self._note(one.patient_id, other.patient_id, DECISIONS[same])
         log.info("patient_numbers_linked" if same else "patient_numbers_unlinked", by=by)
 

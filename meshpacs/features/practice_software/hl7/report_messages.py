@@ -192,7 +192,8 @@ async def _study_of(node: NodeService, pid: Segment, part: Message) -> str:
         raise fields.missing(pid.at(3 if pid else 0))
 
     def is_of_patient(study: Match) -> bool:
-        return _is_patient(sent, patient_in(study.record), own_issuer)
+        known_as = node.decisions.known_as(patient_in(study.record))
+        return any(_is_patient(sent, each, own_issuer) for each in known_as)
 
     keys = await _study_keys(node, part)
     place, fault = (
