@@ -96,6 +96,11 @@ class RemoteAe(Frozen, forbid_unknown_fields=True):
         """`host:port`, or the host alone if there is no port."""
         return addresses.write_address(self.host, self.port) if self.port else self.host
 
+    @property
+    def credential(self) -> str:
+        """Identifies the entry in the signed note about its removal."""
+        return f"AE {self.title} at {self.host}"
+
 
 # ---------------------------------------------------------------- the file
 
@@ -347,10 +352,17 @@ class AeRegistry:
             return
         self.fault = None
         try:
-            await trio.to_thread.run_sync(write_ae_registry, self._last_valid, entries)
+            await trio.to_thread.run_sync(self._keep_as_valid, entries)
         except (OSError, MeshError) as error:
             log.warning("ae_book_not_copied", cause=str(error))
         await self._apply(entries)
+
+    def _keep_as_valid(self, entries: tuple[RemoteAe, ...]) -> None:
+        """Record which AEs have come or gone, even by an edit of the file, and copy the entries."""
+        with contextlib.suppress(LocalFault):  # the copy is damaged
+            before = [each.credential for each in read_ae_registry(self._last_valid)]
+            record_change(self._file.parent, "", before, [each.credential for each in entries])
+        write_ae_registry(self._last_valid, entries)
 
     async def _apply(self, entries: tuple[RemoteAe, ...]) -> None:
         self._entries = entries

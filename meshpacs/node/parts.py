@@ -436,7 +436,8 @@ class NodeParts:
         )
         follow = self.decisions.follow
         follow(partial(reconcile_entries, context.home), Home.scheduled)
-        follow(partial(reconcile_links, self.patients), Home.patient_links_file)
+        is_removed = self.access_changes.is_removed
+        follow(partial(reconcile_links, self.patients, is_removed), Home.patient_links_file)
         follow(self.performed_steps.reconcile, Home.performed_steps)
         follow(self.practice_store.reconcile, Home.practice)
         follow(self.work_items.reconcile, Home.work_items)

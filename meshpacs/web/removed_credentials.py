@@ -1,12 +1,13 @@
-"""Removes deleted users, second factors and tokens again after a restore has brought them back."""
+"""Removes users, their rights, tokens and AEs again after a restore has brought them back."""
 
 import trio
 
 from meshpacs.common.logger import log
 from meshpacs.common.workers import logged
+from meshpacs.dicom.ae_registry import read_ae_registry, remove_ae
 from meshpacs.features.whole_node import WholeNode
 from meshpacs.web.tokens import read_tokens, remove_token
-from meshpacs.web.users import change_user, read_users, remove_user
+from meshpacs.web.users import read_users, remove_user, withdraw_rights
 
 
 async def keep_removed(node: WholeNode) -> None:
@@ -22,16 +23,23 @@ async def keep_removed(node: WholeNode) -> None:
                 if is_removed(user.credential):
                     remove_user(home.users_file, user.name)
                     log.warning("user_removed_again")
-                elif is_removed(user.factor_credential):
-                    change_user(home.users_file, user.name, reset_factor=True)
-                    log.warning("second_factor_reset_again")
+                elif rights := [*filter(is_removed, user.rights)]:
+                    withdraw_rights(home.users_file, user.name, rights)
+                    log.warning("rights_withdrawn_again")
         with logged("removals_not_applied"):
             for token in read_tokens(home.tokens_file):
                 if is_removed(token.credential):
                     remove_token(home.tokens_file, token.name)
                     log.warning("token_removed_again")
+        with logged("removals_not_applied"):
+            for entry in read_ae_registry(home.ae_registry_file):
+                if is_removed(entry.credential):
+                    remove_ae(home.ae_registry_file, entry.title, entry.host)
+                    log.warning("ae_removed_again")
 
     async def apply() -> None:
+        with logged("removals_not_applied"):  # a command may have given a credential again
+            await node.access_changes.sign_pending()
         await trio.to_thread.run_sync(remove_again)
 
     node.access_changes.on_removals(apply)

@@ -114,7 +114,7 @@ def remove_token(file: Path, name: str) -> None:
                 "There is no token {name!r}.", "`meshpacs token list` shows all."
             ).format(name=name)
         _write(file, tuple(token for token in tokens if token.name != name))
-    record_change(file.parent, f"token of {name} removed", removed.credential)
+    record_change(file.parent, f"token of {name} removed", [removed.credential])
 
 
 def _write(file: Path, tokens: tuple[Token, ...]) -> None:

@@ -6,7 +6,7 @@
 import hashlib
 import re
 import secrets
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from enum import StrEnum
 from functools import cache
@@ -20,6 +20,7 @@ from meshpacs.common.clock import wall_us
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.json_file import JsonFile, WatchedFile
 from meshpacs.common.limits import MAX_NAME_CHARACTERS, MAX_PASSWORD_CHARACTERS, MAX_USERS
+from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.node.core.pending_changes import record_change
 
@@ -59,7 +60,7 @@ class User(Frozen):
     name: str
     role: UserRole
     password: str
-    """The password's argon2id digest, with salt and parameters."""
+    """The password's argon2id digest, with salt and parameters; empty if the user needs a new one."""
     created_us: int
     second_factor: bool = False
     """Whether this user needs a second factor, regardless of `web.second_factor`."""
@@ -79,11 +80,6 @@ class User(Frozen):
         """A value that changes whenever the password or the second factor does."""
         return self.password + self.totp_key
 
-    @property
-    def factor_credential(self) -> str:
-        """Identifies the present second factor."""
-        return f"factor {hashlib.sha256(self.totp_key.encode()).hexdigest()}"
-
     def factor_state(self, *, of_all: bool) -> Literal["none", "demanded", "active"]:
         """The state of the user's second factor; `demanded` means required but not set up yet.
 
@@ -95,6 +91,25 @@ class User(Frozen):
     def credential(self) -> str:
         """Identifies this user, and not a later one with the same name."""
         return f"user {self.created_us} {self.name}"
+
+    @property
+    def rights(self) -> dict[str, dict[str, object]]:
+        """The credential of each right that the user has, with the fields that take it away."""
+        rights: tuple[tuple[object, str, dict[str, object]], ...] = (
+            (self.role is UserRole.ADMINISTRATOR, "administrator", {"role": UserRole.STAFF}),
+            (self.role is not UserRole.VIEWER, "staff", {"role": UserRole.VIEWER}),
+            (self.signs_as, "signer", {"signs_as": ""}),
+            (not self.second_factor, "single-factor", {"second_factor": True}),
+            (self.password, f"password {_sha256(self.password)}", {"password": ""}),
+        )
+        found = {f"{right} {self.credential}": without for has, right, without in rights if has}
+        if self.totp_key:
+            found[f"factor {_sha256(self.totp_key)}"] = {"totp_key": "", "totp_step": 0}
+        return found
+
+
+def _sha256(text: str) -> str:
+    return hashlib.sha256(text.encode()).hexdigest()
 
 
 class _Document(Frozen):
@@ -166,7 +181,7 @@ def remove_user(file: Path, name: str) -> None:
     """
     with _edited(file) as users:
         users.remove(user := _known(users, name))
-    record_change(file.parent, f"user {user.name} removed", user.credential)
+    record_change(file.parent, f"user {user.name} removed", [user.credential])
 
 
 def change_user(
@@ -199,17 +214,27 @@ def change_user(
             changed = _with_signer_name(changed, signs_as.strip())
         users[users.index(user)] = changed
     details = [f"user {changed.name} is {changed.role}"]
-    removed = user.factor_credential if changed.totp_key != user.totp_key else ""
     if password is not None:
         details.append("with a new password")
     if changed.signs_as != user.signs_as:
         details.append(f"signs as {changed.signs_as}" if changed.signs_as else "may not report")
     if changed.second_factor != user.second_factor:
         details.append("second factor " + ("demanded" if second_factor else "waived"))
-    elif removed:
+    elif changed.totp_key != user.totp_key:
         details.append("second factor reset")
-    record_change(file.parent, ", ".join(details), removed)
+    record_change(file.parent, ", ".join(details), user.rights, changed.rights)
     return changed
+
+
+def withdraw_rights(file: Path, name: str, credentials: Collection[str]) -> None:
+    """Take some of `User.rights` away again, after a restore has brought them back."""
+    with _edited(file) as users:
+        changed = user = _known(users, name)
+        for credential, without in user.rights.items():
+            changed = replace(changed, **without) if credential in credentials else changed
+        users[users.index(user)] = changed
+    rights = ", ".join(each.split()[0] for each in credentials)
+    record_change(file.parent, f"user {name}: withdrawn again after a restore: {rights}")
 
 
 def _with_signer_name(user: User, name: str) -> User:
@@ -236,7 +261,8 @@ def use_code(file: Path, user: User, key: str, step: int) -> User | None:
         changed = replace(stored, second_factor=True, totp_key=key, totp_step=step)
         users[users.index(stored)] = changed
     if not user.totp_key:
-        record_change(file.parent, f"user {user.name} has set up a second factor")
+        detail = f"user {user.name} has set up a second factor"
+        record_change(file.parent, detail, stored.rights, changed.rights)
     return changed
 
 
@@ -322,6 +348,15 @@ class UserFile:
         """Whether nobody can sign in."""
         return not self._users.now
 
+    def problems(self) -> Iterator[Problem]:
+        """Name the users whose restored password had been replaced, and so was withdrawn."""
+        if names := ", ".join(each.name for each in self._users.now.values() if not each.password):
+            yield Problem(
+                Health.DEGRADED,
+                "These users cannot sign in, as a restore has lost their new passwords: {names}.",
+                "Set new ones under Settings, or with `meshpacs user change USER --password`.",
+            ).format(names=names)
+
 
 def _key(name: str) -> str:
     return name.strip().casefold()
@@ -331,8 +366,9 @@ def password_is_right(user: User | None, password: str) -> bool:
     """Compare a password, which takes about 0.1 s: call it in a thread."""
     if len(password) > MAX_PASSWORD_CHARACTERS:
         return False
+    stored = "" if user is None else user.password
     try:
-        argon2id.verify((_nobody() if user is None else user.password).encode(), password.encode())
+        argon2id.verify((stored or _nobody()).encode(), password.encode())
     except InvalidkeyError:
         return False
-    return user is not None
+    return bool(stored)

@@ -107,7 +107,7 @@ class Act(StrEnum):
     RELEASED = "released"
     """The signer has released studies of a collection to the reader in `about`."""
     REMOVE = "remove"
-    """The signer has removed the user, token or link whose keyed digest is `about`."""
+    """The signer has removed the credential whose keyed digest is `about`, or erased a patient."""
     RECORDED = "recorded"
     """The signer's audit log has `number` entries, and `about` is the digest of the last."""
 

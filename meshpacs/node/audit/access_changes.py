@@ -1,19 +1,21 @@
 """`AccessChanges`: audits changes of users, tokens and AEs, and makes removals permanent.
 
-A removed user, token or link gets a signed note (PROTOCOL 11.2). After a restore from an older
-backup the other members return it, and the credential is removed again. A *credential* is a text
-that identifies one of them, and not a later one with the same name.
+A *credential* is a text that identifies a user, token, share link or AE, one right of a user, or a
+link between patients. Its removal gets a signed note (PROTOCOL 11.2), which is ended if the same
+credential is given again. After a restore or a snapshot the other members return the note, and the
+credential is removed again. A newly given one may be lost.
 """
 
 from collections.abc import Awaitable, Callable
+from operator import attrgetter
 
 import trio
 
 from meshpacs.common.errors import LocalFault
-from meshpacs.common.ids import Digest
+from meshpacs.common.ids import Digest, NodeId
 from meshpacs.common.logger import log
 from meshpacs.common.workers import Worker
-from meshpacs.mesh.signed_notes.study_notes import Act
+from meshpacs.mesh.signed_notes.study_notes import Act, SignedNote
 from meshpacs.node.audit.audit_log import WRITE_S, AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
@@ -31,6 +33,7 @@ class AccessChanges:
         self._exchange = exchange
         self._store = exchange.store
         self._audit = audit
+        self._signing = trio.Lock()
         self.worker = Worker("access_changes", self._take_over, WRITE_S)
 
     async def _take_over(self) -> None:
@@ -38,20 +41,34 @@ class AccessChanges:
         if not Home(self._home).pending_changes.exists():
             return
         changes = await trio.to_thread.run_sync(pending_changes, self._home)
-        for each in changes:
+        for each in filter(attrgetter("detail"), changes):
             self._audit.note(Event.CHANGED, user=each.user, detail=each.detail, at_us=each.at_us)
         while not await self._audit.write():
             await trio.sleep(WRITE_S)
-        try:
-            for each in changes:
-                if each.removed:
-                    await self.remove(each.removed)
-        except LocalFault as fault:  # too many notes; trying again would flood the audit log
-            log.warning("removal_not_signed", cause=fault.what)
+        await self.sign_pending()
         await trio.to_thread.run_sync(forget_changes, self._home, changes)
 
+    async def sign_pending(self) -> None:
+        """Sign and end the notes that the pending changes call for. Repeating it signs no more."""
+        async with self._signing:
+            is_given: dict[str, bool] = {}
+            for each in await trio.to_thread.run_sync(pending_changes, self._home):
+                removed = [each.removed] if isinstance(each.removed, str) else each.removed
+                is_given |= dict.fromkeys(filter(None, removed), False)
+                is_given |= dict.fromkeys(each.added, True)
+            try:
+                for credential, given in is_given.items():
+                    await (self._reinstate if given else self.remove)(credential)
+            except LocalFault as fault:  # too many notes; trying again would flood the audit log
+                log.warning("removal_not_signed", cause=fault.what)
+
+    async def _reinstate(self, credential: str) -> None:
+        for removal in self._removals(credential, self._node):
+            await self._store.write(Act.END, removal.digest)
+            self._exchange.contact()
+
     async def remove(self, credential: str) -> None:
-        """Sign a note that removes a credential permanently.
+        """Sign a note that removes a credential.
 
         Raises:
             LocalFault: this node has signed too many notes.
@@ -60,10 +77,14 @@ class AccessChanges:
             await self._store.write(Act.REMOVE, self._digest(credential))
             self._exchange.contact()
 
-    def is_removed(self, credential: str) -> bool:
-        """Whether this node has signed a credential's removal. Any thread may call this."""
-        found = self._store.table.notes.about(self._digest(credential), Act.REMOVE)
-        return any(each.note.by == self._node for each in found)
+    def is_removed(self, credential: str, by: NodeId | None = None) -> bool:
+        """Whether this node, or the given one, has signed a credential's removal. Any thread."""
+        return bool(self._removals(credential, by or self._node))
+
+    def _removals(self, credential: str, by: NodeId) -> list[SignedNote]:
+        notes = self._store.table.notes
+        found = (e for e in notes.about(self._digest(credential), Act.REMOVE) if e.note.by == by)
+        return [each for each in found if all(end.note.by != by for end in notes.ends(each))]
 
     def on_removals(self, apply: Callable[[], Awaitable[None]]) -> None:
         """Call `apply` when a member has sent removals that this node did not know."""

@@ -22,8 +22,10 @@ class PendingChange(Frozen):
     at_us: Micros
     user: ActingUser
     detail: str
-    removed: str = ""
-    """The credential that the change has removed, if any."""
+    """The text for the audit log; empty if only the credentials are new."""
+    removed: tuple[str, ...] | str = ()
+    """The credentials that the change has removed. Before release 0.5.0 it was one, or ""."""
+    added: tuple[str, ...] = ()
 
 
 class _Document(Frozen):
@@ -35,9 +37,14 @@ def _file(home: Path) -> JsonFile[_Document]:
     return JsonFile(path, _Document, "check the users, tokens and AEs")
 
 
-def record_change(home: Path, detail: str, removed: str = "") -> None:
-    """Record durably what the acting user has changed."""
-    change = PendingChange(wall_us(), acting_user(), detail, removed)
+def record_change(
+    home: Path, detail: str, before: Collection[str] = (), after: Collection[str] = ()
+) -> None:
+    """Record durably what the acting user has changed, with the credentials before and after it."""
+    removed, added = tuple(sorted({*before} - {*after})), tuple(sorted({*after} - {*before}))
+    if not (detail or removed or added):
+        return
+    change = PendingChange(wall_us(), acting_user(), detail, removed, added)
     with _file(home).locked() as document:
         _file(home).write(_Document((*document.changes, change)))
 

@@ -9,6 +9,7 @@ from meshpacs.common.json_file import JsonFile
 from meshpacs.common.limits import MAX_IDS_OF_PERSON, MAX_PATIENT_LINKS
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Frozen, replace
+from meshpacs.node.core.pending_changes import record_change
 from meshpacs.node.patients.person import Known, Person, are_same, is_meant, patient_in
 from meshpacs.node.patients.views import PatientLink, StudyPatient
 from meshpacs.query.merge import Match
@@ -55,9 +56,13 @@ class PatientLinks:
         self.revision = 0
         """The number of changes since the start."""
 
-    def _write(self, document: _Document) -> None:
+    def _write(self, document: _Document, *, only_adds: bool = False) -> None:
+        """Write the file. The links that it loses stay removed after a restore."""
+        before, after = ([e.credential for e in each.links] for each in (self._file.now, document))
         self._file.write(document)
         self.revision += 1
+        if not only_adds:
+            record_change(self._file.path.parent, "", before, after)
 
     def _read(self) -> tuple[_Document, _Decisions, _Decisions]:
         now, state = self._file.now, self._state
@@ -165,7 +170,7 @@ class PatientLinks:
             if same:
                 self._check_size(one, other, former)
             kept, rejected = ((*kept, new), rejected) if same else (kept, (*rejected, new))
-        self._write(_Document(kept, rejected))
+        self._write(_Document(kept, rejected), only_adds=bool(same))
 
     def _check_size(self, one: StudyPatient, other: StudyPatient, former: set[PatientLink]) -> None:
         links = {link for each in (one, other) for link, _ in self.links_of(each)} - former

@@ -47,6 +47,11 @@ class PatientLink(Frozen):
     is_merge: bool = False
     """Whether the practice software has merged the first patient into the second."""
 
+    @property
+    def credential(self) -> str:
+        """Identifies a link in the signed note about its removal."""
+        return f"link {self.at_us}"
+
 
 class PatientView(Frozen):
     """A Patient ID and its patient."""
