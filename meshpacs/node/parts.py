@@ -32,6 +32,7 @@ from meshpacs.node.backup.old_home_import import OldHomeImport
 from meshpacs.node.backup.partial_restore import Backups, replaced_archive
 from meshpacs.node.backup.restored_home import RestoredHome, missing_decisions
 from meshpacs.node.backup.schedule import BackupSchedule
+from meshpacs.node.backup.set_back import SetBack
 from meshpacs.node.core.checks import Check, Report
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.home import Home
@@ -403,6 +404,7 @@ class NodeParts:
             OldHomeImport, context, services, exchange, self.restrictions, self.opt_outs,
             self.consents, unreleased,
         )  # fmt: skip
+        self.set_back = SetBack(context, exchange, audit)
         self._restored = RestoredHome(
             context, exchange, self._apply_notes, self.list_notes.worker.wake
         )
@@ -468,7 +470,7 @@ class NodeParts:
         add(Report.STATUS, self.copies.problems)
         add(
             Report.HEALTH, self.backup_schedule.problems, self.notifier.problems,
-            self.activity.problems,
+            self.activity.problems, self.set_back.problems,
             lambda: older_holders(context, self.copies.store),
             lambda: context.workers.problems(only_bugs=self._disk_monitor.is_failing),
             *of_context(unknown_members, retirement_note, shared_issuer, former_issuer),
@@ -519,6 +521,7 @@ class NodeParts:
         # Early, so that an address in use is reported before anything runs.
         context.listening = await network.listener.listen(context.config.config.mesh_listen)
         await self.access.grants.load()
+        await self.set_back.start()
         for step in self._before_serving:
             await step()
         async with trio.open_nursery() as nursery:

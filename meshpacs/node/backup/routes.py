@@ -1,6 +1,7 @@
 """The route of the admin API that restores from a backup."""
 
 from meshpacs.node.backup.partial_restore import Backups
+from meshpacs.node.backup.set_back import SetBack
 from meshpacs.node.core.routes import Routes, SendEvents, absolute_path
 
 ROUTES = Routes()
@@ -16,3 +17,6 @@ async def _restore(
         await send({"event": "progress", "studies": done, "studies_total": total})
 
     return await backups.restore(absolute_path(folder), study_uid, show)
+
+
+ROUTES.call("POST /v1/health/acknowledge", "set_back", SetBack.acknowledge, "acknowledged")

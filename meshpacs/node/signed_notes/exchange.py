@@ -23,8 +23,8 @@ from meshpacs.common.workers import UNTIL_WOKEN, Worker
 from meshpacs.mesh.protocol import messages
 from meshpacs.mesh.protocol.messages import Message
 from meshpacs.mesh.signed_notes.erasure_steps import notes_needed_since
-from meshpacs.mesh.signed_notes.note_sync import NoteConversation, answer, compare_notes
-from meshpacs.mesh.signed_notes.study_notes import AUTOMATIC, WITHDRAWALS, Act
+from meshpacs.mesh.signed_notes.note_sync import NoteConversation, ReadNote, answer, compare_notes
+from meshpacs.mesh.signed_notes.study_notes import AUTOMATIC, WITHDRAWALS, Act, SignedNote
 from meshpacs.mesh.transport.link import Link
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.signed_notes.store import NoteStore
@@ -76,6 +76,8 @@ class NoteExchange:
         self.worker = Worker("note_exchange", self._contact_when_due, LINK_CHECK_S)
         self.check_worker = Worker("notes_check", store.check, UNTIL_WOKEN, fatal=(IndexDamaged,))
         """Ends the node if the notes are damaged, as it could show erased studies."""
+        self.on_own_note: Callable[[int], None] = lambda _signed_s: None
+        """Called in a thread when a member returns a note that this node has signed, and lacks."""
         self.applied_studies = 0
         """The number of studies to which listeners have applied notes.
 
@@ -210,9 +212,21 @@ class NoteExchange:
         if new - {Act.RECORDED}:
             self._context.revision.advance()
 
+    def _reader(self) -> ReadNote:
+        """The verifier of received notes, for the thread that stores them."""
+        verify, node = self.store.reader(), self._context.node
+
+        def read(packed: bytes) -> SignedNote | None:
+            signed = verify(packed)
+            if signed and signed.note.by == node and not self.store.table.has(signed.digest):
+                self.on_own_note(signed.note.at_s)
+            return signed
+
+        return read
+
     async def _compare(self, peer: NodeId, link: Link) -> frozenset[str]:
         store, now_s, withdrawals = self.store, self.store.now_s, self.store.withdrawals
-        steps = compare_notes(store.table, store.reader(), now_s)
+        steps = compare_notes(store.table, self._reader(), now_s)
         request, added = await store.do(partial(_next, steps, None))
         while request is not None:
             with trio.move_on_after(ANSWER_S) as scope:
@@ -242,7 +256,7 @@ class NoteExchange:
         Raises:
             PeerFault: it is invalid.
         """
-        store, read = self.store, self.store.reader()
+        store, read = self.store, self._reader()
         reply, added = await store.do(lambda _: answer(store.table, read, message, store.now_s))
         await self._apply_new(signed.note.act for signed in added)
         if isinstance(reply, messages.NoteNames) and not reply.groups:

@@ -42,11 +42,14 @@ class NoteStore(SqliteStore):
         self._crypto = RosterCrypto(identity.identity, identity.roster)
         self._key = study_notes.notes_key(identity.secret, identity.mesh)
         self._reading = Lock()
+        self.is_new = not self.exists
+        """Whether the file was missing or damaged at the start."""
         try:
             self.table = self._load()
+            self.is_new |= self._was_damaged
         except IndexDamaged:
             set_aside(path)
-            self.table = self._load()
+            self.table, self.is_new = self._load(), True
         self.withdrawals = 0
         """Erasures, restrictions and opt-outs that this node has signed since its start."""
 
