@@ -239,11 +239,13 @@ class HomeLayout:
         Keeps("until the first start"), imported=True,
     )  # fmt: skip
     patient_links_file = HomeFile(
-        "patients.json", "which patients are one person", KEPT, FAILS, FOLLOWS
+        "patients.json", "which patients are one person", KEPT, FAILS, FOLLOWS, imported=True
     )
-    rejections_file = HomeFile("rejections.json", "decisions on rejection notes", KEPT, STOPS, NONE)
+    rejections_file = HomeFile(
+        "rejections.json", "decisions on rejection notes", KEPT, STOPS, NONE, imported=True
+    )
     moves_file = HomeFile(
-        "moves.json", "series that were moved to other studies", KEPT, FAILS, NONE
+        "moves.json", "series that were moved to other studies", KEPT, FAILS, NONE, imported=True
     )
 
     # ------------------------------------------------------------ workflow

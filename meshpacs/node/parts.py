@@ -316,7 +316,9 @@ class NodeParts:
         self.consents = Consents(
             context, stores.decisions, restrictions, self.patient_links, exchange, audit
         )
-        self.list_notes = ListNotes(context, stores.decisions, exchange, self.membership.publish)
+        self.list_notes = ListNotes(
+            context, stores.decisions, exchange, self.membership.publish, resolver.is_this_clinic
+        )
         self.confined = ConfinedStudies(context, stores.decisions, ownership)
         self.recipients = recipients = Recipients(
             context, restrictions, self.opt_outs, self.consents, stores.unreleased, self.confined,
@@ -402,7 +404,8 @@ class NodeParts:
         self.backup_schedule = BackupSchedule(context.home, context.config)
         self.old_home_import = partial(
             OldHomeImport, context, services, exchange, self.restrictions, self.opt_outs,
-            self.consents, unreleased,
+            self.consents, unreleased, self.patients, self.rejections, self.moves,
+            self.access_changes,
         )  # fmt: skip
         self.set_back = SetBack(context, exchange, audit)
         self._restored = RestoredHome(

@@ -131,6 +131,7 @@ def test_an_import_reads_the_files_that_the_table_says(used, monkeypatch):
     monkeypatch.setattr(OldHome, "_path", noting)
     with closing(OldHome(used.home.folder)) as old:
         assert all((old.notes, old.unreleased, *map(old.objections, Purpose), old.study_uids()))
+        assert all(old.staff_decisions())
     assert read == {row for row in HOME_FILES if row.imported}
 
 

@@ -22,8 +22,12 @@ from meshpacs.common.structs import Component
 from meshpacs.mesh.fetching.fetch_services import FetchServices
 from meshpacs.mesh.protocol.messages import ExchangeNotes
 from meshpacs.mesh.signed_notes.study_notes import Act, Erasure, SignedNote, origin_of
+from meshpacs.node.audit.access_changes import AccessChanges
 from meshpacs.node.backup.old_home import UNKNOWN, OldHome, OldImage
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.corrections.moves import SeriesMoves
+from meshpacs.node.patients.patients import Patients
+from meshpacs.node.rejections.rejections import Rejections
 from meshpacs.node.restrictions.consents import Consents
 from meshpacs.node.restrictions.objections import Objections
 from meshpacs.node.restrictions.opt_outs import OptOuts
@@ -47,6 +51,10 @@ class OldHomeImport(Component):
     _opt_outs: OptOuts
     _consents: Consents
     _unreleased: UnreleasedStudies
+    _patients: Patients
+    _rejections: Rejections
+    _moves: SeriesMoves
+    _access_changes: AccessChanges
 
     def __post_init__(self) -> None:
         self._store = self._exchange.store
@@ -225,7 +233,18 @@ class OldHomeImport(Component):
         self.opted_out += await self._adopt(home, self._opt_outs)
         await self._adopt_consents(home)
         await self._sign_corrections(home)
+        await self._adopt_staff_decisions(home)
         self._exchange.contact()
+
+    async def _adopt_staff_decisions(self, home: OldHome) -> None:
+        links, rejections, moves = await trio.to_thread.run_sync(home.staff_decisions)
+        if links is not None:  # a backup may have links that were removed later
+            is_removed = partial(self._access_changes.is_removed, by=home.node)
+            await self._patients.adopt(links, is_removed)
+        if rejections is not None:
+            await self._rejections.adopt(rejections)
+        if moves is not None:
+            await self._moves.adopt(moves)
 
     async def _catch_up(self, old: NodeId) -> None:
         """Get the notes that have been signed since the old node stopped."""

@@ -7,6 +7,7 @@ first copy, so that it can be continued after a crash, and undone.
 
 from collections.abc import Sequence
 from hashlib import sha256
+from pathlib import Path
 from uuid import UUID
 
 import trio
@@ -235,6 +236,14 @@ class SeriesMoves(Component):
         """The study to which each instance of a study was moved, by its SOP Instance UID."""
         moves = (each for each in await self._read() if each.source == source and each.erasures)
         return {uid: each.target for each in moves for uid in each.instances}
+
+    async def adopt(self, file: Path) -> None:
+        """Take over the moves in an old home's file, so that they can be continued or undone."""
+        old = await trio.to_thread.run_sync(JsonFile(file, _Document).read)
+        async with self._moving:
+            own = await self._read()
+            if new := [e for e in old.moves if all(e.at_us != each.at_us for each in own)]:
+                await trio.to_thread.run_sync(self._file.write, _Document((*new, *own)))
 
     async def _read(self) -> tuple[_Move, ...]:
         return (await trio.to_thread.run_sync(self._file.read)).moves

@@ -180,6 +180,23 @@ class PatientLinks:
                 "`meshpacs patient links` shows them. Unlink those of other patients.",
             ).format(n=len(links) + 2)
 
+    def adopt(self, file: Path, is_removed: Callable[[str], bool]) -> None:
+        """Add the decisions in another file, except about Patient IDs that were judged here."""
+        own, old = self._file.now, JsonFile(file, _Document, "link the patients again").read()
+        judged = {frozenset((each.first, each.second)) for each in (*own.links, *own.rejected)}
+
+        def new(decisions: Iterable[PatientLink]) -> Iterator[PatientLink]:
+            return (
+                each
+                for each in decisions
+                if frozenset((each.first, each.second)) not in judged
+                and not is_removed(each.credential)
+            )
+
+        both = _Document((*new(old.links), *own.links), (*new(old.rejected), *own.rejected))
+        if both != own:
+            self._write(both, only_adds=True)
+
     def remove(self, is_wanted: Callable[[PatientLink], bool]) -> list[PatientLink]:
         """Remove some links and rejections, and return them."""
         both = self.all(), self.rejected()

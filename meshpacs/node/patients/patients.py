@@ -4,6 +4,7 @@ import re
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
 from itertools import product
+from pathlib import Path
 from typing import Protocol
 
 import trio
@@ -470,6 +471,11 @@ class Patients(Component):
             await trio.to_thread.run_sync(self.decisions.remove_names, decisions)
         for each in decisions:
             self._note(each.first, each.second, "an erasure ended the decision about")
+
+    async def adopt(self, file: Path, is_removed: Callable[[str], bool]) -> None:
+        """Take over the decisions in an old home's file; see `PatientLinks.adopt`."""
+        async with self._changing:
+            await trio.to_thread.run_sync(self.decisions.adopt, file, is_removed)
 
     def _note(self, one: PatientId, other: PatientId, what: str) -> None:
         for patient, compared in dict.fromkeys(((one, other), (other, one))):

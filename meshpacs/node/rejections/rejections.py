@@ -7,6 +7,7 @@ file `rejections.json` has the notes and what was decided about them.
 
 from collections.abc import Callable, Collection
 from enum import StrEnum
+from pathlib import Path
 
 import trio
 
@@ -220,6 +221,15 @@ class Rejections:
             await trio.to_thread.run_sync(self._file.write, document)
             self._known = known
         return rejection
+
+    async def adopt(self, file: Path) -> None:
+        """Take over the notes in an old home's file, with the decisions about them."""
+        old = await trio.to_thread.run_sync(JsonFile(file, _Document).read)
+        async with self._deciding:
+            known = {each.note_uid: each for each in old.rejections} | self._known
+            if known != self._known:
+                await trio.to_thread.run_sync(self._file.write, _Document(tuple(known.values())))
+                self._known = known
 
     def _note(self, rejection: _Rejection, what: str, user: ActingUser | None = None) -> None:
         detail = f"rejection note {rejection.note_uid} ({rejection.reason}) {what}"

@@ -1,6 +1,7 @@
 """`ListNotes`: signs the lists of who gets this clinic's studies, so that a restore keeps them.
 
-All notes about one setting that have the same `number` are one version of its list.
+All notes about one setting that have the same `number` are one version of its list. A clinic that
+has joined again admits only the members whom the last lists of its former node admitted, too.
 """
 
 from collections.abc import Awaitable, Callable
@@ -30,11 +31,12 @@ class ListNotes(Component):
     """Stores, as a fact, the version of each list that was written into `config.toml`."""
     _exchange: NoteExchange
     _publish: Callable[[], Awaitable[object]]
+    _is_this_clinic: Callable[[bytes], bool]
 
     def __post_init__(self) -> None:
         self._store, self._lock = self._exchange.store, trio.Lock()
         self.worker = Worker("list_notes", self._update, UNTIL_WOKEN)
-        self._exchange.on_new({Act.LIST}, self._wake)
+        self._exchange.on_new({Act.LIST, Act.HANDOVER}, self._wake)
 
     async def _wake(self) -> None:
         self.worker.wake()
@@ -51,18 +53,18 @@ class ListNotes(Component):
                 await self._reconcile(field)
 
     async def _reconcile(self, field: str) -> None:
-        context, key, run = self._context, SETTINGS[field].key, trio.to_thread.run_sync
-        versions = self._versions(field)
-        newest, applied = max(versions), max(map(int, self._table.fact(key)), default=0)
+        key, run = SETTINGS[field].key, trio.to_thread.run_sync
+        versions = self._versions(field, self._context.node.__eq__)
+        newest, applied = max(versions), self._applied(key)
         if newest > applied:
             entries, present = versions[newest], self._entries(field)
             if present != versions.get(applied):  # it was changed here, too
                 entries = _stricter(field, entries, present)
-            if entries != present:
-                await run(change_settings, context.home.config, {key: tuple(sorted(entries))})
-                context.config.reload()
-                log.warning("list_restored", setting=key)
-            await run(self._table.set_fact, key, [str(newest)])
+            await self._take_over(field, entries, key, newest)
+        former, fact = self._versions(field, self._is_former_node), f"{key} of a former node"
+        if (last := max(former)) > self._applied(fact):
+            entries = _stricter(field, former[last], self._entries(field))
+            await self._take_over(field, entries, fact, last)
         if (present := self._entries(field)) != versions[newest]:
             number, listed = max(self._store.now_s, newest + 1, applied + 1), sorted(present)
             await run(self._table.set_fact, key, [str(number)])  # a crash may leave half a list
@@ -72,14 +74,29 @@ class ListNotes(Component):
                 await self._store.write(Act.LIST, about, number=number, sealed=sealed)
             self._exchange.contact()
 
+    def _is_former_node(self, signer: bytes) -> bool:
+        return signer != self._context.node and self._is_this_clinic(signer)
+
+    def _applied(self, fact: str) -> int:
+        return max(map(int, self._table.fact(fact)), default=0)
+
+    async def _take_over(self, field: str, entries: set[str], fact: str, version: int) -> None:
+        """Write a list into the settings, and store the version from which it comes."""
+        context, key, run = self._context, SETTINGS[field].key, trio.to_thread.run_sync
+        if entries != self._entries(field):
+            await run(change_settings, context.home.config, {key: tuple(sorted(entries))})
+            context.config.reload()
+            log.warning("list_restored", setting=key)
+        await run(self._table.set_fact, fact, [str(version)])
+
     def _entries(self, field: str) -> set[str]:
         typed = getattr(self._context.config.config, field)
         return {" ".join(each.split())[:MAX_NAME_CHARACTERS].strip() for each in typed} - {""}
 
-    def _versions(self, field: str) -> dict[int, set[str]]:
+    def _versions(self, field: str, is_signer: Callable[[bytes], bool]) -> dict[int, set[str]]:
         key, found = SETTINGS[field].key, {0: {*getattr(DEFAULTS, field)}}
         for each in self._store.table.notes.about(self._store.digest(key), Act.LIST):
-            if each.note.by == self._context.node:
+            if is_signer(each.note.by):
                 part = self._store.unseal(key, each.note.sealed) or b""
                 found.setdefault(each.note.number, set()).update(part.decode().splitlines())
         return found
