@@ -255,7 +255,7 @@ class NodeParts:
             self.patient_links, self.finder.find_quickly, lambda: context.config.config.issuer,
             context.revision.now, context.issuers,
             lambda patient, what: self.audit.note(Event.CHANGED, patient=patient, detail=what),
-            self.naming.name,
+            self.naming.name, self.naming.granted,
         )  # fmt: skip
         context.events.deleted.add(self.audit.note_removed)
         context.events.erased.add(self.audit.note_removed)

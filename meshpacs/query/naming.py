@@ -49,9 +49,16 @@ def _folded(text: str) -> frozenset[str]:
 _UNIDENTIFIED = _folded(
     "unknown unk unidentified anonymous anonymized anonymised anonym anonymisiert unbekannt"
     " unbekannte unbekannter inconnu inconnue onbekend desconocido noname nn emergency notfall"
-    " trauma schockraum"
+    " trauma schockraum test testpatient testperson dummy demo phantom"
 )
 """Words that staff and modalities write in the place of a name."""
+
+_ALIASES = _folded(
+    "alpha alfa bravo charlie delta echo foxtrot golf hotel india juliet juliett kilo lima mike"
+    " november oscar papa quebec romeo sierra tango uniform victor whiskey xray yankee zulu beta"
+    " gamma one two three four five eins zwei drei vier fünf red blue green rot blau grün qa qc"
+)
+"""Words by which unidentified patients are told apart, as in `Trauma^Alpha`."""
 
 _STOCK_NAMES = frozenset(map(_folded, ("john doe", "jane doe", "n n", "no name", "name vorname")))
 """Whole names that stand for an unidentified patient."""
@@ -71,8 +78,9 @@ _COMMON = _UNIDENTIFIED | _DESCRIPTIONS | _PARTICLES
 
 def _is_placeholder(words: Collection[str]) -> bool:
     """Whether the words of one group stand for an unidentified patient."""
-    if not _UNIDENTIFIED.isdisjoint(words):
-        return sum(len(word) > 1 and word.isalpha() for word in {*words} - _COMMON) < 2
+    stems = {word.rstrip("0123456789") for word in words}
+    if not _UNIDENTIFIED.isdisjoint(stems):  # one such word beside a name may be a name, too
+        return not any(len(word) > 1 and word.isalpha() for word in stems - _COMMON - _ALIASES)
     plain = frozenset(word for word in words if not word.isdecimal())
     return bool(plain) and (plain in _STOCK_NAMES or plain <= _DESCRIPTIONS)
 
@@ -97,19 +105,20 @@ def is_covered(
 
     Order and punctuation do not count, and one of the two may lack a further name. But then they
     must share a family name and a given name that tell patients apart, as `Baby` and `Thi` do not.
-    A family name of one word always does, as in `Male^Tom`. A placeholder is never covered.
+    A family name of one word always does, as in `Male^Tom`. A further character, as in Chinese,
+    makes another name. A placeholder is never covered.
     """
     for group in _components(name):
         plain = [word for part in group for word in part]
         if len(plain) < 2 or _is_placeholder(plain):
             continue
-        stored = {*map(key, plain)}
+        stored, is_unspaced = {*map(key, plain)}, re.search(f"[{_UNSPACED}]", plain[-1])
         parts = [{key(word) for word in part if word not in _COMMON} for part in group if part]
         if len(group[0]) == 1:
             parts[0] = {key(group[0][0])}
         for words in named:
             is_similar = len(words & set[str]().union(*parts)) > 1
-            is_similar &= words < stored or stored < words
+            is_similar &= (words < stored or stored < words) and not is_unspaced
             if words == stored or (is_similar and all(words & part for part in parts[:2])):
                 return True
     return False
@@ -127,9 +136,15 @@ def is_whole(patient: NamedPatient) -> bool:
     return is_born and bool(whole_names(patient.name)) and not is_placeholder(patient.name)
 
 
+def is_distinct(patient: NamedPatient) -> bool:
+    """Whether a node may name a patient by itself. Twins who are both `Huber^Baby` are not."""
+    given = [word for group in _components(patient.name) for part in group[1:] for word in part]
+    return is_whole(patient) and not (given and {*given} <= _DESCRIPTIONS)
+
+
 def is_abbreviated(name: str) -> bool:
-    """Whether a name is whole only by an initial, so it does not cover the name written out."""
-    groups = _words(name)
+    """Whether a name is whole only by an initial or a hyphen, so it does not cover the full one."""
+    groups = _words(name.replace("-", ""))
     return all(sum(len(word) > 1 or not word.islower() for word in each) < 2 for each in groups)
 
 

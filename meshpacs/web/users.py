@@ -60,7 +60,7 @@ class User(Frozen):
     name: str
     role: UserRole
     password: str
-    """The password's argon2id digest, with salt and parameters; empty if the user needs a new one."""
+    """The password's argon2id digest, with salt and parameters; empty if it was withdrawn."""
     created_us: int
     second_factor: bool = False
     """Whether this user needs a second factor, regardless of `web.second_factor`."""

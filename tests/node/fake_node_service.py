@@ -441,7 +441,7 @@ class FakeNodeService:
         patients = Patients(
             PatientLinks(self.links_file), self._search, lambda: "NORD", self.revision.now
         )
-        patients.not_asked_about = AsyncMock(return_value=())
+        patients.not_asked_about = AsyncMock(return_value=None)
         return patients
 
     async def _search(self, query: Query, *, local_only: bool = False) -> QueryResult:

@@ -11,6 +11,7 @@ from meshpacs.query.naming import (
     BIRTH_DATE,
     is_abbreviated,
     is_covered,
+    is_distinct,
     is_for_upkeep,
     named_in,
     placeholder_in,
@@ -32,6 +33,7 @@ from meshpacs.query.typed_search import read_search
         ("山田太郎", "Yamada^Tarou=山田^太郎", True),
         ("홍길동", "홍^길동", True),
         ("山田", "山田^太郎", False),
+        ("王伟", "王^伟明", False),
         ("Anna Maria", "Müller^Anna Maria", False),
         ("Müller^A", "Müller^Anna", False),
         ("Müller^Anna*", "Müller^Anna", False),
@@ -76,6 +78,9 @@ def test_a_name_covers_its_spellings_and_no_other_person(named, stored, covered)
         ("Doe^Jane", "19700214", 0),
         ("N.^N.", "19700214", 0),
         ("Baby^Boy", "19700214", 0),
+        ("Test^Patient", "19700214", 0),
+        ("Notfall17^Eins", "19700214", 0),
+        ("Test^Anna", "19700101", 1),
         ("Doe^Anna", "19700214", 1),
         ("Mulumba^Patient", "19700214", 1),
         ("Notfall Anna Meier", "19700214", 1),
@@ -130,8 +135,15 @@ def test_a_typed_search_finds_the_patient_whom_it_names(text, stored, is_found):
 
 
 def test_an_initial_is_no_given_name_but_a_character_can_be():
-    names = "Meier^A.", "Иванов^И", "Meier^Anna^K", "Li^Li", "王^伟"
-    assert [*filter(is_abbreviated, names)] == ["Meier^A.", "Иванов^И"]
+    names = "Meier^A.", "Иванов^И", "Meier^Anna^K", "Li^Li", "王^伟", "Quastel-Brink"
+    assert [*filter(is_abbreviated, names)] == ["Meier^A.", "Иванов^И", "Quastel-Brink"]
+
+
+def test_newborns_without_given_names_are_distinct_only_by_a_further_word():
+    names = "Huber^Baby", "Huber^Zwilling Junge", "Huber^Baby A", "Male^Tom", "Joseph Baby"
+    assert [each for each in names if not is_distinct(NamedPatient(each, "20260101"))] == [
+        *names[:2]
+    ]
 
 
 @pytest.mark.parametrize("name", ["Joseph Baby", "Tom Male", "Tran Thi", "Le Thi"])

@@ -15,6 +15,12 @@ from meshpacs.node.core.home import Home
 
 COMMANDS = {"Patients and corrections": {"patient": "List priors, and confirm or reject matches."}}
 
+UNSOUGHT = {
+    "no_consent": "No other clinic was asked, because the patient's consent is not recorded.",
+    "placeholder": "The patient was not named to separate practices, because strangers could have "
+    "this name and birth date. Complete them with `meshpacs correct STUDY_UID`.",
+}
+
 RELATIONS = {
     "same": "The studies belong to one person.",
     "possible": "The studies may belong to one person.",
@@ -53,6 +59,8 @@ def priors(study_uid: str, home: Home) -> Output:
         yield f"Decide with `meshpacs patient confirm {study_uid} UID`, or reject."
     if found["missing"]:
         yield f"There may be more at {', '.join(found['missing'])}."
+    if why := UNSOUGHT.get(found.get("unsought") or ""):
+        yield why
 
 
 @node_command(patient)

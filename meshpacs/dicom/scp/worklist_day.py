@@ -14,9 +14,9 @@ from meshpacs.dataset.dates import parse_da
 from meshpacs.dicom.scp import worklist_files
 from meshpacs.dicom.scp.modality_worklist import Worklist, with_timeout
 from meshpacs.dicom.scp.worklist_entries import Entry, Identifiers, entry_of, json_entry
-from meshpacs.node.patients.person import PERSON_TAGS, study_uid_of
+from meshpacs.node.patients.person import PERSON_TAGS, Person, study_uid_of
 from meshpacs.node.patients.timeline import Timeline, find_timelines, has_only_attachments
-from meshpacs.node.patients.views import Relation
+from meshpacs.node.patients.views import NotAsked, Relation, Unsought
 from meshpacs.node.service import NodeService
 from meshpacs.node.worklist.mpps_status import PerformedStep, Progress
 from meshpacs.node.worklist.performed_steps import PerformedSteps
@@ -139,22 +139,29 @@ def as_study(step: worklist_files.Step, node: NodeService) -> Match:
 async def timelines_of(examinations: Sequence[Examination], node: NodeService) -> list[Timeline]:
     """The timeline of each examination's patient.
 
-    No other clinic is asked about a patient whose required consent is missing.
+    No other clinic is asked about a patient who is restricted, or lacks a required consent.
     """
     people = [node.patients.scheduled_person(as_study(each.step, node)) for each in examinations]
-    found = []
-    views = [await node.consents.if_required(each.patient.patient_id) for each in people]
-    is_inside = [view is not None and view.consent is None for view in views]
-    shared = [each for each, inside in zip(people, is_inside, strict=True) if not inside]
-    from_mesh = iter(await find_timelines(node.patients, shared))
-    for person, inside in zip(people, is_inside, strict=True):
-        if inside:
-            (timeline,) = await find_timelines(node.patients, [person], local_only=True)
-            withholding = tuple(node.context.other_archives())
+    restricted = await node.recipients.restricted_patients([n for e in people for n in e.numbers])
+    others = tuple(node.context.other_archives())
+
+    async def not_asked_about(person: Person) -> NotAsked | None:
+        view = await node.consents.if_required(person.patient.patient_id)
+        if others and view is not None and view.consent is None:
+            return NotAsked(Unsought.NO_CONSENT, others)
+        is_restricted = others and not restricted.isdisjoint(person.numbers)
+        return NotAsked(Unsought.RESTRICTED, others) if is_restricted else None
+
+    reasons = [await not_asked_about(each) for each in people]
+    shared = [each for each, why in zip(people, reasons, strict=True) if why is None]
+    from_mesh, found = iter(await find_timelines(node.patients, shared)), []
+    for person, why in zip(people, reasons, strict=True):
+        if why is not None:
+            found += await find_timelines(node.patients, [person], why)
         else:
             timeline = next(from_mesh)
-            withholding = await node.naming.withholding(person.described)
-        found.append(replace(timeline, withholding=withholding))
+            withholding = await node.naming.withholding(timeline.person.described)
+            found.append(replace(timeline, withholding=withholding))
     return found
 
 

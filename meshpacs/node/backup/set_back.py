@@ -43,7 +43,7 @@ class SetBack(Component):
         self._exchange.on_own_note = self._note_returned
 
     async def start(self) -> None:
-        """Expect the own notes back if a restore or a damaged file explains that they are missing."""
+        """Expect the own notes back if a restore or a damaged file explains their absence."""
         if self._store.is_new or self._context.home.restored.exists():
             period = _Period(self._file.now.since_s, self._store.now_s)
             with logged("set_back_not_noted"):

@@ -13,7 +13,7 @@ from meshpacs.common.cache import Cache, Stamp
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.fetch_results import NoHolderFound
 from meshpacs.common.ids import NodeId
-from meshpacs.common.limits import MAX_KNOWN_PATIENTS
+from meshpacs.common.limits import MAX_KNOWN_PATIENTS, MAX_VALUES_PER_KEY
 from meshpacs.common.logger import log
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.phrases import phrase
@@ -40,7 +40,15 @@ from meshpacs.node.patients.person import (
     patient_in,
     study_uid_of,
 )
-from meshpacs.node.patients.views import LinkView, MatchView, PatientLink, PatientView, StudyPatient
+from meshpacs.node.patients.views import (
+    LinkView,
+    MatchView,
+    NotAsked,
+    PatientLink,
+    PatientView,
+    StudyPatient,
+    Unsought,
+)
 from meshpacs.query.delivery import is_uid
 from meshpacs.query.merge import Match, QueryResult
 from meshpacs.query.order import ACCESSION, STUDY_DATE, STUDY_TIME
@@ -103,7 +111,7 @@ class Patients(Component):
 
     `_issuer` returns the issuer of this clinic, or ""; `issuers` those of all members.
 
-    `_audit` writes a decision about a patient into the audit log.
+    `audit` writes a decision about a patient into the audit log.
     """
 
     decisions: PatientLinks
@@ -111,13 +119,15 @@ class Patients(Component):
     _issuer: Callable[[], str]
     _revision: Stamp
     issuers: Callable[[], Mapping[NodeId, str]] = dict
-    _audit: Callable[[PatientId, str], None] = lambda _patient, _what: None
+    audit: Callable[[PatientId, str], None] = lambda _patient, _what: None
     name: Callable[[Collection[StudyPatient]], Awaitable[tuple[NamedPatient, ...]]] = _none
     """Returns the names with which queries get these patients' studies from separate practices."""
+    granted: Callable[[Collection[StudyPatient]], tuple[NamedPatient, ...]] = lambda _patients: ()
+    """Like `name`, but only for the patients whom this clinic has named already."""
 
     def __post_init__(self) -> None:
-        self.not_asked_about: Callable[[str], Awaitable[Sequence[NodeId]]]
-        """Returns the other clinics if the node's queries must not describe a study's patient."""
+        self.not_asked_about: Callable[[str], Awaitable[NotAsked | None]]
+        """A guard without a default: says if the node must not seek a study's priors by itself."""
         self._changing = trio.Lock()
         self._known = Cache[Match](MAX_KNOWN_PATIENTS, KNOWN_S, self._revision, trio.current_time)
         """The match of each study whose patient was asked for."""
@@ -236,11 +246,38 @@ class Patients(Component):
             raise NoHolderFound(what, _remedy(silent), silent=silent)
         return found.matches[0]
 
+    async def with_all_names(self, people: Sequence[Person]) -> list[Person]:
+        """The people with every name in their studies here, and in those that staff have linked.
+
+        A link keeps the names that it was made with. One that no study here has any more was
+        replaced by a correction, and may be a stranger's.
+        """
+        numbers = tuple({each.number for person in people for each in person.numbers} - {""})
+        here: dict[str, list[Match]] = {}
+        for at in range(0, len(numbers), MAX_VALUES_PER_KEY):
+            query = _query((PATIENT_ID, numbers[at : at + MAX_VALUES_PER_KEY]))
+            for match in (await self.search(query, local_only=True)).matches:
+                here.setdefault(patient_id_in(match.record).number, []).append(match)
+
+        def with_names(person: Person) -> Person:
+            studies = [m for each in person.numbers for m in here.get(each.number, ())]
+            stored = [patient_in(each.record) for each in studies if person.has(each)]
+            ids = {patient_id_in(each.record) for each in studies}
+            linked = (each for each in person.described[1:] if each.patient_id not in ids)
+            others = dict.fromkeys(each for each in (*stored, *linked) if each != person.patient)
+            return replace(person, others=tuple(others))
+
+        return [*map(with_names, people)]
+
     async def studies(self, person: Person) -> QueryResult:
         """All studies of a person, with the report of which members answered."""
         query = person.narrowed(Query(Level.STUDY))
         assert query is not None
-        found = await self.search(replace(query, named=await self.name(person.described)))
+        (person,) = await self.with_all_names([person])
+        not_asked = await self.not_asked_about(study_uid_of(person.study))
+        may_name = not (not_asked and not_asked.why is Unsought.QUESTION)
+        named = await self.name(person.described) if may_name else self.granted(person.described)
+        found = await self.search(replace(query, named=named))
         return replace(found, matches=tuple(filter(person.has, found.matches)))
 
     async def studies_with_accession(
@@ -479,7 +516,7 @@ class Patients(Component):
 
     def _note(self, one: PatientId, other: PatientId, what: str) -> None:
         for patient, compared in dict.fromkeys(((one, other), (other, one))):
-            self._audit(patient, f"{what} {compared}".strip())
+            self.audit(patient, f"{what} {compared}".strip())
 
     def _with_issuer(self, patient_id: PatientId) -> PatientId:
         issuer = patient_id.issuer or self._issuer()

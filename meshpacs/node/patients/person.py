@@ -118,6 +118,8 @@ class Person(Frozen):
     """The patients that staff have confirmed to be this person, directly or indirectly."""
     rejected: tuple[tuple[StudyPatient, StudyPatient], ...] = ()
     """Rejected matches: each pairs this person with a patient who, staff say, is someone else."""
+    others: tuple[StudyPatient, ...] | None = None
+    """The person's further names, once `Patients.with_all_names` has looked for them."""
 
     @property
     def patient(self) -> StudyPatient:
@@ -125,8 +127,9 @@ class Person(Frozen):
 
     @property
     def described(self) -> tuple[StudyPatient, ...]:
-        """The study's patient, and the linked ones whose names are known."""
-        return self.patient, *(each for each in self.linked if isinstance(each, StudyPatient))
+        """The study's patient, and the further names: by default those of the linked patients."""
+        linked = (each for each in self.linked if isinstance(each, StudyPatient))
+        return self.patient, *(linked if self.others is None else self.others)
 
     @property
     def numbers(self) -> tuple[PatientId, ...]:
@@ -155,7 +158,7 @@ class Person(Frozen):
             or self._is_of_same_clinic(match)
         ):
             return Relation.SAME
-        possible = any(_may_be_same(each, other) for each in (own, *self.linked))
+        possible = any(_may_be_same(each, other) for each in (*self.described, *self.linked))
         return Relation.POSSIBLE if possible else Relation.OTHER
 
     def _is_of_same_clinic(self, match: Match) -> bool:

@@ -32,10 +32,11 @@ async def _check(
 
 @ROUTES.add("POST /v1/patients/priors")
 async def _priors(patients: Patients, names: Names, *, study_uid: str) -> object:
-    timeline, known = await find_timeline(patients, study_uid), names()
+    timeline, known = await find_timeline(patients, study_uid, is_asked=True), names()
     members = dict.fromkeys(timeline.missing + timeline.withholding)
     missing = [known.get(member) or short(member) for member in members]
-    return {"studies": list(timeline.views(known)), "missing": missing}
+    unsought = timeline.unsought if timeline.withholding else None
+    return {"studies": list(timeline.views(known)), "missing": missing, "unsought": unsought}
 
 
 @ROUTES.add("POST /v1/patients/match")

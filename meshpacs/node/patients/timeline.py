@@ -14,10 +14,11 @@ from meshpacs.dataset import attributes
 from meshpacs.dataset.attributes import Level, stripped_text, tag_of
 from meshpacs.node.patients.patients import Patients
 from meshpacs.node.patients.person import BIRTH_DATE, Person, patient_in, study_uid_of
-from meshpacs.node.patients.views import PriorView, Relation, StudyPatient
+from meshpacs.node.patients.views import NotAsked, PriorView, Relation, StudyPatient, Unsought
 from meshpacs.query.merge import Match, QueryResult
+from meshpacs.query.naming import is_distinct
 from meshpacs.query.order import moment_of
-from meshpacs.query.query import Query, Status
+from meshpacs.query.query import NamedPatient, Query, Status
 from meshpacs.query.typed_search import name_key
 
 
@@ -30,6 +31,8 @@ class Timeline(Frozen):
     """Members that may have further studies of this person."""
     withholding: tuple[NodeId, ...] = ()
     """Owners that may have more: they have blocked this clinic, or the patient was not named."""
+    unsought: Unsought | None = None
+    """Why the patient was not named, or no query was sent. It matters only with `withholding`."""
 
     def of(self, relation: Relation) -> list[Match]:
         return [match for match, each in self.studies if each is relation]
@@ -62,33 +65,45 @@ def has_only_attachments(study: Match) -> bool:
     return bool(modalities) and modalities <= {"DOC", "XC"}
 
 
-async def find_timeline(patients: Patients, study_uid: str) -> Timeline:
+async def find_timeline(patients: Patients, study_uid: str, *, is_asked: bool = False) -> Timeline:
     """The timeline of a study's patient, with that study.
+
+    `is_asked` says that a user has asked for the priors, and not only opened the study. That
+    overrules a restriction, and names the patient of a question.
 
     Raises:
         LocalFault, NoHolderFound: as for `Patients.person_of`.
     """
-    person, not_asked = (
-        await patients.person_of(study_uid),
-        await patients.not_asked_about(study_uid),
-    )
-    (timeline,) = await find_timelines(patients, [person], local_only=bool(not_asked))
-    return replace(timeline, withholding=timeline.withholding + tuple(not_asked))
+    person = await patients.person_of(study_uid)
+    not_asked = await patients.not_asked_about(study_uid)
+    if not_asked and is_asked and not_asked.why is not Unsought.NO_CONSENT:
+        patients.audit(person.patient.patient_id, "asked the other clinics for priors")
+        not_asked = None
+    (timeline,) = await find_timelines(patients, [person], not_asked)
+    return timeline
 
 
 async def find_timelines(
-    patients: Patients, people: Sequence[Person], *, local_only: bool = False
+    patients: Patients, people: Sequence[Person], not_asked: NotAsked | None = None
 ) -> list[Timeline]:
     """The timelines of several people, with the same few queries.
 
     Members are asked by Patient ID and by birth date, and names are compared here. So all spellings
     are found, even at clinics with an older release. Separate practices also get the names.
     """
+    return await _find_timelines(patients, await patients.with_all_names(people), not_asked)
+
+
+async def _find_timelines(
+    patients: Patients, people: Sequence[Person], not_asked: NotAsked | None
+) -> list[Timeline]:
     described = [each for person in people for each in person.described]
     if len({(e.patient_name, e.birth_date) for e in described}) > MAX_NAMED_PATIENTS and people[1:]:
-        half, find = len(people) // 2, partial(find_timelines, patients, local_only=local_only)
+        half, find = len(people) // 2, partial(_find_timelines, patients, not_asked=not_asked)
         return await find(people[:half]) + await find(people[half:])
-    names = await patients.name(described)
+    unasked = not_asked.clinics if not_asked else ()
+    local_only = bool(unasked)
+    names = patients.granted(described) if not_asked else await patients.name(described)
     results: list[QueryResult] = []
 
     async def search(query: Query) -> None:
@@ -112,7 +127,7 @@ async def find_timelines(
         for key in _keys(patient):
             by_value.setdefault(key, []).append(match)
     reports = [each.report for each in results if each.report is not None]
-    withholding = tuple(sorted({node for each in reports for node in each.withholding}))
+    withholding = tuple(sorted({node for each in reports for node in each.withholding})) + unasked
     missing = {m.node for each in reports for m in each.asked if m.status is not Status.ANSWERED}
     timelines = []
     for person in people:
@@ -122,13 +137,19 @@ async def find_timelines(
         )
         judged = ((match, person.relation(match)) for match in newest_first)
         studies = tuple(each for each in judged if each[1] is not Relation.OTHER)
-        timelines.append(Timeline(person, studies, tuple(sorted(missing)), withholding))
+        why = not_asked.why if not_asked else _placeholder(person)
+        timelines.append(Timeline(person, studies, tuple(sorted(missing)), withholding, why))
     return timelines
+
+
+def _placeholder(person: Person) -> Unsought | None:
+    names = (NamedPatient(each.patient_name, each.birth_date) for each in person.described)
+    return None if any(map(is_distinct, names)) else Unsought.PLACEHOLDER
 
 
 def _with_names(query: Query, people: Sequence[Person]) -> Query:
     """The query, limited to patients who share a word of these people's names."""
-    names = (re.findall(r"\w+", person.patient.patient_name) for person in people)
+    names = (re.findall(r"\w+", e.patient_name) for person in people for e in person.described)
     values = tuple(dict.fromkeys(value for words in names if words for value in name_key(words)))
     if len(values) > MAX_VALUES_PER_KEY:
         return query
@@ -171,7 +192,7 @@ def _keys(patient: StudyPatient) -> list[tuple[int, str]]:
 
 
 def _keys_of(person: Person) -> Iterator[tuple[int, str]]:
-    for each in (person.patient, *person.linked):
+    for each in (*person.described, *person.linked):
         yield from (
             _keys(each)
             if isinstance(each, StudyPatient)

@@ -2,7 +2,7 @@
 
 from enum import StrEnum
 
-from meshpacs.common.ids import Micros
+from meshpacs.common.ids import Micros, NodeId
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Frozen
 
@@ -32,6 +32,26 @@ class Relation(StrEnum):
     """Staff must confirm or reject the match."""
     REJECTED = "rejected"
     OTHER = "other"
+
+
+class Unsought(StrEnum):
+    """Why a node has not sought a patient's priors at other clinics."""
+
+    NO_CONSENT = "no_consent"
+    RESTRICTED = "restricted"
+    """The patient is restricted to this clinic. A user can ask all the same."""
+    QUESTION = "question"
+    """The study came with a question, which does not name its patient. A user can ask."""
+    PLACEHOLDER = "placeholder"
+    """The patient's name or birth date does not tell them from strangers."""
+
+
+class NotAsked(Frozen):
+    """The clinics that are not asked for a study's priors, and why."""
+
+    why: Unsought
+    clinics: tuple[NodeId, ...] = ()
+    """The clinics that get no query; none if only the patient's name is left out."""
 
 
 class PatientLink(Frozen):

@@ -30,7 +30,7 @@ from meshpacs.query.naming import (
     birth_day,
     exact_values,
     is_abbreviated,
-    is_whole,
+    is_distinct,
     named_in,
     placeholder_in,
 )
@@ -86,10 +86,14 @@ class PatientNaming(Component):
         inside = await self.kept_inside([each.patient_id for each in patients])
         guests = await self._context.executor.read(self._only_attached_to, patients)
         names = (_named(e) for e in patients if e.patient_id not in inside and e not in guests)
-        named = tuple(dict.fromkeys(filter(is_whole, names)))[:MAX_NAMED_PATIENTS]
+        named = tuple(dict.fromkeys(filter(is_distinct, names)))[:MAX_NAMED_PATIENTS]
         if await self._access.name(self._context.node, named, AUTOMATIC_SHARE):
             return named
         return tuple(filter(self._is_granted, named))
+
+    def granted(self, patients: Iterable[StudyPatient]) -> tuple[NamedPatient, ...]:
+        """The names of those patients whom this clinic has named already."""
+        return tuple(filter(self._is_granted, map(_named, patients)))
 
     async def withholding(self, patients: Collection[StudyPatient]) -> tuple[NodeId, ...]:
         """The owners that may be hiding priors of the one person whom `patients` describe."""

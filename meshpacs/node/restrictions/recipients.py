@@ -3,7 +3,7 @@
 Every feature asks this module or the gate, and none combines decisions by itself.
 """
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping
 from enum import StrEnum
 
 from meshpacs.common.errors import LocalFault
@@ -14,6 +14,7 @@ from meshpacs.node.core.context import NodeContext
 from meshpacs.node.outgoing import gate
 from meshpacs.node.outgoing.gate import AnyOf, OtherMember, Recipient
 from meshpacs.node.patients.patients import may_be, parse_patient_id
+from meshpacs.node.patients.views import NotAsked, Unsought
 from meshpacs.node.readers.grants import Grants
 from meshpacs.node.restrictions.confined import ConfinedStudies
 from meshpacs.node.restrictions.consents import Consents
@@ -141,27 +142,40 @@ class Recipients(Component):
             return True
         return bool(patient and await self.secret_patients([parse_patient_id(patient)]))
 
-    async def not_asked_about(self, study_uid: str) -> Sequence[NodeId]:
-        """The clinics that must not be asked for a study's priors.
-
-        That is all of them if the study lacks consent or is confined, and none otherwise.
-        """
-        context = self._context
+    async def not_asked_about(self, study_uid: str) -> NotAsked | None:
+        """Why the node must not seek a study's priors by itself; None if it may."""
+        context, others = self._context, tuple(self._context.other_archives())
         lacking = AnyOf(self._consents.lacking(), self._confined.kept_from(None))
-        is_inside = bool(lacking) and await context.executor.read(lambda: study_uid in lacking)
-        return context.other_archives() if is_inside else ()
+        if not others:
+            return None
+        if bool(lacking) and await context.executor.read(lacking.__contains__, study_uid):
+            return NotAsked(Unsought.NO_CONSENT, others)
+        care = await self._restrictions.coverage()
+        if study_uid in care.studies or study_uid in care.foreign:
+            return NotAsked(Unsought.RESTRICTED, others)
+        is_asked = self._grants.of_questions(context.node, study_uid)
+        return NotAsked(Unsought.QUESTION) if is_asked else None
 
-    async def secret_patients(self, patient_ids: Collection[PatientId]) -> set[PatientId]:
-        """The given Patient IDs that may be restricted, or are this clinic's and lack consent."""
-        ids = (await self._restrictions.coverage()).ids
-        # Practice software may have an issuer of its own for this clinic's patients.
-        no_clinics = {each.issuer for each in patient_ids} - {*self._context.issuers().values()}
-        found = {
+    async def restricted_patients(self, patient_ids: Collection[PatientId]) -> set[PatientId]:
+        """The given Patient IDs that may be restricted."""
+        ids, no_clinics = (await self._restrictions.coverage()).ids, self._no_clinics(patient_ids)
+        return {
             each
             for each in patient_ids
             for restricted, _ in ids.get(each.number, ())
             if may_be(restricted, each) or each.issuer in no_clinics
         }
+
+    def _no_clinics(self, patient_ids: Collection[PatientId]) -> set[str]:
+        """The issuers that are no clinic's. Practice software may have one for its patients."""
+        return {each.issuer for each in patient_ids} - {*self._context.issuers().values()}
+
+    async def secret_patients(self, patient_ids: Collection[PatientId]) -> set[PatientId]:
+        """The given Patient IDs that may be restricted, or are this clinic's and lack consent."""
+        found, no_clinics = (
+            await self.restricted_patients(patient_ids),
+            self._no_clinics(patient_ids),
+        )
         if self._consents.is_required:
             is_own = self._restrictions.resolver.is_issued_here
             own = (each for each in patient_ids if is_own(each) or each.issuer in no_clinics)

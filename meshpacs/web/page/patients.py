@@ -77,8 +77,9 @@ class PatientViews(Views):
     async def show(self, request: Request, found: tuple[PatientView, ...] = ()) -> Response:
         """Show the patient, and the other patients who may be the same person."""
         node, study = self._node, request.path_params["study"]
-        timeline, names = await find_timeline(self._patients, study), node.names()
-        person, asked = timeline.person, request.query_params
+        asked, names = request.query_params, node.names()
+        timeline = await find_timeline(self._patients, study, is_asked="priors" in asked)
+        person = timeline.person
         if only := asked.getlist("only"):  # the studies that the link of a RIS selects
             selected = (each for each in timeline.studies if study_uid_of(each[0]) in only)
             timeline = replace(timeline, studies=tuple(selected))

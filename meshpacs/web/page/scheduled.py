@@ -31,7 +31,7 @@ from meshpacs.features.prefetch.worklist import prefetched_priors
 from meshpacs.node.patients.patients import InUse
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.patients.timeline import Timeline
-from meshpacs.node.patients.views import Relation
+from meshpacs.node.patients.views import Relation, Unsought
 from meshpacs.node.restrictions.views import ConsentView
 from meshpacs.node.worklist.mpps_status import State
 from meshpacs.node.worklist.performed_steps import PerformedView
@@ -73,6 +73,7 @@ class _Row(Frozen):
     consent: ConsentView | None
     withholding: list[str]
     """The owners that may have priors which they do not show."""
+    unsought: Unsought | None
 
 
 class ScheduledViews(Views):
@@ -139,6 +140,7 @@ class ScheduledViews(Views):
             prefetched,
             await self._node.consents.if_required(timeline.person.patient.patient_id),
             sorted(map(self._node.context.name_of, timeline.withholding)),
+            timeline.unsought,
         )
 
     # ------------------------------------------------------------ the form

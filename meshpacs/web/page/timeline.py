@@ -96,5 +96,6 @@ def timeline_values(writer: PageWriter, request: Request, timeline: Timeline) ->
         "possible": [[study_row(node, m, names) for m in each] for each in timeline.possible()],
         "missing": [names.get(member) or short(member) for member in timeline.missing],
         "withholding": [names.get(member) or short(member) for member in timeline.withholding],
+        "unsought": timeline.unsought,
         "can_decide": staff and bool(node.patients.own_issuer),
     }

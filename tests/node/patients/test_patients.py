@@ -41,7 +41,7 @@ def patients(folder, *studies, issuer="NORD"):
         return QueryResult(studies, None, truncated=False, unresolved=0)
 
     patients = Patients(PatientLinks(folder / "patients.json"), search, lambda: issuer, unchanging)
-    patients.not_asked_about = AsyncMock(return_value=())
+    patients.not_asked_about = AsyncMock(return_value=None)
     return patients
 
 

@@ -148,7 +148,8 @@ async def test_a_clinic_names_its_own_patient_unless_restricted(three, occasion,
         timeline = await find_timeline(sued.service.patients, OWN)
         assert bool(timeline.withholding) == is_restricted != bool(timeline.possible())
     elif occasion == "worklist":
-        await ScheduledNames(sued.service.finder, sued.service.naming).name_due(worklist)
+        service = sued.service
+        await ScheduledNames(service.finder, service.naming, service.decisions).name_due(worklist)
     else:
         assert (await search(sued, "PatientID=S1")).complete != is_restricted
     assert await listed(sued) == ({OWN} if is_restricted else {OWN, STUDY})

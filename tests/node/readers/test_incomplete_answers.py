@@ -19,6 +19,7 @@ from tests.web.page.test_scheduled import DAY, FORM
 
 OWN = "1.2.826.0.1.78"
 MAY_BE_MORE = "There may be more studies at West."
+NOT_SOUGHT = "Priors were not sought at West: strangers"
 
 pytestmark = pytest.mark.expensive
 
@@ -82,7 +83,8 @@ async def test_a_patient_without_a_birth_date_may_have_more_studies(three, brows
         await browser.post("/scheduled/new", FORM | {"patient_id": number, "birth_date": born})
     for path in (DAY, f"/timeline/{OWN}", f"/export/{OWN}"):
         page = (await browser.get(path)).body.decode()
-        assert (page.count(MAY_BE_MORE), "No priors" in page) == (1, False), path
+        notice = MAY_BE_MORE if "export" in path else NOT_SOUGHT
+        assert (page.count(notice), "No priors" in page) == (1, False), path
 
 
 async def test_the_printout_has_one_row_for_a_grant_that_all_holders_record(three, tmp_path):
@@ -100,4 +102,4 @@ async def test_the_schedule_asks_nobody_about_a_patient_without_consent(three, b
     await three.change(three.sued, consent="opt-in")
     page = (await browser.get(DAY)).body.decode()
     assert STUDY not in page
-    assert "There may be more studies at Nord, West." in page
+    assert "Priors were not sought at Nord, West: the patient" in page

@@ -99,7 +99,7 @@ async def test_an_order_has_the_priors_with_the_issuer_of_its_sender_and_of_the_
     await clinic.add_study("1.2", person=STORED | {"IssuerOfPatientID": "PRAXIS"})
     await clinic.add_study("1.3", person=STORED | {"PatientName": "Other^Twin"})
     await clinic.accept(order())
-    assert await priors(clinic.node) == {"1.1": "same", "1.2": "same"}
+    assert await priors(clinic.node) == {"1.1": "same", "1.2": "same", "1.3": "possible"}
 
 
 @pytest.mark.expensive
