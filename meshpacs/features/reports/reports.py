@@ -44,6 +44,7 @@ from meshpacs.features.reports.views import (
 )
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
+from meshpacs.node.decisions.node_decisions import NodeDecisions
 from meshpacs.node.outgoing.gate import Gate, LocalUser, Withheld
 from meshpacs.node.outgoing.retrievals import Retrievals
 from meshpacs.node.ownership.ownership import Ownership
@@ -64,6 +65,7 @@ class Reports(Component):
     _retrievals: Retrievals
     _attachments: Attachments
     _audit: AuditLog
+    _decisions: NodeDecisions
 
     def __post_init__(self) -> None:
         self._context = self._finder.context
@@ -158,7 +160,8 @@ class Reports(Component):
             entries = await context.executor.read(self._archived.entries, study_uid)
             if any(e not in entries or entries[e].modality in NO_IMAGES for e, _ in key_images):
                 raise unknown_key_image()
-            if digest:
+            if digest:  # a copy here may lack a correction that its owner has just made
+                await self._decisions.hear_from(self._ownership.owner_of(origin.origin))
                 await self._check_unchanged(study_uid, digest)
             final = [e.uid for e in earlier.values() if e.status is not ReportStatus.PRELIMINARY]
             report = ReportView(
@@ -181,7 +184,8 @@ class Reports(Component):
         query = Query(Level.IMAGE, ((STUDY_INSTANCE_UID, (study_uid,)),), STUDY_TAGS)
         async with self._finder.find_pages(query, None, budget_us=PATIENT_WAIT_S * SECOND) as pages:
             instances = await all_matches(pages.next)
-        check_unchanged(digest, instances)
+        here = await self._finder.list_here(study_uid, STUDY_TAGS)
+        check_unchanged(digest, instances, here.matches)
 
     async def _submitted(self, report: ReportView) -> ReportView:
         with trio.move_on_after(DELIVERY_S):

@@ -20,4 +20,13 @@ def set_up(node: NodeService, attachments: Attachments) -> Reports:
     node.decisions.follow(submissions.reconcile, Home.reports)
     node.add_workers(submissions.worker)
     context.checks.add(Report.HEALTH, submissions.problems, before=node.opt_outs.problems)
-    return Reports(node.finder, submissions, ownership, gate, retrievals, attachments, node.audit)
+    return Reports(
+        node.finder,
+        submissions,
+        ownership,
+        gate,
+        retrievals,
+        attachments,
+        node.audit,
+        node.decisions,
+    )

@@ -24,7 +24,11 @@ STUDY_TAGS = tuple(sorted((*PATIENT_TAGS, SOP_INSTANCE_UID, MODALITY)))
 
 def patient_digest(matches: Iterable[Match]) -> str:
     """The digest of the patients of one study, from its matches at any level."""
-    return _digest({tuple(stripped_text(m.record, tag) for tag in PATIENT_TAGS) for m in matches})
+    return _digest(_patients(matches))
+
+
+def _patients(matches: Iterable[Match]) -> set[tuple[str, ...]]:
+    return {tuple(stripped_text(each.record, tag) for tag in PATIENT_TAGS) for each in matches}
 
 
 def study_digest(instances: Collection[Match]) -> str:
@@ -37,14 +41,15 @@ def study_digest(instances: Collection[Match]) -> str:
     return f"{patient_digest(instances)}-{len(images)}-{_digest(images)}"
 
 
-def check_unchanged(seen: str, instances: QueryResult) -> None:
+def check_unchanged(seen: str, instances: QueryResult, here: Iterable[Match]) -> None:
     """Raise `LocalFault` unless a study's instances still have the `study_digest` that was seen.
 
-    Images may be missing while a clinic does not answer: that must not stop a doctor's work.
+    Images may be missing while a clinic does not answer: that must not stop a doctor's work. `here`
+    are the instances in this archive: they may have a correction that another holder still lacks.
     """
     patient, count, _ = (now := study_digest(instances.matches)).split("-")
     seen_patient, seen_count, *_ = (*seen.split("-"), "")
-    if patient != seen_patient:
+    if patient != seen_patient or not _patients(here) <= _patients(instances.matches):
         raise LocalFault(
             "The study's patient has changed since you opened it. Nothing was signed.",
             "Check the name, the images and your text. Then sign again.",

@@ -11,7 +11,7 @@ import trio
 
 from meshpacs.common.errors import Damaged, LocalFault, MeshError
 from meshpacs.common.home_layout import FOLLOWS, HOME_FILES, HomeFile
-from meshpacs.common.ids import Micros
+from meshpacs.common.ids import Micros, NodeId
 from meshpacs.common.structs import Component, replace
 from meshpacs.common.workers import Worker, logged
 from meshpacs.mesh.signed_notes.study_notes import AUTOMATIC, Act
@@ -27,6 +27,9 @@ from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.signed_notes.exchange import CATCH_UP_S, NoteExchange
 
 Kind = TypeVar("Kind", bound=Resolver)
+
+HEAR_S = 2.0
+"""Seconds for which a user waits for the newest decisions of another clinic."""
 
 Reconcile = Callable[[Resolver], Awaitable[None]]
 """Brings a store in line with the decisions. Repeating it changes nothing more.
@@ -117,6 +120,12 @@ class NodeDecisions(Component):
         if self._reconciled != self._context.revision.now():
             await self.worker.catch_up()
         return True
+
+    async def hear_from(self, owner: NodeId) -> None:
+        """Apply the decisions that a clinic has just made, if it answers at once."""
+        with trio.move_on_after(HEAR_S):
+            await self._exchange.compare_now(owner)
+        await self.apply_notes()
 
     def is_from_backup(self, made_us: Micros) -> bool:
         """Whether a row has been restored, and no member has said since what was decided."""

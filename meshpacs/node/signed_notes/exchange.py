@@ -132,6 +132,12 @@ class NoteExchange:
             if not running:
                 self.worker.start_soon(self._contact_repeatedly, node)
 
+    async def compare_now(self, node: NodeId) -> None:
+        """Compare notes with a member, and wait until that has ended or failed."""
+        self.contact([node])
+        while node in self._contacting:
+            await self._changed.wait()
+
     async def _contact_repeatedly(self, node: NodeId) -> None:
         try:
             while self._contacting[node]:

@@ -79,7 +79,7 @@ async def test_the_owners_decisions_reach_the_report(three, tmp_path):
     assert await sued.service.reports.store.drafts()
     await west.erasures.erase(STUDY, "requested", confirmed=True)
     await until(lambda: sued.service.reports.submissions.erased_version(STUDY, west.node))
-    await sued.service.reports.submissions.worker.catch_up()
+    assert await sued.service.decisions.settled()
     assert not await sued.service.reports.store.drafts()
 
 

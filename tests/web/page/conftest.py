@@ -44,7 +44,8 @@ def open_page(chromium: Browser) -> Iterator[Callable[..., Page]]:
     """A function that signs a person in and opens a view.
 
     `role` is also the person's name. `options` are those of Playwright's `new_context`, such as
-    `viewport` and `color_scheme`. An error of a script or in the console fails the test.
+    `viewport` and `color_scheme`. An error of a script or in the console fails the test, unless
+    `refusals` allows error responses.
     """
     expect.set_options(timeout=WAIT_MS)
     errors: list[str] = []
@@ -57,7 +58,9 @@ def open_page(chromium: Browser) -> Iterator[Callable[..., Page]]:
         ):
             errors.append(said.text)
 
-    def open_view(node: NodeProcess, path: str, role: str = "administrator", **options) -> Page:
+    def open_view(
+        node: NodeProcess, path: str, role="administrator", refusals=False, **options
+    ) -> Page:
         running = Home(node.home).running()
         assert running is not None
         context = chromium.new_context(
@@ -67,7 +70,7 @@ def open_page(chromium: Browser) -> Iterator[Callable[..., Page]]:
         context.set_default_timeout(WAIT_MS)
         page = context.new_page()
         page.on("pageerror", lambda error: errors.append(str(error)))
-        page.on("console", note_error)
+        page.on("console", lambda e: (refusals and "status of" in e.text) or note_error(e))
         page.goto(f"/sign-in?next={path}")
         page.get_by_label("Name").fill(role)
         page.get_by_label("Password").fill(PASSWORD)

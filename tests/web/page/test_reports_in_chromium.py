@@ -97,7 +97,8 @@ def test_two_tabs_and_an_ended_session_lose_no_text(clinics, open_page, study):
 
 
 def test_an_open_viewer_follows_a_correction_and_an_erasure_elsewhere(clinics, open_page, study):
-    page, asked, uid = open_page(clinics[0], study, role="staff"), [], study.rpartition("/")[2]
+    page = open_page(clinics[0], study, role="staff", refusals=True)
+    asked, uid = [], study.rpartition("/")[2]
     page.on("dialog", lambda dialog: (asked.append(dialog.message), dialog.accept()))
     expect(page.locator("[data-part=who]")).to_contain_text("Muster")
     page.locator("#report-toggle").click()

@@ -46,6 +46,7 @@ export class ReportPanel {
     viewer.view.addEventListener("study-changed", () => {
       part("list").replaceChildren();
       if (this.#state) this.#state.html = "";
+      if (!viewer.studies[0].contents) return this.#say(viewer.studies[0].problem);
       this.#refresh();
     });
     addEventListener("beforeunload", (event) => {
