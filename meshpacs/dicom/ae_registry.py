@@ -25,10 +25,11 @@ from meshpacs.common.limits import MAX_SHARED_DESTINATIONS
 from meshpacs.common.logger import log
 from meshpacs.common.phrases import phrase
 from meshpacs.common.problems import Health, Problem
-from meshpacs.common.structs import Frozen
+from meshpacs.common.structs import Frozen, replace
 from meshpacs.common.text_files import in_toml_terms, parse_toml, read_text
 from meshpacs.common.workers import Worker
 from meshpacs.dataset.uids import SYNTAX_KEYWORDS, syntax_uid
+from meshpacs.node.core.home import Home
 from meshpacs.node.core.pending_changes import record_change
 
 POLL_S = 1.0
@@ -57,6 +58,9 @@ FILE_HEADER = """\
 # The modalities, workstations and archives that this node knows. `meshpacs dicom ae` writes this
 # file. A running node applies a change by itself.
 """
+
+_RIGHTS = "shared", "may_reject"
+"""The fields of `RemoteAe` that give a right, beside its services."""
 
 
 class RemoteAe(Frozen, forbid_unknown_fields=True):
@@ -100,6 +104,24 @@ class RemoteAe(Frozen, forbid_unknown_fields=True):
     def credential(self) -> str:
         """Identifies the entry in the signed note about its removal."""
         return f"AE {self.title} at {self.host}"
+
+    @property
+    def credentials(self) -> list[str]:
+        """The entry's credential, and one for each of its rights."""
+        rights = (*self.services, *(each for each in _RIGHTS if getattr(self, each)))
+        return [self.credential, *(f"{each} {self.credential}" for each in rights)]
+
+    def without(self, is_removed: Callable[[str], bool]) -> "RemoteAe | None":
+        """The entry without its removed rights; None if it was removed, or no service is left."""
+
+        def is_kept(right: str) -> bool:
+            return not is_removed(f"{right} {self.credential}")
+
+        services = tuple(filter(is_kept, self.services))
+        if is_removed(self.credential) or (self.services and not services):
+            return None
+        shared, may_reject = (getattr(self, each) and is_kept(each) for each in _RIGHTS)
+        return replace(self, services=services, shared=shared, may_reject=may_reject)
 
 
 # ---------------------------------------------------------------- the file
@@ -199,7 +221,7 @@ def add_ae(
         check_entry(entry, phrase("The new AE"))
         write_ae_registry(file, [*others, entry])
     rights = " ".join(entry.services) + (", may reject" if entry.may_reject else "")
-    record_change(file.parent, f"AE {title} at {name} added for {rights}")
+    record_change(file.parent, f"AE {title} at {name} added for {rights}", (), entry.credentials)
     return entry
 
 
@@ -220,8 +242,21 @@ def remove_ae(file: Path, title: str, host: str | None = None) -> tuple[RemoteAe
             ).format(title=title, at_host=at_host)
         write_ae_registry(file, [entry for entry in entries if entry not in removed])
     for entry in removed:
-        record_change(file.parent, f"AE {title} at {entry.host} removed")
+        record_change(file.parent, f"AE {title} at {entry.host} removed", entry.credentials)
     return removed
+
+
+def withdraw_ae_rights(file: Path, is_removed: Callable[[str], bool]) -> bool:
+    """Take AEs and their rights away again after a restore. False if there are none."""
+    if all(each.without(is_removed) == each for each in read_ae_registry(file)):
+        return False
+    with locked(file):
+        left = {each: each.without(is_removed) for each in read_ae_registry(file)}
+        write_ae_registry(file, filter(None, left.values()))
+    for entry in (each for each in left if left[each] != each):
+        detail = f"AE {entry.title} at {entry.host}: rights withdrawn again after a restore"
+        record_change(file.parent, detail)
+    return True
 
 
 def _split_port(host: str) -> tuple[str, int]:
@@ -359,9 +394,13 @@ class AeRegistry:
 
     def _keep_as_valid(self, entries: tuple[RemoteAe, ...]) -> None:
         """Record which AEs have come or gone, even by an edit of the file, and copy the entries."""
-        with contextlib.suppress(LocalFault):  # the copy is damaged
-            before = [each.credential for each in read_ae_registry(self._last_valid)]
-            record_change(self._file.parent, "", before, [each.credential for each in entries])
+        home = Home(self._file.parent)
+        # The copy can be damaged. After a restore, the file's time is not that of an edit.
+        with contextlib.suppress(LocalFault, FileNotFoundError):
+            before = {c for each in read_ae_registry(self._last_valid) for c in each.credentials}
+            after = {c for each in entries for c in each.credentials}
+            after = after & before if home.restored.exists() else after
+            record_change(home.folder, "", before, after, self._file.stat().st_mtime_ns // 1000)
         write_ae_registry(self._last_valid, entries)
 
     async def _apply(self, entries: tuple[RemoteAe, ...]) -> None:

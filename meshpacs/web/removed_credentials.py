@@ -4,7 +4,7 @@ import trio
 
 from meshpacs.common.logger import log
 from meshpacs.common.workers import logged
-from meshpacs.dicom.ae_registry import read_ae_registry, remove_ae
+from meshpacs.dicom.ae_registry import withdraw_ae_rights
 from meshpacs.features.whole_node import WholeNode
 from meshpacs.web.tokens import read_tokens, remove_token
 from meshpacs.web.users import read_users, remove_user, withdraw_rights
@@ -32,10 +32,8 @@ async def keep_removed(node: WholeNode) -> None:
                     remove_token(home.tokens_file, token.name)
                     log.warning("token_removed_again")
         with logged("removals_not_applied"):
-            for entry in read_ae_registry(home.ae_registry_file):
-                if is_removed(entry.credential):
-                    remove_ae(home.ae_registry_file, entry.title, entry.host)
-                    log.warning("ae_removed_again")
+            if withdraw_ae_rights(home.ae_registry_file, is_removed):
+                log.warning("ae_removed_again")
 
     async def apply() -> None:
         with logged("removals_not_applied"):  # a command may have given a credential again

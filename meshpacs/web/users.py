@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from enum import StrEnum
 from functools import cache
 from pathlib import Path
-from typing import Literal
+from typing import Any, Literal
 
 from nacl.exceptions import InvalidkeyError
 from nacl.pwhash import argon2id
@@ -93,7 +93,7 @@ class User(Frozen):
         return f"user {self.created_us} {self.name}"
 
     @property
-    def rights(self) -> dict[str, dict[str, object]]:
+    def rights(self) -> dict[str, dict[str, Any]]:
         """The credential of each right that the user has, with the fields that take it away."""
         rights: tuple[tuple[object, str, dict[str, object]], ...] = (
             (self.role is UserRole.ADMINISTRATOR, "administrator", {"role": UserRole.STAFF}),

@@ -5,7 +5,7 @@ import shutil
 import pytest
 
 from meshpacs.common.acting_user import ActingUser, act_for
-from meshpacs.dicom.ae_registry import add_ae, remove_ae
+from meshpacs.dicom.ae_registry import add_ae, read_ae_registry, remove_ae
 from meshpacs.node.core.pending_changes import pending_changes
 from meshpacs.web.removed_credentials import keep_removed
 from meshpacs.web.tokens import TokenRole, add_token, read_tokens, remove_token
@@ -76,3 +76,38 @@ async def test_a_restore_does_not_bring_back_the_second_factor_of_a_lost_phone(t
         file.write_bytes(older)
         await keep_removed(node.service)
         assert read_users(file)[0].factor_state(of_all=False) == "demanded"
+
+
+@pytest.mark.expensive
+async def test_withdrawn_rights_stay_so_after_a_snapshot_unless_they_were_given_again(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        node = await mesh.founder()
+        other, users, aes = (
+            await mesh.member("Ost", node),
+            node.home.users_file,
+            node.home.ae_registry_file,
+        )
+        await node.stop()
+        for name in ("eva", "tom"):
+            add_user(users, name, UserRole.STAFF, PASSWORD)
+        add_ae(aes, "CT1", "127.0.0.1", services=("echo", "store"), may_reject=True)
+        node.home.pending_changes.unlink()
+        shutil.copytree(node.home.folder, tmp_path / "older")
+        for name in ("eva", "tom"):
+            change_user(users, name, role=UserRole.VIEWER)
+        remove_ae(aes, "CT1")
+        add_ae(aes, "CT1", "127.0.0.1", services=("echo",))
+        await node.start()
+        await until(lambda: len(removals(other)) == 4)
+        for each in (node, other):
+            await each.stop()
+        shutil.rmtree(node.home.folder)
+        (tmp_path / "older").rename(node.home.folder)
+        for role in (UserRole.VIEWER, UserRole.STAFF):
+            change_user(users, "tom", role=role)
+        await keep_removed(await node.start())
+        await until(lambda: not pending_changes(node.home.folder))
+        await other.start()
+        await until(lambda: read_ae_registry(aes)[0].services == ("echo",))
+        assert not read_ae_registry(aes)[0].may_reject
+        assert [each.role for each in read_users(users)] == [UserRole.VIEWER, UserRole.STAFF]

@@ -46,11 +46,13 @@ is none, check these after the start, and repeat what is missing:
   erasures                  `meshpacs erase --list`
   legal holds               `meshpacs hold --list`
   corrections               `meshpacs conflicts`
-  removed users             `meshpacs user list`
+  users and their rights    `meshpacs user list`
+  removed AEs               `meshpacs dicom ae list`
+  unlinked Patient IDs      `meshpacs patient links`
   removed tokens            `meshpacs token list`
   revoked links             `meshpacs share list`
   readers and holders       [readers] and copies.members in config.toml
-Changes of passwords, AEs and other settings since then are lost in any case."""
+New users, rights, links and other settings since then are lost in any case."""
 
 NEWER = """\
 `meshpacs fetch --own` gets back newer studies that other clinics have. The modalities must send

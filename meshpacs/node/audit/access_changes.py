@@ -12,7 +12,7 @@ from operator import attrgetter
 import trio
 
 from meshpacs.common.errors import LocalFault
-from meshpacs.common.ids import Digest, NodeId
+from meshpacs.common.ids import SECOND, Digest, NodeId
 from meshpacs.common.logger import log
 from meshpacs.common.workers import Worker
 from meshpacs.mesh.signed_notes.study_notes import Act, SignedNote
@@ -34,6 +34,8 @@ class AccessChanges:
         self._store = exchange.store
         self._audit = audit
         self._signing = trio.Lock()
+        self._given: dict[str, int] = {}
+        """When each credential was given since the start. An earlier removal may still return."""
         self.worker = Worker("access_changes", self._take_over, WRITE_S)
 
     async def _take_over(self) -> None:
@@ -51,30 +53,35 @@ class AccessChanges:
     async def sign_pending(self) -> None:
         """Sign and end the notes that the pending changes call for. Repeating it signs no more."""
         async with self._signing:
-            is_given: dict[str, bool] = {}
+            last = {credential: (True, at_s) for credential, at_s in self._given.items()}
             for each in await trio.to_thread.run_sync(pending_changes, self._home):
                 removed = [each.removed] if isinstance(each.removed, str) else each.removed
-                is_given |= dict.fromkeys(filter(None, removed), False)
-                is_given |= dict.fromkeys(each.added, True)
+                at_s = min(each.at_us // SECOND, self._store.now_s)
+                last |= dict.fromkeys(filter(None, removed), (False, at_s))
+                last |= dict.fromkeys(each.added, (True, at_s))
+            self._given = {each: at_s for each, (is_given, at_s) in last.items() if is_given}
             try:
-                for credential, given in is_given.items():
-                    await (self._reinstate if given else self.remove)(credential)
+                for credential, (is_given, at_s) in last.items():
+                    await (self._reinstate if is_given else self.remove)(credential, at_s)
             except LocalFault as fault:  # too many notes; trying again would flood the audit log
                 log.warning("removal_not_signed", cause=fault.what)
 
-    async def _reinstate(self, credential: str) -> None:
+    async def _reinstate(self, credential: str, given_s: int) -> None:
+        """End a credential's removals, except later ones: a restore brings old changes back."""
         for removal in self._removals(credential, self._node):
-            await self._store.write(Act.END, removal.digest)
-            self._exchange.contact()
+            if not given_s < removal.note.at_s <= self._store.now_s:
+                await self._store.write(Act.END, removal.digest)
+                self._exchange.contact()
 
-    async def remove(self, credential: str) -> None:
-        """Sign a note that removes a credential.
+    async def remove(self, credential: str, at_s: int = 0) -> None:
+        """Sign a note that removes a credential, with the time `at_s` or the present one.
 
         Raises:
             LocalFault: this node has signed too many notes.
         """
+        self._given.pop(credential, None)
         if not self.is_removed(credential):
-            await self._store.write(Act.REMOVE, self._digest(credential))
+            await self._store.write(Act.REMOVE, self._digest(credential), at_s=at_s)
             self._exchange.contact()
 
     def is_removed(self, credential: str, by: NodeId | None = None) -> bool:
