@@ -152,6 +152,8 @@ def _sentences(document: Json) -> Lines:
     else:
         verb = "erased" if view.erased else "can be erased"
         yield f"{plural(view.instances, 'instance')} {verb}, {size(view.bytes)}."
+        if not view.instances:
+            yield "The erasure also covers lost images, so that no backup brings them back."
     for patient in view.patients:
         series = f": series {' '.join(patient.series)}" if len(view.patients) > 1 else ""
         yield f"  {person_name(patient.name)}, Patient ID {patient.patient_id}{series}"

@@ -168,7 +168,8 @@ def _changed(record: Record, title: str, step: PerformedStep) -> PerformedStep:
     if step.state.final:
         what = "Performed Procedure Step Object may no longer be updated"
         raise _Refusal(statuses.PROCESSING_FAILURE, what, NO_LONGER_UPDATED)
-    if step.patient.number and _text(record, PATIENT_ID) not in ("", step.patient.number):
+    numbers = (each.number for each in step.spellings)
+    if step.patient.number and _text(record, PATIENT_ID) not in ("", *numbers):
         raise _invalid(PATIENT_ID, "cannot be changed")
     state = _text(record, STATUS).upper() or step.state
     if state not in (State.IN_PROGRESS, State.COMPLETED, State.DISCONTINUED):

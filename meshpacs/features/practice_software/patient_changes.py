@@ -55,7 +55,7 @@ class PatientChange(Frozen):
 
 
 async def update_worklist(node: NodeService, change: PatientChange) -> None:
-    """Change the patient's worklist entries and orders.
+    """Change the patient's worklist entries, performed steps, work items and orders.
 
     The orders are changed last, because they are needed to tell which entries are the patient's.
     """
@@ -73,7 +73,16 @@ async def update_worklist(node: NodeService, change: PatientChange) -> None:
             if is_meant(each.file.stem, each.patient):
                 update_entry(home, each.file, change.entry)
 
+    def changed(patient: StudyPatient) -> StudyPatient:
+        is_ordered = any(
+            each.name in of_sender and are_same_at_one_issuer(each.patient, patient)
+            for each in orders
+        )
+        return change.patient(patient) if is_ordered or is_meant("", patient) else patient
+
     await trio.to_thread.run_sync(update_entries)
+    for kept in (node.performed_steps, node.work_items):
+        await kept.change_patient(change.old.number, changed)
     for order in orders:
         if is_meant(order.name, order.patient):
             await store.save_order(replace(order, patient=change.patient(order.patient)))

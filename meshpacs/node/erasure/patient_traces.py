@@ -8,17 +8,19 @@ stores then remove their rows; see `decisions/`.
 from collections.abc import Collection, Mapping, Sequence
 from datetime import UTC, datetime
 from functools import partial
+from itertools import product
 
 import trio
 
-from meshpacs.common.structs import Component
+from meshpacs.common.structs import Component, replace
+from meshpacs.dataset.person_names import are_same_name
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.decisions.node_decisions import NodeDecisions
 from meshpacs.node.erasure.erasure_plan import ErasurePlan
 from meshpacs.node.erasure.views import TracesView
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.patients.patients import Patients
-from meshpacs.node.patients.person import Person, are_same_at_one_issuer
+from meshpacs.node.patients.person import Person, are_same_at_one_issuer, patient_in
 from meshpacs.node.patients.views import PatientLink
 from meshpacs.node.signed_notes.store import NoteStore
 from meshpacs.node.worklist.entry_files import entry_files
@@ -68,10 +70,25 @@ class PatientTraces(Component):
         people = {
             erased.describe(person.patient, uid): person
             for uid in await self._context.executor.read(self._gone, plans, plans)
-            for person in await self._patients.people_in(uid)
+            for person in await self._with_former_ids(uid)
         }
         named = await self._decisions.named_in_stores(people)
         await erased.sign([each for each in named if await self._is_last(plans, people[each])])
+
+    async def _with_former_ids(self, study_uid: str) -> list[Person]:
+        """A study's patients, also as they were before a correction that gave them another ID."""
+        context, people = self._context, await self._patients.people_in(study_uid)
+        rules = await context.executor.read(context.archive.correction, study_uid)
+        former = []
+        for person, rule in product(people, rules):
+            study = replace(person.study, record={**person.study.record, **rule.old_values})
+            old, new = patient_in(study.record), person.patient
+            is_same = old.birth_date == new.birth_date and are_same_name(
+                old.patient_name, new.patient_name
+            )
+            if is_same and old.number != new.number:
+                former.append(self._patients.person(study))
+        return people + former
 
     async def _is_last(self, plans: Plans, person: Person) -> bool:
         if (uids := await self._patients.all_study_uids(person)) is None:

@@ -93,6 +93,13 @@ class PerformedStep(Frozen):
     That entry is then still to be done.
     """
     changed_s: float = 0.0
+    as_sent: StudyPatient | None = None
+    """The modality's data of the patient, if the practice software has changed them since."""
+
+    @property
+    def spellings(self) -> tuple[StudyPatient, ...]:
+        """The patient's present data, and those that the step's images may still have."""
+        return self.patient, self.as_sent or self.patient
 
     def keys(self) -> set[str]:
         """The step's digests. Without a scheduled step's ID they match by order and modality."""

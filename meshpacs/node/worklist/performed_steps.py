@@ -24,6 +24,7 @@ from meshpacs.node.core.sqlite_store import SqliteStore
 from meshpacs.node.core.study_changes import Changed, StudyChanges
 from meshpacs.node.decisions.resolver import Outcome, Resolver, Subject
 from meshpacs.node.patients.person import are_same_at_one_issuer, patient_in
+from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.signed_notes.store import NoteStore
 from meshpacs.node.worklist.mpps_status import SCHEMA, PerformedStep, State, decode_step
 
@@ -144,6 +145,24 @@ class PerformedSteps(Component):
             with logged("performed_steps_not_updated"):
                 await self._count(step)
 
+    async def change_patient(
+        self, number: str, change: Callable[[StudyPatient], StudyPatient]
+    ) -> None:
+        """Change the patient of the steps with a Patient ID, so that they keep their entries."""
+
+        def work(con: Connection) -> None:
+            rows = con.execute("SELECT document FROM steps WHERE patient_id = ?", (number,))
+            for step in [decode_step(document) for (document,) in rows]:
+                if (new := change(step.patient)) != step.patient:
+                    changed = replace(step, patient=new, as_sent=step.as_sent or step.patient)
+                    con.execute(
+                        "UPDATE steps SET patient_id = ?, document = ? WHERE uid = ?",
+                        (new.number, _encode(changed), step.uid),
+                    )
+
+        if self._store.exists:
+            await self._store.do(work)
+
     def _note(self, step: PerformedStep) -> None:
         patient = step.patient.patient_id if step.patient.number else None
         detail = f"procedure step {step.uid} {step.state.lower()}"
@@ -240,7 +259,7 @@ class PerformedSteps(Component):
             other = sum(
                 len(uids)
                 for each, uids in patients
-                if not are_same_at_one_issuer(each, step.patient)
+                if not any(are_same_at_one_issuer(each, own) for own in step.spellings)
             )
             # An instance may be rejected before it is listed, or hidden as soon as it arrives.
             erased = self._notes.erased(step.orders[0].study_uid, context.node, restricted=False)

@@ -12,6 +12,7 @@ import trio
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import MAX_WORK_ITEM_BYTES, MAX_WORK_ITEMS
+from meshpacs.json_xml.keywords import attributes
 from meshpacs.node.core.sqlite_store import SqliteStore
 from meshpacs.node.decisions.resolver import Outcome, Resolver, Subject, detached_uid
 from meshpacs.node.patients.views import StudyPatient
@@ -140,6 +141,23 @@ class WorkItems(SqliteStore):
         titles, events = await self.do(work)
         self._tell(titles, uid, events)
 
+    async def change_patient(
+        self, number: str, change: Callable[[StudyPatient], StudyPatient]
+    ) -> None:
+        """Change the patient of the work items with a Patient ID."""
+
+        def work(con: Connection) -> None:
+            select = "SELECT uid FROM items WHERE instr(document, CAST(? AS BLOB))"
+            for (uid,) in con.execute(select, (msgspec.json.encode(number)[1:-1],)).fetchall():
+                item = _read(con, uid)
+                old = _subject(item, 0).patient
+                if old.number == number and (new := change(old)) != old:
+                    before, after = _patient_attributes(old), _patient_attributes(new)
+                    _write(con, uid, {**item, **{t: v for t, v in after.items() if v != before[t]}})
+
+        if self.exists:
+            await self.do(work)
+
     async def reconcile(self, resolver: Resolver) -> None:
         """Remove the items of erased studies and patients; detach those of reassigned studies.
 
@@ -254,6 +272,18 @@ def _subject(item: Json, changed_s: int) -> Subject:
     day = start[:8] if start[:8].isdecimal() and not state_of(item).final else ""
     patient = StudyPatient(number, issuer, "=".join(map(str, groups)), born)
     return Subject(study_uid, patient, changed_s, day)
+
+
+def _patient_attributes(patient: StudyPatient) -> Json:
+    groups = zip(
+        ("Alphabetic", "Ideographic", "Phonetic"), patient.patient_name.split("="), strict=False
+    )
+    return attributes(
+        PatientName=dict(groups),
+        PatientID=patient.number,
+        IssuerOfPatientID=patient.issuer,
+        PatientBirthDate=patient.birth_date,
+    )
 
 
 def _read(con: Connection, uid: str) -> Json:
