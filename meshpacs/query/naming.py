@@ -64,8 +64,8 @@ _STOCK_NAMES = frozenset(map(_folded, ("john doe", "jane doe", "n n", "no name",
 """Whole names that stand for an unidentified patient."""
 
 _DESCRIPTIONS = _folded(
-    "baby boy girl newborn infant twin neugeborenes säugling junge mädchen zwilling"
-    " patient patientin male female männlich weiblich"
+    "baby boy girl babyboy babygirl bb bg newborn infant twin neugeborenes säugling junge mädchen"
+    " zwilling sohn tochter patient patientin male female männlich weiblich"
 )
 """Words that describe a patient. Beside a family name they stand for a missing given name."""
 
@@ -106,7 +106,8 @@ def is_covered(
     Order and punctuation do not count, and one of the two may lack a further name. But then they
     must share a family name and a given name that tell patients apart, as `Baby` and `Thi` do not.
     A family name of one word always does, as in `Male^Tom`. A further character, as in Chinese,
-    makes another name. A placeholder is never covered.
+    makes another name. A placeholder is never covered, and a newborn only by its whole name, since
+    twins may differ in one letter.
     """
     for group in _components(name):
         plain = [word for part in group for word in part]
@@ -116,8 +117,9 @@ def is_covered(
         parts = [{key(word) for word in part if word not in _COMMON} for part in group if part]
         if len(group[0]) == 1:
             parts[0] = {key(group[0][0])}
+        is_described = any(word in _DESCRIPTIONS for part in group[1:] for word in part)
         for words in named:
-            is_similar = len(words & set[str]().union(*parts)) > 1
+            is_similar = len(words & set[str]().union(*parts)) > 1 and not is_described
             is_similar &= (words < stored or stored < words) and not is_unspaced
             if words == stored or (is_similar and all(words & part for part in parts[:2])):
                 return True

@@ -140,7 +140,7 @@ def test_an_initial_is_no_given_name_but_a_character_can_be():
 
 
 def test_newborns_without_given_names_are_distinct_only_by_a_further_word():
-    names = "Huber^Baby", "Huber^Zwilling Junge", "Huber^Baby A", "Male^Tom", "Joseph Baby"
+    names = "Huber^Babygirl", "Huber^Zwilling Junge", "Huber^Baby A", "Male^Tom", "Joseph Baby"
     assert [each for each in names if not is_distinct(NamedPatient(each, "20260101"))] == [
         *names[:2]
     ]
@@ -174,3 +174,9 @@ def test_a_query_for_upkeep_asks_only_who_holds_a_study() -> None:
     assert not is_for_upkeep(replace(upkeep, level=Level.SERIES))
     assert not is_for_upkeep(replace(upkeep, keys=((PATIENT_NAME, ("M*",)), *upkeep.keys)))
     assert not is_for_upkeep(replace(upkeep, text="knee"))
+
+
+def test_a_twin_is_covered_only_by_its_whole_name():
+    stored = "Diaz^Baby Girl A Maria"
+    assert is_covered(stored, whole_names(stored))
+    assert not is_covered(stored, whole_names("Diaz^Baby Girl Maria"))

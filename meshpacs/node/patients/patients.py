@@ -95,7 +95,7 @@ def parse_patient_id(text: str, default_issuer: str = "") -> PatientId:
     return PatientId(patient_id.strip(), issuer or default_issuer)
 
 
-async def _none(_: object) -> tuple[()]:
+async def _none(*_: object, **__: object) -> tuple[()]:
     return ()
 
 
@@ -120,7 +120,7 @@ class Patients(Component):
     _revision: Stamp
     issuers: Callable[[], Mapping[NodeId, str]] = dict
     audit: Callable[[PatientId, str], None] = lambda _patient, _what: None
-    name: Callable[[Collection[StudyPatient]], Awaitable[tuple[NamedPatient, ...]]] = _none
+    name: Callable[..., Awaitable[tuple[NamedPatient, ...]]] = _none
     """Returns the names with which queries get these patients' studies from separate practices."""
     granted: Callable[[Collection[StudyPatient]], tuple[NamedPatient, ...]] = lambda _patients: ()
     """Like `name`, but only for the patients whom this clinic has named already."""

@@ -158,7 +158,8 @@ class Person(Frozen):
             or self._is_of_same_clinic(match)
         ):
             return Relation.SAME
-        possible = any(_may_be_same(each, other) for each in (*self.described, *self.linked))
+        known: tuple[Known, ...] = (*self.described, *self.numbers)
+        possible = any(_may_be_same(each, other) for each in known)
         return Relation.POSSIBLE if possible else Relation.OTHER
 
     def _is_of_same_clinic(self, match: Match) -> bool:

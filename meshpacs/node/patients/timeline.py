@@ -78,7 +78,8 @@ async def find_timeline(patients: Patients, study_uid: str, *, is_asked: bool = 
     not_asked = await patients.not_asked_about(study_uid)
     if not_asked and is_asked and not_asked.why is not Unsought.NO_CONSENT:
         patients.audit(person.patient.patient_id, "asked the other clinics for priors")
-        not_asked = None
+        people = await patients.with_all_names([person])
+        return (await _find_timelines(patients, people, None, is_asked=True))[0]
     (timeline,) = await find_timelines(patients, [person], not_asked)
     return timeline
 
@@ -95,7 +96,11 @@ async def find_timelines(
 
 
 async def _find_timelines(
-    patients: Patients, people: Sequence[Person], not_asked: NotAsked | None
+    patients: Patients,
+    people: Sequence[Person],
+    not_asked: NotAsked | None,
+    *,
+    is_asked: bool = False,
 ) -> list[Timeline]:
     described = [each for person in people for each in person.described]
     if len({(e.patient_name, e.birth_date) for e in described}) > MAX_NAMED_PATIENTS and people[1:]:
@@ -103,7 +108,11 @@ async def _find_timelines(
         return await find(people[:half]) + await find(people[half:])
     unasked = not_asked.clinics if not_asked else ()
     local_only = bool(unasked)
-    names = patients.granted(described) if not_asked else await patients.name(described)
+    names = (
+        patients.granted(described)
+        if not_asked
+        else await patients.name(described, is_asked=is_asked)
+    )
     results: list[QueryResult] = []
 
     async def search(query: Query) -> None:

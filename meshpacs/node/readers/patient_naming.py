@@ -79,11 +79,16 @@ class PatientNaming(Component):
         placeholder = None if is_named else placeholder_in(query)
         return asked, ReaderLimits(limits.named_only, limits.blocked_by, is_named, placeholder)
 
-    async def name(self, patients: Collection[StudyPatient]) -> tuple[NamedPatient, ...]:
-        """Add grants for patients whom no user has typed; return the names that queries may use."""
+    async def name(
+        self, patients: Collection[StudyPatient], *, is_asked: bool = False
+    ) -> tuple[NamedPatient, ...]:
+        """Add grants for patients whom no user has typed; return the names that queries may use.
+
+        `is_asked` says that a user has overruled the patients' restriction for this search.
+        """
         if not patients or not self.is_needed:
             return ()
-        inside = await self.kept_inside([each.patient_id for each in patients])
+        inside = () if is_asked else await self.kept_inside([each.patient_id for each in patients])
         guests = await self._context.executor.read(self._only_attached_to, patients)
         names = (_named(e) for e in patients if e.patient_id not in inside and e not in guests)
         named = tuple(dict.fromkeys(filter(is_distinct, names)))[:MAX_NAMED_PATIENTS]
