@@ -166,7 +166,10 @@ class Results(Component):
             return None
         if study is None:
             return None
-        await self._gate.open(LocalUser(), uid, None)
+        if (part := (await self._gate.open(LocalUser(), uid, None, or_part=True)).part) is not None:
+            reports = [each for each in reports if any(each.uid == e.sop_uid for e in part)]
+            if row.report_uid and row.report_uid not in (each.uid for each in reports):
+                raise ResultRefused("The report's file cannot be read.")
         if not study.patient.number:
             raise ResultRefused("The study has no Patient ID.")
         if not all(self._decisions.is_same(study.patient, patient_in(e)) for e in study.records):
