@@ -5,6 +5,7 @@ from collections.abc import Collection
 
 from tests.campaigns.lifecycle.clinic import Clinic, Result
 from tests.campaigns.lifecycle.images import (
+    ATTACHMENT_SERIES,
     REPORT_SERIES,
     Image,
     image_file,
@@ -90,14 +91,15 @@ async def send_with_other_id(world: World, owner: Clinic, study: int) -> None:
 
 async def _store(world: World, clinic: Clinic, images: Collection[Image]) -> None:
     model, acknowledged = world.model, set()
-    for image in (each for each in images if each.series != REPORT_SERIES):
+    for image in (each for each in images if each.series not in (REPORT_SERIES, ATTACHMENT_SERIES)):
         patient = world.patients[image]
         if not await clinic.store(image_file(image, patient)):
             continue
         # Unlike a whole study, a single image stays erased if it is sent again unchanged.
         single = [(r, e) for r in model.of(image) for e in r.erasures if e.value == SINGLE]
         single = [(r, e) for r, e in single if e.kind == "reject" or patient in r.sent_as]
-        if any(r.owner is clinic and e.binds(clinic) and len(r.sent_as) < 2 for r, e in single):
+        own = [(r, e) for r, e in single if r.owner is clinic and not r.is_inherited]
+        if any(e.binds(clinic) and len(r.sent_as) < 2 for r, e in own):
             continue
         if model.decisions("note", image, clinic) or any(
             receipt.owner is clinic and each.may_bind(clinic) for receipt, each in single

@@ -2,9 +2,19 @@
 
 import re
 
+from meshpacs.features.practice_software.patient_changes import (
+    PatientChange,
+    confirm,
+    propose,
+    update_worklist,
+)
+from meshpacs.node.patients.views import StudyPatient
+from meshpacs.node.worklist.practice_store import Source
 from tests.campaigns.lifecycle.clinic import Clinic
 from tests.campaigns.lifecycle.commands import note_lifted, note_restricted
 from tests.campaigns.lifecycle.faults import stopped
+from tests.campaigns.lifecycle.hosts import on
+from tests.campaigns.lifecycle.images import PEOPLE, other_id
 from tests.campaigns.lifecycle.steps import needs, step
 from tests.campaigns.lifecycle.world import Rule, World
 
@@ -63,6 +73,27 @@ async def withdraw_consent(world: World, owner: Clinic, patient: str) -> None:
     needs(world.model.decisions("opt in", owner.name))
     result = await owner.command("patient", "consent", patient, "--withdraw")
     await note_restricted(world, owner, patient, result, "withdrawal")
+
+
+@step(2)
+async def merge(world: World, owner: Clinic, patient: str) -> None:
+    """The practice software merges a patient into her other Patient ID, and staff confirm that."""
+    model, node, survivor = world.model, owner.service, other_id(patient)
+    old = StudyPatient(patient, "", *PEOPLE[patient[0]])
+    change = PatientChange(Source("hl7", "RIS"), old, {"patient_id": survivor}, is_merge=True)
+    for kind in ("restrict", "opt out"):
+        for each in model.decisions(kind, patient, owner):
+            is_new = not any(e.may_bind(owner) for e in model.decisions(kind, survivor, owner))
+            if each.may_bind(owner):
+                extended = model.decide(kind, owner, survivor, each.value)
+                is_certain = is_new and each.binds(owner) and not model.decisions("link IDs")
+                model.end([] if is_certain else [extended], None)
+    with on(owner.host):
+        await update_worklist(node, change)
+        await propose(node, change)
+        for proposal in await node.practice_store.proposals():
+            await confirm(node, proposal.name)
+            model.decide("link IDs", owner, {patient, survivor}, is_told=False)
 
 
 @step(1)

@@ -203,6 +203,33 @@ async def lose_host(world: World, member: Clinic) -> None:
         world.before[member].known &= world.model.known(member)
 
 
+@step(3)
+async def take_snapshot(world: World, member: Clinic) -> None:
+    needs(member.bucket is None)
+    async with stopped(world, member):
+        _copy_home(member.home.folder, member.folder / "snapshot")
+        world.model.back_up(member, "snapshot")
+
+
+@step(3)
+async def go_back(world: World, member: Clinic) -> None:
+    """A host is set back to its snapshot. Nothing in the home says so."""
+    needs(world.model.has_backup(member, "snapshot"))
+    async with stopped(world, member):
+        _copy_home(member.folder / "snapshot", member.home.folder)
+        world.model.restore(member, world.elsewhere(member), "snapshot")
+        world.before[member].known &= world.model.known(member)
+
+
+def _copy_home(source: Path, target: Path) -> None:
+    def unneeded(folder: str, names: list[str]) -> list[str]:
+        empty = (e for e in names if len(e) == 2 and not any(Path(folder, e).iterdir()))
+        return ["reserve", *empty]
+
+    shutil.rmtree(target, ignore_errors=True)
+    shutil.copytree(source, target, ignore=unneeded)
+
+
 @step(2)
 async def recover(world: World, owner: Clinic) -> None:
     """A clinic gets its images back: from the other members, and then from its backup."""
@@ -284,10 +311,14 @@ async def _revoke(world: World, member: Clinic) -> None:
 async def join_again(world: World, former: str) -> None:
     needs(former in world.former and former not in world.members and world.is_whole)
     clinic, model = await world.join(former), world.model
-    for each in model.decisions("list", by=world.founder):  # an invite passes the choice on
+    # An invite passes the founder's choice on, and the notes have the lists of the former nodes.
+    old = [each for each in world.seen if each.name == former and each is not clinic]
+    own = [each for each in model.lists() if each.by in old]
+    for each in (*model.decisions("list", by=world.founder), *own):
         if each.may_bind(world.founder):
-            inherited = model.decide("list", clinic, clinic)
-            model.end([] if each.binds(world.founder) else [inherited], None)
+            inherited = model.decide(each.kind, clinic, each.about if each in own else clinic)
+            is_certain = each.binds(world.founder) and each.by in (world.founder, old[-1])
+            model.end([] if is_certain else [inherited], None)
     await world.settle(*RECONNECT_S)
 
 

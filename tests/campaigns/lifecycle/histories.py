@@ -18,7 +18,13 @@ import trio
 
 from testbed.seaweedfs import SeaweedFS, seaweedfs
 from tests.campaigns.campaign import Campaign, CampaignContext, Outcome
-from tests.campaigns.lifecycle import commands, decisions, faults, readers  # noqa: F401 - steps
+from tests.campaigns.lifecycle import (  # noqa: F401 - steps
+    attachments,
+    commands,
+    decisions,
+    faults,
+    readers,
+)
 from tests.campaigns.lifecycle.hosts import Simulation
 from tests.campaigns.lifecycle.model import DAY_S
 from tests.campaigns.lifecycle.questions import check_questions

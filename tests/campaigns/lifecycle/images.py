@@ -21,6 +21,7 @@ REJECTIONS = {
 """Titles of rejection notes, from PS3.16 CID 7010."""
 
 REPORT_SERIES = 4
+ATTACHMENT_SERIES = 5
 NOTE_SERIES = 99
 
 _PIXELS = re.compile(rb"<image (\d+)\.(\d+)\.(\d+)>")

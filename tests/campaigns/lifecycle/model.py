@@ -90,7 +90,7 @@ class Model:
         self.now_s = 0.0
         self.receipts: list[Receipt] = []
         self._facts: list[Fact] = []
-        self._backups: dict[Clinic, tuple[set[Fact], set[Receipt]]] = {}
+        self._backups: dict[tuple[Clinic, str], tuple[set[Fact], set[Receipt]]] = {}
 
     # ------------------------------------------------------------ what happens
 
@@ -116,21 +116,23 @@ class Model:
             if fact.is_told and not fact.known_by.isdisjoint(clinics):
                 fact.known_by.update(clinics)
 
-    def back_up(self, clinic: Clinic) -> None:
-        self._backups[clinic] = (
+    def back_up(self, clinic: Clinic, kind: str = "backup") -> None:
+        self._backups[clinic, kind] = (
             self.known(clinic),
             {each for each in self.owned(clinic) if each.is_remembered},
         )
 
-    def has_backup(self, clinic: Clinic) -> bool:
-        return clinic in self._backups
+    def has_backup(self, clinic: Clinic, kind: str = "backup") -> bool:
+        return (clinic, kind) in self._backups
 
-    def restore(self, clinic: Clinic, elsewhere: Collection[Image]) -> None:
-        """A clinic is back at its last backup. Other members have the images `elsewhere`."""
-        facts, receipts = self._backups[clinic]
+    def restore(self, clinic: Clinic, elsewhere: Collection[Image], kind: str = "backup") -> None:
+        """A clinic is back at its last backup or snapshot. Others have the images `elsewhere`."""
+        facts, receipts = self._backups[clinic, kind]
         self.end(self.decisions("grant", by=clinic), None)
         for fact in self._facts:
-            if fact not in facts:
+            if fact in facts:
+                fact.known_by.add(clinic)
+            else:
                 fact.known_by.discard(clinic)
         self.forget([each for each in self.owned(clinic) if each not in receipts], elsewhere)
 

@@ -3,7 +3,7 @@
 A decision `list` is about the one clinic that may browse, and `block` about the blocked one.
 """
 
-from tests.campaigns.lifecycle.images import Image
+from tests.campaigns.lifecycle.images import ATTACHMENT_SERIES, Image
 from tests.campaigns.lifecycle.model import DAY_S, Clinic, Decision, Model, Receipt
 
 GRANT_S = 30 * DAY_S
@@ -25,7 +25,8 @@ def people_in(model: Model, study: int) -> set[str]:
 
 def is_closed(model: Model, image: Image, reader: Clinic, at: Clinic) -> bool:
     """Whether the clinic `at` must keep an image from a reader, which can be itself."""
-    if reader in model.owners(image.study):
+    owned = (each.image for each in model.owned(reader, image.study))
+    if any(each == image or each.series != ATTACHMENT_SERIES for each in owned):
         return False
     kinds = ("block",) if _may_have_grant(model, image, reader, at) else ("block", "list")
 
@@ -61,7 +62,8 @@ def is_open(model: Model, study: int, reader: Clinic, at: Clinic, named: str = "
     people = people_in(model, study)
     if not kinds or "block" in kinds or len(people) > 1:
         return not kinds
-    if at == reader and any(each.has_sender for each in model.in_force(reader, study)):
+    first = next((each for each in model.receipts if each.image.study == study), None)
+    if at == reader and first in model.in_force(reader, study) and first.has_sender:
         return True
     # Naming again renews a grant only in the second half of its time.
     return named in people or any(
