@@ -1,0 +1,76 @@
+"""The one list of the canary's exceptions, each with its reason.
+
+A line has patterns for: the patient's fate, the clinic, the mark that is found, and the place.
+"""
+
+MAY_STAY = {
+    "Hidden images stay for a week after an erasure, and for as long as a restriction lasts.": (
+        "erased * file archive/hidden",
+        "restricted * file archive/hidden",
+    ),
+    "The access log is the legal record of who has seen whom. It has Patient IDs, and no names.": (
+        "* id file access/",
+        "* id GET /v1/access",
+        "* id GET /settings/audit*",
+    ),
+    "A restriction or a block can end, so a doctor's own draft is kept.": (
+        "restricted South text file reports.sqlite",
+        "restricted South text GET /v1/reports/open",
+        "restricted South text GET /images/{study}/reports",
+        "blocked North text file reports.sqlite",
+        "blocked North text GET /v1/reports/open",
+        "blocked North text GET /images/{study}/reports",
+    ),
+    "A blocked clinic's cache keeps what it had fetched. Nothing shows it.": (
+        "blocked North * file archive/*",
+    ),
+    "Reports and questions are about the images, so they stay with a corrected study.": (
+        "corrected * text *",
+    ),
+    "Stored files never change. A corrected copy has the former values as original attributes.": (
+        "corrected * file archive/*",
+        "corrected * GET /dicomweb/*/metadata",
+        "corrected * GET /dicomweb/*studies/{study}",
+        "corrected * GET /dicomweb/*/series/{series}",
+        "corrected * GET /dicomweb/*/instances/{instance}",
+    ),
+    "The list of corrections shows what each has replaced, so that staff can take it back.": (
+        "corrected * GET /conflicts",
+        "corrected * GET /v1/conflicts",
+    ),
+    "A correction takes a study away from a patient. Her order is still hers, without the study.": (
+        "corrected North * file scheduled/",
+        "corrected North * file practice.sqlite",
+        "corrected North * file work-items.sqlite",
+        "corrected North id file results.sqlite",
+        "corrected North * worklist",
+        "corrected North * GET /dicomweb/workitems*",
+        "corrected North * GET */scheduled*",
+        "corrected North * GET */practice",
+    ),
+    "A performed step and an export's review record what was done. A correction changes neither.": (
+        "corrected North * file performed-steps.sqlite",
+        "corrected North id file reviews/",
+    ),
+}
+
+NOT_PLANTED = {
+    "It only leads to the viewer, and needs a request that has not been answered yet.": (
+        "GET /display/{name}",
+        "GET /gdt/show",
+    ),
+    "It shows no patient.": ("GET /mesh/revoke", "GET /settings/authority.pem", "GET /viewer*"),
+    "It needs a migration, whose list stays as the record of what the old archive had.": (
+        "GET /settings/migration/report",
+    ),
+    "It needs a retention period, which would forbid the erasure.": ("GET /v1/expired",),
+    "It has no column for a patient.": (
+        "table channels of results.sqlite",
+        "table position of results.sqlite",
+        "table results of results.sqlite",
+        "table ended of performed-steps.sqlite",
+        "table handled of practice.sqlite",
+        "table subscriptions of work-items.sqlite",
+    ),
+}
+"""Places that never have a planted patient, so that the canary proves nothing about them."""

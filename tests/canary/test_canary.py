@@ -1,0 +1,237 @@
+"""After a decision about a patient, no file, route or message has her where it must not.
+
+The patients are planted through every feature at two clinics. A new file or GET route is searched
+without further ado. If the canary cannot reach it, the test fails until `exceptions.py` says why.
+`CANARY_RELEASE=COMMIT` runs the nodes with an earlier release.
+"""
+
+import os
+import shutil
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from fnmatch import fnmatchcase
+from itertools import chain
+
+import pytest
+
+from meshpacs.common.home_layout import FOLLOWS, HOME_FILES
+from testbed.nodes import Broken
+from tests.canary import places
+from tests.canary.clinics import PASSWORD, Clinic, two_clinics, unpack_release, wait_until
+from tests.canary.exceptions import MAY_STAY, NOT_PLANTED
+from tests.canary.patients import BLOCKED, CONTROL, CORRECTED, ERASED, RESTRICTED, plant
+
+pytestmark = [pytest.mark.slow, pytest.mark.live, pytest.mark.timeout(900)]
+
+PREVIOUS_RELEASE = "1c275984"
+
+FORBIDDEN = {
+    "North": (ERASED, CORRECTED, BLOCKED),
+    "South": (ERASED, CORRECTED, RESTRICTED),
+}
+"""The patients whom each clinic must not have any more. South owns `BLOCKED`, North the others."""
+
+DECIDED = {
+    "links": [], "opt-outs": True, "holds": True, "restrictions": True, "erasures": True, "bob": [],
+    "AEs": False, "blocks": True,
+}  # fmt: skip
+"""What `Canary.decisions` returns while all of them stand."""
+
+SETTLING_S = 20
+"""Seconds after which a decision that has not come back counts as lost."""
+
+
+def is_listed(text, exceptions):
+    return any(fnmatchcase(text, each) for patterns in exceptions.values() for each in patterns)
+
+
+class Canary:
+    def __init__(self, north, south, receiver):
+        self.north, self.south, self.receiver = north, south, receiver
+        self.clinics = north, south
+        self.planted = plant(BLOCKED, south, north)
+        for patient in (CONTROL, ERASED, CORRECTED, RESTRICTED):
+            self.planted += plant(patient, north, south)
+        north.say("user", "add", "bob", "--role", "administrator", typed=PASSWORD)
+        north.say("user", "change", "bob", "--signs-as", "Bob")
+        north.say("dicom", "ae", "add", "OLD", "192.0.2.1")
+        numbers = [CONTROL.id, f"{BLOCKED.id}^^^SOUTH"]
+        north.post("/v1/patients/link", numbers=numbers, by="doctor", confirmed=True)
+        self.faults = {}
+
+    def start(self):
+        with ThreadPoolExecutor() as pool:
+            list(pool.map(Clinic.up, (each for each in self.clinics if each.process is None)))
+        wait_until(lambda: all("linked" in str(each.get("/v1/peers")) for each in self.clinics))
+
+    def stop(self):
+        for clinic in self.clinics:
+            clinic.end()
+
+    def fill_caches(self):
+        """Request everything, and return the routes that have refused each request."""
+        reached = set()
+        for clinic in self.clinics:
+            reached |= {p for p, status, _ in places.answers(clinic, self.planted) if status < 400}
+            clinic.request("GET", "/dicomweb/studies?limit=1")
+        return {f"GET {route}" for route in places.routes()} - reached
+
+    def without_patient(self):
+        """The files and tables that should follow decisions, but lack the erased patient."""
+        marks = [each.encode() for each in ERASED.marks.values()]
+        contents = [*places.files(self.north)]
+        for row in (each for each in HOME_FILES if each.patients is FOLLOWS):
+            found = [(place, data) for place, data in contents if place == f"file {row.name}"]
+            if row.name.endswith(".sqlite") and found:
+                tables = places.tables(self.north.home / row.name)
+                found = [(f"table {name} of {row.name}", data) for name, data in tables]
+            having = {place for place, data in found if any(mark in data for mark in marks)}
+            yield from ({place for place, _ in found} or {f"file {row.name}"}) - having
+
+    def decide(self):
+        north, south = self.clinics
+        north.post("/v1/patients/unlink", number=CONTROL.id, by="doctor")
+        north.post("/v1/patients/opt-out", patient=CONTROL.id)
+        north.post("/v1/hold", study_uid=CONTROL.study)
+        north.say("user", "change", "bob", "--role", "viewer", "--signs-as", "")
+        north.say("dicom", "ae", "remove", "OLD")
+        other = {"name": "Other, Otto", "number": "4712", "birth_date": "1955-11-03"}
+        north.post("/v1/correct", study_uid=CORRECTED.study, **other, confirmed=True)
+        north.post("/v1/restrict", patient=RESTRICTED.id)
+        south.say("config", "set", "readers.blocked=North")
+        south.post("/v1/config/reload")
+        north.post("/v1/erase", study_uid=ERASED.study, reason="requested", confirmed=True)
+
+    def decisions(self):
+        """The decisions that take a right away, as the clinics list them."""
+        north, south = self.clinics
+        users = north.run("user", "list")["users"]
+        return {
+            "links": north.get("/v1/patients/links")["links"],
+            "opt-outs": CONTROL.id in str(north.get("/v1/patients/opt-outs")),
+            "holds": CONTROL.study in str(north.get("/v1/holds")),
+            "restrictions": RESTRICTED.id in str(north.get("/v1/restrictions")),
+            "erasures": "requested" in str(north.get("/v1/erasures")),
+            "bob": [
+                e for e in users if e["name"] == "bob" and (e["role"] != "viewer" or e["signs_as"])
+            ],
+            "AEs": "192.0.2.1" in (north.home / "dicom-aes.toml").read_text(),
+            "blocks": 'blocked = ["North"]' in (south.home / "config.toml").read_text(),
+        }
+
+    def finds(self, clinic, contents):
+        return {
+            text
+            for place, data in contents
+            for patient in FORBIDDEN[clinic.name]
+            for kind, mark in patient.marks.items()
+            if mark.lower().encode() in data.lower()
+            if not is_listed(text := f"{patient.fate} {clinic.name} {kind} {place}", MAY_STAY)
+        }
+
+    def shown(self, clinic):
+        answers = ((place, body) for place, _, body in places.answers(clinic, self.planted))
+        return self.finds(clinic, chain(answers, places.found_by_c_find(clinic)))
+
+    def search(self, after):
+        """Search both clinics, which are stopped afterwards."""
+        found = set()
+        with suppress(AssertionError):  # the lists are compared below
+            wait_until(lambda: self.decisions() == DECIDED, SETTLING_S)
+        found |= {f"lost: {name}" for name, now in self.decisions().items() if now != DECIDED[name]}
+        for clinic in self.clinics:
+            # A decision may have been on its way during the first search.
+            found |= self.shown(clinic) and self.shown(clinic)
+        assert CONTROL.name.encode() in self.south.request("GET", "/dicomweb/studies")[1]
+        self.stop()
+        for clinic in self.clinics:
+            found |= self.finds(clinic, places.files(clinic))
+        found |= self.finds(
+            self.north, (("sent", e) for e in self.receiver.got if b"Kanarblocked" not in e)
+        )
+        self.receiver.got.clear()
+        for each in found:
+            self.faults.setdefault(each, []).append(after)
+
+    # ------------------------------------------------------------ what comes after the decisions
+
+    def after_nothing(self):
+        self.receiver.is_on = True
+
+    def after_a_kill(self):
+        self.receiver.is_on = False
+        for clinic in self.clinics:
+            clinic.put_back("snapshot")
+        self.start()
+        self.decide()
+        for clinic in self.clinics:
+            clinic.kill()
+        self.receiver.is_on = True
+        self.start()
+
+    def _replace_each(self, replace_home):
+        """Replace one home after the other. The other clinic knows the decisions."""
+        self.start()
+        for clinic in self.clinics:
+            clinic.end()
+            replace_home(clinic)
+            self.start()
+            with suppress(AssertionError):
+                wait_until(lambda: self.decisions() == DECIDED, SETTLING_S)
+
+    def after_a_restore(self):
+        def restore(clinic):
+            shutil.rmtree(clinic.home)
+            clinic.run("restore", str(clinic.beside("backup")))
+
+        self._replace_each(restore)
+
+    def after_a_snapshot(self):
+        self._replace_each(lambda clinic: clinic.put_back("snapshot"))
+        for clinic in self.clinics:
+            if "set back" not in str(clinic.get("/v1/health")):
+                self.faults[f"{clinic.name} does not report the snapshot"] = []
+
+    def after_the_previous_release(self):
+        north, present = self.north, self.north.release
+        north.release = unpack_release(PREVIOUS_RELEASE, north.home.parent)
+        with suppress(Broken):
+            north.up()
+            self.faults["the previous release starts"] = []
+        north.end()
+        north.release = present
+        self.start()
+
+    def after_joining_again(self):
+        north, south = self.clinics
+        north.up()
+        south.home.rename(south.beside("old"))
+        north.post("/v1/revoke", who="South")
+        south.create("join", north.post("/v1/invite", local=True)["text"], receiver=self.receiver)
+        self.start()
+        north.post("/v1/handover", who="South", to="South")
+        wait_until(
+            lambda: south.request("POST", "/v1/handover/accept", '{"who": "South"}')[0] < 300
+        )
+        south.post("/v1/import", paths=[str(south.beside("old"))])
+
+
+def test_no_copy_of_a_patient_outlasts_a_decision(tmp_path):
+    commit = os.environ.get("CANARY_RELEASE")
+    with two_clinics(tmp_path, commit and unpack_release(commit, tmp_path)) as clinics:
+        canary = Canary(*clinics)
+        canary.stop()
+        unreached = {*canary.without_patient()}
+        for clinic in canary.clinics:
+            clinic.run("backup", str(clinic.beside("backup")))
+            clinic.save("snapshot")
+        canary.start()
+        unreached |= canary.fill_caches()
+        canary.decide()
+        for name, aftermath in vars(Canary).items():
+            if name.startswith("after_"):
+                aftermath(canary)
+                canary.search(name)
+    faults = [f"{fault}: {', '.join(after)}" for fault, after in canary.faults.items()]
+    faults += (f"not planted: {each}" for each in unreached if not is_listed(each, NOT_PLANTED))
+    assert not faults, "\n".join(sorted(faults))
