@@ -281,7 +281,9 @@ class NodeParts:
         services, gate, audit = self._services, self.gate, self.audit
         self.handovers = Handovers(context, self.membership, exchange, audit)
         context.archive.set_successors(context.node, self.handovers.successors)
-        self._hidden = RestrictedCopies(context, exchange, self.manifest_store, ownership, gate)
+        self._hidden = RestrictedCopies(
+            context, exchange, self.manifest_store, ownership, gate, services.correct
+        )
         self._erased = ErasedCopies(
             context, exchange, services, self.fetcher, ownership, self._hidden, gate
         )

@@ -64,6 +64,8 @@ class RestrictedCopies(Component):
     _manifests: ManifestStore
     _ownership: Ownership
     _gate: Gate
+    _correct: Callable[[str, Collection[NodeId]], object]
+    """See `FetchServices.correct`."""
 
     def __post_init__(self) -> None:
         self._store = self._exchange.store
@@ -326,6 +328,7 @@ class RestrictedCopies(Component):
             self._manifests.check(study_uid, received, link.peer)
             self._manifests.recover_own(study_uid, [received.signed])
             self._manifests.keep(study_uid, [received.signed])
+            self._correct(study_uid, [*map(NodeId, self._context.archive.manifests(study_uid))])
             return self._lacking(study_uid)
 
         await self._store.name_study(study_uid)
