@@ -29,7 +29,6 @@ from meshpacs.common.structs import Frozen, replace
 from meshpacs.common.text_files import in_toml_terms, parse_toml, read_text
 from meshpacs.common.workers import Worker
 from meshpacs.dataset.uids import SYNTAX_KEYWORDS, syntax_uid
-from meshpacs.node.core.home import Home
 from meshpacs.node.core.pending_changes import record_change
 
 POLL_S = 1.0
@@ -338,6 +337,7 @@ class AeRegistry:
         self._addresses: dict[str, frozenset[str]] = {}
         """The last known addresses of the host names in the entries; empty if there are none."""
         self._watch = FileWatch(lambda: [file])
+        self._has_copied = False
         self._reading = trio.Lock()
         self.fault: LocalFault | None = None
         """The error that keeps the file from taking effect."""
@@ -393,15 +393,18 @@ class AeRegistry:
         await self._apply(entries)
 
     def _keep_as_valid(self, entries: tuple[RemoteAe, ...]) -> None:
-        """Record which AEs have come or gone, even by an edit of the file, and copy the entries."""
-        home = Home(self._file.parent)
-        # The copy can be damaged. After a restore, the file's time is not that of an edit.
-        with contextlib.suppress(LocalFault, FileNotFoundError):
+        """Record which AEs have come or gone, even by an edit of the file, and copy the entries.
+
+        At the start, new entries do not count: a restore may have brought them back.
+        """
+        with contextlib.suppress(LocalFault):  # the copy is damaged
             before = {c for each in read_ae_registry(self._last_valid) for c in each.credentials}
             after = {c for each in entries for c in each.credentials}
-            after = after & before if home.restored.exists() else after
-            record_change(home.folder, "", before, after, self._file.stat().st_mtime_ns // 1000)
+            record_change(
+                self._file.parent, "", before, after if self._has_copied else after & before
+            )
         write_ae_registry(self._last_valid, entries)
+        self._has_copied = True
 
     async def _apply(self, entries: tuple[RemoteAe, ...]) -> None:
         self._entries = entries

@@ -38,17 +38,13 @@ def _file(home: Path) -> JsonFile[_Document]:
 
 
 def record_change(
-    home: Path,
-    detail: str,
-    before: Collection[str] = (),
-    after: Collection[str] = (),
-    at_us: Micros = 0,
+    home: Path, detail: str, before: Collection[str] = (), after: Collection[str] = ()
 ) -> None:
     """Record durably what the acting user has changed, with the credentials before and after it."""
     removed, added = tuple(sorted({*before} - {*after})), tuple(sorted({*after} - {*before}))
     if not (detail or removed or added):
         return
-    change = PendingChange(at_us or wall_us(), acting_user(), detail, removed, added)
+    change = PendingChange(wall_us(), acting_user(), detail, removed, added)
     with _file(home).locked() as document:
         _file(home).write(_Document((*document.changes, change)))
 
