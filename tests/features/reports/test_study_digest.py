@@ -34,4 +34,13 @@ SEEN = [instance("1"), instance("2")]
 )
 def test_only_a_change_of_the_patient_or_the_images_counts(now, is_complete, changed):
     with pytest.raises(LocalFault, match=changed) if changed else nullcontext():
-        check_unchanged(study_digest(SEEN), SimpleNamespace(matches=now, complete=is_complete))
+        check_unchanged(study_digest(SEEN), SimpleNamespace(matches=now, complete=is_complete), ())
+
+
+def test_a_correction_here_counts_although_another_holder_lacks_it():
+    merged, here = (
+        SimpleNamespace(matches=SEEN, complete=True),
+        [instance("1", PatientName="B^Max")],
+    )
+    with pytest.raises(LocalFault, match="patient"):
+        check_unchanged(study_digest(SEEN), merged, here)
