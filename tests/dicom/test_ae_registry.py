@@ -31,6 +31,7 @@ from meshpacs.dicom.protocol.pdu import (
     ProposedContext,
     UserInformation,
 )
+from meshpacs.node.core.pending_changes import pending_changes
 from tests.dicom.running_server import FakeAeRegistry
 
 CT = RemoteAe("CT1", "192.0.2.7", services=("echo", "store"))
@@ -316,3 +317,12 @@ def test_the_number_of_remembered_rejections_is_limited(
         for number in (1, 2, 3, 1):
             access.rejection_of(REQUEST, f"198.51.100.{number}")
     assert [line["host"][-1] for line in logs] == ["1", "2", "3", "1"]
+
+
+async def test_only_an_edit_while_the_node_runs_gives_an_ae_its_rights_again(file: Path) -> None:
+    write_ae_registry(file, [CT])
+    async with watched(file) as registry:
+        assert not pending_changes(file.parent)
+        write_ae_registry(file, [CT, VIEWER])
+        await registry.refresh()
+        assert [{*each.added} for each in pending_changes(file.parent)] == [{*VIEWER.credentials}]
