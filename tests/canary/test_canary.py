@@ -133,6 +133,11 @@ class Canary:
         answers = ((place, body) for place, _, body in places.answers(clinic, self.planted))
         return self.finds(clinic, chain(answers, places.found_by_c_find(clinic)))
 
+    def stored(self):
+        """Stop both clinics, and search their files."""
+        self.stop()
+        return set().union(*(self.finds(each, places.files(each)) for each in self.clinics))
+
     def search(self, after):
         """Search both clinics, which are stopped afterwards."""
         found = set()
@@ -143,9 +148,10 @@ class Canary:
             # A decision may have been on its way during the first search.
             found |= self.shown(clinic) and self.shown(clinic)
         assert CONTROL.name.encode() in self.south.request("GET", "/dicomweb/studies")[1]
-        self.stop()
-        for clinic in self.clinics:
-            found |= self.finds(clinic, places.files(clinic))
+        if self.stored():  # the text index is overwritten in the background
+            self.start()
+            found.update(*map(self.shown, self.clinics))
+            found |= self.stored()
         found |= self.finds(
             self.north, (("sent", e) for e in self.receiver.got if b"Kanarblocked" not in e)
         )
