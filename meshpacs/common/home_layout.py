@@ -34,7 +34,7 @@ class IfDamaged(Enum):
     UNREAD = "no effect"
 
 
-class Patients(Enum):
+class PatientData(Enum):
     """Whether a file can contain names or IDs of patients. See also `Keeps`."""
 
     NONE = ""
@@ -50,7 +50,7 @@ class Keeps:
     """The reason."""
 
 
-NONE, FOLLOWS = Patients
+NONE, FOLLOWS = PatientData
 NO, YES, KEPT, KEPT_OFFLINE = InBackup
 STOPS, FAILS, ANEW, UNREAD = IfDamaged
 
@@ -67,7 +67,7 @@ class HomeFile:
     contents: str
     backup: InBackup
     damaged: IfDamaged
-    patients: Patients | Keeps
+    patients: PatientData | Keeps
     required: bool = False
     """Whether a node refuses to start without it. Otherwise a missing file counts as empty."""
     imported: bool = False

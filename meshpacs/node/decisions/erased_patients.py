@@ -27,7 +27,7 @@ PADDED_BYTES = 256
 """Contents are padded to a multiple of this, so that their length says nothing of a Patient ID."""
 
 
-class ErasedPatient(Frozen):
+class PatientErasure(Frozen):
     """The contents of one note."""
 
     number: str
@@ -44,7 +44,7 @@ class ErasedPatients(Component):
 
     def __post_init__(self) -> None:
         self._key = self._context.stored_identity.identity.secret_key(KEY_PURPOSE)
-        self._unsealed: dict[Digest, ErasedPatient | None] = {}
+        self._unsealed: dict[Digest, PatientErasure | None] = {}
         """The contents of each note; None if it was sealed before a key rotation."""
 
     def marks(self, patient: StudyPatient) -> frozenset[str]:
@@ -55,11 +55,11 @@ class ErasedPatients(Component):
         encoded = (text.encode(errors="replace") for text in texts)
         return frozenset(hmac.digest(self._key, each, "sha256")[:8].hex() for each in encoded)
 
-    def describe(self, patient: StudyPatient, study_uid: str) -> ErasedPatient:
+    def describe(self, patient: StudyPatient, study_uid: str) -> PatientErasure:
         """The note that the erasure of a patient's last study would get now."""
-        return ErasedPatient(patient.number, study_uid, self.marks(patient), self._store.now_s + 1)
+        return PatientErasure(patient.number, study_uid, self.marks(patient), self._store.now_s + 1)
 
-    def all(self) -> list[ErasedPatient]:
+    def all(self) -> list[PatientErasure]:
         """The contents of this node's notes. For worker threads."""
         found = []
         for each in self._store.table.notes.all(Act.REMOVE):
@@ -69,12 +69,12 @@ class ErasedPatients(Component):
                 found.append(self._unsealed[each.digest])
         return [*filter(None, found)]
 
-    def _read(self, sealed: bytes, at_s: int) -> ErasedPatient | None:
+    def _read(self, sealed: bytes, at_s: int) -> PatientErasure | None:
         if (content := unseal(self._key, "", sealed)) is None:
             return None
-        return replace(msgspec.json.decode(content, type=ErasedPatient), at_s=at_s)
+        return replace(msgspec.json.decode(content, type=PatientErasure), at_s=at_s)
 
-    async def sign(self, patients: Iterable[ErasedPatient]) -> None:
+    async def sign(self, patients: Iterable[PatientErasure]) -> None:
         """Sign a note for each patient. Raises `LocalFault` at the limit of notes."""
         for patient in patients:
             content = msgspec.json.encode(patient)

@@ -18,7 +18,7 @@ from meshpacs.mesh.signed_notes.study_notes import AUTOMATIC, Act
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.study_changes import LOOK_S
 from meshpacs.node.core.study_events import RemovedStudy
-from meshpacs.node.decisions.erased_patients import ErasedPatient, ErasedPatients
+from meshpacs.node.decisions.erased_patients import ErasedPatients, PatientErasure
 from meshpacs.node.decisions.resolver import Probe, Resolver
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.patients.patient_links import PatientLinks
@@ -142,7 +142,7 @@ class NodeDecisions(Component):
         """
         await self._run(await self._resolver(frozenset(study_uids)), self._stores.values())
 
-    async def named_in_stores(self, patients: Collection[ErasedPatient]) -> set[ErasedPatient]:
+    async def named_in_stores(self, patients: Collection[PatientErasure]) -> set[PatientErasure]:
         """Those of the patients whose erasure would remove a row."""
         probe = self._new(Probe, patients, ())
         if patients:
@@ -169,9 +169,9 @@ class NodeDecisions(Component):
         return self._new(Resolver, erased, only)
 
     def _new(
-        self, kind: type[Kind], erased: Iterable[ErasedPatient], only: Collection[str] | None
+        self, kind: type[Kind], erased: Iterable[PatientErasure], only: Collection[str] | None
     ) -> Kind:
-        by_id: dict[str, list[ErasedPatient]] = {}
+        by_id: dict[str, list[PatientErasure]] = {}
         for each in sorted(erased, key=lambda each: each.at_s):
             by_id.setdefault(each.number, []).append(each)
         store, marks = self._exchange.store, self.erased_patients.marks

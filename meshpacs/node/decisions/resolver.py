@@ -15,7 +15,7 @@ from meshpacs.dataset.person_names import are_same_name
 from meshpacs.dataset.uids import uid_from
 from meshpacs.mesh.signed_notes.study_notes import ERASURES, WITHDRAWALS, Act, origin_of, parts_of
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.decisions.erased_patients import ErasedPatient
+from meshpacs.node.decisions.erased_patients import PatientErasure
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.patients.person import patient_in
 from meshpacs.node.patients.views import StudyPatient
@@ -60,7 +60,7 @@ class Resolver(Component):
     _ownership: Ownership
     _is_same: Callable[[StudyPatient, StudyPatient], bool]
     _marks: Callable[[StudyPatient], frozenset[str]]
-    _erased: Mapping[str, Sequence[ErasedPatient]]
+    _erased: Mapping[str, Sequence[PatientErasure]]
     """The erased patients, by Patient ID."""
     _only: Collection[str] | None
     """The studies that a command has just decided about; None if the pass is about all."""
@@ -110,7 +110,7 @@ class Resolver(Component):
             return Outcome.ERASED
         return Outcome.REASSIGNED if self._is_reassigned(subject) else None
 
-    def _notes_about_patient(self, subject: Subject) -> list[ErasedPatient]:
+    def _notes_about_patient(self, subject: Subject) -> list[PatientErasure]:
         """The erasures of a row's patient that cover the row."""
         patient, is_checked = subject.patient, subject.is_checked
         if patient.number or is_checked:
@@ -121,7 +121,7 @@ class Resolver(Component):
             return []
         marks = self._marks(patient)
 
-        def is_meant(erased: ErasedPatient) -> bool:
+        def is_meant(erased: PatientErasure) -> bool:
             if patient.number:
                 return not (is_checked and marks.isdisjoint(erased.marks))
             if is_checked:
@@ -180,7 +180,7 @@ class Probe(Resolver):
     """Changes no row, and only notes which of some patients the stores name."""
 
     def __post_init__(self) -> None:
-        self.named: set[ErasedPatient] = set()
+        self.named: set[PatientErasure] = set()
 
     def _outcome(self, subject: Subject) -> None:
         self.named.update(self._notes_about_patient(subject))

@@ -110,7 +110,7 @@ def open_images(page):
     page.get_by_role("button", name="Open the images").click()
 
 
-def test_a_visitor_has_panes_gets_study_watch_and_saves_a_measurement(clinic, open_link, tmp_path):
+def test_a_visitor_has_panes_gets_late_images_and_saves_a_measurement(clinic, open_link, tmp_path):
     study = Study(tmp_path)
     for view in ("LL", "PA"):
         study.add("DX", ViewPosition=view, **pixels(90))
