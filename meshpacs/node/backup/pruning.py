@@ -28,6 +28,7 @@ from meshpacs.mesh.signed_notes.study_notes import (
     Act,
     ErasureState,
     SignedNote,
+    StudyNote,
     origin_of,
     part_name,
     parts_of,
@@ -239,24 +240,41 @@ class Review(Mutable):
     ) -> bool:
         """Whether the erasure of an image is final at this node.
 
-        It is if every origin's erasures have been carried out here, or one that names this image.
+        It is if every origin has no erasure left to carry out here, owns only other images, or has
+        had this image erased by an earlier erasure.
         """
-        notes, node = self.decisions.notes, self.decisions.node
-        sop_uid, pending, done = image.instance.sop_uid, set(), set()
+        node, sop_uid = self.decisions.node, image.instance.sop_uid
         names = {part_name(sop_uid), part_name(sop_uid, image.key[0])}
-        for each in erasures:
-            receipt = notes.receipt(each, node)
-            if receipt is None or receipt.note.act != Act.DELETED:
-                pending.add(origin_of(each.note))
-            # The newest receipt says "hidden" again while other images of the study are.
-            was_done = any(one.note.by == node for one in notes.about(each.digest, Act.DELETED))
-            if was_done and not names.isdisjoint(parts_of(each.note)):
-                done.add(origin_of(each.note))
-        for origin in pending.intersection(study.manifests) - {node} if done else ():
+
+        def covers(note: StudyNote) -> bool:
+            if parts := parts_of(note):
+                return not names.isdisjoint(parts)
+            return image.instance.arrived_us < note.at_s * SECOND
+
+        carried_out = [each for each in erasures if self._was_carried_out(each)]
+        pending = {origin_of(each.note) for each in erasures if each not in carried_out}
+        if not carried_out:
+            return not pending
+        done = {origin_of(each.note) for each in carried_out if covers(each.note)}
+        if image.instance.name.fetched:
+            done.add(node)
+        for origin in pending.intersection(study.manifests) - {node}:
             entries = read_body(read_signed(study.manifests[origin][1]).manifest).entries
             if all(entry.sop_uid != sop_uid for entry in entries):  # it owns other images
                 done.add(origin)
         return pending <= done
+
+    def _was_carried_out(self, erasure: SignedNote) -> bool:
+        """Whether this node has deleted what an erasure covers."""
+        notes, node = self.decisions.notes, self.decisions.node
+        if (receipt := notes.receipt(erasure, node)) is None:
+            return False
+        if receipt.note.act == Act.DELETED:
+            return True
+        # The newest receipt says "hidden" again while other images of the study are.
+        if erasure.batch:  # its earlier receipts are not kept
+            return erasure.note.at_s + STOPPABLE_S <= time.time()
+        return any(each.note.by == node for each in notes.about(erasure.digest, Act.DELETED))
 
 
 def _described(backup: BackupFolder, name: BlobName, path: Path) -> catalog.SavedImage | None:

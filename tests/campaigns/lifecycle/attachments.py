@@ -25,7 +25,8 @@ async def attach(world: World, clinic: Clinic, study: int) -> None:
             attached = await clinic.service.attachments.attach(study_uid(study), letter, "")
         except MeshError:
             return
-    closed = all(is_closed(model, each, clinic, clinic) for each in images)
+    has_note = any(each.about.study == study for each in model.decisions("note", by=clinic))
+    closed = not has_note and all(is_closed(model, each, clinic, clinic) for each in images)
     world.require(Rule.UNREADABLE, not closed, f"{clinic} attaches a letter to study {study}")
     patient = world.patients[image] = attached.patient_id
     receipt = Receipt(clinic, image, patient, {patient}, has_sender=False)
