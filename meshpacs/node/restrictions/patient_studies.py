@@ -196,7 +196,7 @@ class PatientStudies(Component):
             for each in (patient, *(self.spellings(patient) if patient.issuer else ())):
                 add_id(each, patient)
         numbers = set(found.ids)
-        studies = list(self._studies(numbers))
+        studies = list(self._studies(numbers, as_shown=have_objected))
         # Links have issuers. Another clinic's patient with this Patient ID is somebody else.
         linking = {self.with_issuer(each, self._context.node) for each in patients}
         linking |= {each.patient for each, is_own in studies if is_own}
@@ -207,7 +207,7 @@ class PatientStudies(Component):
                 for uid in self._links.linked_studies(each):
                     linked = PatientStudy(uid, each, former=False, received=False, origins=())
                     studies.append((linked, self._ownership.owns(uid)))
-        studies += self._studies(found.ids.keys() - numbers)
+        studies += self._studies(found.ids.keys() - numbers, as_shown=have_objected)
         for study, is_own in sorted(studies, key=lambda each: each[0].former):
             if study.former and is_released(study.study_uid):
                 continue
@@ -238,11 +238,17 @@ class PatientStudies(Component):
             people.append([each for patient_id in ids for each in self.person(patient_id)])
         return people
 
-    def _studies(self, numbers: Collection[str]) -> Iterator[tuple[PatientStudy, bool]]:
-        """The studies with these Patient IDs, with issuers, and whether this clinic owns each."""
+    def _studies(
+        self, numbers: Collection[str], *, as_shown: bool = False
+    ) -> Iterator[tuple[PatientStudy, bool]]:
+        """The studies with these Patient IDs, with issuers, and whether this clinic owns each.
+
+        With `as_shown`, an own study that began as a copy also has the issuer that searches show.
+        """
         for study in self._context.archive.patient_studies(numbers):
             own = self._own_origins(study.study_uid, study)
-            ids = {self.with_issuer(study.patient, origin) for origin in own or study.origins}
+            others = study.origins if not own or (as_shown and study.began_as_copy) else ()
+            ids = {self.with_issuer(study.patient, origin) for origin in (*own, *others)}
             yield from ((replace(study, patient=each), bool(own)) for each in sorted(ids))
 
     def _own_origins(self, study_uid: str, study: PatientStudy | StudyPatients) -> set[NodeId]:

@@ -30,6 +30,18 @@ async def test_an_opt_out_passes_to_a_corrected_patient_id(nord):
     assert set(nord.service.recipients.kept_from_research()) == {FIRST, SECOND}
 
 
+async def test_an_opt_out_may_name_the_issuer_that_a_search_shows(nord):
+    sued = await nord.mesh.member("Sued", nord, issuer="SUED")
+    await receive(sued, SECOND, "8")
+    await nord.fetch(SECOND)
+    await sued.fetch(FIRST)
+    await receive(nord, SECOND, "8")
+    await receive(sued, FIRST)
+    await nord.fetch(FIRST)
+    await nord.service.opt_outs.add([PatientId("8", "SUED"), PatientId("7", "SUED")])
+    assert set(nord.service.recipients.kept_from_research()) == {SECOND}
+
+
 async def test_an_opt_out_names_absent_and_older_clinics(nord, monkeypatch):
     await (await nord.mesh.member("Sued", nord)).stop()
     await nord.service.opt_outs.add([SEVEN])
