@@ -124,7 +124,10 @@ class RosterGossip:
             case Heads():
                 if direct:
                     self._contacts.setdefault(peer, _Contact()).digest = heads_digest(message)
-                return [send(peer, each) for each in self._answer(message, known)], False
+                answer = self._answer(message, known)
+                if direct and peer in neighbours:  # the control link compares the records
+                    answer = tuple(each for each in answer if not isinstance(each, Digests))
+                return [send(peer, each) for each in answer], False
             case Digests():
                 lacking = self.roster.lacking(message)
                 return [send(peer, news) for news in lacking.messages()], False

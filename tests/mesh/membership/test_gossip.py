@@ -360,6 +360,13 @@ def test_an_older_release_gets_all_entries_once_after_each_change() -> None:
     assert identity("carl").node not in old.members()
 
 
+def test_neighbours_compare_their_records_only_on_the_control_link() -> None:
+    gossip, other = RosterGossip(mesh_of("bert").roster), mesh_of().roster.heads()
+    for neighbours, expected in (([], {RosterNews, Digests}), ([BERT], {RosterNews})):
+        effects, _ = gossip.receive(BERT, other, neighbours, direct=True)
+        assert {type(each.message) for each in effects} == expected
+
+
 def test_messages_over_a_direct_link_do_not_settle_a_control_link() -> None:
     gossip = RosterGossip(mesh_of().roster)
     gossip.linked(BERT)
