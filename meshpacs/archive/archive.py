@@ -22,7 +22,7 @@ from meshpacs.archive.files.blob_store import BlobStore
 from meshpacs.archive.files.folder_id import ArchiveMissing, FolderId
 from meshpacs.archive.files.image_folders import ImageFolders
 from meshpacs.archive.index import reader as index_reader
-from meshpacs.archive.index import reader_filter
+from meshpacs.archive.index import reader_filter, substrings
 from meshpacs.archive.index.database import (
     IndexDatabase,
     IndexTransaction,
@@ -325,6 +325,7 @@ class Archive:
     reused_uids = _on_index(reused_uids)
     count_unfilled = _on_index(count_unfilled)
     fill_new_attributes = _on_storage(fill_new_attributes)
+    has_pending_terms = _on_index(substrings.has_pending)
     settle_old_conflicts = _on_storage(settle_old)
     versions = _on_storage(list_versions)
     use_versions = _on_storage(use_versions)
@@ -335,7 +336,6 @@ class Archive:
     lost_studies = _on_index(index_reader.lost_studies)
     instance_counts = _on_index(index_reader.instance_counts)
     counts = _on_index(index_reader.counts)
-    date_of_newest = _on_index(index_reader.date_of_newest)
     modalities_since = _on_index(index_reader.modalities_since)
     arrived_by_week = _on_index(index_reader.arrived_by_week)
     senders = _on_storage(senders)
@@ -451,6 +451,10 @@ class Archive:
         matching = nullcontext() if query.text is None else self.text.matching(query.text)
         with matching as text, self._storage.index.reading() as con:
             yield Search(con, query, self._states, issuers, withheld, text)
+
+    def index_terms(self) -> int:
+        """Index the names and descriptions of some studies; returns the number of these studies."""
+        return self._storage.index.write(substrings.index_pending)
 
     origins_of = _on_index(reader_filter.origins_of)
     indexed_patients = _on_index(reader_filter.indexed_patients)

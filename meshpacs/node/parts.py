@@ -71,7 +71,7 @@ from meshpacs.node.membership.relay_links import RelayLinks, RelayTimes
 from meshpacs.node.membership.retirement import Retirement, retirement_note
 from meshpacs.node.network import Network
 from meshpacs.node.outgoing.answers import QueryAnswers
-from meshpacs.node.outgoing.gate import Gate, Rules
+from meshpacs.node.outgoing.gate import Gate, LinkVisitor, Rules
 from meshpacs.node.outgoing.member_source import MemberSources
 from meshpacs.node.outgoing.metadata_preparation import MetadataPreparation
 from meshpacs.node.outgoing.retrievals import Retrievals
@@ -260,6 +260,7 @@ class NodeParts:
         self.finder: Finder = Finder(
             context, self.fetcher.holdings, self.naming,
             lambda report: self.absences.explain(report),  # noqa: PLW0108 - set later
+            lambda: self.gate.withheld(LinkVisitor()),
         )  # fmt: skip
         self.patients = Patients(
             self.patient_links, self.finder.find_quickly, lambda: context.config.config.issuer,

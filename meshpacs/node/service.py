@@ -79,11 +79,6 @@ class NodeService(NodeParts):
         """Whether the compressed pixels of this instance could not be decoded before."""
         return self.transcoder.has_failed(entry)
 
-    async def date_of_newest(self, count: int) -> str:
-        """The date (DA) since which this archive has `count` studies; empty if it has fewer."""
-        archive = self.context.archive
-        return await self.context.executor.read(lambda: archive.date_of_newest(count))
-
     async def references(self, study_uid: str) -> tuple[InstanceReference, ...]:
         """Instances of a study in this node's own archive."""
         entries = await self.context.executor.read(

@@ -21,6 +21,9 @@ COLUMNS = ("date", "patient", "description", "accession", "referrer")
 
 NEWEST_FIRST = Order("date", descending=True)
 
+AGE = "age"
+"""The column by which QIDO-RS sorts: the newest first, but studies of one time by rising UIDs."""
+
 KEY_CHARACTERS = 256
 """Maximum characters of a text in a sort key. The standard allows 64 per value or name group."""
 
@@ -36,6 +39,11 @@ def moment_of(record: Record) -> str:
     )
 
 
+def backwards(digits: str) -> str:
+    """Replace each digit so that texts sort in the opposite order; doing it twice undoes it."""
+    return digits.translate(_BACKWARDS)
+
+
 def sort_key(record: Record, column: str) -> str:
     """The sort key of a study: a text that is compared by its code points.
 
@@ -45,6 +53,8 @@ def sort_key(record: Record, column: str) -> str:
     moment = moment_of(record)
     if column == "date":
         return moment
+    if column == AGE:
+        return backwards(moment)
     if column == "patient":
         name = fold_name(stripped_text(record, attributes.PATIENT_NAME))
         text = name and f"{name}\1{stripped_text(record, attributes.PATIENT_ID)}"
@@ -56,7 +66,7 @@ def sort_key(record: Record, column: str) -> str:
         accession = fold_text(stripped_text(record, ACCESSION))
         text = re.sub("[0-9]+", lambda digits: digits[0].zfill(16), accession)
     text = text[:KEY_CHARACTERS].replace("\0", " ") or "\U0010ffff"
-    return f"{text}\1{moment.translate(_BACKWARDS)}"
+    return f"{text}\1{backwards(moment)}"
 
 
 def position_of(record: Record, order: Order) -> Position:

@@ -3,6 +3,7 @@
 Section numbers are those of docs/protocol.md.
 """
 
+from collections.abc import Container
 from enum import StrEnum
 from typing import Literal, NamedTuple
 
@@ -39,7 +40,7 @@ class Order(Frozen):
     """Asks each holder for the next studies of a sorted list (5.10)."""
 
     column: str
-    """One of `order.COLUMNS`. A holder ignores an order that it does not know."""
+    """One of `order.COLUMNS`, or `order.AGE`. A holder ignores an order that it does not know."""
     descending: bool
     after: Position | None = None
     count: int = 100
@@ -293,6 +294,16 @@ class CompletenessReport(Frozen):
     def asked(self) -> tuple[MemberAnswer, ...]:
         """All members but those that are OUTSIDE."""
         return tuple(m for m in self.members if m.status is not Status.OUTSIDE)
+
+    def without_truncation(self, but: Container[NodeId] = ()) -> "CompletenessReport":
+        """The report for an asker that gets the further rows of all members `but` these."""
+        members = (
+            replace(each, status=Status.ANSWERED)
+            if each.status is Status.TRUNCATED and each.node not in but
+            else each
+            for each in self.members
+        )
+        return replace(self, members=tuple(members))
 
     @property
     def withholding(self) -> tuple[NodeId, ...]:

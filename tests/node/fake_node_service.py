@@ -305,8 +305,6 @@ class FakeNodeService:
     """Stands for `NodeService` and its parts."""
 
     found: QueryResult = FOUND
-    newest_since: str = ""
-    """Date since which this archive has many studies."""
     pages: int = 1
     """How often `found` is returned for a list."""
     done: FetchDone = DONE
@@ -488,6 +486,11 @@ class FakeNodeService:
         async with self.find(query, scope, local_only=local_only, budget_us=budget_us) as pending:
             yield FakeMatchPages(pending, self.pages)
 
+    async def find_sorted(self, query, order, has, *, local_only, budget_us):
+        async with self.find(query, None, local_only=local_only, budget_us=budget_us) as pending:
+            found = await pending.result()
+        return replace(found, matches=tuple(m for m in found.matches if has(m.record))), None
+
     @asynccontextmanager
     async def fetch(
         self, study_uid: str, *, to: Path | None = None, or_part: bool = False
@@ -560,10 +563,6 @@ class FakeNodeService:
             yield FakeImporting(self.hang)
         finally:
             self.left.set()
-
-    async def date_of_newest(self, count: int) -> str:
-        await trio.lowlevel.checkpoint()
-        return self.newest_since
 
     async def references(self, study_uid: str) -> tuple[InstanceReference, ...]:
         self._remember("references", study_uid)

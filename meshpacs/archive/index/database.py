@@ -176,6 +176,7 @@ class IndexDatabase:
                 "Install that version or a later one.",
             ).format(path=self.path, version=version)
         self._writer.execute("PRAGMA journal_mode = WAL")
+        self._writer.execute("PRAGMA secure_delete = ON")  # overwrites erased patients' names
         self._writer.execute(f"PRAGMA wal_autocheckpoint = {WAL_PAGES}")
         schema = resources.files("meshpacs.archive.index").joinpath("schema.sql").read_text("utf-8")
         # One transaction: one fsync instead of one for each table.

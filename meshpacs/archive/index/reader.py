@@ -9,7 +9,6 @@ import threading
 from bisect import bisect_left
 from collections import OrderedDict
 from collections.abc import Iterable, Sequence
-from datetime import date
 
 from meshpacs.archive.files.blob_store import BlobName
 from meshpacs.archive.index.instance_header import header_of, unpack
@@ -328,16 +327,6 @@ def counts(con: sqlite3.Connection, *, only_losses: bool = False) -> Counts:
         " (SELECT coalesce(sum(size_bytes), 0) FROM contents)"
     )
     return Counts(*row)
-
-
-def date_of_newest(con: sqlite3.Connection, count: int) -> str:
-    """The Study Date (DA) of the `count`-th newest study; empty if there are fewer."""
-    row = con.execute(
-        "SELECT study_date FROM studies WHERE study_date BETWEEN 0 AND ?"
-        " ORDER BY study_date DESC LIMIT 1 OFFSET ?",
-        (date.max.toordinal(), count - 1),
-    ).fetchone()
-    return date.fromordinal(max(1, row[0])).isoformat().replace("-", "") if row else ""
 
 
 def modalities_since(con: sqlite3.Connection, transaction: int) -> set[str]:

@@ -5,6 +5,7 @@ unless the query has an order. A page has them in the order of their unique keys
 of several archives can be merged while they are read.
 """
 
+import re
 import sqlite3
 from collections.abc import Collection, Iterator, Mapping
 from typing import Protocol
@@ -12,18 +13,20 @@ from typing import Protocol
 from meshpacs.archive.index.conditions import (
     DATES,
     MODALITIES,
-    SETS,
     SOP_CLASSES,
     STUDY_DATE,
+    Condition,
     conditions_of,
     in_sort_keys,
+    is_exact,
 )
 from meshpacs.archive.index.instance_header import unpack
 from meshpacs.archive.index.reader import StudyStateCache
 from meshpacs.archive.index.reader_filter import ReadablePart, ReaderFilter
 from meshpacs.archive.index.reports import IS_REPORTED
 from meshpacs.archive.index.sort_keys import sorted_studies
-from meshpacs.archive.index.writer import SEPARATOR
+from meshpacs.archive.index.substrings import FEW, few_candidates, listed
+from meshpacs.archive.index.writer import NOT_COMPARABLE, SEPARATOR
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import StudyState, study_root
@@ -33,8 +36,8 @@ from meshpacs.dataset import attributes
 from meshpacs.dataset.attributes import Level, Record, Value, attributes_to, levels_to, tag_of
 from meshpacs.query.matching import Matcher, search_level, universal
 from meshpacs.query.naming import is_for_upkeep
+from meshpacs.query.order import AGE, DESCRIPTION, REFERRER, folding_matcher
 from meshpacs.query.order import COLUMNS as SORT_COLUMNS
-from meshpacs.query.order import DESCRIPTION, REFERRER, folding_matcher
 from meshpacs.query.query import Order, Query, Row, Snippet
 
 PATIENT_COUNTS = tuple(map(tag_of, (
@@ -223,7 +226,7 @@ class Search:
         limit = max(0, min(self._query.limit, MAX_ROWS_PER_HOLDER))
         order = self._query.order
         of_studies = self._query.level is self._match_level is Level.STUDY
-        if order is not None and order.column in SORT_COLUMNS and of_studies:
+        if order is not None and order.column in (*SORT_COLUMNS, AGE) and of_studies:
             return self._sorted(order, limit)
         rows: list[Row] = []
         seen: set[int] = set()
@@ -241,20 +244,8 @@ class Search:
 
     def _sorted(self, order: Order, limit: int) -> SearchResult:
         """The next matches of a sorted list. Two rows of one study stay together."""
-        keys = dict(self._query.keys)
-        folded = {tag: keys.pop(tag) for tag in (DESCRIPTION, REFERRER) if tag in keys}
-        conditions = conditions_of(replace(self._query, keys=tuple(keys.items())), Level.STUDY)
-        conditions += in_sort_keys(folded)
-        if self._text is not None and len(self._text.studies) <= SORTED_TEXT_MATCHES:
-            conditions.append((HAS_TEXT, (self._text.as_json,)))
-        selective = any(SETS[MODALITIES] not in text for text, _ in conditions)
-        if self._reader is not None:
-            selection = None if selective else self._reader.selection(self._con)
-            conditions.append(selection or self._reader.condition())
-            selective = selective or selection is not None
-        if self._query.reported is not None:
-            conditions.append((f"{IS_REPORTED} = ?", (self._query.reported,)))
-        matches = folding_matcher(self._query)
+        conditions, selective = self._sorted_conditions(order)
+        matches = self._matcher.matches if order.column == AGE else folding_matcher(self._query)
         rows: list[Row] = []
         last = "", ""
         reading = f"SELECT {STUDY_COLUMNS}, {IS_REPORTED} FROM studies t WHERE study = ?"  # noqa: S608
@@ -271,6 +262,45 @@ class Search:
             found = self._row(study, state, record)
             rows.append(replace(found, reported=True) if row[-1] else found)
         return SearchResult(tuple(rows), truncated=False)
+
+    def _sorted_conditions(self, order: Order) -> tuple[list[Condition], bool]:
+        """The conditions of a sorted list, and whether they leave few enough studies to sort."""
+        con, keys = self._con, dict(self._query.keys)
+        folding = () if order.column == AGE else (DESCRIPTION, REFERRER)
+        folded = {tag: keys.pop(tag) for tag in folding if tag in keys}
+        conditions = conditions_of(replace(self._query, keys=tuple(keys.items())), Level.STUDY)
+        conditions += in_sort_keys(folded)
+        if self._text is not None and len(self._text.studies) <= SORTED_TEXT_MATCHES:
+            conditions.append((HAS_TEXT, (self._text.as_json,)))
+        if conditions and not is_exact(conditions):
+            tests = " AND ".join(text for text, _ in conditions)
+            statement = (
+                f"SELECT study FROM studies t CROSS JOIN sort_keys k USING (study) WHERE {tests}"  # noqa: S608
+            )
+            selection = statement, tuple(value for _, bound in conditions for value in bound)
+            few = few_candidates(
+                con, self._query, Level.STUDY, min(order.count, MAX_ROWS_PER_HOLDER)
+            )
+            conditions += filter(None, [few or listed(con, selection, FEW)])
+        selective = is_exact(conditions)
+        if not selective and order.column in ("date", AGE):
+            conditions += self._within_dates(keys.get(STUDY_DATE, ()))
+        if self._reader is not None:
+            readable = None if selective else self._reader.selection(con)
+            conditions.append(readable or self._reader.condition())
+            selective = selective or readable is not None
+        if self._query.reported is not None:
+            conditions.append((f"{IS_REPORTED} = ?", (self._query.reported,)))
+        return conditions, selective
+
+    def _within_dates(self, key: Value) -> Iterator[Condition]:
+        """Yield the part of the order by date in which the matches of a range of dates lie."""
+        days = re.fullmatch("([0-9]{8})?-([0-9]{8})?", str(key[0])) if len(key) == 1 else None
+        if days:  # a study with several dates is sorted by the first, but matches by any
+            odd = "SELECT min(date), max(date) FROM studies JOIN sort_keys USING (study)"
+            row = self._con.execute(f"{odd} WHERE study_date = ?", (NOT_COMPARABLE,)).fetchone()
+            ends = [days[1] or "0", f"{days[2] or 9}:", *filter(None, row)]  # `:` follows `9`
+            yield "k.date BETWEEN ? AND ?", (min(ends), max(ends))
 
     def page(self, after: Position) -> Page:
         """The next `ROWS_PER_PAGE` matches after this position."""
@@ -372,7 +402,10 @@ class Search:
         conditions = conditions_of(self._query, level)
         if self._text is not None:
             conditions.append((HAS_TEXT, (self._text.as_json,)))
-        exact = any(" IN (" in text for text, _ in conditions)
+        if conditions and not is_exact(conditions):
+            rows = min(self._query.limit, MAX_ROWS_PER_HOLDER)
+            conditions += filter(None, [few_candidates(self._con, self._query, level, rows)])
+        exact = is_exact(conditions)
         tables, key, order = FROM[level], "''", ORDER[level]
         if after is not None:
             key = UNIQUE_COLUMNS[self._query.level]

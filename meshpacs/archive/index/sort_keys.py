@@ -5,8 +5,11 @@ from collections.abc import Iterator, Sequence
 
 from meshpacs.archive.index.instance_header import unpack
 from meshpacs.dataset.attributes import Record
-from meshpacs.query.order import COLUMNS, sort_key
+from meshpacs.query.order import AGE, COLUMNS, backwards, sort_key
 from meshpacs.query.query import Order
+
+_DIRECTIONS = {True: ("DESC", "<"), False: ("ASC", ">")}
+"""For a descending and an ascending order: its SQL, and the comparison of later values."""
 
 
 def write_sort_keys(con: sqlite3.Connection, study: int, record: Record) -> None:
@@ -40,18 +43,21 @@ def sorted_studies(
     The conditions refer to the tables `t` (studies) and `k` (sort keys). If they are `selective`,
     the studies are found first, and then sorted. Otherwise they are read in the order of the index.
     """
-    assert order.column in COLUMNS
+    assert order.column in (*COLUMNS, AGE)
+    is_age = order.column == AGE
     # The plus rules out the index, and CROSS JOIN fixes the order of the tables (sqlite.org, "The
     # SQLite Query Optimizer Overview", 2 and 7).
-    key = f"+k.{order.column}" if selective else f"k.{order.column}"
+    key = f"{'+' if selective else ''}k.{'date' if is_age else order.column}"
     tables = "studies t CROSS JOIN sort_keys k" if selective else "sort_keys k CROSS JOIN studies t"
-    direction, later = ("DESC", "<") if order.descending else ("ASC", ">")
+    keys, later = _DIRECTIONS[order.descending != is_age]
+    uids, later_uid = _DIRECTIONS[order.descending]
     if order.after is not None:
-        after = f"{key} {later}= ? AND ({key}, t.study_uid) {later} (?, ?)"
-        conditions = [*conditions, (after, (order.after[0], *order.after))]
+        last = backwards(order.after[0]) if is_age else order.after[0]
+        after = f"{key} {later}= ? AND ({key} != ? OR t.study_uid {later_uid} ?)"
+        conditions = [(after, (last, last, order.after[1])), *conditions]
     return con.execute(
         f"SELECT {key}, t.study_uid, study FROM {tables} USING (study)"  # noqa: S608
         f" WHERE {' AND '.join(text for text, _ in conditions) or 1}"
-        f" ORDER BY {key} {direction}, t.study_uid {direction}",
+        f" ORDER BY {key} {keys}, t.study_uid {uids}",
         [value for _, bound in conditions for value in bound],
     )

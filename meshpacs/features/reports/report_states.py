@@ -13,7 +13,7 @@ from meshpacs.features.reports.store import ReportStore
 from meshpacs.features.reports.views import ReportState
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.search.finder import Finder
-from meshpacs.node.search.study_search import FoundStudies
+from meshpacs.node.search.sorted_page import FoundStudies
 from meshpacs.query.merge import Match
 from meshpacs.query.order import NEWEST_FIRST
 from meshpacs.query.query import NO_STUDY, Query

@@ -9,7 +9,11 @@ from meshpacs.common.workers import UNTIL_WOKEN, Worker
 from meshpacs.node.core.context import NodeContext
 
 BUSY_S = 10.0
-"""Maximum seconds that a step of `_fill_index` waits for the archive to be idle."""
+"""Maximum seconds that a step that fills an index waits for the archive to be idle."""
+
+TERMS_S, PENDING_STUDIES = 30.0, 100
+"""Seconds between two looks for studies whose names are not indexed, and the number of them that is
+worth a commit. Each search by name reads the others, which takes 0.1 ms."""
 
 RECORD_S = 60.0
 """Seconds until the record of owners catches up with a change that it has missed."""
@@ -24,6 +28,7 @@ def archive_workers(context: NodeContext) -> tuple[Worker, ...]:
     return (
         Worker("archive_check", check, UNTIL_WOKEN, fatal=(IndexDamaged,)),
         Worker("index_upgrade", partial(_fill_index, context), UNTIL_WOKEN),
+        Worker("name_index", partial(_index_terms, context), TERMS_S),
         Worker("owner_record", partial(_record_owners, context.executor), RECORD_S),
     )
 
@@ -46,6 +51,14 @@ async def _fill_index(context: NodeContext) -> None:
         await context.wait_for_others(BUSY_S)
     if steps:
         log.info("index_filled")
+
+
+async def _index_terms(context: NodeContext) -> None:
+    """Index the names and descriptions of new studies, while the archive is idle."""
+    executor, archive = context.executor, context.archive
+    while await executor.read(archive.has_pending_terms, PENDING_STUDIES):
+        await context.wait_for_others(BUSY_S)
+        await executor.write(archive.index_terms)
 
 
 async def _record_owners(executor: ArchiveExecutor) -> None:

@@ -1,6 +1,15 @@
 """`Finder`: sends queries to the mesh, or to this archive alone."""
 
-from collections.abc import AsyncIterator, Collection, Iterable, Mapping
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Collection,
+    Container,
+    Iterable,
+    Mapping,
+    Sequence,
+)
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Protocol
 
@@ -19,17 +28,23 @@ from meshpacs.mesh.pending_query import (
 )
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.search.match_pages import MatchPages
+from meshpacs.node.search.sorted_page import Answer, SortedPage
+from meshpacs.query.matching import Predicate
 from meshpacs.query.merge import Match, Progress, QueryResult
 from meshpacs.query.naming import named_in
 from meshpacs.query.query import (
     CompletenessReport,
     Everyone,
+    MemberAnswer,
+    Order,
+    Position,
     Query,
     QueryPurpose,
     ReaderLimits,
     Row,
     Scope,
     Status,
+    TextIndexOff,
 )
 
 CANCEL_QUERY_S = 1.0
@@ -59,9 +74,18 @@ class Naming(Protocol):
 
 class Finder:
     def __init__(
-        self, context: NodeContext, holdings: AskHolders, naming: Naming, explain: Explain
+        self,
+        context: NodeContext,
+        holdings: AskHolders,
+        naming: Naming,
+        explain: Explain,
+        restricted: Callable[[], Awaitable[Container[str]]],
     ) -> None:
-        """`holdings` asks holders which instances they have, if their answers differ."""
+        """`holdings` asks holders which instances they have, if their answers differ.
+
+        `restricted` returns the studies whose UIDs no other member may learn.
+        """
+        self.restricted = restricted
         self._explain = explain
         self.context = context
         self.holdings = holdings
@@ -115,6 +139,57 @@ class Finder:
             unreadable = await self.unreadable(query)
             unnamed = replace(query, named=None)
             yield MatchPages(self.context, unnamed, pending, holdings, stack, unreadable)
+
+    async def find_sorted(
+        self, query: Query, order: Order, has: Predicate, *, local_only: bool, budget_us: Micros
+    ) -> tuple[QueryResult, Position | None]:
+        """The next studies of a sorted list, and the position after them; None at the list's end.
+
+        The result is `truncated` if a member's release cannot sort in this order, and the member
+        has more matches than it has sent.
+        """
+        rounds: list[QueryResult] = []
+
+        async def answer(query: Query) -> Answer:
+            # A member that cannot sort shows that by sending more than twice the count.
+            query = replace(query, limit=2 * (query.order or order).count + 1)
+            if local_only:
+                answered = await self.search_here(query)
+                unindexed = answered[1][0].unindexed
+                rounds.append(QueryResult((), None, False, 0, unindexed=unindexed))
+                return answered
+            pending = await self._pending_query(query)
+            async with self._sent(pending, None, budget_us):
+                rows, report = await pending.answers()
+            rounds.append(QueryResult((), report.without_truncation(), False, 0))
+            return rows, report.asked
+
+        async def ask(queries: Sequence[Query]) -> list[Answer]:
+            return [await answer(each) for each in queries]
+
+        page = SortedPage([query], has, order, () if local_only else await self.restricted())
+        await page.fill(ask)
+        page.widen()
+        found = await page.found(self.holdings)
+        result = replace(
+            min(rounds, key=lambda each: (each.covered, each.complete)),
+            matches=found.matches,
+            truncated=any(each.status is Status.TRUNCATED for each in found.missing),
+            unresolved=sum(match.unresolved for match in found.matches),
+            names=self.context.names(),
+        )
+        return result, found.next
+
+    async def search_here(self, query: Query) -> Answer:
+        """The answer of this node's archive, in the form of the mesh's answers."""
+        own, executor = self.context.node, self.context.executor
+        try:
+            unindexed = await executor.unindexed(query)
+        except TextIndexOff:
+            return {}, [MemberAnswer(own, Status.TEXT_OFF)]
+        rows, more = await executor.search(query, await self.unreadable(query))
+        status = Status.TRUNCATED if more else Status.ANSWERED
+        return {own: rows}, [MemberAnswer(own, status, unindexed=unindexed)]
 
     async def list_here(self, study_uid: str, returns: tuple[int, ...]) -> QueryResult:
         """A study's instances in this archive, unsorted: nothing has to be matched or merged."""

@@ -70,7 +70,7 @@ class MatchPages(Component):
         page = await merge_answers(
             self._query,
             rows,
-            self._present_report(),
+            self._report and self._report.without_truncation(but=self._cut),
             # Members that did not send their lists once are not waited for again.
             no_holdings if self._unresolved else self._holdings,
             self._context.names(),
@@ -93,18 +93,6 @@ class MatchPages(Component):
                 self._paged.expect(holder)
             else:
                 self._paged.add(holder, rows, last=True)
-
-    def _present_report(self) -> CompletenessReport | None:
-        """The report, which marks a member as truncated only if it has left rows out."""
-        if self._report is None:
-            return None
-        members = tuple(
-            replace(member, status=Status.ANSWERED)
-            if member.status is Status.TRUNCATED and member.node not in self._cut
-            else member
-            for member in self._report.members
-        )
-        return replace(self._report, members=members)
 
     async def _read_page(self, holder: NodeId) -> None:
         if holder == self._context.node:

@@ -19,9 +19,9 @@ from meshpacs.dicom.scp.study_sender import Destination, read_destinations
 from meshpacs.features.prefetch.kept_searches import can_be_kept
 from meshpacs.features.reports.report_states import ReportStates
 from meshpacs.node.core.routes import SendEvents
-from meshpacs.node.outgoing.gate import LinkVisitor
 from meshpacs.node.patients.person import study_uid_of
-from meshpacs.node.search.study_search import FoundStudies, search_all_clinics, search_own_archive
+from meshpacs.node.search.sorted_page import FoundStudies
+from meshpacs.node.search.study_search import search_all_clinics, search_own_archive
 from meshpacs.query.order import COLUMNS
 from meshpacs.query.query import MemberAnswer, Position, ReaderLimits, Status
 from meshpacs.typed.modalities import MODALITIES
@@ -169,10 +169,7 @@ class Studies(Views):
 
         async def work(send: SendEvents) -> None:
             states = await ReportStates.read(self._node.reports.store, search.filters.report)
-            typed, restricted = (
-                states.narrowed(search.read()),
-                await self._node.gate.withheld(LinkVisitor()),
-            )
+            typed, restricted = states.narrowed(search.read()), await finder.restricted()
 
             async def show(found: FoundStudies) -> None:
                 found = await states.confirmed(found, finder, restricted)

@@ -54,6 +54,8 @@ def real(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Archive]:
         for i, texts in enumerate(odd):
             kept = {k: v for k, v in texts.items() if k[-1] != "_"}
             take(archive, instance(f"2.1.{i}", study=f"2.2.{i}", series=f"2.3.{i}", **kept))
+        archive.index_terms()
+        take(archive, instance("2.1.9", study="2.2.9", series="2.3.9", PatientName="Pending^P"))
         yield archive
 
 

@@ -123,31 +123,6 @@ async def test_later_pages_are_of_the_first_ones_answer_while_clinics_leave(web)
         assert uids[0]["0020000D"]["Value"] == [{"limit=2": "1.7", "offset=2": "1.5"}[path]]
 
 
-async def test_the_newest_studies_are_found_without_searching_all(web):
-    records = [{0x0020_000D: (f"1.{n}",), 0x0008_0020: (f"2024010{n}",)} for n in range(1, 8)]
-    matches = [replace(FOUND.matches[0], record=r) for r in records]
-    web.node.newest_since = "20240104"
-    web.node.found = replace(FOUND, report=None, matches=tuple(matches[3:]))
-    first = await web.ask(f"{STUDIES}?limit=2")
-    assert "There are additional results" in first.headers["warning"]
-    second = await web.ask(f"{STUDIES}?limit=2&offset=2")
-    ((_, query, *_),) = web.node.asked
-    assert dict(query.keys)[0x0008_0020] == ("20240104-",)
-    # The rest is searched only now. A study has gone, and another one has arrived.
-    new = replace(matches[0], record={0x0020_000D: ("1.9",), 0x0008_0020: ("20240109",)})
-    web.node.found = replace(FOUND, report=None, matches=(*matches[:5], new))
-    third = await web.ask(f"{STUDIES}?offset=4")
-    assert not dict(web.node.asked[1][1].keys)
-    uids = [match["0020000D"]["Value"][0] for page in (first, second, third) for match in page.json]
-    assert uids == ["1.7", "1.6", "1.5", "1.4", "1.9", "1.3", "1.2", "1.1"]
-    assert "warning" not in third.headers
-    # Filters are for all studies, and too few new ones are no page.
-    await web.ask(f"{STUDIES}?limit=2&PatientName=Meier")
-    await web.ask(f"{STUDIES}?limit=7")
-    keys = [dict(query.keys) for _, query, *_ in web.node.asked[2:]]
-    assert [[*each] for each in keys] == [[0x0010_0010], [0x0008_0020], []]
-
-
 async def test_a_search_ends_when_its_client_disconnects(web):
     web.node.silent = True
     disconnected = trio.Event()

@@ -14,6 +14,7 @@ from meshpacs.common.errors import Reason, Refused
 from meshpacs.common.fetch_results import NoHolderFound
 from meshpacs.common.ids import Micros, NodeId
 from meshpacs.common.instances import InstanceEntry
+from meshpacs.common.structs import replace
 from meshpacs.dataset import attributes
 from meshpacs.dataset.attributes import Level, first_text, stripped_text, tag_of
 from meshpacs.features.research.collections.collection_archive import Collection
@@ -24,8 +25,10 @@ from meshpacs.node.incoming.receiver import InstanceReceiver, TemporaryFile
 from meshpacs.node.outgoing.gate import LocalUser, OpenStudy
 from meshpacs.node.outgoing.instance_stream import HeldInstances, InstanceStream
 from meshpacs.node.outgoing.metadata import StudyMetadata
+from meshpacs.query.matching import Predicate
 from meshpacs.query.merge import Match, QueryResult
-from meshpacs.query.query import Query
+from meshpacs.query.order import position_of
+from meshpacs.query.query import Order, Query
 
 INSTANCE_NUMBER = tag_of("InstanceNumber")
 
@@ -53,9 +56,6 @@ class CollectionStudies:
     def failed_to_decode(self, entry: InstanceEntry) -> bool:
         return self._collections.shared.transcoder.has_failed(entry)
 
-    async def date_of_newest(self, count: int) -> str:
-        return await self._executor.read(self.collection.archive.date_of_newest, count)
-
     def is_here(self, study_uid: str) -> bool:
         """Whether a study is offered, and here as it was released."""
         source, study = self.collection.offered.get(study_uid, (None, None))
@@ -77,9 +77,24 @@ class CollectionStudies:
     ) -> AsyncIterator["_Pages"]:
         """The matches that are here. A study that the query names by its UID is fetched first."""
         del scope, local_only, budget_us
+        yield _Pages(self, query, await self._prepare(query))
+
+    async def find_sorted(
+        self, query: Query, order: Order, has: Predicate, *, local_only: bool, budget_us: Micros
+    ) -> tuple[QueryResult, tuple[str, str] | None]:
+        """Like `Finder.find_sorted`, within the collection."""
+        del local_only, budget_us
+        withheld = await self._prepare(query)
+        rows, more = await self._executor.search(replace(query, order=order), withheld)
+        matches = tuple(Match(row.record, (self.node,)) for row in rows if has(row.record))
+        result = QueryResult(matches, None, truncated=False, unresolved=0)
+        return result, position_of(rows[-1].record, order) if more else None
+
+    async def _prepare(self, query: Query) -> Some[str]:
+        """Fetch the study that a query names, and return the studies to leave out."""
         if len(named := dict(query.keys).get(attributes.STUDY_INSTANCE_UID, ())) == 1:
             await self.fetch(str(named[0]))
-        yield _Pages(self, query, await self.collection.gate.withheld(LocalUser()))
+        return await self.collection.gate.withheld(LocalUser())
 
     # ------------------------------------------------------------ retrievals
 

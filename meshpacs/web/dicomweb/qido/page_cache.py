@@ -1,6 +1,6 @@
 """Caches the answers to searches, from which clients get the later pages.
 
-That way no match is left out or repeated when a clinic leaves or a study arrives between two pages.
+That way no match is left out or repeated when a study arrives between two pages.
 After any decision about a patient, the next page is searched anew.
 """
 
@@ -15,6 +15,7 @@ from meshpacs.common.cache import Cache, Stamp
 from meshpacs.common.limits import KEPT_SEARCH_S, MAX_KEPT_SEARCH_BYTES, MAX_KEPT_SEARCHES
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.attributes import Record
+from meshpacs.query.query import Position
 
 MATCHES_PER_BLOCK = 100
 """Matches that are compressed together. Reading one page decompresses at most one block more."""
@@ -41,8 +42,8 @@ class SearchAnswer(Frozen):
     """Number of all matches."""
     missing: str
     """A sentence that names the members whose matches are missing, or empty."""
-    has_older: bool = False
-    """Whether older studies were not searched yet, and `total` has only the newest ones."""
+    after: Position | None = None
+    """Where the search continues, if older studies were not searched; `total` then lacks them."""
 
 
 class _KeptSearch(Frozen):
@@ -63,7 +64,10 @@ class PageCache:
 
     async def keep(self, search: Hashable, answer: SearchAnswer, revision: object) -> None:
         """Keep an answer instead of the previous one. `revision` was read before the search."""
-        blocks = await trio.to_thread.run_sync(_compress, answer.matches)
+        if len(answer.matches) <= 2 * MATCHES_PER_BLOCK:  # a thread would cost more
+            blocks = _compress(answer.matches)
+        else:
+            blocks = await trio.to_thread.run_sync(_compress, answer.matches)
         weight = max(sum(map(len, blocks)), MAX_KEPT_SEARCH_BYTES // MAX_KEPT_SEARCHES)
         if weight <= MAX_KEPT_SEARCH_BYTES:
             kept = _KeptSearch(replace(answer, matches=blocks), len(answer.matches))
@@ -74,7 +78,7 @@ class PageCache:
         kept = self._kept.get(search)
         if kept is None:
             return None
-        is_whole = kept.count == kept.answer.total and not kept.answer.has_older
+        is_whole = kept.count == kept.answer.total and kept.answer.after is None
         if last > kept.count and not is_whole:
             return None
         begin = first // MATCHES_PER_BLOCK
@@ -86,7 +90,7 @@ class PageCache:
     def newest(self, search: Hashable) -> SearchAnswer | None:
         """A search's cached answer if it covers only the newest studies, otherwise None."""
         kept = self._kept.get(search)
-        if kept is None or not kept.answer.has_older:
+        if kept is None or kept.answer.after is None:
             return None
         return self.page(search, 0, kept.count)
 

@@ -20,6 +20,7 @@ from meshpacs.dataset.dicom_json import JsonAttribute, dicom_json
 from meshpacs.query.fuzzy_names import fuzzy_query
 from meshpacs.query.matching import Predicate
 from meshpacs.query.merge import QueryResult
+from meshpacs.query.order import AGE, sort_key
 from meshpacs.query.parser import parse_keys, parse_query
 from meshpacs.query.query import Query, Rules
 from meshpacs.web.dicomweb.http.responses import missing_members
@@ -165,8 +166,7 @@ def order_key(record: Record) -> str:
     """A sort key that puts the newest studies first, then orders by series and instance number."""
     return " ".join(
         (
-            _descending(first_text(record, STUDY_DATE), 8),
-            _descending(first_text(record, STUDY_TIME).partition(".")[0], 6),
+            sort_key(record, AGE),
             first_text(record, attributes.STUDY_INSTANCE_UID),
             _ascending(first_text(record, SERIES_NUMBER)),
             first_text(record, attributes.SERIES_INSTANCE_UID),
@@ -174,17 +174,6 @@ def order_key(record: Record) -> str:
             first_text(record, attributes.SOP_INSTANCE_UID),
         )
     )
-
-
-_REVERSED_DIGITS = {
-    code: "9876543210"[int(chr(code))] if chr(code).isdigit() else None for code in range(128)
-}
-"""A table for `str.translate` that maps 0 to 9, 1 to 8 and so on, and drops the rest of ASCII."""
-
-
-def _descending(text: str, digits: int) -> str:
-    """A sort key for a date or time that puts later values first, and missing values last."""
-    return text.translate(_REVERSED_DIGITS)[:digits].ljust(digits, "9")
 
 
 def _ascending(text: str) -> str:

@@ -15,7 +15,7 @@ from meshpacs.web.admin_json import cancel_on_disconnect
 from meshpacs.web.callers import CALLER
 from meshpacs.web.dicomweb.http import data_sets, responses
 from meshpacs.web.dicomweb.patient_root import person_in
-from meshpacs.web.dicomweb.qido.mesh_search import continued, search_all, search_newest
+from meshpacs.web.dicomweb.qido.mesh_search import search_up_to
 from meshpacs.web.dicomweb.qido.page_cache import PageCache, SearchAnswer, unpack_match
 from meshpacs.web.dicomweb.qido.parameters import SearchRequest, read_search, write_match
 from meshpacs.web.dicomweb.served import Served
@@ -43,7 +43,7 @@ async def search(level: Level, node: Served, request: Request) -> Response:
         return Response(status_code=503)  # the client has left, so nobody reads this
     warnings = []
     remaining = answer.total - asked.offset - len(answer.matches)
-    if answer.has_older:
+    if answer.after is not None:
         warnings.append("There are additional results that can be requested.")
     elif remaining > 0:  # the wording of PS3.18
         warnings.append(f"There are {remaining} additional results that can be requested.")
@@ -76,14 +76,11 @@ async def _find_page(node: Served, request: Request, asked: SearchRequest) -> Se
     if first and (page := kept.page(key, first, last)):
         return page
     revision = kept.revision()
-    person, newest = person_in(request), kept.newest(key) if first else None
-    work = search_newest if not first and person is None else search_all
-    answer = await _until_disconnect(request, partial(work, node, asked, person))
-    if answer is None:
+    newest = kept.newest(key) if first else None
+    work = partial(search_up_to, node, asked, person_in(request), newest)
+    if (answer := await _until_disconnect(request, work)) is None:
         return None
-    if newest is not None:
-        answer = await trio.to_thread.run_sync(continued, newest, answer)
-    if answer.total > last or answer.has_older:
+    if answer.total > last or answer.after is not None:
         await kept.keep(key, answer, revision)
     return replace(answer, matches=answer.matches[first:last])
 

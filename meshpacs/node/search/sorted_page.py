@@ -1,0 +1,188 @@
+"""`SortedPage`: merges the members' answers into one page of a sorted list (PROTOCOL 5.10).
+
+Each member returns its next studies after the previous page. If it has more, nothing is known about
+the list beyond its last study, its *horizon*. The page is made of the rows up to the earliest
+horizon. If the asker's own filter leaves too few rows, the members are asked again from there.
+"""
+
+from collections.abc import Awaitable, Callable, Container, Iterable, Mapping, Sequence
+
+from meshpacs.common.ids import NodeId
+from meshpacs.common.limits import MAX_ROWS_PER_HOLDER
+from meshpacs.common.structs import Frozen, replace
+from meshpacs.mesh.pending_query import AskHolders, merge_answers
+from meshpacs.query.matching import Predicate
+from meshpacs.query.merge import Match
+from meshpacs.query.order import STUDY_DATE, comes_after, position_of
+from meshpacs.query.query import (
+    MemberAnswer,
+    Order,
+    Position,
+    Query,
+    ReaderLimits,
+    Row,
+    Status,
+)
+
+ROUNDS = 4
+"""Maximum rounds of queries for one page. Then the page is shown, even if it is not full."""
+
+LATER_COUNT = 500
+"""Fewest rows that a member is asked for from the second round on."""
+
+MOST_COUNT = (MAX_ROWS_PER_HOLDER - 1) // 2
+"""Most rows that a member is asked for. One that sends over twice the count cannot sort."""
+
+Rows = Mapping[NodeId, tuple[Row, ...]]
+
+Answer = tuple[Rows, Sequence[MemberAnswer]]
+"""The rows for one query, and the result of each member that was asked."""
+
+
+class FoundStudies(Frozen):
+    """The studies of a page that have been found so far."""
+
+    matches: tuple[Match, ...]
+    next: Position | None = None
+    """The position after which the next page begins; None if this is the last page."""
+    waiting: tuple[NodeId, ...] = ()
+    """Members that have not answered yet, while the search runs."""
+    asked: int = 1
+    """Members that were asked."""
+    missing: tuple[MemberAnswer, ...] = ()
+    """Once the search has ended: members of which studies may be missing, with the reason.
+
+    TRUNCATED: its release cannot sort, and it has more studies than it has sent.
+    """
+    ended: bool = True
+    limits: ReaderLimits | None = None
+    covered: tuple[MemberAnswer, ...] = ()
+    """Absent members whose studies were all searched at others."""
+
+
+class SortedPage:
+    """Collects the rows of one page."""
+
+    def __init__(
+        self,
+        queries: Sequence[Query],
+        has: Predicate,
+        order: Order,
+        restricted: Container[str] = (),
+    ) -> None:
+        """The page has the matches of any of the `queries` that it also `has`.
+
+        All members can read the position after which a query continues. So a page or round ends
+        with a `restricted` study only if it has no other study.
+        """
+        self._queries, self._has = queries, has
+        self._restricted = restricted
+        self._order = order
+        self._rows: dict[Position, list[tuple[NodeId, Row]]] = {}
+        self._horizon: Position | None = None
+        self._missing: dict[NodeId, MemberAnswer] = {}
+        self._asked = 1
+
+    async def fill(self, ask: Callable[[Sequence[Query]], Awaitable[list[Answer]]]) -> None:
+        """Ask until the page is full, or nobody has more."""
+        order = replace(self._order, count=min(self._order.count, MOST_COUNT))
+        for _ in range(ROUNDS):
+            self._add(await ask([replace(q, order=order) for q in self._queries]), order)
+            if self._horizon is None or len(self._rows) >= self._order.count:
+                break
+            order = replace(order, after=self._horizon, count=max(order.count, LATER_COUNT))
+        unsorted = [e.node for e in self._missing.values() if e.status is Status.TRUNCATED]
+        if unsorted and (queries := self._for_days_of_page()):
+            # Older releases cannot sort, but they may be able to send all of these days.
+            horizon = self._horizon or self._positions(self._rows)[-1]
+            self._missing = {n: each for n, each in self._missing.items() if n not in unsorted}
+            self._add(await ask(queries), self._order)
+            self._horizon = self._horizon or horizon
+
+    def widen(self) -> None:
+        """Put all rows on the page if no member has more, so that nobody is asked again."""
+        if self._horizon is None:
+            self._order = replace(self._order, count=max(self._order.count, len(self._rows)))
+
+    def _add(self, answers: Sequence[Answer], order: Order) -> None:
+        horizons = []
+        for rows, members in answers:
+            self._asked = len(members)
+            for member in members:
+                sent, has_more = rows.get(member.node, ()), member.status is Status.TRUNCATED
+                if has_more and 0 < len(sent) <= 2 * order.count:
+                    horizons.append(self._end([position_of(row.record, order) for row in sent]))
+                    member = replace(member, status=Status.ANSWERED)  # noqa: PLW2901
+                lacks = member.status is not Status.ANSWERED or member.lost or member.unindexed
+                if lacks and self._missing.setdefault(member.node, member).is_covered:
+                    self._missing[member.node] = member  # a gap in any round counts
+        self._horizon = (max if order.descending else min)(horizons, default=None)
+        for position, holder, row in self._wanted((rows for rows, _ in answers), order):
+            if self._horizon is None or not comes_after(position, self._horizon, order):
+                self._rows.setdefault(position, []).append((holder, row))
+
+    def _end(self, positions: Sequence[Position]) -> Position:
+        """The last position of an unrestricted study, or else the last position."""
+        public = [each for each in positions if each[1] not in self._restricted]
+        return (public or positions)[-1]
+
+    def _wanted(self, answers: Iterable[Rows], order: Order) -> list[tuple[Position, NodeId, Row]]:
+        return [
+            (position, holder, row)
+            for rows in answers
+            for holder, sent in rows.items()
+            for row in sent
+            if comes_after(position := position_of(row.record, order), order.after, order)
+            and self._has(row.record)
+        ]
+
+    def _positions(self, rows: Iterable[Position]) -> list[Position]:
+        """The given positions, sorted and cut to the size of a page."""
+        return sorted(rows, reverse=self._order.descending)[: self._order.count]
+
+    def _for_days_of_page(self) -> list[Query]:
+        """The queries, narrowed to the dates that the page covers.
+
+        Empty unless the page is full and has the newest studies first.
+        """
+        order, positions = self._order, self._positions(self._rows)
+        if (order.column, order.descending, len(positions)) != ("date", True, order.count):
+            return []
+        first, queries = positions[-1][0][:8], []
+        for query in self._queries:
+            keys = dict(query.keys)
+            until = str(keys.get(STUDY_DATE, ("",))[0]).rpartition("-")[2]
+            keys[STUDY_DATE] = (f"{first}-{order.after[0][:8] if order.after else until}",)
+            queries.append(replace(query, keys=tuple(sorted(keys.items())), order=order))
+        return queries if int(first) else []
+
+    async def matches(self, holdings: AskHolders, early: Iterable[Rows] = ()) -> tuple[Match, ...]:
+        """The studies of the page; `early` are answers of a round that has not ended."""
+        known = {position: list(rows) for position, rows in self._rows.items()}
+        for position, holder, row in self._wanted(early, self._order):
+            known.setdefault(position, []).append((holder, row))
+        listed: dict[NodeId, list[Row]] = {}
+        for position in self._positions(known):
+            for holder, row in known[position]:
+                listed.setdefault(holder, []).append(row)
+        rows = {holder: tuple(each) for holder, each in listed.items()}
+        merged = await merge_answers(self._queries[0], rows, None, holdings, {})
+        return tuple(
+            sorted(
+                merged.matches,
+                key=lambda match: position_of(match.record, self._order),
+                reverse=self._order.descending,
+            )
+        )
+
+    async def found(self, holdings: AskHolders) -> FoundStudies:
+        """The final result."""
+        positions = self._positions(self._rows)
+        after = positions[-1] if len(self._rows) > self._order.count else self._horizon
+        if after and after[1] in self._restricted and positions:
+            after = self._end(positions)
+            self._rows = {p: self._rows[p] for p in positions[: positions.index(after) + 1]}
+        missing = tuple(each for each in self._missing.values() if not each.is_covered)
+        covered = tuple(each for each in self._missing.values() if each.is_covered)
+        matches = await self.matches(holdings)
+        return FoundStudies(matches, after, (), self._asked, missing, covered=covered)

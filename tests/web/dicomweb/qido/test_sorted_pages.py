@@ -1,0 +1,118 @@
+"""Pages of studies come from sorted answers, and are the same as those of the whole list."""
+
+from contextlib import asynccontextmanager
+
+import pytest
+
+from meshpacs.archive.index.search import Search
+from meshpacs.common.structs import replace
+from tests.dataset.small_files import instance
+from tests.node.whole_nodes import local_mesh
+from tests.web.dicomweb.web_client import web_client
+
+pytestmark = pytest.mark.expensive
+
+STUDIES = 40
+
+NAMES = "Müller^Anna", "Mueller^Hanna", "Adler^Johanna"
+
+
+def day(number):
+    """Up to six studies have the same date and time, and four have none."""
+    return f"202401{number // 6 + 1:02}" if number > 3 else ""
+
+
+def file(n):
+    return instance(
+        f"1.{n}.1.1", study=f"1.{n}", series=f"1.{n}.1", PatientID=f"P{n}", StudyDate=day(n),
+        PatientName=NAMES[n % 3], Modality="CT" if n % 2 else "MR",
+        StudyDescription="Head" if n % 5 else "HEAD",
+    )  # fmt: skip
+
+
+def expected(numbers):
+    """The newest first, and studies of one time by their UIDs."""
+    by_uid = sorted(numbers, key=str)
+    return [f"1.{n}" for n in sorted(by_uid, key=day, reverse=True)]
+
+
+@asynccontextmanager
+async def three_clinics(folder):
+    """A client at a clinic without studies. The other two have some studies in common."""
+    async with local_mesh(folder) as mesh:
+        empty = await mesh.founder()
+        nodes = [await mesh.member(name, empty) for name in ("West", "Sued")]
+        for node, has in zip(nodes, ({0, 1}, {1, 2, 3}), strict=True):
+            files = {str(n): file(n) for n in range(STUDIES) if n % 4 in has}
+            await node.take_in(folder / f"in-{len(has)}", files)
+        async with web_client(empty.service, folder / "web") as web:
+            yield web, nodes
+
+
+async def page(web, parameters):
+    response = await web.get(f"/studies?{parameters}", "application/dicom+json")
+    uids = [match["0020000D"]["Value"][0] for match in response.json()]
+    return uids, response.headers.get("Warning", "")
+
+
+async def all_pages(web, parameters, limit):
+    listed, warning = [], "additional results"
+    while warning:
+        assert "additional results" in warning
+        assert "Missing" not in warning
+        uids, warning = await page(web, f"{parameters}&limit={limit}&offset={len(listed)}")
+        assert len(uids) == limit or not warning
+        listed += uids
+    return listed
+
+
+FILTERS = {
+    "": range(STUDIES),
+    "ModalitiesInStudy=CT": range(1, STUDIES, 2),
+    "StudyDescription=HEAD": range(0, STUDIES, 5),
+    "StudyDate=20240102-20240104": range(6, 24),
+    "PatientName=anna&fuzzymatching=true": range(0, STUDIES, 3),
+}
+
+
+@pytest.fixture
+def sent(monkeypatch):
+    """The number of rows of each search at any clinic."""
+    counts, run = [], Search.run
+
+    def counted(search):
+        counts.append(len((found := run(search)).rows))
+        return found
+
+    monkeypatch.setattr(Search, "run", counted)
+    return counts
+
+
+async def test_pages_follow_each_other_with_any_filter_and_cost_their_rows(tmp_path, sent):
+    async with three_clinics(tmp_path) as (web, _):
+        for parameters, numbers in FILTERS.items():
+            sent.clear()
+            assert await all_pages(web, parameters, 4) == expected(numbers), parameters
+            assert max(sent) == 4 or "fuzzy" in parameters
+        assert (await page(web, "limit=3&offset=7"))[0] == expected(range(STUDIES))[7:10]
+
+
+async def test_members_that_cannot_sort_leave_no_gap(tmp_path, monkeypatch):
+    async with three_clinics(tmp_path) as (web, (west, _)):
+        search = west.context.archive.search
+        monkeypatch.setattr(
+            west.context.archive, "search", lambda q, w: search(replace(q, order=None), w)
+        )
+        for parameters, numbers in FILTERS.items():
+            assert await all_pages(web, parameters, 3) == expected(numbers), parameters
+
+
+async def test_a_later_page_repeats_nothing_and_names_a_clinic_that_has_left(tmp_path):
+    async with three_clinics(tmp_path) as (web, (west, sued)):
+        first, _ = await page(web, "limit=4")
+        await sued.take_in(tmp_path / "new", {"1": file(99)})
+        await west.stop()
+        second, warning = await page(web, "limit=5&offset=4")
+        assert first + second == expected([n for n in range(STUDIES) if n % 4 or n > 35])[:9]
+        assert "additional results" in warning
+        assert "Missing: West" in warning
