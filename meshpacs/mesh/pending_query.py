@@ -18,6 +18,9 @@ from meshpacs.query.query import CompletenessReport, Query, ReaderLimits, Row, S
 MERGE_IN_THREAD_ROWS = 200
 """Number of rows above which they are merged in a worker thread; below, a thread costs more."""
 
+PROGRESS_S = 0.1
+"""Shortest time between two reports of a query's progress, except the last one."""
+
 RESOLVE_S = 5.0
 """Seconds that a query waits for instance lists, if holders report different states of a study."""
 
@@ -63,7 +66,7 @@ class PendingQuery(Component):
         """Whether the caller does not need the answer any more."""
         self._rows: dict[NodeId, tuple[Row, ...]] = {}
         self._report: CompletenessReport | None = None
-        self._stopped = False
+        self._ended = trio.Event()
         self._changed = trio.Event()
         self._last_progress: Progress | None = None
 
@@ -88,7 +91,7 @@ class PendingQuery(Component):
         if self._limits is not None and not self._has_found_its_studies():
             report = replace(report, limits=self._limits)
         self._report = report
-        self._notify()
+        self.stop()
 
     def _has_found_its_studies(self) -> bool:
         """Whether the query names studies by UID, and all of them were found.
@@ -100,8 +103,8 @@ class PendingQuery(Component):
         return bool(wanted) and {*wanted} <= {*found}
 
     def stop(self) -> None:
-        """End the query without a report, because the node is stopping."""
-        self._stopped = True
+        """End the query. Without a report, that means that the node is stopping."""
+        self._ended.set()
         self._notify()
 
     def _notify(self) -> None:
@@ -132,8 +135,11 @@ class PendingQuery(Component):
 
     async def __anext__(self) -> Progress:
         """Wait for a change of the progress."""
+        if self._last_progress is not None and not self._ended.is_set():
+            with trio.move_on_after(PROGRESS_S):
+                await self._ended.wait()
         while self.progress == self._last_progress:
-            if self._report is not None or self._stopped:
+            if self._ended.is_set():
                 raise StopAsyncIteration
             await self._changed.wait()
         self._last_progress = self.progress
@@ -145,12 +151,11 @@ class PendingQuery(Component):
         Raises:
             Unavailable: the node is stopping.
         """
-        while self._report is None:
-            if self._stopped:
-                raise Unavailable(
-                    "The node is stopping; the query has no answer.", "Ask again once it is up."
-                )
-            await self._changed.wait()
+        await self._ended.wait()
+        if self._report is None:
+            raise Unavailable(
+                "The node is stopping; the query has no answer.", "Ask again once it is up."
+            )
         if (explain := self._explain) is not None:
             self._report, self._explain = await explain(self._report), None
         return self._rows, self._report

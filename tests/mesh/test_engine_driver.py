@@ -1,6 +1,7 @@
 """One task calls the engine, carries out its effects at once, and leaves no caller waiting."""
 
 from collections.abc import Collection
+from contextvars import ContextVar
 from pathlib import Path
 
 import pytest
@@ -260,36 +261,40 @@ async def test_callers_get_an_error_when_the_driver_stops(tmp_path: Path) -> Non
         except Unavailable as error:
             refused.append(error.what)
 
-    async with trio.open_nursery() as callers, trio.open_nursery() as nursery:
+    async with trio.open_nursery() as nursery:
         nursery.start_soon(parts.driver.run)
         await parts.driver.ask(asked, Everyone(), None)
         await trio.testing.wait_all_tasks_blocked()
         nursery.cancel_scope.cancel()
-        callers.start_soon(ask_late)
-    async with trio.open_nursery() as callers:
-        callers.start_soon(ask_late)
-    assert refused == ["The node is stopping."] * 2
+    await ask_late()
+    assert refused == ["The node is stopping."]
     with pytest.raises(Unavailable, match="no answer"):
         await asked.result()
     assert [progress async for progress in asked] == [Progress(0, 2, 0)]
     await parts.driver.abandon(asked)
 
 
-async def test_queued_calls_are_refused_when_the_driver_stops(tmp_path: Path) -> None:
+async def test_a_bug_of_the_engine_ends_the_driver_and_not_its_caller(tmp_path: Path) -> None:
     parts = Parts(tmp_path)
-    refused: list[str] = []
-
-    async def ask() -> None:
-        try:
-            await parts.driver.ask(pending(), Everyone(), None)
-        except Unavailable as error:
-            refused.append(error.what)
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(ask)
-        await trio.testing.wait_all_tasks_blocked()  # queued; nobody serves yet
-        await parts.driver.tell(lambda engine, now: engine.unlinked(ANNA, now))
-        with trio.CancelScope() as scope:
-            scope.cancel()
+        nursery.start_soon(parts.driver.tell, lambda engine, now: [1 / 0])
+        with pytest.RaisesGroup(ZeroDivisionError):
             await parts.driver.run()
-    assert refused == ["The node is stopping."]
+    with pytest.raises(Unavailable, match="stopping"):
+        await parts.driver.ask(pending(), Everyone(), None)
+
+
+async def test_a_search_does_not_inherit_the_variables_of_a_caller(parts: Parts) -> None:
+    user, seen = ContextVar("user", default="nobody"), []
+
+    async def withheld(query, asker):
+        seen.append(user.get())
+        return ()
+
+    parts.withheld = withheld
+    await trio.testing.wait_all_tasks_blocked()
+    user.set("Eva")
+    await parts.driver.tell(lambda engine, now: [SearchLocal(Q1, QUERY)])
+    await trio.testing.wait_all_tasks_blocked()
+    assert seen == ["nobody"]

@@ -26,7 +26,12 @@ def word(text: bytes) -> int:
 
 def draw(seed: int, node: int, purpose: int, counter: int) -> int:
     """Return the 64-bit random number for these four words."""
-    return mix(mix(mix(mix(seed & _MASK) ^ node) ^ purpose) ^ counter)
+    return mix(stream(seed, node, purpose) ^ counter)
+
+
+def stream(seed: int, node: int, purpose: int) -> int:
+    """Return the part of `draw` that is the same for all counters."""
+    return mix(mix(mix(seed & _MASK) ^ node) ^ purpose)
 
 
 class Draws:
@@ -43,8 +48,8 @@ class Draws:
         counter = self._counters.get(purpose, 0)
         self._counters[purpose] = counter + 1
         if purpose not in self._purposes:
-            self._purposes[purpose] = word(purpose.encode())
-        return draw(self._seed, self._node, self._purposes[purpose], counter)
+            self._purposes[purpose] = stream(self._seed, self._node, word(purpose.encode()))
+        return mix(self._purposes[purpose] ^ counter)
 
     def below(self, purpose: str, bound: int) -> int:
         """Return a number from 0 to bound - 1. Its bias is below bound / 2^64."""

@@ -48,11 +48,18 @@ class LostStudies(Component):
     _unkept: Callable[[], Mapping[str, bool]]
     _withholds: Callable[[NodeId, Collection[str], str], Awaitable[bool]]
 
+    def __post_init__(self) -> None:
+        self._none_at: object = None
+        """The archive and its transactions when it last had no lost study."""
+
     async def count(self, query: Query, asker: NodeId | None) -> int:
         """Count the possible matches. Restricted studies count only locally, erased ones never.
 
         `asker` is None for this node's own queries.
         """
+        archive = self._context.archive
+        if self._none_at == (archive, archive.transactions) and not self._unkept():
+            return 0
         found = await self._context.executor.read(self._matching, query, asker)
         if asker is None:
             return len(found)
@@ -67,9 +74,12 @@ class LostStudies(Component):
 
     def _matching(self, query: Query, asker: NodeId | None) -> dict[str, Record]:
         """The studies that match in all attributes that are still known."""
-        unkept = self._unkept()
+        archive, unkept = self._context.archive, self._unkept()
+        begun, ended = archive.transactions
         lost = dict.fromkeys(still_lost(self._context, self._notes, unkept))
-        lost |= self._context.archive.lost_studies(RECORDS)
+        lost |= archive.lost_studies(RECORDS)
+        if begun == ended and not lost:
+            self._none_at = archive, (begun, ended)
         matchers: dict[tuple[int, ...], Matcher] = {}
         found = {}
         for uid, known in lost.items():
