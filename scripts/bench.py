@@ -166,7 +166,7 @@ def parse_options() -> argparse.Namespace:
     )  # fmt: skip
     parser.add_argument(
         "--only", action="append", default=[], metavar="TEXT",
-        help="of web, dimse, search and wan, measure only rows whose name contains this",
+        help="of web, dimse, query, search and wan, measure only rows whose name contains this",
     )  # fmt: skip
     parser.add_argument("--folder", type=Path, help="make homes and files there")
     parser.add_argument(

@@ -457,6 +457,7 @@ class Archive:
         return self._storage.index.write(substrings.index_pending)
 
     origins_of = _on_index(reader_filter.origins_of)
+    count_by_origins = _on_index(reader_filter.count_by_origins)
     indexed_patients = _on_index(reader_filter.indexed_patients)
     was_received_first = _on_index(was_received_first)
 

@@ -330,4 +330,5 @@ def tag_of(keyword: str) -> int:
 
 def stripped_text(record: Record, tag: int) -> str:
     """The first value of an attribute, without padding."""
-    return first_text(record, tag).strip(" \0")
+    values = record.get(tag)  # without a call of `first_text`, as each match needs dozens
+    return values[0].strip(" \0") if values and isinstance(values[0], str) else ""

@@ -13,7 +13,7 @@ from meshpacs.dataset.attributes import STUDY_INSTANCE_UID
 from meshpacs.query.matching import recent_keys_matcher
 from meshpacs.query.merge import Match, Progress, QueryResult, merge, needs_holdings
 from meshpacs.query.naming import exact_values
-from meshpacs.query.query import CompletenessReport, Query, ReaderLimits, Row, Status
+from meshpacs.query.query import CompletenessReport, Order, Query, ReaderLimits, Row, Status
 
 MERGE_IN_THREAD_ROWS = 200
 """Number of rows above which they are merged in a worker thread; below, a thread costs more."""
@@ -185,6 +185,7 @@ async def merge_answers(
     names: Mapping[NodeId, str],
     *,
     truncated: bool = False,
+    order: Order | None = None,
 ) -> QueryResult:
     """Merge the rows of all holders.
 
@@ -197,7 +198,7 @@ async def merge_answers(
             known = await holdings(wanted)
 
     def work() -> tuple[Match, ...]:
-        return merge(query.level, rows, known)
+        return merge(query.level, rows, known, order)
 
     if sum(map(len, rows.values())) > MERGE_IN_THREAD_ROWS:
         matches = await trio.to_thread.run_sync(work, abandon_on_cancel=True)

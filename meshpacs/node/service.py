@@ -162,7 +162,7 @@ class NodeService(NodeParts):
     @property
     def is_only_member(self) -> bool:
         """Whether the mesh has no other member."""
-        return self.context.roster.members().keys() == {self.node}
+        return self.context.is_only_member
 
     @property
     def is_researcher(self) -> bool:

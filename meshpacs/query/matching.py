@@ -139,10 +139,10 @@ def ignored(query: Query, rules: Rules) -> tuple[int, ...]:
 
 def universal(value: Value) -> bool:
     """Whether a key's value matches everything (PS3.4 C.2.2.2.3, for sequences C.2.2.2.6)."""
-    return not any(
-        item.strip(" \0*") if isinstance(item, str) else not all(map(universal, item.values()))
-        for item in value
-    )
+    for item in value:  # a generator would take twice as long, and each match needs several calls
+        if item.strip(" \0*") if isinstance(item, str) else not all(map(universal, item.values())):
+            return False
+    return True
 
 
 def _matched(tag: int, level: Level) -> Attribute | None:

@@ -27,12 +27,20 @@ AGE = "age"
 KEY_CHARACTERS = 256
 """Maximum characters of a text in a sort key. The standard allows 64 per value or name group."""
 
+_USUAL = re.compile(
+    r"[12]\d{3}(0[1-9]|1[0-2])(0[1-9]|1\d|2[0-8]) ([01]\d|2[0-3])[0-5]\d([0-5]\d(\.\d{1,6})?)?",
+    re.ASCII,
+)
+"""A date and a time that are certainly valid."""
+
 _BACKWARDS = str.maketrans("0123456789", "9876543210")
 
 
 def moment_of(record: Record) -> str:
     """Date and time of a study as 14 digits, with zeros for missing or invalid parts."""
     date, time = stripped_text(record, STUDY_DATE), stripped_text(record, STUDY_TIME)
+    if _USUAL.fullmatch(usual := f"{date} {time}"):  # a third of the time of parsing them
+        return usual.replace(" ", "")[:14].ljust(14, "0")
     day = date.replace(".", "") if parse_da(date) else "0" * 8
     return (
         day + (time.replace(":", "").partition(".")[0] if parse_tm(time) else "").ljust(6, "0")[:6]

@@ -293,6 +293,8 @@ class FrameIndex:
             what = "The attributes of its pixels are too large to render."
             raise Refused(Reason.TOO_LARGE, what, "Retrieve its frames.")
         stored = b"".join(read(*piece) for piece in scanner.pieces)
+        if len(stored) > KEPT_HEADER_BYTES and self._syntax == uids.EXPLICIT_LITTLE:
+            return stored  # rewriting the functional groups takes longer than rendering
         header = bytes(rewrite(stored, self._syntax, uids.EXPLICIT_LITTLE))
         if len(header) <= KEPT_HEADER_BYTES:
             self._kept_header = header

@@ -39,6 +39,12 @@ WAIT_S = 0.02
 THREAD_BODY = "meshpacs.thread_body"
 """An ASGI extension, and the type of its message, whose `body` is a `ThreadBody`."""
 
+BODY_FOLLOWS = "meshpacs.body_follows"
+"""A key in the ASGI message that starts a response: the whole body follows at once.
+
+The head is then sent together with it, so that the client is woken once.
+"""
+
 
 class ThreadBody(NamedTuple):
     """A part of a response's body that worker threads read and send."""

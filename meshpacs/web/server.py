@@ -35,7 +35,7 @@ from meshpacs.common.limits import ADMIN_TOKEN_TIMEOUT_S
 from meshpacs.common.logger import log
 from meshpacs.common.phrases import phrase
 from meshpacs.web.admin_authentication import ON_TOKEN
-from meshpacs.web.http_connection import THREAD_BODY, HttpConnection, ThreadBody
+from meshpacs.web.http_connection import BODY_FOLLOWS, THREAD_BODY, HttpConnection, ThreadBody
 
 FINISH_S = 1.0
 """Seconds that open requests may take once the node stops; the whole stop takes at most 5."""
@@ -205,6 +205,8 @@ class _Requests(TCPServer):
         super().__init__(wrapped, config, context, state, connection)  # type: ignore[arg-type]
         self._connection = connection
         self._body: ThreadBody | None = None
+        self._head: bytes | None = None
+        """The head of a response that waits for its body; empty until anycorn has written it."""
         self.send_lock = anyio.Lock(fast_acquire=True)
         self._idle_until_s = trio.current_time() + config.keep_alive_timeout
         """When the idle connection is closed; infinite during a request."""
@@ -232,6 +234,8 @@ class _Requests(TCPServer):
         await app(scope, receive, partial(self._send_message, send))
 
     async def _send_message(self, send: Send, message: Message) -> None:
+        if message.get(BODY_FOLLOWS):
+            self._head = b""
         if message["type"] != THREAD_BODY:
             await send(message)
             return
@@ -247,15 +251,25 @@ class _Requests(TCPServer):
             idle_s = self.config.keep_alive_timeout if event.idle else math.inf
             self._idle_until_s = trio.current_time() + idle_s
             return
-        if isinstance(event, RawData) and not event.data:
-            return
-        if not isinstance(event, SendFile):
+        if isinstance(event, RawData):
+            if self._head == b"":
+                self._head = event.data
+                return
+            if self._head is not None:
+                event, self._head = RawData(self._head + event.data), None
+            if not event.data:
+                return
+        if not isinstance(event, RawData | SendFile):
             await super().protocol_send(event)
             return
-        assert self._body is not None
         try:
             async with self.send_lock:
-                await self._connection.send_body(self._body)
+                if isinstance(event, SendFile):
+                    assert self._body is not None
+                    await self._connection.send_body(self._body)
+                else:
+                    with trio.CancelScope(shield=True):  # as anycorn does, at a third of the cost
+                        await self._connection.send(event.data)
         except anyio.BrokenResourceError:
             await self.protocol.handle(Closed())
 

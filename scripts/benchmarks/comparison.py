@@ -22,8 +22,20 @@ def in_turn(programs: Sequence[T], round_number: int) -> Sequence[T]:
 class Comparison:
     """One row of a table. The first measurement of each program warms it up, and does not count."""
 
-    def __init__(self, name: str, count: int, how: str, goals: Mapping[str, Goal | None]) -> None:
-        """Times are divided by `count`. `goals` say how many times faster the node is to be."""
+    def __init__(
+        self,
+        name: str,
+        count: int,
+        how: str,
+        goals: Mapping[str, Goal | None],
+        *,
+        by_processor: bool = False,
+    ) -> None:
+        """Times are divided by `count`. `goals` say how many times faster the node is to be.
+
+        `by_processor` applies them to processor time, for work that several hosts would share.
+        """
+        self._by_processor = by_processor
         self._name, self._count, self._how, self._goals = name, count, how, goals
         self._elapsed_s: dict[str, list[float]] = defaultdict(list)
         self._processor_s: dict[str, list[float]] = defaultdict(list)
@@ -48,7 +60,10 @@ class Comparison:
             theirs = self._figure(program, "the same")
             name = f"{ours.name} : {program}"
             faster = ratio(name, theirs.values, ours.values, self._goals.get(program))
-            if ours.processor and theirs.processor:
+            if self._by_processor:
+                used, own = self._processor_s[program][1:], self._processor_s[NODE][1:]
+                faster = ratio(f"{name}, processor time", used, own, self._goals.get(program))
+            elif ours.processor and theirs.processor:
                 faster = replace(faster, processor=theirs.processor / ours.processor)
             figures += [theirs, faster]
         return figures

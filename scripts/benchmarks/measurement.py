@@ -24,6 +24,9 @@ from testbed.series import Series, from_folder, generated_ct, generated_mr
 
 Json = dict[str, Any]
 
+SETTLED_S = 11.0
+"""Seconds without work after which a node has none left: two polls of its text index."""
+
 
 @dataclass(frozen=True, slots=True)
 class Goal:
@@ -241,6 +244,21 @@ def wait_idle(pid: int, limit_s: float = 60.0) -> None:
         time.sleep(0.3)
         if processor_s(pid) - before < 0.015:
             return
+
+
+def wait_settled(*pids: int, limit_s: float = 1800.0) -> None:
+    """Wait until nodes have indexed their archives, which they begin to do after a delay.
+
+    Raises:
+        Unmeasurable: they stay busy.
+    """
+    until = perf_counter() + limit_s
+    while perf_counter() < until:
+        before = [*map(processor_s, pids)]
+        time.sleep(SETTLED_S)
+        if all(processor_s(p) - s < 0.04 * SETTLED_S for p, s in zip(pids, before, strict=True)):
+            return
+    raise Unmeasurable("The nodes do not become idle.")
 
 
 @contextmanager

@@ -1,50 +1,225 @@
-"""The response time of queries to the whole mesh."""
+"""Queries to the whole mesh: beside one Orthanc at each clinic, and as archive and mesh grow."""
 
+import io
 import random
 import shutil
+import time
+import zipfile
 from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
+from statistics import median
 
+from benchmarks.comparison import NODE, ORTHANC, Comparison, in_turn
 from benchmarks.measurement import (
     BenchmarkContext,
     Figure,
+    Goal,
     Stopwatch,
     Unmeasurable,
-    percentile,
+    at_least,
+    processor_s,
+    ratio,
+    under,
+    wait_settled,
 )
-from testbed.dicom_clients import FindClient, find_client
-from testbed.images import FAMILIES, NODE_STUDIES, Study, stock_all
-from testbed.nodes import NodeProcess, mesh
+from benchmarks.web_client import JSON, Server, node_server, orthanc_server
+from testbed.dicom_clients import FindClient
+from testbed.images import FAMILIES, NODE_STUDIES, SMALL_SIDE, Study, slices, stock_all
+from testbed.large_index import RARE_STUDIES, fill_index
+from testbed.nodes import NodeProcess, mesh, single_node
+from testbed.orthanc import Orthanc, tuned_orthanc, unpacked_program
 
-SIZES = (5, 20)
-STUDIES = 10_000
+CLINICS, MANY_CLINICS = 5, 50
+STUDIES, MANY_STUDIES = 10_000, 1_000_000
 
-Key = Callable[[random.Random, int, int], str]
-"""Draws a key for a mesh of so many nodes with so many studies each."""
+FILLED_AT_ONCE = 500
+"""Studies in one request that fills Orthanc."""
 
-Times = list[list[float]]
-"""Milliseconds of each query in each round."""
+OHIF = "limit=101&offset=0&fuzzymatching=false"
+BY_ID, BY_NAME = "by Patient ID", "by the beginning of a name"
+
+BESIDE_ORTHANCS = {
+    BY_ID: ("PatientID={id}", 30, 12),
+    BY_NAME: ("PatientName={name}*", 10, 4),
+    "OHIF's first list": (OHIF, 4, 4),
+    "OHIF's list with a part of a name": (f"{OHIF}&PatientName=*voss*", 4, 4),
+    "OHIF's list with a modality": (f"{OHIF}&ModalitiesInStudy=CT", 4, 4),
+}
+"""The parameters of each search, the searches of a round, and the goal."""
+
+FEW_MATCHES = {
+    "the beginning of a name": "PatientName=Zyr*",
+    "the beginning of a Patient ID": "PatientID=X77*",
+    "the beginning of an accession number": "AccessionNumber=Q93*",
+    "a part of a name": f"{OHIF}&PatientName=*kow*",
+    "a part of a description": f"{OHIF}&StudyDescription=*alo*",
+    "a similar name": "PatientName=wanda+zyrk&fuzzymatching=true",
+}
+"""Searches that find the `RARE` studies of `fill_index`."""
 
 
 def bench(context: BenchmarkContext) -> list[Figure]:
-    """For each size of the mesh: rounds of exact keys, then rounds of names with a wild card."""
-    sizes = (2, 3) if context.quick else SIZES
-    studies = context.size(STUDIES, 200)
-    figures = []
-    with context.temporary_folder_in_memory("query") as folder:
-        archives = [folder / f"archive-{number}" for number in range(max(sizes))]
-        context.say(f"filling {len(archives)} archives with {studies} studies each")
+    """`--only` selects the parts by the words `Orthanc`, `archive` and `members`."""
+    parts = {"Orthanc": _beside_orthancs, "archive": _large_archive, "members": _large_mesh}
+    return [each for name, part in parts.items() if context.wants(name) for each in part(context)]
+
+
+# ---------------------------------------------------------------- beside Orthanc
+
+
+def _beside_orthancs(context: BenchmarkContext) -> list[Figure]:
+    """One request to a node, or one to each clinic's Orthanc at once. Nobody merges theirs."""
+    unpacked_program()
+    clinics, studies = context.size(CLINICS, 2), context.size(STUDIES, 300)
+    figures: list[Figure] = []
+    with ExitStack() as stack:
+        folder = stack.enter_context(context.temporary_folder_in_memory("query"))
+        context.say(f"filling {clinics} nodes and Orthancs with {studies} studies each")
+        peers = [stack.enter_context(tuned_orthanc(folder / f"peer-{n}")) for n in range(clinics)]
+        pool = stack.enter_context(ThreadPoolExecutor(clinics))
+        archives = [folder / f"archive-{number}" for number in range(clinics)]
         stock_all(archives, studies, 1)
+        nodes = stack.enter_context(mesh(folder, clinics, partial(use_archives, archives)))
+        list(pool.map(lambda n: fill_orthanc(peers[n], n * NODE_STUDIES, studies), range(clinics)))
+        programs = {
+            NODE: ([node_server(nodes[0])], [node.pid for node in nodes]),
+            ORTHANC: ([*map(orthanc_server, peers)], [peer.process.pid for peer in peers]),
+        }
+        wait_settled(*programs[NODE][1])
+        draw = random.Random(context.seed)
+        for row, (parameters, count, goal) in BESIDE_ORTHANCS.items():
+            how = f"per QIDO-RS search; {clinics} clinics with {studies} studies each"
+            comparison = Comparison(row, count, how, {ORTHANC: at_least(goal)}, by_processor=True)
+            for number in range(context.rounds + 1):
+                paths = [_path(parameters, draw, clinics, studies) for _ in range(count)]
+                for name in in_turn([*programs], number):
+                    servers, pids = programs[name]
+                    with comparison.measure(name, *pids):
+                        sizes = list(pool.map(partial(_searched, paths), servers))
+                    if sum(sizes) < 300 * count * (row != BY_NAME):
+                        raise Unmeasurable(f"{name} finds too little for {paths[0]}.")
+            figures += comparison.figures()
+    return figures
+
+
+def _path(parameters: str, draw: random.Random, clinics: int, studies: int) -> str:
+    study = Study(
+        draw.randrange(clinics) * NODE_STUDIES + draw.randrange(RARE_STUDIES + 1, studies)
+    )
+    name = f"{draw.choice([*filter(str.isascii, FAMILIES)])}{draw.randrange(10)}"
+    return "/studies?" + parameters.format(id=study.patient_id, name=name)
+
+
+def _searched(paths: Sequence[str], server: Server) -> int:
+    return server.get(paths, JSON)
+
+
+def fill_orthanc(server: Orthanc, first: int, studies: int) -> None:
+    """Send the studies of `stock`, in zip files of many studies each."""
+    for start in range(first, first + studies, FILLED_AT_ONCE):
+        packed = io.BytesIO()
+        with zipfile.ZipFile(packed, "w") as file:
+            for number in range(start, min(start + FILLED_AT_ONCE, first + studies)):
+                for content in slices(Study(number), 1, side=SMALL_SIDE):
+                    file.writestr(f"{number}.dcm", content)
+        server.ask("/instances", packed.getvalue())
+    stored = server.ask("/statistics")["CountStudies"]
+    if stored != studies:
+        raise Unmeasurable(f"Orthanc has {stored} of {studies} studies.")
+
+
+# ---------------------------------------------------------------- growth
+
+
+def _large_archive(context: BenchmarkContext) -> list[Figure]:
+    """Two nodes without other members take turns."""
+    sizes, count = (context.size(STUDIES, 300), context.size(MANY_STUDIES, 1000)), 30
+    figures: list[Figure] = []
+    with ExitStack() as stack:
+        nodes = []
+        for size in sizes:
+            context.say(f"filling an index with {size} studies")
+            folder = stack.enter_context(context.temporary_folder(f"archive-{size}"))
+            nodes.append(node := stack.enter_context(single_node(folder)))
+            _use_indexes(size, [node])
+            node.up()
+        servers = [*map(node_server, nodes)]
+        context.say("waiting for the indexes of names")
+        wait_settled(*(node.pid for node in nodes))
+        for row, parameters in FEW_MATCHES.items():
+            used: list[list[float]] = [[], []]
+            for number in range(context.rounds + 1):
+                for at in in_turn((0, 1), number):
+                    before = processor_s(nodes[at].pid)
+                    servers[at].get([f"/studies?{parameters}"] * count, JSON, 1500 * count)
+                    used[at].append(1000 * (processor_s(nodes[at].pid) - before) / count)
+            figures += _growth(row, "studies", sizes, used, under(3))
+    return figures
+
+
+def _large_mesh(context: BenchmarkContext) -> list[Figure]:
+    """Two meshes take turns. The figure is the median over the members that do not ask."""
+    sizes, count = (context.size(CLINICS, 2), context.size(MANY_CLINICS, 3)), context.size(40, 5)
+    used: list[list[float]] = [[], []]
+    with ExitStack() as stack:
+        meshes = []
         for size in sizes:
             context.say(f"a mesh of {size}")
-            homes = folder / f"mesh-{size}"
-            homes.mkdir()
-            with mesh(homes, size, partial(use_archives, archives)) as nodes:
-                figures += _measure(context, nodes, studies)
-            for archive, node in zip(archives, nodes, strict=False):
-                shutil.move(node.archive, archive)
-    return figures
+            folder = stack.enter_context(context.temporary_folder_in_memory("query"))
+            meshes.append(stack.enter_context(mesh(folder, size, partial(_use_indexes, 200))))
+        servers = [node_server(nodes[0]) for nodes in meshes]
+        wait_settled(*(node.pid for nodes in meshes for node in nodes))
+        draw = random.Random(context.seed)
+        for number in range(context.rounds + 1):
+            for at in in_turn((0, 1), number):
+                paths = [_path("PatientID={id}", draw, sizes[at], 200) for _ in range(count)]
+                work = partial(_search_slowly, servers[at], paths)
+                used[at].append(1000 * _beyond_idle_s(meshes[at][1:], work) / count)
+    return _growth("a member's part of a query", "members", sizes, used, under(1.2))
+
+
+def _search_slowly(server: Server, paths: Sequence[str]) -> None:
+    """Search with pauses, as users do, and within the rate limit of a large mesh."""
+    for path in paths:
+        server.get([path], JSON, 300)
+        time.sleep(0.15)
+
+
+def _beyond_idle_s(nodes: Sequence[NodeProcess], work: Callable[[], None]) -> float:
+    """The median processor time of these nodes during some work, less that of as long a pause."""
+    before = [processor_s(node.pid) for node in nodes]
+    with Stopwatch() as watch:
+        work()
+    between = [processor_s(node.pid) for node in nodes]
+    time.sleep(watch.s)
+    after = [processor_s(node.pid) for node in nodes]
+    return median(2 * b - a - c for a, b, c in zip(before, between, after, strict=True))
+
+
+def _growth(
+    row: str, of: str, sizes: Sequence[int], used_ms: Sequence[Sequence[float]], goal: Goal
+) -> list[Figure]:
+    """The processor time at two sizes, without the round that warms up, and their ratio."""
+    small, large = (
+        Figure(f"{row}, {size:,} {of}", "ms", tuple(values[1:]), "processor time per search")
+        for size, values in zip(sizes, used_ms, strict=True)
+    )
+    return [small, large, ratio(f"{large.name} : {sizes[0]:,}", large.values, small.values, goal)]
+
+
+def _use_indexes(studies: int, nodes: Sequence[NodeProcess]) -> None:
+    """Give each node an index of this many studies, and no text index, which needs their files."""
+    for number, node in enumerate(nodes):
+        archive = node.home.with_name(f"archive-{number}")
+        fill_index(archive, number * NODE_STUDIES, studies)
+        use_archives([archive], [node])
+        node.configure("search.text", value=False)
+
+
+# ---------------------------------------------------------------- shared with other benchmarks
 
 
 def use_archives(archives: Sequence[Path], nodes: Sequence[NodeProcess]) -> None:
@@ -62,83 +237,3 @@ def time_c_find(client: FindClient, study: Study) -> float:
     if found != 1:
         raise Unmeasurable(f"{found} studies have one Patient ID, not 1.")
     return watch.s * 1000
-
-
-def _c_finds(context: BenchmarkContext, nodes: Sequence[NodeProcess], studies: int) -> Times:
-    draw = random.Random(context.seed)
-    count = context.size(30, 5)
-    with find_client(nodes[0].dicom_port, "MESHPACS") as client:
-        return [
-            [time_c_find(client, _any_study(draw, len(nodes), studies)) for _ in range(count)]
-            for _ in range(context.rounds)
-        ]
-
-
-def _any_study(draw: random.Random, nodes: int, studies: int) -> Study:
-    return Study(draw.randrange(nodes) * NODE_STUDIES + draw.randrange(studies))
-
-
-def _exact_key(draw: random.Random, nodes: int, studies: int) -> str:
-    study = _any_study(draw, nodes, studies)
-    return draw.choice(
-        (
-            f"PatientID={study.patient_id}",
-            f"AccessionNumber={study.accession}",
-            f"StudyInstanceUID={study.uid}",
-        )
-    )
-
-
-def _name(draw: random.Random, _nodes: int, _studies: int) -> str:
-    return f"PatientName={draw.choice(FAMILIES)}{draw.randrange(10)}*"
-
-
-def _measure(context: BenchmarkContext, nodes: Sequence[NodeProcess], studies: int) -> list[Figure]:
-    exact, exact_in_mesh, _ = _rounds(context, nodes, studies, _exact_key, context.size(200, 10))
-    names, _, rows = _rounds(context, nodes, studies, _name, context.size(40, 5))
-    size = f"{len(nodes)} nodes"
-    each = f"{studies} studies each, all on this host, each query at a random node"
-    by_key = f"{each}; random PatientID, AccessionNumber or StudyInstanceUID; POST /v1/find"
-    by_name = f"{each}; a family name's beginning and *: {rows} rows on average"
-    return [
-        _figure(f"exact key, {size}, p50", exact, 0.5, by_key),
-        _figure(f"exact key, {size}, p95", exact, 0.95, "the same"),
-        _figure(f"exact key, {size}, p50 within the mesh", exact_in_mesh, 0.5,
-                "the same, as the origin reports it: without HTTP and JSON"),
-        _figure(f"C-FIND, {size}, p50", _c_finds(context, nodes, studies), 0.5, "by PatientID"),
-        _figure(f"name with *, {size}, p50", names, 0.5, by_name),
-        _figure(f"name with *, {size}, p95", names, 0.95, "the same"),
-    ]  # fmt: skip
-
-
-def _rounds(
-    context: BenchmarkContext, nodes: Sequence[NodeProcess], studies: int, key: Key, count: int
-) -> tuple[Times, Times, int]:
-    """Times at the client, times that the origin reports, and the mean number of rows."""
-    draw = random.Random(context.seed)
-    clients = [node.client() for node in nodes]
-    at_client: Times = []
-    in_mesh: Times = []
-    rows = 0
-    for _ in range(context.rounds + 1):
-        at_client.append([])
-        in_mesh.append([])
-        for _ in range(count):
-            keys = [key(draw, len(nodes), studies)]
-            client = draw.choice(clients)
-            with Stopwatch() as watch:
-                *_, found = client.lines("/v1/find", {"keys": keys, "scope": "mesh", "limit": 2000})
-            if not found["complete"] or len(found["report"]["members"]) != len(nodes):
-                raise Unmeasurable(f"The answer to {keys} is not complete.")
-            if not found["matches"] and key is _exact_key:
-                raise Unmeasurable(f"{keys} was not found.")
-            at_client[-1].append(watch.s * 1000)
-            in_mesh[-1].append(found["report"]["took_us"] / 1000)
-            rows += len(found["matches"])
-    # The first round warms up.
-    return at_client[1:], in_mesh[1:], round(rows / count / (context.rounds + 1))
-
-
-def _figure(name: str, times: Times, share: float, how: str) -> Figure:
-    values = tuple(percentile(round_ms, share) for round_ms in times)
-    return Figure(name, "ms", values, f"{how}; {len(times[0])} queries a round")

@@ -34,14 +34,15 @@ SIZES = (1_000, 10_000, 100_000, 1_000_000)
 BASELINES_UP_TO = 100_000
 """Nodes up to which SimPy and the heap are measured: a million take minutes and gigabytes."""
 
-ENGINES = (300, 1_000, 2_000)
+ENGINES = 300
+ORIGINS, PAUSE_US = (1, 2, 3, 1, 1, 1), 20_000_000
+"""The engine's scenario: who queries all members in turn, and the time between two queries."""
 
 SERIES = {
     "rounds": "flood with equal latencies",
     "events": "flood with a latency for each message",
     "heap": "the same with heapq",
     "simpy": "the same with SimPy",
-    "engine": "real protocol (events)",
 }
 
 HOW = {
@@ -89,14 +90,13 @@ def bench(context: BenchmarkContext) -> list[Figure]:
             speeds.append(_floods(context, graph, size, made["asks"]))
             if size == sizes[-1]:
                 memory = _memory(context, graph, size)
-    engines = _engines(context)
     if context.pictures is not None:
-        draw([*speeds, *engines], context.pictures)
+        draw(speeds, context.pictures)
     figures = [
         _fastest(speeds[-1]),
         *memory,
         *_compare(next(each for each in speeds if each.size == COMPARED_SIZE)),
-        *map(_engine, engines),
+        _engine(context),
         *compilation,
     ]
     known = {figure.name for figure in figures}
@@ -178,21 +178,13 @@ def _memory(context: BenchmarkContext, graph: Path, size: int) -> list[Figure]:
     return figures
 
 
-def _engines(context: BenchmarkContext) -> list[Speed]:
-    engines = []
-    for size in ENGINES[:1] if context.quick else ENGINES:
-        context.say(f"{size:,} engines")
-        queries = max(1, 2_000 // size)
-        result = _run_task(
-            "measure_engines",
-            size=size,
-            degree=DEGREE,
-            rounds=context.rounds,
-            queries=queries,
-            seed=context.seed,
-        )
-        engines.append(Speed(size, {"engine": tuple(r / MILLION for r in result["rates"])}, {}))
-    return engines
+def _engine(context: BenchmarkContext) -> Figure:
+    """The time of a fixed scenario. Events a second would fall when the protocol needs fewer."""
+    size = context.size(ENGINES, 30)
+    context.say(f"{size} engines")
+    result = _run_task("measure_engines", size=size, rounds=context.rounds, seed=context.seed)
+    how = f"{len(ORIGINS)} queries to everyone in two minutes; processor time, without signatures"
+    return Figure(f"real protocol, {size} nodes", "s", tuple(result["seconds"]), how)
 
 
 # ---------------------------------------------------------------- figures
@@ -221,12 +213,6 @@ def _compare(speed: Speed) -> list[Figure]:
 def _rate(speed: Speed, program: str) -> Figure:
     name = f"{SERIES[program]}, {speed.size:,} nodes"
     return Figure(name, "M messages/s", speed.rates[program], HOW[program])
-
-
-def _engine(speed: Speed) -> Figure:
-    values = tuple(1000 * rate for rate in speed.rates["engine"])
-    how = "messages, timers and answers of archives while everyone is asked; without signatures"
-    return Figure(f"real protocol, {speed.size:,} nodes", "thousand events/s", values, how)
 
 
 def draw(speeds: list[Speed], folder: Path) -> None:
@@ -341,25 +327,21 @@ def measure_memory(graph: str, program: str, seed: int) -> dict[str, float]:
     return {"mb": (_kilobytes("VmHWM") - before) / 1024}
 
 
-def measure_engines(size: int, degree: int, rounds: int, queries: int, seed: int) -> dict[str, Any]:
-    """Calls of engines a second in a simulated mesh, while all members are queried."""
+def measure_engines(size: int, rounds: int, seed: int) -> dict[str, Any]:
+    """The seconds that each run of the engine's scenario takes."""
     from meshpacs_sim.graphs.random_graphs import regular
     from meshpacs_sim.simulation.world import World
 
-    world = World(seed, regular(size, degree, seed).graph())
-    world.run(1_000_000)  # links have been measured, which takes a ping
-    rates, origin = [], 0
+    graph, seconds = regular(size, DEGREE, seed).graph(), []
     for _ in range(rounds + 1):
-        calls, began = world.events, process_time()
-        for _ in range(queries):
-            origin += 1
-            asking = world.ask(origin)
-            world.finish(asking)
-            world.run(world.now + 1_000_000)
-            assert asking.report is not None
+        began, world = process_time(), World(seed, graph)
+        world.run(1_000_000)  # links have been measured, which takes a ping
+        for origin in ORIGINS:
+            world.finish(asking := world.ask(origin))
             assert len(asking.rows) == size
-        rates.append((world.events - calls) / (process_time() - began))
-    return {"rates": rates[1:]}  # the first warms up
+            world.run(world.now + PAUSE_US)
+        seconds.append(process_time() - began)
+    return {"seconds": seconds[1:]}  # the first warms up
 
 
 def _kilobytes(name: str) -> int:

@@ -2,33 +2,25 @@
 
 import html
 import json
-import random
 import re
-import sqlite3
 import time
 import urllib.request
 from collections import defaultdict
 from collections.abc import Sequence
-from contextlib import closing
 from dataclasses import dataclass
-from datetime import date, timedelta
 from functools import partial
 from pathlib import Path
 from urllib.parse import urlencode
 
 from benchmarks.measurement import BenchmarkContext, Figure, Stopwatch, Unmeasurable, ratio, under
 from benchmarks.query import use_archives
-from meshpacs.archive.archive import INDEX_FILE
-from meshpacs.archive.index.database import IndexTransaction
-from meshpacs.archive.index.instance_header import header_of
-from meshpacs.archive.index.writer import add_row
-from meshpacs.dataset.attributes import tag_of
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.init_join import read_stored_identity
 from meshpacs.query.order import COLUMNS
 from meshpacs.web.page.study_filters import PAGE_ROWS
 from meshpacs.web.users import UserRole, add_user
-from testbed.images import CT, FAMILIES, NODE_STUDIES, Study, stock
+from testbed.images import FAMILIES, NODE_STUDIES
+from testbed.large_index import add_studies, fill_index
 from testbed.nodes import NodeProcess, mesh
 
 CLINICS = 3
@@ -38,10 +30,6 @@ GRANTS = 500
 
 PASSWORD = "four words make one"
 
-EXAMINATIONS = (
-    ("CT", "CT chest"), ("CT", "CT head"), ("CR", "Chest PA"), ("CR", "Knee left"),
-    ("MR", "MR lumbar spine"), ("US", "Abdomen"), ("MG", "Screening"), ("DX", ""),
-)  # fmt: skip
 
 FILTERS = {
     "a modality": {"modality": "CT"},
@@ -103,7 +91,7 @@ def bench_practices(context: BenchmarkContext) -> list[Figure]:
         for number, archive in enumerate(archives):
             fill_index(archive, number * NODE_STUDIES, studies)
             other = read_stored_identity(Home(nodes[1 - number].home)).identity.node
-            _add_studies(archive, (1 - number) * NODE_STUDIES, studies, other)
+            add_studies(archive, (1 - number) * NODE_STUDIES, studies, other)
         _prepare(archives, nodes)
         for node in nodes:
             node.configure("search.text", value=False)  # its indexing would run meanwhile
@@ -141,38 +129,6 @@ def bench_practices(context: BenchmarkContext) -> list[Figure]:
             ratio(f"{name}, separate : browsing", limited, browsing, under(1.3)),
         ]
     return figures
-
-
-def fill_index(archive: Path, first: int, studies: int) -> None:
-    """Store one image, and index it as that of many studies, in no order of their dates."""
-    stock(archive, first, 1, 1)
-    _add_studies(archive, first, studies)
-
-
-def _add_studies(archive: Path, first: int, studies: int, owner: bytes = b"") -> None:
-    """Add rows to an index; with `owner`, as copies of that node's studies."""
-    draw = random.Random(first)
-    with closing(sqlite3.connect(archive / INDEX_FILE, isolation_level=None)) as con:
-        con.execute("PRAGMA cache_size = -200000")
-        con.execute("BEGIN")
-        for study in map(Study, range(first + 1, first + studies)):
-            modality, description = draw.choice(EXAMINATIONS)
-            age_days = draw.randrange(30_000)
-            texts = {
-                "SOPClassUID": CT, "SOPInstanceUID": study.instance_uid(1), "Modality": modality,
-                "StudyInstanceUID": study.uid, "SeriesInstanceUID": study.series_uid,
-                "PatientID": study.patient_id, "PatientName": study.name,
-                "PatientBirthDate": f"{date(2015, 1, 1) - timedelta(age_days):%Y%m%d}",
-                "StudyDate": f"{date(2016, 1, 1) + timedelta(draw.randrange(3650)):%Y%m%d}",
-                "StudyTime": f"{draw.randrange(24):02}{draw.randrange(60):02}",
-                "AccessionNumber": study.accession, "StudyDescription": description,
-                "ReferringPhysicianName": draw.choice(FAMILIES),
-            }  # fmt: skip
-            header = header_of({tag_of(keyword): (text,) for keyword, text in texts.items()})
-            add_row(IndexTransaction(con, 1), header, 1, own=not owner, came_from="")
-            if owner:
-                con.execute("INSERT INTO manifests VALUES (?, ?, 1, x'')", (study.uid, owner))
-        con.execute("COMMIT")
 
 
 def _prepare(archives: Sequence[Path], nodes: Sequence[NodeProcess]) -> None:

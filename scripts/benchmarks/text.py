@@ -18,7 +18,6 @@ from benchmarks.measurement import (
     ratio,
     settle_system,
 )
-from benchmarks.study_list import fill_index
 from meshpacs.archive.archive import INDEX_FILE, Archive
 from meshpacs.archive.text.documents import Document, Kind, make_document
 from meshpacs.archive.text.index import add_document
@@ -28,6 +27,7 @@ from meshpacs.query.order import NEWEST_FIRST
 from meshpacs.query.query import Query
 from testbed.dicom_clients import NODELAY, missing_tools, store
 from testbed.images import FAMILIES, Study
+from testbed.large_index import fill_index
 from testbed.nodes import single_node
 
 STUDIES, SERIES = 50_000, 4

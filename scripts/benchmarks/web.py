@@ -84,8 +84,7 @@ class Sample:
         return Comparison(name, count, how, {ORTHANC: self._goal(row)})
 
     def _goal(self, row: str) -> Goal | None:
-        frame = 0.5 if self.series.modality == "MR" else 0.7
-        bound = {RETRIEVAL: 1.3, METADATA: 1, FRAME: frame, JPEG: 0.8}.get(row)
+        bound = {RETRIEVAL: 1 if self.is_small else 1.3, METADATA: 1, FRAME: 1, JPEG: 1}.get(row)
         return at_least(bound) if bound else None
 
 

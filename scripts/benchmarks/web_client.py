@@ -31,8 +31,8 @@ class Server:
     token: str = ""
     tls: ssl.SSLContext | None = None
 
-    def get(self, paths: Sequence[str], accept: str, least_bytes: float = 0) -> None:
-        """Request one path after another on a new connection, and discard the answers.
+    def get(self, paths: Sequence[str], accept: str, least_bytes: float = 0) -> int:
+        """Request one path after another on a new connection; returns the size of the answers.
 
         Raises:
             Unmeasurable: a request has failed, or all answers together have too few bytes.
@@ -45,12 +45,13 @@ class Server:
             for path in paths:
                 connection.request("GET", self.root + path, headers=headers)
                 response = connection.getresponse()
-                if response.status != http.client.OK:
+                if response.status not in (http.client.OK, http.client.NO_CONTENT):
                     raise Unmeasurable(f"{self.name} answers {path} with {response.status}.")
                 while count := response.readinto(buffer):
                     size += count
         if size < least_bytes:
             raise Unmeasurable(f"{self.name} answers {paths[0]} with only {size} bytes.")
+        return size
 
     def _connect(self) -> http.client.HTTPConnection:
         if self.tls:

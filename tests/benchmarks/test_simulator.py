@@ -21,15 +21,14 @@ def test_all_programs_send_the_calculated_number_of_messages(
     assert all(rate > 0 for rates in result["rates"].values() for rate in rates)
 
 
-def test_each_measurement_of_engines_has_a_rate() -> None:
-    assert len(simulator.measure_engines(30, 4, 2, 1, 1)["rates"]) == 2
+def test_each_run_of_the_engines_scenario_has_a_time() -> None:
+    assert len(simulator.measure_engines(12, 2, 1)["seconds"]) == 2
 
 
 @pytest.mark.expensive
 def test_the_same_figures_make_the_same_plot(tmp_path: Path) -> None:
     rates = {"rounds": (90.0, 110.0, 100.0), "events": (5.0, 6.0, 7.0), "heap": (0.5, 0.6, 0.7)}
     speeds = [simulator.Speed(size, rates, {}) for size in (1_000, 10_000)]
-    speeds.append(simulator.Speed(300, {"engine": (0.05, 0.06, 0.06)}, {}))
     for folder in ("one", "other"):
         simulator.draw(speeds, tmp_path / folder)
     one, other = ((tmp_path / folder / "sim-growth.svg") for folder in ("one", "other"))

@@ -20,10 +20,10 @@ def test_each_request_is_compared_with_orthanc(tmp_path: Path) -> None:
         figures = {figure.name: figure for figure in web.bench(context)}
     except NotHere as missing:
         pytest.skip(str(missing))
-    for series, frame_goal in (("generated CT", 0.7), ("generated MR", 0.5)):
-        assert figures[f"{series}, a frame: node : Orthanc"].goal == at_least(frame_goal)
+    for series in ("generated CT", "generated MR"):
+        assert figures[f"{series}, a frame: node : Orthanc"].goal == at_least(1)
         assert (f"{series}, {web.TLS}: node" in figures) != said[0].startswith("TLS is left out")
         for row in (web.RETRIEVAL, web.COLD, web.METADATA, web.FRAME, web.JPEG):
             assert figures[f"{series}, {row}: node : Orthanc"].processor
-        assert figures[f"{series}, small, {web.JPEG}: node : Orthanc"].goal == at_least(0.8)
+        assert figures[f"{series}, small, {web.JPEG}: node : Orthanc"].goal == at_least(1)
     assert figures["memory of the node"].median > 10

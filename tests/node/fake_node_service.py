@@ -53,6 +53,7 @@ from meshpacs.node.storage_commitment import SCHEMA, CommitmentResult, Commitmen
 from meshpacs.node.study_state.states import StudyStates
 from meshpacs.query.delivery import DeliveryOrder, DeliveryResult, SubOperationCounts
 from meshpacs.query.merge import Progress, QueryResult
+from meshpacs.query.order import position_of
 from meshpacs.query.query import CompletenessReport, Query, Scope
 from tests.node.sample_views import (
     ACCESS,
@@ -489,7 +490,8 @@ class FakeNodeService:
     async def find_sorted(self, query, order, has, *, local_only, budget_us):
         async with self.find(query, None, local_only=local_only, budget_us=budget_us) as pending:
             found = await pending.result()
-        return replace(found, matches=tuple(m for m in found.matches if has(m.record))), None
+        matches = sorted(found.matches, key=lambda match: position_of(match.record, order))
+        return replace(found, matches=tuple(m for m in matches if has(m.record))), None
 
     @asynccontextmanager
     async def fetch(

@@ -122,6 +122,23 @@ def origins_of(con: sqlite3.Connection, study_uid: str, node: NodeId) -> set[Nod
     return {NodeId(origin) for (origin,) in rows}
 
 
+def count_by_origins(
+    con: sqlite3.Connection, study_uids: Iterable[str], node: NodeId
+) -> Counter[frozenset[NodeId]]:
+    """Count these studies by their `origins_of`, with one statement."""
+    rows = con.execute(
+        "SELECT (SELECT json_group_array(hex(origin)) FROM manifests INDEXED BY manifests_study"
+        "  WHERE study_uid = value), EXISTS (SELECT 1 FROM studies JOIN received_studies"
+        "  USING (study) WHERE study_uid = value), count(*) FROM json_each(?) GROUP BY 1, 2",
+        (json.dumps([*study_uids]),),
+    )
+    counts = Counter[frozenset[NodeId]]()
+    for origins, is_received, count in rows:
+        signers = (NodeId(bytes.fromhex(each)) for each in json.loads(origins))
+        counts[frozenset((*signers, *[node] * is_received))] += count
+    return counts
+
+
 def indexed_patients(
     con: sqlite3.Connection,
     study_uids: Iterable[str] = (),

@@ -248,7 +248,8 @@ class Search:
         matches = self._matcher.matches if order.column == AGE else folding_matcher(self._query)
         rows: list[Row] = []
         last = "", ""
-        reading = f"SELECT {STUDY_COLUMNS}, {IS_REPORTED} FROM studies t WHERE study = ?"  # noqa: S608
+        is_reported = "0" if order.column == AGE else IS_REPORTED  # QIDO-RS does not show it
+        reading = f"SELECT {STUDY_COLUMNS}, {is_reported} FROM studies t WHERE study = ?"  # noqa: S608
         for key, uid, study in sorted_studies(self._con, order, conditions, selective=selective):
             if self._text is not None and study not in self._text.studies:
                 continue

@@ -219,7 +219,7 @@ def with_issuer(match: Match, result: QueryResult, own: NodeId) -> Record:
     holder's name is used.
     """
     record = match.record
-    if universal(record.get(PATIENT_ID, ())) or not universal(record.get(ISSUER_OF_PATIENT_ID, ())):
+    if not universal(record.get(ISSUER_OF_PATIENT_ID, ())) or universal(record.get(PATIENT_ID, ())):
         return record
     clinic = match.origin or (own if own in match.holders else match.holders[0])
     if clinic == own:

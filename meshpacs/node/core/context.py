@@ -78,6 +78,11 @@ class NodeContext(Mutable):
             while not self.executor.is_idle or self.connections.pacer.transfers:
                 await trio.sleep(0.5)
 
+    @property
+    def is_only_member(self) -> bool:
+        """Whether the mesh has no other member."""
+        return self.roster.members().keys() == {self.node}
+
     def other_archives(self) -> list[NodeId]:
         """The other members that have an archive."""
         members = self.roster.members().values()

@@ -27,6 +27,9 @@ from meshpacs.query.query import CompletenessReport, Query, Row
 Ask = Callable[[Query], Awaitable[tuple[Mapping[NodeId, tuple[Row, ...]], CompletenessReport]]]
 """Queries all members; returns the rows of each, and the report."""
 
+SMALL_BYTES = 16 * 1024
+"""Compressed metadata of about 30 images."""
+
 
 class StudyMetadata(Frozen):
     """The metadata of the selected images of a study."""
@@ -46,6 +49,11 @@ class StudyMetadata(Frozen):
         """Why images are left out, by their SOP Instance UIDs."""
         found = dict.fromkeys(sorted(self.not_sent), "It could not be fetched from any member.")
         return found | {uid: why for series in self.own for uid, why in series.reasons.items()}
+
+    @property
+    def is_small(self) -> bool:
+        """Whether reading all documents is so quick that it needs no thread."""
+        return not self.received and sum(len(each.compressed) for each in self.own) < SMALL_BYTES
 
     @property
     def missing(self) -> int:
@@ -89,6 +97,8 @@ class MetadataFinder(Component):
         for here in (own, staged):
             if selection.instances and len(here) == len(selection.instances):
                 return await self._result(open_study, selection, here, {}, (), None)
+        if own and self._context.is_only_member:
+            return await self._result(open_study, selection, own, {}, (), None)
         study = selection.study_uid
         query = Query(Level.STUDY, keys=((UNIQUE_KEYS[Level.STUDY], (study,)),))
         rows, report = await self._ask(query)

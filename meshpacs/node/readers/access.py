@@ -5,6 +5,7 @@ from owners that have not blocked it. Otherwise it reads only the instances that
 other members, and this clinic's users when they read its copies (PROTOCOL 5.12).
 """
 
+from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 from functools import partial
 from math import inf
@@ -151,6 +152,13 @@ class ReadAccess(Component):
         """The owners of a study, as far as the index knows them. For worker threads."""
         origins = self._context.archive.origins_of(study_uid, self.node)
         return {*map(self._ownership.owner_of, origins)}
+
+    def count_by_owner(self, study_uids: Iterable[str]) -> Counter[NodeId]:
+        """How many of these studies each clinic owns. For worker threads."""
+        counts = Counter[NodeId]()
+        for origins, count in self._context.archive.count_by_origins(study_uids, self.node).items():
+            counts.update(dict.fromkeys(map(self._ownership.owner_of, origins), count))
+        return counts
 
     # ------------------------------------------------------------ new grants
 

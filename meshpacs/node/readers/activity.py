@@ -83,16 +83,13 @@ class MemberActivity(Component):
             if is_over := is_over or len(studies) > MAX_LISTED_ROWS:
                 del self._listings[member]
             if (count := len(studies)) > listing.audited * (1 if is_over else 2):
-                self._audit_listing(member, await read(self._count_by_owner, [*studies]))
+                self._audit_listing(member, await read(self._access.count_by_owner, [*studies]))
                 listing.audited = count
         if retrieved := {*self._retrieved}:
             rows = await read(lambda: [*self._patients_of(retrieved)])
             insert = "INSERT OR REPLACE INTO retrievals VALUES (?, ?, ?, ?)"
             await self._store.execute_many(insert, rows)
             self._retrieved -= retrieved
-
-    def _count_by_owner(self, study_uids: Iterable[str]) -> Counter[NodeId]:
-        return Counter(owner for uid in study_uids for owner in self._access.owners(uid))
 
     def _audit_listing(self, member: NodeId, counts: Counter[NodeId]) -> None:
         clinic = self._context.name_of(member)

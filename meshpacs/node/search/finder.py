@@ -235,7 +235,10 @@ class Finder:
 
     async def locate(self, study_uid: str) -> Located:
         """Ask all members which of them hold a study, and let this clinic read it."""
-        return _located(self.context, *await self.ask_everyone(_by_uid(study_uid)))
+        query = _by_uid(study_uid)
+        if self.context.is_only_member and not await self.count_lost(query):
+            return Located((), ())
+        return _located(self.context, *await self.ask_everyone(query))
 
     @asynccontextmanager
     async def _sent(

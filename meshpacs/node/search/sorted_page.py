@@ -166,14 +166,8 @@ class SortedPage:
             for holder, row in known[position]:
                 listed.setdefault(holder, []).append(row)
         rows = {holder: tuple(each) for holder, each in listed.items()}
-        merged = await merge_answers(self._queries[0], rows, None, holdings, {})
-        return tuple(
-            sorted(
-                merged.matches,
-                key=lambda match: position_of(match.record, self._order),
-                reverse=self._order.descending,
-            )
-        )
+        merged = await merge_answers(self._queries[0], rows, None, holdings, {}, order=self._order)
+        return merged.matches
 
     async def found(self, holdings: AskHolders) -> FoundStudies:
         """The final result."""

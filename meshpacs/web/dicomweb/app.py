@@ -58,6 +58,8 @@ def dicomweb_app(node: WholeNode, callers: Callers) -> ASGIApp:
         for root, table in ((ROOT, OPERATIONS), ("/collections/{collection}", OF_COLLECTIONS))
         for each in table
     ]
+    # Routes are tried in turn, and viewers request thousands of single instances.
+    routes.sort(key=lambda route: not route.path.startswith(ROOT + INSTANCE))
     events = WebSocketRoute(ROOT + EVENTS, partial(send_events, node))
     app = Starlette(routes=[*routes, events], exception_handlers={HTTPException: _no_such_route})
     app.state.kept_searches = PageCache(node.revision.now)

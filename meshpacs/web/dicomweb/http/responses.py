@@ -23,6 +23,7 @@ MAX_NAMED = 20
 """Maximum missing members that a header names. Some proxies refuse headers above 4 KiB."""
 
 _NEEDS_QUOTING = re.compile(r"[^a-z0-9./]")
+_HOST_AND_PORT = re.compile(r"[A-Za-z0-9.-]+:[0-9]{1,5}")
 
 NO_STORE = {"Cache-Control": "no-store"}
 """Keeps patient data out of all caches."""
@@ -39,8 +40,10 @@ def root_address(request: Request) -> str:
     root = quote(request.scope.get(COLLECTION_ROOT, "")) or root
     if configured := request.scope.get(PUBLIC_URL):
         return f"{configured}{root}"
+    scheme, host = request.headers.get("x-forwarded-proto", ""), request.headers.get("host", "")
+    if not scheme and _HOST_AND_PORT.fullmatch(host):  # the usual case, without parsing a URL
+        return f"{request.scope['scheme']}://{host}{root}"
     url = request.base_url
-    scheme = request.headers.get("x-forwarded-proto", "")
     if scheme in ("http", "https"):
         url = url.replace(scheme=scheme)
     proxied = scheme or "x-forwarded-for" in request.headers
@@ -57,7 +60,11 @@ def instance_address(request: Request, entry: InstanceEntry) -> str:
 
 def instance_path(study_uid: str, series_uid: str, sop_uid: str) -> str:
     """The path of an instance, relative to the base URL of DICOMweb."""
-    path = f"/studies/{study_uid}/series/{series_uid}/instances/{sop_uid}"
+    return quoted(f"/studies/{study_uid}/series/{series_uid}/instances/{sop_uid}")
+
+
+def quoted(path: str) -> str:
+    """A path with UIDs as it stands in an address. Valid UIDs need no quoting, which is slow."""
     return quote(path) if _NEEDS_QUOTING.search(path) else path
 
 

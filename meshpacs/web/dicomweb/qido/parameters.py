@@ -2,7 +2,6 @@
 
 import re
 from collections.abc import Iterable, Mapping
-from urllib.parse import quote
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import MAX_WEB_MATCHES, MAX_WEB_OFFSET
@@ -23,7 +22,7 @@ from meshpacs.query.merge import QueryResult
 from meshpacs.query.order import AGE, sort_key
 from meshpacs.query.parser import parse_keys, parse_query
 from meshpacs.query.query import Query, Rules
-from meshpacs.web.dicomweb.http.responses import missing_members
+from meshpacs.web.dicomweb.http.responses import missing_members, quoted
 
 OPTIONS = frozenset({
     "includefield", "limit", "offset", "fuzzymatching", "emptyvaluematching",
@@ -216,7 +215,7 @@ _PATHS: Mapping[Level, tuple[tuple[str, int], ...]] = {
 
 
 def _path(level: Level, record: Record) -> str:
-    return "".join([name + quote(first_text(record, tag)) for name, tag in _PATHS[level]])
+    return "".join([name + quoted(first_text(record, tag)) for name, tag in _PATHS[level]])
 
 
 def missing_answers(result: QueryResult) -> str:

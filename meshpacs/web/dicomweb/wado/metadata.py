@@ -10,7 +10,12 @@ from starlette.types import ASGIApp
 from meshpacs.common.errors import Unavailable
 from meshpacs.common.limits import LEAF_BYTES
 from meshpacs.web.dicomweb.http import responses
-from meshpacs.web.dicomweb.http.data_sets import ACCEPT_A_MODEL, DataSetWriter, data_set_writer
+from meshpacs.web.dicomweb.http.data_sets import (
+    ACCEPT_A_MODEL,
+    DataSetWriter,
+    JsonList,
+    data_set_writer,
+)
 from meshpacs.web.dicomweb.served import Served
 from meshpacs.web.dicomweb.wado import instance_lookup
 
@@ -38,7 +43,8 @@ async def retrieve_metadata(node: Served, request: Request) -> ASGIApp:
             writer, found.documents(), f"{responses.root_address(request)}/studies/{study}"
         )
         # Read first, so that an error can still become the HTTP status.
-        piece, is_last = await trio.to_thread.run_sync(next, pieces)
+        is_quick = found.is_small and isinstance(writer, JsonList)
+        piece, is_last = next(pieces) if is_quick else await trio.to_thread.run_sync(next, pieces)
         reasons = found.reasons
         if len(reasons) >= len(found.wanted):
             raise Unavailable(_left_out(reasons), "Try again, or retrieve the whole instance.")
@@ -46,7 +52,11 @@ async def retrieve_metadata(node: Served, request: Request) -> ASGIApp:
         if reasons:
             warnings.append(_left_out(reasons))
         headers = {"Content-Type": writer.content_type} | responses.warning_header(*warnings)
-        await reply.start(headers, 206 if reasons else 200)
+        status = 206 if reasons else 200
+        if is_last:
+            await reply.whole(headers, piece, status)
+            return
+        await reply.start(headers, status)
         while not is_last:
             await reply.write(piece)
             piece, is_last = await trio.to_thread.run_sync(next, pieces)

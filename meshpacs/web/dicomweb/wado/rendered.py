@@ -226,8 +226,11 @@ class _Pictures:
             await reply.end(writer.end())
             return
         (picture,) = await self._render(frames, numbers)
-        head = {"Content-Type": self._format.media_type, "Content-Length": str(len(picture))}
-        await reply.start({**self._headers, **head})
+        headers = {**self._headers, "Content-Type": self._format.media_type}
+        if len(picture) <= LEAF_BYTES:
+            await reply.whole(headers, bytes(picture))
+            return
+        await reply.start({**headers, "Content-Length": str(len(picture))})
         await _write(reply, picture[:-LEAF_BYTES])
         await reply.end(bytes(picture[-LEAF_BYTES:]))
 
