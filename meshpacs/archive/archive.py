@@ -453,7 +453,12 @@ class Archive:
             yield Search(con, query, self._states, issuers, withheld, text)
 
     def index_terms(self) -> int:
-        """Index the names and descriptions of some studies; returns the number of these studies."""
+        """Index the names and descriptions of some studies; returns the number of these studies.
+
+        That is 0 if the disk is nearly full.
+        """
+        if self._storage.blobs.space.is_low:
+            return 0
         return self._storage.index.write(substrings.index_pending)
 
     origins_of = _on_index(reader_filter.origins_of)

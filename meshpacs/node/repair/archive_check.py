@@ -58,7 +58,8 @@ async def _index_terms(context: NodeContext) -> None:
     executor, archive = context.executor, context.archive
     while await executor.read(archive.has_pending_terms, PENDING_STUDIES):
         await context.wait_for_others(BUSY_S)
-        await executor.write(archive.index_terms)
+        if not await executor.write(archive.index_terms):
+            return
 
 
 async def _record_owners(executor: ArchiveExecutor) -> None:

@@ -53,6 +53,8 @@ CANCEL_QUERY_S = 1.0
 PATIENT_WAIT_S = 3
 """Seconds to wait for members when a patient's studies are searched for, as for C-FIND."""
 
+NOTHING = QueryResult((), None, truncated=False, unresolved=0)
+
 Answers = tuple[Mapping[NodeId, tuple[Row, ...]], CompletenessReport]
 
 
@@ -145,34 +147,38 @@ class Finder:
     ) -> tuple[QueryResult, Position | None]:
         """The next studies of a sorted list, and the position after them; None at the list's end.
 
-        The result is `truncated` if a member's release cannot sort in this order, and the member
-        has more matches than it has sent.
+        The result is `truncated` if the caller must ask for all matches instead: a member's release
+        cannot sort in this order, or the position would tell the members of a restricted study.
         """
         rounds: list[QueryResult] = []
+        restricted = () if local_only else await self.restricted()
 
         async def answer(query: Query) -> Answer:
+            asked = query.order or order
+            if asked.after is not None and asked.after[1] in restricted:
+                return {}, [MemberAnswer(self.context.node, Status.TRUNCATED)]
             # A member that cannot sort shows that by sending more than twice the count.
-            query = replace(query, limit=2 * (query.order or order).count + 1)
+            query = replace(query, limit=2 * asked.count + 1)
             if local_only:
                 answered = await self.search_here(query)
                 unindexed = answered[1][0].unindexed
-                rounds.append(QueryResult((), None, False, 0, unindexed=unindexed))
+                rounds.append(replace(NOTHING, unindexed=unindexed))
                 return answered
             pending = await self._pending_query(query)
             async with self._sent(pending, None, budget_us):
                 rows, report = await pending.answers()
-            rounds.append(QueryResult((), report.without_truncation(), False, 0))
+            rounds.append(replace(NOTHING, report=report.without_truncation()))
             return rows, report.asked
 
         async def ask(queries: Sequence[Query]) -> list[Answer]:
             return [await answer(each) for each in queries]
 
-        page = SortedPage([query], has, order, () if local_only else await self.restricted())
+        page = SortedPage([query], has, order, restricted)
         await page.fill(ask)
         page.widen()
         found = await page.found(self.holdings)
         result = replace(
-            min(rounds, key=lambda each: (each.covered, each.complete)),
+            min(rounds, key=lambda each: (each.covered, each.complete), default=NOTHING),
             matches=found.matches,
             truncated=any(each.status is Status.TRUNCATED for each in found.missing),
             unresolved=sum(match.unresolved for match in found.matches),

@@ -123,8 +123,8 @@ class SortedPage:
 
     def _end(self, positions: Sequence[Position]) -> Position:
         """The last position of an unrestricted study, or else the last position."""
-        public = [each for each in positions if each[1] not in self._restricted]
-        return (public or positions)[-1]
+        public = (each for each in reversed(positions) if each[1] not in self._restricted)
+        return next(public, positions[-1])
 
     def _wanted(self, answers: Iterable[Rows], order: Order) -> list[tuple[Position, NodeId, Row]]:
         return [

@@ -116,3 +116,19 @@ async def test_a_later_page_repeats_nothing_and_names_a_clinic_that_has_left(tmp
         assert first + second == expected([n for n in range(STUDIES) if n % 4 or n > 35])[:9]
         assert "additional results" in warning
         assert "Missing: West" in warning
+
+
+async def test_no_query_continues_after_a_restricted_study(tmp_path, monkeypatch):
+    async with three_clinics(tmp_path) as (_, (west, sued)):
+        for number in (36, 37):
+            await west.service.restrictions.restrict(f"P{number}")
+        search, positions = sued.context.archive.search, set()
+
+        def noting(query, withheld):
+            positions.add(query.order and query.order.after and query.order.after[1])
+            return search(query, withheld)
+
+        monkeypatch.setattr(sued.context.archive, "search", noting)
+        async with web_client(west.service, tmp_path / "west") as web:
+            assert await all_pages(web, "StudyDate=20240106-", 1) == expected(range(30, STUDIES))
+        assert not positions & {"1.36", "1.37"}
