@@ -452,6 +452,11 @@ class Archive:
         with matching as text, self._storage.index.reading() as con:
             yield Search(con, query, self._states, issuers, withheld, text)
 
+    def scrub_index(self) -> None:
+        """Overwrite the names of removed studies in the index's file and in its log."""
+        if self._storage.index.has_old_values:
+            self._storage.index.truncate_log(wait=False)
+
     def index_terms(self) -> int:
         """Index the names and descriptions of some studies; returns the number of these studies.
 

@@ -216,6 +216,15 @@ def test_two_patients_with_one_id_at_one_holder_are_not_merged() -> None:
     assert [values(match, "PatientName") for match in found] == [[("Adler^A",)], [("Brandt^B",)]]
 
 
+def test_two_patients_in_one_study_stay_apart_in_whatever_order_holders_send_them() -> None:
+    first, second = (study(*CT, PatientID=number) for number in "12")
+    found = merge(Level.STUDY, {ANNA: (first, second), BERT: (second, first), CARL: (second,)}, {})
+    assert [(*values(match, "PatientID"), match.holders) for match in found] == [
+        (("1",), (ANNA, BERT)),
+        (("2",), (ANNA, BERT, CARL)),
+    ]
+
+
 def test_rows_without_a_uid_are_not_merged() -> None:
     rows: Rows = {ANNA: (study(uid=""), study(uid="")), BERT: (study(uid=""),)}
     assert len(merge(Level.STUDY, rows, {})) == 3

@@ -59,6 +59,9 @@ SYNC_THREADS = 4
 """Threads that make folders durable in parallel. One thread for each of 8 or 16 folders is no
 faster, and waking them costs a third more (ext4, measured)."""
 
+BUSY_MS = 5_000
+"""Milliseconds that a connection waits for a lock."""
+
 IDLE_READERS = 4
 """Unused read connections that are kept open."""
 
@@ -145,6 +148,8 @@ class IndexDatabase:
         self.outdated: dict[int, int] = {}
         """Rows of studies that have lost instances or values, each with the last transaction that
         did so. An entry is made before its commit; the text index removes it."""
+        self.has_old_values = False
+        """Whether the files may have values that were removed since the last `truncate_log`."""
         self._sync_pool = ThreadPoolExecutor(SYNC_THREADS, "sync")
         try:
             self._writer = self._connect()
@@ -157,7 +162,9 @@ class IndexDatabase:
             raise disk_fault(error, path) from error
 
     def _connect(self) -> sqlite3.Connection:
-        con = sqlite3.connect(self.path, isolation_level=None, check_same_thread=False, timeout=5.0)
+        con = sqlite3.connect(
+            self.path, isolation_level=None, check_same_thread=False, timeout=BUSY_MS / 1000
+        )
         try:
             con.execute("PRAGMA synchronous = FULL")  # reads the schema, which may be damaged
             con.execute(FULL_FLUSH)
@@ -199,6 +206,7 @@ class IndexDatabase:
     def _note_outdated(self, study: int) -> None:
         with self._queue_lock:
             self.outdated[study] = self._transactions
+        self.has_old_values = True
 
     def forget_outdated(self, study: int, transaction: int) -> None:
         """Remove an entry of `outdated`, unless a later transaction has renewed it."""
@@ -441,10 +449,18 @@ class IndexDatabase:
                     name=type(error).__name__
                 )
 
-    def truncate_log(self) -> None:
-        """Copy the log into the index and free its space, up to `WAL_PAGES`. Never raises."""
+    def truncate_log(self, *, wait: bool = True) -> None:
+        """Copy the log into the index and free its space, up to `WAL_PAGES`. Never raises.
+
+        That also overwrites removed values. It needs all readers to end, for which it may `wait`.
+        """
         with self._write_lock, suppress(sqlite3.Error):  # closed, or the disk cannot be written
-            self._writer.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
+            self._writer.execute(f"PRAGMA busy_timeout = {BUSY_MS * wait}")
+            try:
+                is_busy, _, _ = self._writer.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
+                self.has_old_values &= bool(is_busy)
+            finally:
+                self._writer.execute(f"PRAGMA busy_timeout = {BUSY_MS}")
 
     def close(self) -> None:
         """Close every connection; those in use are closed when their readers are done."""

@@ -54,8 +54,9 @@ async def _fill_index(context: NodeContext) -> None:
 
 
 async def _index_terms(context: NodeContext) -> None:
-    """Index the names and descriptions of new studies, while the archive is idle."""
+    """Overwrite removed names, and index those of new studies while the archive is idle."""
     executor, archive = context.executor, context.archive
+    await executor.write(archive.scrub_index)
     while await executor.read(archive.has_pending_terms, PENDING_STUDIES):
         await context.wait_for_others(BUSY_S)
         if not await executor.write(archive.index_terms):

@@ -133,7 +133,8 @@ def test_a_name_leaves_the_index_with_its_last_study(tmp_path):
         archive.remove_study("2.0", archive.study_entries("2.0"))
         assert names(archive, "*xwell*") == ["Zyxwell^Quorra"]
         archive.remove_study("2.1", archive.study_entries("2.1"))
-    content = (tmp_path / INDEX_FILE).read_bytes().lower()
+        archive.scrub_index()
+        content = b"".join(each.read_bytes() for each in tmp_path.glob(f"{INDEX_FILE}*")).lower()
     assert (b"jane" in content, b"xwel" in content, b"uorra" in content) == (True, False, False)
 
 

@@ -1,7 +1,7 @@
 """Caches the answers to searches, from which clients get the later pages.
 
 That way no match is left out or repeated when a study arrives between two pages.
-After any decision about a patient, the next page is searched anew.
+After any decision about a patient, the next page is searched anew, and begins at a `Bookmark`.
 """
 
 import zlib
@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 import trio
 
-from meshpacs.common.cache import Cache, Stamp
+from meshpacs.common.cache import Cache, Stamp, unchanging
 from meshpacs.common.limits import KEPT_SEARCH_S, MAX_KEPT_SEARCH_BYTES, MAX_KEPT_SEARCHES
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.attributes import Record
@@ -46,6 +46,17 @@ class SearchAnswer(Frozen):
     """Where the search continues, if older studies were not searched; `total` then lacks them."""
 
 
+class Bookmark(Frozen):
+    """Where a client's last page has ended. It names no patient, so it outlasts decisions."""
+
+    offset: int
+    """The offset with which the client will request the next page."""
+    index: int
+    """The place of that page in the kept answer."""
+    last: str
+    """The `order_key` of the last match that the client has got."""
+
+
 class _KeptSearch(Frozen):
     answer: SearchAnswer
     """The answer, whose `matches` are compressed blocks."""
@@ -61,6 +72,9 @@ class PageCache:
             MAX_KEPT_SEARCH_BYTES, KEPT_SEARCH_S, revision, trio.current_time
         )
         self.revision = revision
+        self.bookmarks = Cache[Bookmark](
+            MAX_KEPT_SEARCHES, KEPT_SEARCH_S, unchanging, trio.current_time
+        )
 
     async def keep(self, search: Hashable, answer: SearchAnswer, revision: object) -> None:
         """Keep an answer instead of the previous one. `revision` was read before the search."""

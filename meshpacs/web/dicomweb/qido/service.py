@@ -1,24 +1,30 @@
 """QIDO-RS: searches the archives of all members (PS3.18 10.6)."""
 
+from bisect import bisect_right
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from functools import partial
+from typing import TypeVar
 
 import msgspec
 import trio
 from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 
+from meshpacs.common.cache import unchanging
 from meshpacs.common.errors import only_fault
 from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import UNIQUE_KEYS, Level
+from meshpacs.node.patients.person import Person
 from meshpacs.web.admin_json import cancel_on_disconnect
 from meshpacs.web.callers import CALLER
 from meshpacs.web.dicomweb.http import data_sets, responses
 from meshpacs.web.dicomweb.patient_root import person_in
 from meshpacs.web.dicomweb.qido.mesh_search import search_up_to
-from meshpacs.web.dicomweb.qido.page_cache import PageCache, SearchAnswer, unpack_match
-from meshpacs.web.dicomweb.qido.parameters import SearchRequest, read_search, write_match
+from meshpacs.web.dicomweb.qido.page_cache import Bookmark, PageCache, SearchAnswer, unpack_match
+from meshpacs.web.dicomweb.qido.parameters import SearchRequest, order_key, read_search, write_match
 from meshpacs.web.dicomweb.served import Served
+
+T = TypeVar("T")
 
 MATCHES_PER_WRITE = 100
 """Matches written without a pause, which takes about 5 ms."""
@@ -64,7 +70,6 @@ async def _find_page(node: Served, request: Request, asked: SearchRequest) -> Se
     Pages after the first come from the cached answer, if it has them.
     """
     kept: PageCache = request.app.state.kept_searches
-    first, last = asked.offset, asked.offset + asked.limit
     options = frozenset(
         (name, value)
         for name, value in request.query_params.multi_items()
@@ -73,21 +78,53 @@ async def _find_page(node: Served, request: Request, asked: SearchRequest) -> Se
     # Two users of one API client, on two hosts, may page through the same list at once.
     address = request.client and request.client.host
     key = (request.scope[CALLER].name, address, request.url.path, options)
-    if first and (page := kept.page(key, first, last)):
-        return page
-    revision = kept.revision()
-    newest = kept.newest(key) if first else None
-    work = partial(search_up_to, node, asked, person_in(request), newest)
-    if (answer := await _until_disconnect(request, work)) is None:
-        return None
-    if answer.total > last or answer.after is not None:
-        await kept.keep(key, answer, revision)
-    return replace(answer, matches=answer.matches[first:last])
+    mark = kept.bookmarks.get(key) if asked.offset else None
+    first = max(0, asked.offset + (mark.index - mark.offset if mark else 0))
+    page = kept.page(key, first, first + asked.limit) if asked.offset else None
+    if page is None:
+        revision, known = kept.revision(), kept.newest(key) if asked.offset else None
+        follows = mark.last if mark and mark.offset == asked.offset and known is None else ""
+        work = partial(
+            _search, node, replace(asked, offset=first), person_in(request), known, follows
+        )
+        if (found := await _until_disconnect(request, work)) is None:
+            return None
+        answer, first = found
+        if answer.total > first + asked.limit or answer.after is not None:
+            await kept.keep(key, answer, revision)
+        page = replace(answer, matches=answer.matches[first : first + asked.limit])
+    count = len(page.matches)
+    if count and (page.total > first + count or page.after is not None):
+        mark = Bookmark(asked.offset + count, first + count, _order_key(page.matches[-1]))
+        kept.bookmarks.add(key, mark, 1, unchanging())
+    return replace(page, total=page.total + asked.offset - first)
 
 
-async def _until_disconnect(
-    request: Request, work: Callable[[], Awaitable[SearchAnswer]]
-) -> SearchAnswer | None:
+async def _search(
+    node: Served,
+    asked: SearchRequest,
+    person: Person | None,
+    known: SearchAnswer | None,
+    follows: str,
+) -> tuple[SearchAnswer, int]:
+    """An answer that has the requested page, and the page's place in it.
+
+    If the page `follows` an `order_key`, its offset is ignored: earlier matches may have gone.
+    """
+    while True:
+        known = await search_up_to(node, asked, person, known)
+        if not follows:
+            return known, asked.offset
+        asked = replace(asked, offset=bisect_right(known.matches, follows, key=_order_key))
+        if known.after is None or asked.offset + asked.limit <= len(known.matches):
+            return known, asked.offset
+
+
+def _order_key(match: bytes) -> str:
+    return order_key(unpack_match(match)[0])
+
+
+async def _until_disconnect(request: Request, work: Callable[[], Awaitable[T]]) -> T | None:
     """Do the work, or cancel it and return None when the client disconnects."""
     result = None
     try:

@@ -8,6 +8,7 @@ from meshpacs.archive.index.search import Search
 from meshpacs.common.structs import replace
 from tests.dataset.small_files import instance
 from tests.node.whole_nodes import local_mesh
+from tests.waiting import until
 from tests.web.dicomweb.web_client import web_client
 
 pytestmark = pytest.mark.expensive
@@ -46,6 +47,7 @@ async def three_clinics(folder):
             files = {str(n): file(n) for n in range(STUDIES) if n % 4 in has}
             await node.take_in(folder / f"in-{len(has)}", files)
         async with web_client(empty.service, folder / "web") as web:
+            web.node = empty.service
             yield web, nodes
 
 
@@ -132,3 +134,27 @@ async def test_no_query_continues_after_a_restricted_study(tmp_path, monkeypatch
         async with web_client(west.service, tmp_path / "west") as web:
             assert await all_pages(web, "StudyDate=20240106-", 1) == expected(range(30, STUDIES))
         assert not positions & {"1.36", "1.37"}
+
+
+async def test_a_decision_between_two_pages_neither_skips_nor_repeats_a_study(tmp_path):
+    async with three_clinics(tmp_path) as (web, (_, sued)):
+        listed, _ = await page(web, "limit=4")
+        await sued.service.restrictions.restrict("P38")
+        await until(lambda: web.node.erasures.is_restricted("1.38"))
+        listed += (await page(web, "limit=4&offset=4"))[0]
+        await sued.take_in(tmp_path / "new", {str(n): file(n) for n in range(90, 99)})
+        await sued.service.restrictions.restrict("P39")
+        await until(lambda: web.node.erasures.is_restricted("1.39"))
+        for offset in (8, 12):
+            listed += (await page(web, f"limit=4&offset={offset}"))[0]
+        assert listed == expected(range(STUDIES))[:16]
+
+
+async def test_both_patients_of_a_study_are_listed_on_their_pages(tmp_path):
+    async with three_clinics(tmp_path) as (web, (west, _)):
+        other = instance(
+            "1.9.2.1", study="1.9", series="1.9.2", PatientID="X", StudyDate="20240101"
+        )
+        await west.take_in(tmp_path / "other", {"1": other})
+        listed = await all_pages(web, "StudyDate=-20240102", 1)
+        assert listed == [*expected(range(6, 12)), "1.4", "1.5", "1.9"]
