@@ -16,8 +16,7 @@ from testbed.orthanc import tuned_orthanc
 STUDIES = 10_000
 
 C_FIND, QIDO = "C-FIND by Patient ID", "QIDO-RS by Patient ID"
-LIST = "101 studies, as OHIF requests them"
-ROWS = {C_FIND: (100, at_least(8)), QIDO: (50, at_least(5)), LIST: (3, None)}
+ROWS = {C_FIND: (100, at_least(8)), QIDO: (50, at_least(5))}
 """The searches of a round, and the goal."""
 
 
@@ -63,6 +62,4 @@ def _search(row: str, server: Server, client: FindClient, wanted: Sequence[Study
             time_c_find(client, study)
         return
     paths = [f"/studies?PatientID={study.patient_id}" for study in wanted]
-    if row == LIST:
-        paths = ["/studies?limit=101&offset=0&fuzzymatching=false"] * len(wanted)
     server.get(paths, JSON, least_bytes=300 * len(paths))
