@@ -156,7 +156,8 @@ class Finder:
         async def answer(query: Query) -> Answer:
             asked = query.order or order
             if asked.after is not None and asked.after[1] in restricted:
-                return {}, [MemberAnswer(self.context.node, Status.TRUNCATED)]
+                rounds.append(replace(NOTHING, truncated=True))
+                return {}, []
             # A member that cannot sort shows that by sending more than twice the count.
             query = replace(query, limit=2 * asked.count + 1)
             if local_only:
@@ -178,9 +179,9 @@ class Finder:
         page.widen()
         found = await page.found(self.holdings)
         result = replace(
-            min(rounds, key=lambda each: (each.covered, each.complete), default=NOTHING),
+            min(rounds, key=lambda each: (each.covered, each.complete)),
             matches=found.matches,
-            truncated=any(each.status is Status.TRUNCATED for each in found.missing),
+            truncated=rounds[-1].truncated or Status.TRUNCATED in {e.status for e in found.missing},
             unresolved=sum(match.unresolved for match in found.matches),
             names=self.context.names(),
         )
