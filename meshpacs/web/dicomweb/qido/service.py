@@ -10,7 +10,6 @@ import trio
 from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 
-from meshpacs.common.cache import unchanging
 from meshpacs.common.errors import only_fault
 from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import UNIQUE_KEYS, Level
@@ -96,7 +95,7 @@ async def _find_page(node: Served, request: Request, asked: SearchRequest) -> Se
     count = len(page.matches)
     if count and (page.total > first + count or page.after is not None):
         mark = Bookmark(asked.offset + count, first + count, _order_key(page.matches[-1]))
-        kept.bookmarks.add(key, mark, 1, unchanging())
+        kept.bookmarks.add(key, mark, 1)
     return replace(page, total=page.total + asked.offset - first)
 
 
