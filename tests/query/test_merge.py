@@ -8,6 +8,7 @@ from meshpacs.common.ids import Digest, NodeId, QueryId
 from meshpacs.common.instances import InstanceEntry, StudyState, study_root
 from meshpacs.dataset.attributes import Level, Record, Value, attribute_by_keyword
 from meshpacs.query.merge import Match, QueryResult, merge, needs_holdings
+from meshpacs.query.order import NEWEST_FIRST
 from meshpacs.query.query import (
     Absence,
     CompletenessReport,
@@ -223,6 +224,23 @@ def test_two_patients_in_one_study_stay_apart_in_whatever_order_holders_send_the
         (("1",), (ANNA, BERT)),
         (("2",), (ANNA, BERT, CARL)),
     ]
+
+
+def test_studies_of_single_holders_need_no_lists_and_come_in_the_wanted_order() -> None:
+    rows: Rows = {
+        ANNA: (study(*CT, uid="1.2", StudyDate="20240101"),),
+        BERT: (study(*SR, uid="1.3", StudyDate="20240202"),),
+    }
+    assert needs_holdings(Level.STUDY, rows) == []
+    found = merge(Level.STUDY, rows, {}, NEWEST_FIRST)
+    assert [match.holders for match in found] == [(BERT,), (ANNA,)]
+
+
+def test_a_member_stays_truncated_only_if_its_further_rows_are_missing() -> None:
+    statuses = {ANNA: Status.TRUNCATED, BERT: Status.TRUNCATED, CARL: Status.BUSY}
+    report = CompletenessReport(bytes(16), tuple(MemberAnswer(*e) for e in statuses.items()), 0)
+    members = report.without_truncation(but={BERT}).members
+    assert [each.status for each in members] == [Status.ANSWERED, Status.TRUNCATED, Status.BUSY]
 
 
 def test_rows_without_a_uid_are_not_merged() -> None:

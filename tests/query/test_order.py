@@ -4,7 +4,10 @@ import pytest
 
 from meshpacs.dataset.attributes import Level, tag_of
 from meshpacs.query.order import (
+    AGE,
     NEWEST_FIRST,
+    STUDY_DATE,
+    STUDY_TIME,
     comes_after,
     folding_matcher,
     moment_of,
@@ -60,3 +63,14 @@ def test_only_descriptions_are_matched_without_case_and_accents():
     for accession, found in (("A1", True), ("a1", False)):
         keys = record(AccessionNumber=accession, StudyDescription="*CCT schadel")
         assert folding_matcher(Query(Level.STUDY, tuple(keys.items())))(study) is found
+
+
+@pytest.mark.parametrize(
+    ("time", "digits"),
+    [("1015", "101500"), ("101559.25", "101559"), ("10:15", "101500"), ("2460", "000000")],
+)
+@pytest.mark.parametrize("day", ["20240128", "20240229"])
+def test_usual_and_unusual_dates_and_times_have_keys_of_one_form(day, time, digits):
+    record = {STUDY_DATE: (day,), STUDY_TIME: (time,)}
+    assert sort_key(record, "date") == day + digits
+    assert int(sort_key(record, AGE)) == 10**14 - 1 - int(day + digits)
