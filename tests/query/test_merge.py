@@ -232,6 +232,8 @@ def test_studies_of_single_holders_need_no_lists_and_come_in_the_wanted_order() 
         BERT: (study(*SR, uid="1.3", StudyDate="20240202"),),
     }
     assert needs_holdings(Level.STUDY, rows) == []
+    shared = rows | {CARL: (study(*SR, uid="1.2"),)}
+    assert needs_holdings(Level.STUDY, shared) == [("1.2", [ANNA, CARL])]
     found = merge(Level.STUDY, rows, {}, NEWEST_FIRST)
     assert [match.holders for match in found] == [(BERT,), (ANNA,)]
 
