@@ -1,7 +1,7 @@
 """What a query, a page, a C-STORE and a frame cost, in counts that do not depend on a clock.
 
 Two whole nodes run in simulated time, and one asks the other. A commit that changes a cost changes
-`costs.toml`, with the values that the failure shows.
+`counts.toml`, with the values that the failure shows.
 """
 
 import os
@@ -25,7 +25,7 @@ from tests.web.known_callers import callers_with_token
 
 pytestmark = pytest.mark.expensive
 
-TABLE = tomllib.loads(Path(__file__).with_name("costs.toml").read_text(encoding="utf-8"))
+TABLE = tomllib.loads(Path(__file__).with_name("counts.toml").read_text(encoding="utf-8"))
 
 SIZES = 2_000, 8_000
 
