@@ -139,7 +139,7 @@ def ignored(query: Query, rules: Rules) -> tuple[int, ...]:
 
 def universal(value: Value) -> bool:
     """Whether a key's value matches everything (PS3.4 C.2.2.2.3, for sequences C.2.2.2.6)."""
-    for item in value:  # a generator would take twice as long, and each match needs several calls
+    for item in value:  # no generator, because each match calls this several times
         if item.strip(" \0*") if isinstance(item, str) else not all(map(universal, item.values())):
             return False
     return True

@@ -39,7 +39,7 @@ _BACKWARDS = str.maketrans("0123456789", "9876543210")
 def moment_of(record: Record) -> str:
     """Date and time of a study as 14 digits, with zeros for missing or invalid parts."""
     date, time = stripped_text(record, STUDY_DATE), stripped_text(record, STUDY_TIME)
-    if _USUAL.fullmatch(usual := f"{date} {time}"):  # a third of the time of parsing them
+    if _USUAL.fullmatch(usual := f"{date} {time}"):  # the usual form needs no parsing
         return usual.replace(" ", "")[:14].ljust(14, "0")
     day = date.replace(".", "") if parse_da(date) else "0" * 8
     return (

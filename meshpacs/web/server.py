@@ -268,7 +268,7 @@ class _Requests(TCPServer):
                     assert self._body is not None
                     await self._connection.send_body(self._body)
                 else:
-                    with trio.CancelScope(shield=True):  # as anycorn does, at a third of the cost
+                    with trio.CancelScope(shield=True):  # as anycorn does, but without anyio
                         await self._connection.send(event.data)
         except anyio.BrokenResourceError:
             await self.protocol.handle(Closed())

@@ -45,7 +45,7 @@ FEW = 500
 """A number of candidates that is always cheap to read."""
 
 STEP_STUDIES = 500
-"""Studies that one transaction indexes, which takes up to 0.1 s."""
+"""Number of studies that one transaction indexes."""
 
 _WITH_PART = (
     "SELECT study FROM suffixes CROSS JOIN terms USING (term) CROSS JOIN study_terms USING (term)"

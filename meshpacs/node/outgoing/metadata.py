@@ -28,7 +28,7 @@ Ask = Callable[[Query], Awaitable[tuple[Mapping[NodeId, tuple[Row, ...]], Comple
 """Queries all members; returns the rows of each, and the report."""
 
 SMALL_BYTES = 16 * 1024
-"""Compressed metadata of about 30 images."""
+"""Compressed metadata of fewer bytes is read without a thread."""
 
 
 class StudyMetadata(Frozen):

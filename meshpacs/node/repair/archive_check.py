@@ -12,8 +12,8 @@ BUSY_S = 10.0
 """Maximum seconds that a step that fills an index waits for the archive to be idle."""
 
 TERMS_S, PENDING_STUDIES = 30.0, 100
-"""Seconds between two looks for studies whose names are not indexed, and the number of them that is
-worth a commit. Each search by name reads the others, which takes 0.1 ms."""
+"""Seconds between checks for studies whose names are not indexed yet, and the number of such
+studies that is worth a commit. Until they are indexed, each search by name reads them."""
 
 RECORD_S = 60.0
 """Seconds until the record of owners catches up with a change that it has missed."""

@@ -47,7 +47,7 @@ class SearchAnswer(Frozen):
 
 
 class Bookmark(Frozen):
-    """Where a client's last page has ended. It names no patient, so it outlasts decisions."""
+    """Where a client's last page has ended. It holds no match, so it outlasts decisions."""
 
     offset: int
     """The offset with which the client will request the next page."""
