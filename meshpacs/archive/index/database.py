@@ -148,8 +148,9 @@ class IndexDatabase:
         self.outdated: dict[int, int] = {}
         """Rows of studies that have lost instances or values, each with the last transaction that
         did so. An entry is made before its commit; the text index removes it."""
-        self.has_old_values = False
-        """Whether the files may have values that were removed since the last `truncate_log`."""
+        self.has_old_values = True
+        """Whether the files may have values that were removed since the last `truncate_log`.
+        They may at the start, if the last run was killed."""
         self._sync_pool = ThreadPoolExecutor(SYNC_THREADS, "sync")
         try:
             self._writer = self._connect()

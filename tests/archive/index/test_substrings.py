@@ -1,5 +1,6 @@
 """Indexes and sorted pages return what the matcher does, and keep no trace of a removed patient."""
 
+import shutil
 import sqlite3
 from contextlib import closing
 from unittest import mock
@@ -136,6 +137,17 @@ def test_a_name_leaves_the_index_with_its_last_study(tmp_path):
         archive.scrub_index()
         content = b"".join(each.read_bytes() for each in tmp_path.glob(f"{INDEX_FILE}*")).lower()
     assert (b"jane" in content, b"xwel" in content, b"uorra" in content) == (True, False, False)
+
+
+def test_a_removed_name_is_overwritten_after_a_kill(tmp_path):
+    home, killed = tmp_path / "home", tmp_path / "killed"
+    with Archive.open(home) as archive:
+        take(archive, instance("1.1", study="2.1", series="3.1", PatientName="Zyxwell^Quorra"))
+        archive.remove_study("2.1", archive.study_entries("2.1"))
+        shutil.copytree(home, killed)
+    with Archive.open(killed) as archive:
+        archive.scrub_index()
+        assert not any(b"Zyxwell" in each.read_bytes() for each in killed.glob(f"{INDEX_FILE}*"))
 
 
 def test_a_study_that_gets_its_name_later_is_found_at_once(tmp_path):
