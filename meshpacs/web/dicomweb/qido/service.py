@@ -3,6 +3,7 @@
 from bisect import bisect_right
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from functools import partial
+from hashlib import sha256
 from typing import TypeVar
 
 import msgspec
@@ -69,14 +70,7 @@ async def _find_page(node: Served, request: Request, asked: SearchRequest) -> Se
     Pages after the first come from the cached answer, if it has them.
     """
     kept: PageCache = request.app.state.kept_searches
-    options = frozenset(
-        (name, value)
-        for name, value in request.query_params.multi_items()
-        if name.lower() not in ("limit", "offset")
-    )
-    # Two users of one API client, on two hosts, may page through the same list at once.
-    address = request.client and request.client.host
-    key = (request.scope[CALLER].name, address, request.url.path, options)
+    key = _search_key(request)
     mark = kept.bookmarks.get(key) if asked.offset else None
     first = max(0, asked.offset + (mark.index - mark.offset if mark else 0))
     page = kept.page(key, first, first + asked.limit) if asked.offset else None
@@ -97,6 +91,18 @@ async def _find_page(node: Served, request: Request, asked: SearchRequest) -> Se
         mark = Bookmark(asked.offset + count, first + count, _order_key(page.matches[-1]))
         kept.bookmarks.add(key, mark, 1)
     return replace(page, total=page.total + asked.offset - first)
+
+
+def _search_key(request: Request) -> bytes:
+    """Identifies a client's search across its pages. A digest, since it outlasts erasures."""
+    options = sorted(
+        (name, value)
+        for name, value in request.query_params.multi_items()
+        if name.lower() not in ("limit", "offset")
+    )
+    # Two users of one API client, on two hosts, may page through the same list at once.
+    client = request.scope[CALLER].name, request.client and request.client.host
+    return sha256(ascii((client, request.url.path, options)).encode()).digest()
 
 
 async def _search(

@@ -5,7 +5,10 @@ from contextlib import asynccontextmanager
 import pytest
 
 from meshpacs.archive.index.search import Search
+from meshpacs.common.cache import Cache
 from meshpacs.common.structs import replace
+from meshpacs.web.dicomweb.qido.mesh_search import READ_AHEAD_ONE_IN
+from meshpacs.web.dicomweb.qido.page_cache import Bookmark
 from tests.dataset.small_files import instance
 from tests.node.whole_nodes import local_mesh
 from tests.waiting import until
@@ -97,6 +100,21 @@ async def test_pages_follow_each_other_with_any_filter_and_cost_their_rows(tmp_p
             assert await all_pages(web, parameters, 4) == expected(numbers), parameters
             assert max(sent) == 4 or "fuzzy" in parameters
         assert (await page(web, "limit=3&offset=7"))[0] == expected(range(STUDIES))[7:10]
+
+
+async def test_a_long_list_is_continued_in_growing_steps(tmp_path, sent):
+    async with three_clinics(tmp_path) as (web, _):
+        assert await all_pages(web, "", 1) == expected(range(STUDIES))
+    assert 1 < max(sent) <= STUDIES // READ_AHEAD_ONE_IN
+
+
+async def test_a_bookmark_keeps_no_name(tmp_path, monkeypatch):
+    added, add = [], Cache.add
+    monkeypatch.setattr(Cache, "add", lambda _, *entry: (added.append(entry), add(_, *entry)))
+    async with three_clinics(tmp_path) as (web, _):
+        await page(web, "PatientName=Adler*&limit=2")
+    (bookmark,) = (each for each in added if isinstance(each[1], Bookmark))
+    assert "Adler" not in repr(bookmark)
 
 
 async def test_members_that_cannot_sort_leave_no_gap(tmp_path, monkeypatch):
