@@ -332,8 +332,11 @@ def _missing(member: Json) -> str:
 
 
 def _reason(member: Json) -> str:
-    name = str(member["name"])
+    name, absence = str(member["name"]), member.get("absence") or {}
+    has_stopped = absence.get("percent") is not None and not absence["received_since_us"]
     match member["status"]:
+        case "unreachable" if member["since_us"] and has_stopped:
+            return f"{name} has been off since {clock(member['since_us'])}."
         case "unreachable" if member["since_us"]:
             return f"{name} has not been heard from since {clock(member['since_us'])}."
         case "unreachable":

@@ -2,6 +2,7 @@
 
 import pytest
 
+from meshpacs.cli.commands.find import _missing
 from meshpacs.common.ids import SECOND
 from meshpacs.dataset.attributes import PATIENT_NAME, Level
 from meshpacs.mesh.protocol.messages import ConfirmCopies
@@ -53,6 +54,11 @@ async def absence(asker, name="South", query=ALL_STUDIES):
     return found, next(m.absence for m in found.report.members if found.names[m.node] == name)
 
 
+def printed(found, name):
+    """What `meshpacs find` says about a member."""
+    return _missing(next(m for m in query_json(found)["report"]["members"] if m["name"] == name))
+
+
 async def test_a_clean_stop_copies_the_last_study_and_is_covered_but_not_complete(mesh):
     north, east, south = await three_clinics(mesh)
     await south.take_in(mesh.folder / "in", {"1": study(1)})
@@ -82,6 +88,7 @@ async def test_a_gap_has_its_share_and_ends_when_the_owner_or_a_holder_is_back(m
     assert (found.covered, gone.percent, gone.until_us) == (False, 100, back_us - 10**5 * SECOND)
     assert "South's studies are out of reach until" in missing_answers(found)
     assert "East (" not in missing_answers(found)
+    assert printed(found, "South").startswith("South has been off since")
 
 
 async def test_after_a_start_and_a_crash_the_gap_begins_at_the_last_statement(mesh):
@@ -95,6 +102,7 @@ async def test_after_a_start_and_a_crash_the_gap_begins_at_the_last_statement(me
     made_us = statement_of(north.context, own).made_s * SECOND
     assert (found.covered, gone.percent, gone.received_since_us) == (False, 0, made_us)
     assert gone.what.startswith("Studies that South has received since")
+    assert printed(found, "South").startswith("South has not been heard from since")
 
 
 @pytest.mark.parametrize("fault", ["deleted", "older", "no text index", "correction"])
