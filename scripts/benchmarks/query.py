@@ -39,11 +39,10 @@ FILLED_AT_ONCE = 500
 """Studies in one request that fills Orthanc."""
 
 OHIF = "limit=101&offset=0&fuzzymatching=false"
-BY_ID, BY_NAME = "by Patient ID", "by the beginning of a name"
 
 BESIDE_ORTHANCS = {
-    BY_ID: ("PatientID={id}", 30, 12),
-    BY_NAME: ("PatientName={name}*", 10, 4),
+    "by Patient ID": ("PatientID={id}", 30, 12),
+    "by the beginning of a name": ("PatientName={name}*", 10, 4),
     "OHIF's first list": (OHIF, 4, 4),
     "OHIF's list with a part of a name": (f"{OHIF}&PatientName=*voss*", 4, 4),
     "OHIF's list with a modality": (f"{OHIF}&ModalitiesInStudy=CT", 4, 4),
@@ -99,7 +98,7 @@ def _beside_orthancs(context: BenchmarkContext) -> list[Figure]:
                     servers, pids = programs[name]
                     with comparison.measure(name, *pids):
                         sizes = list(pool.map(partial(_searched, paths), servers))
-                    if sum(sizes) < 300 * count * (row != BY_NAME):
+                    if sum(sizes) < 300 * count:
                         raise Unmeasurable(f"{name} finds too little for {paths[0]}.")
             figures += comparison.figures()
     return figures

@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterable, Iterator
 from functools import lru_cache
 
 from meshpacs.archive.index.instance_header import header_of, unpack
-from meshpacs.archive.index.search import FIRST_IS_OWN
+from meshpacs.archive.index.search import was_received_first
 from meshpacs.archive.index.stored_corrections import unpack_correction
 from meshpacs.archive.index.writer import NOT_COMPARABLE
 from meshpacs.common.ids import Digest, NodeId
@@ -54,7 +54,7 @@ def patient_studies(con: sqlite3.Connection, numbers: Collection[str]) -> list[P
     for uid, patient, former in _candidates(con, [*wanted, NOT_COMPARABLE] if wanted else []):
         if patient.number in wanted:
             received, origins = _owners(con, uid)
-            was_copy = received and bool(origins) and _began_as_copy(con, uid)
+            was_copy = received and bool(origins) and not was_received_first(con, uid)
             found.append(PatientStudy(uid, patient, former, received, origins, was_copy))
     return found
 
@@ -94,11 +94,6 @@ def _owners(con: sqlite3.Connection, uid: str) -> tuple[bool, tuple[NodeId, ...]
     rows = con.execute("SELECT origin FROM manifests WHERE study_uid = ?", (uid,))
     origins = tuple(NodeId(origin) for (origin,) in rows)
     return con.execute(OWN, (uid,)).fetchone() is not None, origins
-
-
-def _began_as_copy(con: sqlite3.Connection, uid: str) -> bool:
-    rows = con.execute("SELECT study FROM studies WHERE study_uid = ?", (uid,)).fetchall()
-    return bool(rows) and not any(con.execute(FIRST_IS_OWN, row).fetchone() for row in rows)
 
 
 def _candidates(
