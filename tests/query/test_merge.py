@@ -226,6 +226,27 @@ def test_two_patients_in_one_study_stay_apart_in_whatever_order_holders_send_the
     ]
 
 
+@pytest.mark.parametrize(
+    ("patient", "images", "are_apart"),
+    [
+        ({"PatientName": "Brandt^Bea", "PatientID": "2"}, SR, True),
+        ({"PatientName": "Brandt^Bea", "PatientBirthDate": "19770707"}, SR, True),
+        pytest.param({"PatientName": "Brandt^Bea"}, SR, False, id="a new name"),
+        pytest.param({"PatientID": "2"}, SR, False, id="a clinic's own Patient ID"),
+        pytest.param({"PatientName": "Brandt^Bea", "PatientID": "2"}, CT[:1], False, id="outdated"),
+    ],
+)
+def test_two_people_with_one_study_uid_at_two_holders_stay_apart(patient, images, are_apart):
+    ann = {"PatientName": "Adler^Ann", "PatientID": "1", "PatientBirthDate": "19600101"}
+    hers, other = study(*CT, **ann), study(*images, **ann | patient)
+    rows: Rows = {ANNA: (hers,), BERT: (other,), CARL: (hers,)}
+    assert needs_holdings(Level.STUDY, rows) == [("1.2", [ANNA, BERT])]
+    found = merge(Level.STUDY, rows, {(ANNA, "1.2"): CT, (BERT, "1.2"): images})
+    assert {each.holders for each in found} == (
+        {(ANNA, CARL), (BERT,)} if are_apart else {(ANNA, BERT, CARL)}
+    )
+
+
 def test_studies_of_single_holders_need_no_lists_and_come_in_the_wanted_order() -> None:
     rows: Rows = {
         ANNA: (study(*CT, uid="1.2", StudyDate="20240101"),),
