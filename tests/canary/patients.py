@@ -5,6 +5,7 @@ import time
 from dataclasses import dataclass
 
 from pydicom import Dataset
+from pydicom.uid import CTImageStorage
 from pynetdicom import AE
 
 from meshpacs.dataset.uids import EXPLICIT_LITTLE, PERFORMED_PROCEDURE_STEP
@@ -116,7 +117,7 @@ def _order(patient, owner):
 
 
 def _examine(patient, owner):
-    """A performed step, a work item and an image."""
+    """A performed step, a work item, and an image that is both sent and imported."""
     today, accession = time.strftime("%Y%m%d"), f"A{patient.number}"
     scheduled = data_set(StudyInstanceUID=patient.study, AccessionNumber=accession)
     step = data_set(
@@ -124,18 +125,20 @@ def _examine(patient, owner):
         ScheduledStepAttributesSequence=[scheduled], PerformedProcedureStepStartDate=today,
         PerformedProcedureStepStartTime="0930",
     )  # fmt: skip
+    image = ct(patient.number, "", **patient.attributes, AccessionNumber=accession, StudyDate=today)
+    (file := owner.beside(f"{patient.fate}.dcm")).write_bytes(image)
     modality = AE("CT1")
+    modality.add_requested_context(CTImageStorage, EXPLICIT_LITTLE)
     modality.add_requested_context(PERFORMED_PROCEDURE_STEP, EXPLICIT_LITTLE)
     association = modality.associate("127.0.0.1", owner.ports["dicom"], ae_title="MESHPACS")
     status, _ = association.send_n_create(step, PERFORMED_PROCEDURE_STEP, f"{patient.study}.7")
+    stored = association.send_c_store(file)
     association.release()
-    assert status.Status == 0
+    assert status.Status == stored.Status == 0
     item = data_set(
         **patient.attributes, ScheduledProcedureStepPriority="MEDIUM", ProcedureStepLabel="CT",
         ScheduledProcedureStepStartDateTime="20200304090000", InputReadinessState="READY",
     )  # fmt: skip
     path = f"/dicomweb/workitems?workitem={patient.study}.8"
     owner.post(path, json.dumps([item.to_json_dict()]), "application/dicom+json")
-    image = ct(patient.number, "", **patient.attributes, AccessionNumber=accession, StudyDate=today)
-    (file := owner.beside(f"{patient.fate}.dcm")).write_bytes(image)
     owner.post("/v1/import", paths=[str(file)])
