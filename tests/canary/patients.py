@@ -71,7 +71,9 @@ def plant(patient, owner, other):
     other.post("/v1/fetch", study_uid=uid)
     other.post("/v1/questions/answer", question=question, text=text)
     for clinic in (owner, other):
-        clinic.post("/v1/kept", text=f"{patient.name} {patient.born[:4]}-02-03")
+        # Release 0.4.0 refuses this. The canary reports a store that stays empty.
+        search = json.dumps({"text": f"{patient.name} {patient.born[:4]}-02-03"})
+        clinic.request("POST", "/v1/kept", search, {"Content-Type": "application/json"})
         clinic.post(f"/images/{uid}/reports/draft", id="1", editor="1", user="doctor", text=text)
     if patient in (ERASED, RESTRICTED):
         owner.post("/v1/patients/match", study_uids=[uid, CONTROL.study], decision="reject")
