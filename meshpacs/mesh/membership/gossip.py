@@ -60,6 +60,8 @@ class RosterGossip:
         self._neighbours: dict[NodeId, _Neighbour] = {}
         self._contacts: dict[NodeId, _Contact] = {}
         self._head = roster.head()
+        self._requested: Heads | None = None
+        """The last heads that were answered with `Digests`, unless a link has been opened since."""
 
     def members(self) -> Mapping[NodeId, Member]:
         return self.roster.members()
@@ -82,7 +84,7 @@ class RosterGossip:
         """Record the roster digest from the `Hello` of a link that is not a control link."""
         contact = self._contacts.setdefault(peer, _Contact())
         # The last comparison may have been lost with its link.
-        contact.digest, contact.compared = digest, None
+        contact.digest, contact.compared, self._requested = digest, None, None
 
     def compare(self, peer: NodeId) -> list[Effect]:
         """Begin to synchronize over a direct link, if the rosters differ.
@@ -125,8 +127,11 @@ class RosterGossip:
                 if direct:
                     self._contacts.setdefault(peer, _Contact()).digest = heads_digest(message)
                 answer = self._answer(message, known)
-                if direct and peer in neighbours:  # the control link compares the records
+                # The control link compares the records, and equal heads would bring the same ones.
+                if direct and (peer in neighbours or message == self._requested):
                     answer = tuple(each for each in answer if not isinstance(each, Digests))
+                elif isinstance(answer[-1], Digests):
+                    self._requested = message
                 return [send(peer, each) for each in answer], False
             case Digests():
                 lacking = self.roster.lacking(message)

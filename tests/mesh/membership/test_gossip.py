@@ -367,6 +367,18 @@ def test_neighbours_compare_their_records_only_on_the_control_link() -> None:
         assert {type(each.message) for each in effects} == expected
 
 
+def test_members_with_equal_heads_are_asked_for_records_once_until_a_link_is_opened() -> None:
+    gossip, other = RosterGossip(mesh_of("bert").roster), mesh_of().roster.heads()
+
+    def asks(peer: NodeId) -> bool:
+        effects, _ = gossip.receive(peer, other, [], direct=True)
+        return any(isinstance(each.message, Digests) for each in effects)
+
+    assert (asks(BERT), asks(CARL)) == (True, False)
+    gossip.greeted(CARL, heads_digest(other))  # Bert's answer may have been lost
+    assert asks(CARL)
+
+
 def test_messages_over_a_direct_link_do_not_settle_a_control_link() -> None:
     gossip = RosterGossip(mesh_of().roster)
     gossip.linked(BERT)
