@@ -247,6 +247,14 @@ def test_two_people_with_one_study_uid_at_two_holders_stay_apart(patient, images
     )
 
 
+@pytest.mark.parametrize("holdings", [{}, {(ANNA, "1.2"): CT}])
+def test_two_people_stay_apart_if_a_list_of_instances_is_late(holdings):
+    ann = study(*CT, PatientName="Adler^Ann", PatientID="1")
+    bea = study(*SR, PatientName="Brandt^Bea", PatientID="2")
+    found = merge(Level.STUDY, {ANNA: (ann,), BERT: (bea,)}, holdings)
+    assert [each.holders for each in found] == [(ANNA,), (BERT,)]
+
+
 def test_studies_of_single_holders_need_no_lists_and_come_in_the_wanted_order() -> None:
     rows: Rows = {
         ANNA: (study(*CT, uid="1.2", StudyDate="20240101"),),
