@@ -206,6 +206,14 @@ class Patients(Component):
                 raise search.fault
         return self.person(match)
 
+    async def check_one_patient(self, study_uid: str) -> None:
+        """Ask all members who a study's patient is; `person_of` trusts this archive.
+
+        Raises:
+            LocalFault: the study has images of two patients.
+        """
+        _check_one_patient(await self.search(_query((STUDY_INSTANCE_UID, (study_uid,)))))
+
     async def _search_patient(self, study_uid: str) -> Match:
         self._searches[study_uid] = search = _PatientSearch()
         revision = self._revision()
@@ -229,11 +237,7 @@ class Patients(Component):
         ):
             # The clinic that issued the Patient ID may know more than a copy of the study.
             found = await self.search(query)
-        if len(found.matches) > 1:
-            raise LocalFault(
-                "The study has images of two patients.",
-                "Correct the patient at the clinic that owns the study.",
-            )
+        _check_one_patient(found)
         if not found.matches:
             silent = _silent(found)
             if found.withholding:
@@ -567,6 +571,14 @@ def _described(view: PatientView) -> StudyPatient:
 def has_same_name(one: Record, other: Record) -> bool:
     """Whether two records have a name in common, whatever its case, accents and script."""
     return are_same_name(first_text(one, PATIENT_NAME), first_text(other, PATIENT_NAME))
+
+
+def _check_one_patient(study: QueryResult) -> None:
+    if len(study.matches) > 1:
+        raise LocalFault(
+            "The study has images of two patients.",
+            "Correct the patient at the clinic that owns the study.",
+        )
 
 
 def _check_not_withheld(result: QueryResult) -> None:

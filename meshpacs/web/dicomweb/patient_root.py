@@ -48,6 +48,9 @@ async def _answer(endpoint: Endpoint, node: WholeNode, request: Request) -> ASGI
     if other is not person and not person.has(other.study):
         what = "The study belongs to another patient."
         return JSONResponse({"what": what, "mend": "Open it from the list of studies."}, 404)
+    if study and "series" not in request.path_params and not node.is_only_member:
+        # A viewer begins with the whole study. Its user may have chosen another clinic's patient.
+        await node.patients.check_one_patient(study)
     request.scope[PERSON] = person
     return await endpoint(node, request)
 

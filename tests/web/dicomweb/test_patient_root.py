@@ -48,3 +48,16 @@ async def test_a_viewer_that_knows_only_the_patient_id_sees_one_person(tmp_path)
             for request in ("retrieve_study", "retrieve_study_metadata", "search_for_series"):
                 with pytest.raises(requests.HTTPError, match="404"):
                     await anna(request, "1.2")
+
+
+async def test_a_study_of_two_people_at_two_clinics_opens_as_neither(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        nord = await mesh.founder(issuer="NORD")
+        sued = await mesh.member("Sued", nord, issuer="SUED")
+        await nord.take_in(tmp_path / "n", {"1": file("1.1", "4711", ANNA)})
+        other = instance("1.1.2.1", study="1.1", series="1.1.2", PatientID="K-8", **BELA)
+        await sued.take_in(tmp_path / "s", {"2": other})
+        async with web_client(nord.service, tmp_path) as web:
+            for path in ("/series", "/metadata", "/instances"):
+                answer = await web.get(f"/patients/1.1/studies/1.1{path}", "application/dicom+json")
+                assert answer.json()["what"] == "The study has images of two patients."
