@@ -501,8 +501,10 @@ MAX_WEB_MATCHES = 10_000
 """Matches in one answer to a search; a client requests the rest with `offset`."""
 MAX_WEB_OFFSET = 100_000
 """Matches that a search may skip. They are sorted in memory, which takes about 0.5 KB for each."""
-MAX_KEPT_SEARCHES = 64
+MAX_KEPT_ANSWERS = 64
 """Answers to searches from which clients get the later pages."""
+MAX_BOOKMARKS = 4_096
+"""Ends of pages that are remembered, so that the next pages begin there."""
 MAX_KEPT_SEARCH_BYTES = 32 * MIB
 """Total size of the kept answers to searches: 300,000 matches or more."""
 KEPT_SEARCH_S = 600

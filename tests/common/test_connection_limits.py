@@ -1,6 +1,8 @@
 """Limits of connections, and what happens when a process can open no more files."""
 
 import errno
+import re
+from collections import Counter
 from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
@@ -10,6 +12,7 @@ import pytest
 import structlog
 import trio
 
+from meshpacs.common import limits
 from meshpacs.common.connection_limits import (
     LOG_INTERVAL_S,
     OVERLOADED_S,
@@ -203,3 +206,8 @@ async def test_a_caller_gets_the_reserved_handle_when_no_other_is_left() -> None
 def test_used_up_file_handles_are_not_blamed_on_the_disk() -> None:
     fault = disk_fault(OSError(errno.EMFILE, "Too many open files"), Path("archive"))
     assert "run out of file handles" in fault.what
+
+
+def test_no_limit_is_defined_twice():
+    names = re.findall(r"^(\w+) =", Path(limits.__file__).read_text(), re.MULTILINE)
+    assert [name for name, count in Counter(names).items() if count > 1] == []

@@ -12,7 +12,12 @@ import msgspec
 import trio
 
 from meshpacs.common.cache import Cache, Stamp, unchanging
-from meshpacs.common.limits import KEPT_SEARCH_S, MAX_KEPT_SEARCH_BYTES, MAX_KEPT_SEARCHES
+from meshpacs.common.limits import (
+    KEPT_SEARCH_S,
+    MAX_BOOKMARKS,
+    MAX_KEPT_ANSWERS,
+    MAX_KEPT_SEARCH_BYTES,
+)
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.attributes import Record
 from meshpacs.query.query import Position
@@ -47,14 +52,14 @@ class SearchAnswer(Frozen):
 
 
 class Bookmark(Frozen):
-    """Where a client's last page has ended. It holds no match, so it outlasts decisions."""
+    """Where a page has ended. It holds no match, so it outlasts decisions."""
 
-    offset: int
-    """The offset with which the client will request the next page."""
     index: int
-    """The place of that page in the kept answer."""
+    """The place of the next page in the answer that was cached at the time."""
     last: str
     """The `order_key` of the last match that the client has got."""
+    readers: int = 1
+    """How many have read up to here, and have not requested the next page yet."""
 
 
 class _KeptSearch(Frozen):
@@ -72,9 +77,29 @@ class PageCache:
             MAX_KEPT_SEARCH_BYTES, KEPT_SEARCH_S, revision, trio.current_time
         )
         self.revision = revision
-        self.bookmarks = Cache[Bookmark](
-            MAX_KEPT_SEARCHES, KEPT_SEARCH_S, unchanging, trio.current_time
+        self._bookmarks = Cache[Bookmark](
+            MAX_BOOKMARKS, KEPT_SEARCH_S, unchanging, trio.current_time
         )
+
+    def add_bookmark(self, search: Hashable, offset: int, mark: Bookmark) -> None:
+        """Remember where the page with this offset begins.
+
+        Two tabs with one search cannot be told apart. While both may want the page, it begins at
+        the earlier of their places: one tab gets a match twice, but neither misses one.
+        """
+        other = self._bookmarks.get((search, offset))
+        if other is not None and other.readers:
+            earlier = min(mark, other, key=lambda each: each.last)
+            mark = replace(earlier, readers=other.readers + 1)
+        self._bookmarks.add((search, offset), mark, 1)
+
+    def use_bookmark(self, search: Hashable, offset: int) -> Bookmark | None:
+        """Where the page with this offset begins; None if no page has ended there."""
+        if (mark := self._bookmarks.get((search, offset))) is not None:
+            self._bookmarks.add(
+                (search, offset), replace(mark, readers=max(0, mark.readers - 1)), 1
+            )
+        return mark
 
     async def keep(self, search: Hashable, answer: SearchAnswer, revision: object) -> None:
         """Keep an answer instead of the previous one. `revision` was read before the search."""
@@ -82,7 +107,7 @@ class PageCache:
             blocks = _compress(answer.matches)
         else:
             blocks = await trio.to_thread.run_sync(_compress, answer.matches)
-        weight = max(sum(map(len, blocks)), MAX_KEPT_SEARCH_BYTES // MAX_KEPT_SEARCHES)
+        weight = max(sum(map(len, blocks)), MAX_KEPT_SEARCH_BYTES // MAX_KEPT_ANSWERS)
         if weight <= MAX_KEPT_SEARCH_BYTES:
             kept = _KeptSearch(replace(answer, matches=blocks), len(answer.matches))
             self._kept.add(search, kept, weight, revision)

@@ -71,12 +71,13 @@ async def _find_page(node: Served, request: Request, asked: SearchRequest) -> Se
     """
     kept: PageCache = request.app.state.kept_searches
     key = _search_key(request)
-    mark = kept.bookmarks.get(key) if asked.offset else None
-    first = max(0, asked.offset + (mark.index - mark.offset if mark else 0))
-    page = kept.page(key, first, first + asked.limit) if asked.offset else None
+    mark = kept.use_bookmark(key, asked.offset)
+    first = mark.index if mark else asked.offset
+    continues = _is_in_kept_answer(kept, key, mark) if mark else asked.offset > 0
+    page = kept.page(key, first, first + asked.limit) if continues else None
     if page is None:
-        revision, known = kept.revision(), kept.newest(key) if asked.offset else None
-        follows = mark.last if mark and mark.offset == asked.offset and known is None else ""
+        revision, known = kept.revision(), kept.newest(key) if continues else None
+        follows = mark.last if mark and known is None else ""
         work = partial(
             _search, node, replace(asked, offset=first), person_in(request), known, follows
         )
@@ -88,9 +89,15 @@ async def _find_page(node: Served, request: Request, asked: SearchRequest) -> Se
         page = replace(answer, matches=answer.matches[first : first + asked.limit])
     count = len(page.matches)
     if count and (page.total > first + count or page.after is not None):
-        mark = Bookmark(asked.offset + count, first + count, _order_key(page.matches[-1]))
-        kept.bookmarks.add(key, mark, 1)
+        mark = Bookmark(first + count, _order_key(page.matches[-1]))
+        kept.add_bookmark(key, asked.offset + count, mark)
     return replace(page, total=page.total + asked.offset - first)
+
+
+def _is_in_kept_answer(kept: PageCache, key: bytes, mark: Bookmark) -> bool:
+    """Whether a bookmark fits the cached answer, which another tab may have replaced."""
+    before = kept.page(key, mark.index - 1, mark.index)
+    return before is not None and [*map(_order_key, before.matches)] == [mark.last]
 
 
 def _search_key(request: Request) -> bytes:

@@ -4,7 +4,7 @@ import pytest
 import trio
 
 from meshpacs.common.cache import unchanging
-from meshpacs.common.limits import KEPT_SEARCH_S, MAX_KEPT_SEARCHES
+from meshpacs.common.limits import KEPT_SEARCH_S, MAX_KEPT_ANSWERS
 from meshpacs.web.dicomweb.qido import page_cache as kept_searches
 from meshpacs.web.dicomweb.qido.page_cache import (
     PageCache,
@@ -54,7 +54,7 @@ async def test_a_part_that_is_not_kept_is_no_empty_page():
 
 async def test_old_answers_are_dropped_and_use_does_not_prolong_them(autojump_clock):
     searches = PageCache(unchanging)
-    for n in range(MAX_KEPT_SEARCHES):
+    for n in range(MAX_KEPT_ANSWERS):
         await searches.keep(n, answer(1), None)
     assert searches.page(0, 0, 1)
     await searches.keep("new", answer(1), None)

@@ -168,6 +168,29 @@ async def test_a_decision_between_two_pages_neither_skips_nor_repeats_a_study(tm
         assert listed == expected(range(STUDIES))[:16]
 
 
+@pytest.mark.parametrize("is_ahead", [False, True])
+async def test_a_second_tab_makes_a_list_skip_no_study(tmp_path, is_ahead):
+    async with three_clinics(tmp_path) as (web, (_, sued)):
+        offsets = [0, 4, 8] if is_ahead else [0, 4]
+        listed = [
+            uid for at in offsets[:-1] for uid in (await page(web, f"limit=4&offset={at}"))[0]
+        ]
+        await all_pages(web, "", 4)
+        await sued.service.restrictions.restrict("P38")
+        await until(lambda: web.node.erasures.is_restricted("1.38"))
+        assert "1.38" not in (await page(web, "limit=4"))[0]
+        listed += (await page(web, f"limit=4&offset={offsets[-1]}"))[0]
+        assert listed == expected(range(STUDIES))[: len(listed)]
+
+
+async def test_a_list_that_is_read_again_after_a_decision_repeats_no_study(tmp_path):
+    async with three_clinics(tmp_path) as (web, (_, sued)):
+        await all_pages(web, "", 4)
+        await sued.service.restrictions.restrict("P38")
+        await until(lambda: web.node.erasures.is_restricted("1.38"))
+        assert await all_pages(web, "", 4) == expected([n for n in range(STUDIES) if n != 38])
+
+
 async def test_both_patients_of_a_study_are_listed_on_their_pages(tmp_path):
     async with three_clinics(tmp_path) as (web, (west, _)):
         other = instance(
