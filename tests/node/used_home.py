@@ -7,7 +7,7 @@ from meshpacs.common.patient_id import PatientId
 from meshpacs.dicom.ae_registry import AeRegistry, RemoteAe, write_ae_registry
 from meshpacs.dicom.scp.worklist_entries import Entry, save_entry
 from meshpacs.dicom.tls_key_store import create_credentials, trusted_file
-from meshpacs.features.practice_software.results.views import Channel
+from meshpacs.features.practice_software.model.results import Channel
 from meshpacs.features.reports.views import DraftView
 from meshpacs.node.backup.backup import back_up
 from meshpacs.node.core.home import Home

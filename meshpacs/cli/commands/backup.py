@@ -427,5 +427,7 @@ def _restored_lines(found: "Restored", tally: Json, home: Home | None) -> Lines:
     if home.inherited_backup.exists():
         yield "Nightly backups pause. Unless this is a trial, run `meshpacs backup FOLDER` once."
     yield TO_CHECK.format(date=clock(record.made_us))
+    if home.practice.exists():
+        yield "Have the practice software send again its orders and cancellations since then."
     yield "Next: `meshpacs up` starts the node. Then, in another window,"
     yield NEWER

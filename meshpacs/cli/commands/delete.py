@@ -101,13 +101,14 @@ def _erase_expired(client: Client, studies: list[Json], *, yes: bool) -> Output:
     uids = list(dict.fromkeys(each["study_uid"] for each in studies))
     if uids and not yes:
         ask(f"Erase {count_studies(len(uids))} whose retention period has ended at all clinics?")
-    done: Json = {"erased": [], "waiting": [], "left": {}, "unsupporting": []}
+    done: Json = {"erased": [], "waiting": [], "left": {}, "unsupporting": [], "with_results": 0}
     for at in range(0, len(uids), EXPIRED_AT_ONCE):
         body = {"studies": uids[at : at + EXPIRED_AT_ONCE]}
         some = client.post("/v1/expired/erase", body, answer_s=None)
         done["erased"] += some["erased"]
         done["waiting"] += some["waiting"]
         done["left"] |= some["left"]
+        done["with_results"] += some.get("with_results", 0)
         done["unsupporting"] = sorted({*done["unsupporting"], *some.get("unsupporting", ())})
     yield Answer(done, incomplete=done["waiting"] or done["left"] or done["unsupporting"])
     yield f"{count_studies(len(done['erased']))} erased." if uids else NONE_EXPIRED
@@ -116,6 +117,9 @@ def _erase_expired(client: Client, studies: list[Json], *, yes: bool) -> Output:
             f"The founding clinic must approve the erasure of {len(done['waiting'])} more: "
             "meshpacs erase expired --approve"
         )
+    if done["with_results"]:
+        count = count_studies(done["with_results"])
+        yield f"The charts in the practice software keep the links and reports of {count}."
     if names := ", ".join(done["unsupporting"]):
         yield f"Ask {names} to update: releases before 0.4.0 keep their copies of these studies."
     for uid, why in done["left"].items():

@@ -35,14 +35,18 @@ def list_waiting(home: Home) -> Output:
         yield f"{host} was refused. If it is your practice software, add it to hl7.hosts."
     if not is_waiting:
         yield "No message is waiting for staff."
+    if ignored := ", ".join(f"{n} {kind}" for kind, n in document.get("ignored", {}).items()):
+        yield f"Messages that have needed no action since the node started: {ignored}."
 
 
 @node_command(practice)
 @click.argument("names", nargs=-1, callback=WORDS)
 @all_option
-def retry(names: tuple[str, ...], home: Home, *, every: bool) -> Output:
+@click.option("--study", metavar="STUDY_UID", help="The study of a report that fits several.")
+def retry(names: tuple[str, ...], study: str | None, home: Home, *, every: bool) -> Output:
     """Apply refused messages again. Exits with 1 if one is still refused."""
-    document = _post(home, "/v1/practice/retry", names, every=every)
+    chosen = {"study_uid": study.strip()} if study else {}
+    document = _post(home, "/v1/practice/retry", names, every=every, **chosen)
     yield Answer(document, incomplete=bool(document["reasons"]))
     yield f"Applied {plural(document['applied'], 'message')}."
     yield from (f"Refused again: {reason}" for reason in document["reasons"])
@@ -86,17 +90,20 @@ def results(send: str | None, dismissed: str | None, home: Home) -> Output:
     for each in document["results"]:
         yield f"{each['id']}: {each['channel']}, {each['state']}, {clock(each['changed_us'])}"
         what = f"{'report' if each['report_uid'] else 'images'} of the study {each['study_uid']}"
+        if each.get("is_withdrawal"):
+            charts = "; ".join(map(_patient, each["withdrawn_from"]))
+            what = f"withdrawal of the study {each['study_uid']} from the chart of {charts}"
         yield from listed([*filter(None, (what, each["reason"]))])
     if not document["results"]:
         yield "No result is waiting."
 
 
-def _post(home: Home, path: str, names: tuple[str, ...], *, every: bool) -> Json:
+def _post(home: Home, path: str, names: tuple[str, ...], *, every: bool, **more: str) -> Json:
     if every == bool(names):
         raise click.UsageError("Give either names from `meshpacs practice list`, or --all.")
     client = Client(home)
     chosen = names or [each["name"] for each in client.get("/v1/practice")["refused"]]
-    return client.post(path, {"names": chosen}, answer_s=None)
+    return client.post(path, {"names": chosen, **more}, answer_s=None)
 
 
 def _origin(message: Json) -> str:

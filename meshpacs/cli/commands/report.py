@@ -28,7 +28,7 @@ def _heading(each: Json) -> str:
     by = filter(None, (each["signer"], each["clinic"], clock(each["signed_us"])))
     line = f"{' · '.join(words[kind] for kind in kinds)}: {', '.join(by)}."
     if each["is_replaced"]:
-        line += " " + words["replaced"]
+        line += " " + words["is_withdrawn" if each["is_withdrawn"] else "replaced"]
     if each["waits_for"]:
         line += " " + words[each["refusal"] or "waits"].format(clinic=each["waits_for"])
     return line

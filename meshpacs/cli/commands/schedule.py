@@ -13,7 +13,7 @@ from meshpacs.cli.options import Command, add_options
 from meshpacs.cli.output import Lines, print_lines, warning
 from meshpacs.cli.tables import Table
 from meshpacs.cli.typed_options import BIRTH_DATE, DAY, DAY_AHEAD, MODALITY, TIME
-from meshpacs.cli.wording import iso_day, plural
+from meshpacs.cli.wording import iso_day, labels, plural
 from meshpacs.common.errors import LocalFault
 from meshpacs.dataset.person_names import person_name
 from meshpacs.node.core.home import Home
@@ -132,11 +132,24 @@ def list_day(date: str | None, home: Home) -> Output:
             _priors(each),
         )
     yield table or "Nothing is scheduled for this day."
+    yield from _warnings(found["examinations"])
     yield from _possible_priors(found["examinations"])
     if found.get("not_searched"):
         yield warning(f"Not all priors were searched. {found['not_searched']}")
     if found["unusable"]:
         yield warning("Files of the worklist have errors: `meshpacs dicom worklist`.")
+
+
+def _warnings(examinations: list[dict[str, Any]]) -> Output:
+    words = labels("scheduled")
+    for each in examinations:
+        found = each.get("warnings") or {}  # a running node may be older than the command
+        parts = [
+            words[f"warning_{found[e].lower()}"] for e in ("priority", "pregnancy") if found.get(e)
+        ]
+        parts += (f"{words[e]} {found[e]}" for e in ("alerts", "allergies") if found.get(e))
+        if parts:
+            yield warning(f"{each['accession'] or each['patient_id']}: {' · '.join(parts)}")
 
 
 def _images(step: dict[str, Any]) -> str:

@@ -5,10 +5,11 @@ because the worklist's folder may be a share that belongs to a RIS. The function
 even while the node is off.
 """
 
+import json
 import re
 import secrets
 import uuid
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from datetime import UTC, date, datetime, timedelta
 from pathlib import Path
@@ -18,7 +19,7 @@ from meshpacs.common.disk import remove_file
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import MAX_SCHEDULED_ENTRIES
 from meshpacs.common.phrases import phrase
-from meshpacs.common.structs import Frozen, asdict, replace
+from meshpacs.common.structs import Frozen, asdict, field, replace
 from meshpacs.dataset.attributes import Record, first_text
 from meshpacs.dataset.uids import new_uid
 from meshpacs.dicom.ae_registry import read_ae_registry
@@ -62,6 +63,8 @@ OF_STEP = {
 }  # fmt: skip
 """The attribute of each field of `Entry`."""
 
+STEPS = "ScheduledProcedureStepSequence"
+
 OF_ORDER = {
     "study_uid": "StudyInstanceUID", "procedure_id": "RequestedProcedureID",
     "placer": "PlacerOrderNumberImagingServiceRequest",
@@ -96,13 +99,16 @@ class Entry(Frozen):
 
 
 class Identifiers(Frozen):
-    """The identifiers of an entry that staff do not type, and that stay when it is changed."""
+    """The values of an entry that staff do not type, and that stay when it is changed."""
 
     study_uid: str = ""
     step_id: str = ""
     procedure_id: str = ""
     placer: str = ""
     filler: str = ""
+    attributes: Mapping[str, object] = field(default_factory=dict)
+    """Further attributes of the order, by their keywords. In a change, "" removes one."""
+    step_attributes: Mapping[str, object] = field(default_factory=dict)
 
 
 class InvalidValue(LocalFault):
@@ -128,7 +134,20 @@ def _identifiers_of(step: Step) -> Identifiers:
     values = _values(step.record, OF_ORDER)
     if values["procedure_id"] == entry_of(step).accession:  # made up, and follows that number
         del values["procedure_id"]
-    return Identifiers(step_id=first_text(step.item, STEP_ID), **values)
+    document = json.loads(step.file.read_bytes())
+    further = (
+        {key: value for key, value in found.items() if key not in usual}
+        for found, usual in (
+            (document, json_entry(Entry(), Identifiers())),
+            (document[STEPS][0], (*OF_STEP.values(), "ScheduledProcedureStepID")),
+        )
+    )
+    return Identifiers(
+        step_id=first_text(step.item, STEP_ID),
+        attributes=next(further),
+        step_attributes=next(further),
+        **values,
+    )
 
 
 def read_entry(file: Path) -> Step | None:
@@ -230,7 +249,11 @@ def _save(home: Home, name: str, entry: Entry, order: Identifiers | None) -> tup
     else:
         others = _without_old(others, now.date())
     if order:
-        identifiers = replace(identifiers, **{k: v for k, v in asdict(order).items() if v})
+        identifiers = replace(
+            replace(identifiers, **{k: v for k, v in asdict(order).items() if v}),
+            attributes={**identifiers.attributes, **order.attributes},
+            step_attributes={**identifiers.step_attributes, **order.step_attributes},
+        )
     _check_unique(entry, identifiers, others)
     taken = {each.accession for each in others} if not entry.accession else set()
     while not entry.accession or entry.accession in taken:
@@ -300,12 +323,16 @@ def json_entry(entry: Entry, identifiers: Identifiers) -> dict[str, object]:
     def values(of: object, keywords: dict[str, str]) -> dict[str, str]:
         return {keyword: getattr(of, name) for name, keyword in keywords.items()}
 
+    def given(attributes: Mapping[str, object]) -> dict[str, object]:
+        return {keyword: value for keyword, value in attributes.items() if value}
+
     step = values(entry, OF_STEP) | {"ScheduledProcedureStepID": identifiers.step_id}
     return {
+        **given(identifiers.attributes),
         **values(entry, OF_ENTRY),
         **values(identifiers, OF_ORDER),
         "RequestedProcedureDescription": entry.description,
-        "ScheduledProcedureStepSequence": [step],
+        STEPS: [given(identifiers.step_attributes) | step],
     }
 
 

@@ -10,6 +10,8 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.common.structs import Frozen, field, replace
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID
 from meshpacs.dicom.scp.worklist_entries import Entry, Identifiers, InvalidValue, save_ordered
+from meshpacs.features.practice_software.model import examinations
+from meshpacs.features.practice_software.model.examinations import Intent
 from meshpacs.features.practice_software.studies import studies_with
 from meshpacs.node.patients.patients import may_be
 from meshpacs.node.patients.person import patient_in
@@ -19,112 +21,123 @@ from meshpacs.node.worklist.entry_files import remove_entry
 from meshpacs.node.worklist.practice_store import OrderNumbers, PlacedOrder, Source, name_for
 
 
-class Order(Frozen):
-    """One examination that practice software asks for. Missing identifiers are made up."""
+class Mention(Frozen):
+    """The examinations that a message is about, as its sender names them."""
 
     source: Source
     numbers: OrderNumbers
+    patient: StudyPatient | None
+    intent: Intent = Intent.CHANGE
+    sent_s: float = 0
+    received_s: float | None = None
+    """The message's arrival time, if it has waited before being applied."""
+
+
+class Order(Frozen):
+    """One examination that practice software asks for. Missing identifiers are made up."""
+
+    mention: Mention
     entry: Entry
-    study_uid: str = ""
-    procedure_id: str = ""
-    step_id: str = ""
+    identifiers: Identifiers = field(default_factory=Identifiers)
     details: dict[str, str] = field(default_factory=dict)
     """Values of the request that a result repeats."""
 
 
-async def known_orders(
-    node: NodeService,
-    source: Source,
-    numbers: OrderNumbers,
-    patient: StudyPatient | None,
-    received_s: float | None = None,
-) -> list[PlacedOrder]:
-    """The orders that a message is about.
-
-    `received_s` is the message's arrival time, if it has waited before being applied.
+async def known_orders(node: NodeService, mention: Mention) -> list[PlacedOrder]:
+    """The examinations that a message is about.
 
     Raises:
-        LocalFault: one is of another patient, or a later message has changed it.
+        LocalFault: its order is of another patient, or a later message has changed one.
     """
-    found = [o for o in await node.practice_store.orders_with(numbers) if o.source == source]
-    found = [each for each in found if each.numbers.of_appointment == numbers.of_appointment]
+    numbers, patient, received_s = mention.numbers, mention.patient, mention.received_s
+    related = [
+        each
+        for each in await node.practice_store.orders_with(numbers)
+        if (each.source, each.numbers.of_appointment) == (mention.source, numbers.of_appointment)
+    ]
+    if patient and not all(may_be(e.patient.patient_id, patient.patient_id) for e in related):
+        fault = LocalFault(
+            "The order with this number is for another patient.", "Use a new order number."
+        )
+        raise InvalidValue("patient_id", fault)
+    found = examinations.meant(numbers, related, mention.intent)
     for each in found:
-        if patient and not may_be(each.patient.patient_id, patient.patient_id):
-            fault = LocalFault(
-                "The order with this number is for another patient.", "Use a new order number."
-            )
-            raise InvalidValue("patient_id", fault)
-        if received_s is not None and each.received_s > received_s:
+        if each.sent_s and mention.sent_s and each.sent_s != mention.sent_s:
+            is_outdated = each.sent_s > mention.sent_s
+        else:
+            is_outdated = received_s is not None and each.received_s > received_s
+        if is_outdated:
             raise LocalFault("A later message has changed this order.", "Dismiss this one.")
     return found
 
 
-async def place_order(
-    node: NodeService, order: Order, received_s: float | None = None
-) -> PlacedOrder:
+async def place_order(node: NodeService, order: Order) -> PlacedOrder:
     """Make the entry of an order, or change it, durably.
 
     Raises:
         InvalidValue: a value is missing, invalid, or that of another patient.
         LocalFault: the worklist is full, or as `known_orders`.
     """
-    store, entry, numbers, study_uid = node.practice_store, order.entry, order.numbers, ""
-    name = name_for(order.source, numbers)
-    known = await known_orders(node, order.source, numbers, entry.patient, received_s)
-    if len(known) > 1:
+    store, entry, mention, study_uid = node.practice_store, order.entry, order.mention, ""
+    numbers, name, details = (
+        mention.numbers,
+        name_for(mention.source, mention.numbers),
+        order.details,
+    )
+    while name in {each.name for each in await store.orders_with(numbers)}:
+        name = name_for(name)  # a changed examination keeps the name of its first values
+    if len(known := await known_orders(node, mention)) > 1:
         raise LocalFault(
             "The order has several examinations, and the message does not say which one it means.",
             "Cancel the order, and place a new one.",
         )
     for old in known:
-        name, study_uid, had = old.name, old.study_uid, old.numbers
-        entry = replace(entry, accession=entry.accession or old.accession)
-        numbers = OrderNumbers(
-            numbers.placer or had.placer,
-            numbers.filler or had.filler,
-            numbers.step or had.step,
-            had.of_appointment,
+        name, study_uid, numbers = (
+            old.name,
+            old.study_uid,
+            examinations.updated(old.numbers, numbers),
         )
-    if order.study_uid != study_uid:  # the images must not join another patient's study
-        for study in await studies_with(node, STUDY_INSTANCE_UID, order.study_uid):
+        entry = replace(entry, accession=entry.accession or old.accession)
+        details = old.details | {key: text for key, text in details.items() if text}
+    sent_uid = mention.numbers.study_uid
+    if sent_uid != study_uid:  # the images must not join another patient's study
+        for study in await studies_with(node, STUDY_INSTANCE_UID, sent_uid):
             if not node.decisions.is_same(patient_in(study.record), entry.patient):
                 fault = LocalFault("Another patient has this Study Instance UID.")
                 raise InvalidValue("study_uid", fault)
     await node.restrictions.resolver.note_ordered(entry.patient.patient_id)
-    identifiers = Identifiers(
-        order.study_uid or study_uid, order.step_id, order.procedure_id, numbers.placer,
-        numbers.filler,
-    )  # fmt: skip
+    identifiers = replace(
+        order.identifiers,
+        study_uid=sent_uid or study_uid,
+        placer=numbers.placer,
+        filler=numbers.filler,
+    )
     entry, study_uid = await trio.to_thread.run_sync(
         save_ordered, node.context.home, name, entry, identifiers
     )
     placed = PlacedOrder(
-        name, order.source, numbers, entry.patient, entry.accession, study_uid, entry.date,
-        entry.description, order.details, received_s or store.now_s(),
+        name, mention.source, numbers, entry.patient, entry.accession, study_uid, entry.date,
+        entry.description, details, mention.received_s or store.now_s(), sent_s=mention.sent_s,
     )  # fmt: skip
     await store.save_order(placed)
     return placed
 
 
-async def cancel_order(
-    node: NodeService,
-    source: Source,
-    numbers: OrderNumbers,
-    patient: StudyPatient | None = None,
-    received_s: float | None = None,
-) -> None:
+async def cancel_order(node: NodeService, mention: Mention) -> None:
     """Remove the entries of an order durably, if they are still there.
 
     Raises:
         LocalFault: there is no such order, or as `known_orders`.
     """
     home, store = node.context.home, node.practice_store
-    known = await known_orders(node, source, numbers, patient, received_s)
+    known = await known_orders(node, mention)
     if not known:
         raise LocalFault("This sender has placed no order with this number.")
     for each in known:
         if not each.cancelled:
             file = home.scheduled / f"{each.name}.json"
             await trio.to_thread.run_sync(remove_entry, home, file, each.accession)
-            at_s = received_s or store.now_s()
-            await store.save_order(replace(each, cancelled=True, received_s=at_s))
+            at_s = mention.received_s or store.now_s()
+            await store.save_order(
+                replace(each, cancelled=True, received_s=at_s, sent_s=mention.sent_s)
+            )

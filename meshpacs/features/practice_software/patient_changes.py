@@ -8,6 +8,7 @@ import trio
 
 from meshpacs.common.acting_user import acting_user
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
@@ -59,7 +60,7 @@ async def update_worklist(node: NodeService, change: PatientChange) -> None:
 
     The orders are changed last, because they are needed to tell which entries are the patient's.
     """
-    await _keep_objections(node, change)
+    await keep_objections(node, change.old.patient_id, change.patient(change.old).patient_id)
     home, store = node.context.home, node.practice_store
     orders = await store.orders_of(change.old.number)
     of_sender = {each.name for each in orders if each.source == change.source}
@@ -88,9 +89,8 @@ async def update_worklist(node: NodeService, change: PatientChange) -> None:
             await store.save_order(replace(order, patient=change.patient(order.patient)))
 
 
-async def _keep_objections(node: NodeService, change: PatientChange) -> None:
+async def keep_objections(node: NodeService, old: PatientId, new: PatientId) -> None:
     """Extend a patient's restriction and opt-out to a new Patient ID, before any image has it."""
-    old, new = change.old.patient_id, change.patient(change.old).patient_id
     if new == old:
         return
     for objections in (node.restrictions, node.opt_outs):
@@ -99,6 +99,16 @@ async def _keep_objections(node: NodeService, change: PatientChange) -> None:
             issuer = found[0].patient.issuer if new.issuer == old.issuer else ""
             is_withdrawal = all(each.is_withdrawal for each in found)
             await objections.add([replace(new, issuer=issuer)], is_withdrawal=is_withdrawal)
+
+
+async def is_known(node: NodeService, patient_id: str) -> bool:
+    """Whether this clinic has an order, an entry or a study with a Patient ID."""
+    entries = await trio.to_thread.run_sync(entry_files, node.context.home)
+    return bool(
+        any(each.patient.number == patient_id for each in entries)
+        or await node.practice_store.orders_of(patient_id)
+        or await own_studies_with(node, PATIENT_ID, patient_id)
+    )
 
 
 async def propose(node: NodeService, change: PatientChange) -> None:

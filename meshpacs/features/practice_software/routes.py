@@ -14,8 +14,8 @@ async def _waiting(node: NodeService, practice_software: PracticeSoftware) -> ob
 
 
 @ROUTES.add("POST /v1/practice/retry")
-async def _retry(node: NodeService, *, names: list[str]) -> object:
-    return await waiting.retry(node, names)
+async def _retry(node: NodeService, *, names: list[str], study_uid: str = "") -> object:
+    return await waiting.retry(node, names, study_uid)
 
 
 @ROUTES.add("POST /v1/practice/dismiss")

@@ -10,12 +10,13 @@ from meshpacs.dicom.tls_key_store import TlsCredentials
 from meshpacs.features.migration.migration import Migration
 from meshpacs.features.practice_software import waiting
 from meshpacs.features.practice_software.gdt.folder import GdtFolder
-from meshpacs.features.practice_software.gdt.result_files import send_file
+from meshpacs.features.practice_software.gdt.result_files import remove_unread, send_file
 from meshpacs.features.practice_software.hl7.result_messages import send_message
 from meshpacs.features.practice_software.hl7.server import Hl7Server
+from meshpacs.features.practice_software.model.results import Channel
+from meshpacs.features.practice_software.results.filing import Filing
 from meshpacs.features.practice_software.results.outbox import Outbox
 from meshpacs.features.practice_software.results.results import Results
-from meshpacs.features.practice_software.results.views import Channel
 from meshpacs.features.practice_software.results.watcher import ResultWatcher
 from meshpacs.features.reports.reports import Reports
 from meshpacs.node.core.checks import Report
@@ -60,12 +61,15 @@ class PracticeSoftware(Component):
 def set_up(node: NodeService, reports: Reports, migration: Migration) -> PracticeSoftware:
     context = node.context
     outbox = Outbox(context.home.results)
-    results = Results(context, outbox, reports, node.gate, node.audit, node.decisions)
+    filing = Filing(
+        node, outbox, lambda: migration.settings.source, partial(remove_unread, context.config)
+    )
+    results = Results(context, filing, reports, node.gate, node.audit, node.decisions)
     watcher = ResultWatcher(
-        context, outbox, reports, node.performed_steps, node.practice_store,
-        lambda: migration.settings.source, node.decisions,
-    )  # fmt: skip
-    node.decisions.follow(results.reconcile, Home.results)
+        context, outbox, reports, node.performed_steps, node.practice_store, filing, node.decisions
+    )
+    node.decisions.follow(filing.reconcile, Home.results)
+    node.decisions.sent_results = outbox.count_filed
     node.add_workers(watcher.worker)
     context.checks.add(Report.HEALTH, results.problems, before=node.rejections.problems)
     gdt = GdtFolder(node, outbox)

@@ -1,19 +1,22 @@
 """Finds the studies that a message of practice software is about. No other clinic is asked."""
 
-from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, stripped_text, tag_of
-from meshpacs.node.patients.person import PERSON_TAGS, study_uid_of
+from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, Record, stripped_text, tag_of
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.patients.person import PERSON_TAGS, patient_in, study_uid_of
+from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.service import NodeService
 from meshpacs.query.merge import Match
 from meshpacs.query.query import Query
 
 SEX = tag_of("PatientSex")
+DESCRIBING = "AccessionNumber", "ModalitiesInStudy", "StudyDate", "StudyTime", "StudyDescription"
 
 
 async def studies_with(node: NodeService, tag: int, value: str) -> list[Match]:
     """The studies here with exactly this value, once for each patient in them."""
     if not value:
         return []
-    tags = PERSON_TAGS | {STUDY_INSTANCE_UID, SEX, tag, tag_of("ModalitiesInStudy")}
+    tags = PERSON_TAGS | {STUDY_INSTANCE_UID, SEX, tag, *map(tag_of, DESCRIBING)}
     query = Query(Level.STUDY, ((tag, (value.replace("*", "?"),)),), returns=tuple(sorted(tags)))
     found = await node.patients.search(query, local_only=True)
     return [each for each in found.matches if stripped_text(each.record, tag) == value]
@@ -23,3 +26,10 @@ async def own_studies_with(node: NodeService, tag: int, value: str) -> list[Matc
     """Like `studies_with`, but without copies: another clinic's identifiers mean something else."""
     found, owns = await studies_with(node, tag, value), node.ownership.owns
     return await node.context.executor.read(lambda: [m for m in found if owns(study_uid_of(m))])
+
+
+async def former_patients(context: NodeContext, study: Record) -> list[StudyPatient]:
+    """A study's patient as it was before each of its corrections."""
+    uid = stripped_text(study, STUDY_INSTANCE_UID)
+    rules = await context.executor.read(context.archive.correction, uid)
+    return [patient_in({**study, **rule.old_values}) for rule in rules]

@@ -5,11 +5,15 @@ from collections.abc import Sequence
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Frozen
+from meshpacs.dataset.attributes import PATIENT_ID
 from meshpacs.features.practice_software.hl7.server import is_listed
+from meshpacs.features.practice_software.studies import own_studies_with
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.incoming.recent_callers import RecentCallers
 from meshpacs.node.service import NodeService
 from meshpacs.node.worklist.practice_store import Proposal, RefusedMessage, not_waiting
+from meshpacs.query.merge import Match
+from meshpacs.query.order import moment_of
 
 
 class WaitingView(Frozen):
@@ -17,6 +21,8 @@ class WaitingView(Frozen):
     proposals: list[Proposal]
     refused_hosts: list[str]
     """Hosts that have connected since the start, and are not in `hl7.hosts`."""
+    ignored: dict[str, int]
+    """For each kind of message, how many have needed no action since the start."""
 
 
 class RetriedView(Frozen):
@@ -29,18 +35,32 @@ async def waiting(node: NodeService, hl7_senders: RecentCallers) -> WaitingView:
     store, listed = node.practice_store, node.context.config.config.hl7_hosts
     refused = (each.host for each in hl7_senders.all() if each.rejected == "unlisted")
     hosts = [each for each in refused if not is_listed(each, listed)]
-    return WaitingView(await store.refused(), await store.proposals(), hosts)
+    return WaitingView(
+        await store.refused(), await store.proposals(), hosts, dict(sorted(store.ignored.items()))
+    )
 
 
-async def retry(node: NodeService, names: Sequence[str]) -> RetriedView:
-    """Apply refused messages, in the order of their arrival. Raises if one is not waiting."""
+async def studies_to_choose(node: NodeService, message: RefusedMessage) -> list[Match]:
+    """The studies with the Patient ID of a refused report, the newest first."""
+    is_one = message.is_report and len(message.patients) == 1
+    found = await own_studies_with(node, PATIENT_ID, message.patients[0].number) if is_one else []
+    return sorted(found, key=lambda each: moment_of(each.record), reverse=True)
+
+
+async def retry(node: NodeService, names: Sequence[str], study_uid: str = "") -> RetriedView:
+    """Apply refused messages, in the order of their arrival. Raises if one is not waiting.
+
+    With a `study_uid`, one report goes into that study, if that is its patient's.
+    """
+    if study_uid and len(names) > 1:
+        raise LocalFault("A study can be chosen for one report only.", "Name one message.")
     found = [each.name for each in await node.practice_store.refused() if each.name in names]
     if {*found} != {*names}:
         raise not_waiting()
     reasons = []
     for name in found:
         try:
-            await node.practice_store.retry(name)
+            await node.practice_store.retry(name, study_uid)
         except LocalFault as fault:
             reasons.append(str(fault))
     return RetriedView(len(found) - len(reasons), reasons)

@@ -9,6 +9,7 @@ from meshpacs.dataset.attributes import first_text
 from meshpacs.dicom.scp.modality_worklist import STEP_STATUS, Worklist, with_timeout
 from meshpacs.dicom.scp.worklist_day import PAGE_ROWS, Examination, as_study, read_day, timelines_of
 from meshpacs.dicom.scp.worklist_entries import entry_of
+from meshpacs.dicom.scp.worklist_warnings import warnings_of
 from meshpacs.features.prefetch.appointments import Appointment
 from meshpacs.features.prefetch.prefetcher import Prefetcher
 from meshpacs.features.prefetch.views import PriorsView
@@ -73,6 +74,7 @@ async def _row(
     return asdict(entry_of(each.step)) | {
         "study_uid": each.step.scheduled.order.study_uid,
         "state": each.progress.state,
+        "warnings": warnings_of(each.step),
         "has_entry": each.has_entry,
         "performed": [await node.performed_steps.view(step) for step in each.progress.steps],
         "attachments": [*map(study_uid_of, attached)],

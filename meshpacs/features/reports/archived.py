@@ -1,18 +1,18 @@
 """`ArchivedReports`: reads reports in this archive, and adds them to this clinic's studies."""
 
-from collections.abc import Collection
-
 import trio
 
+from meshpacs.archive.index.reports import REPORT_MODALITIES
 from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import MAX_REPORTS_PER_STUDY
 from meshpacs.common.structs import Component, replace
 from meshpacs.features.attachments.attachments import Attachments
 from meshpacs.features.reports.documents import read_reports, report_file
-from meshpacs.features.reports.views import ReportSource, ReportStatus, ReportView
+from meshpacs.features.reports.versions import Lineage, Placement, place
+from meshpacs.features.reports.views import ReportStatus, ReportView
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.outgoing.gate import Gate, LocalUser
+from meshpacs.node.outgoing.gate import Gate, LocalUser, OpenStudy
 from meshpacs.node.ownership.ownership import Ownership
 
 
@@ -45,11 +45,11 @@ class ArchivedReports(Component):
         return {entry.sop_uid: entry for part in parts for entry in part}
 
     async def add(
-        self, report: ReportView, pdf: bytes = b"", parent: str = "", beside: Collection[str] = ()
-    ) -> bool:
-        """Store a report durably. False if the study already has a report with its UID.
+        self, report: ReportView, pdf: bytes = b"", lineage: Lineage | None = None
+    ) -> tuple[str, bool]:
+        """Store a report durably. A received one has a `lineage`; see `versions.py`.
 
-        `parent` and `beside` are as in `Reports.receive`.
+        Returns its UID, which is empty if it has no place in the study, and whether it is new.
 
         Raises:
             LocalFault: this clinic does not own the study, or it cannot have another report.
@@ -59,17 +59,24 @@ class ArchivedReports(Component):
             if not await read(self._ownership.owns, study_uid):
                 raise LocalFault("This clinic does not own the study of this report.")
             if report.uid in (entries := await read(self.entries, study_uid)):
-                return False
-            if len(earlier := await self.of_study(study_uid)) >= MAX_REPORTS_PER_STUDY:
+                return report.uid, False
+            earlier, now_us = await self.of_study(study_uid), self._context.clock.wall()
+            placed = place(report, earlier, lineage, now_us) if lineage else Placement(report)
+            if placed is None or placed.report.uid in entries:
+                return placed.report.uid if placed else "", False
+            if (
+                len(earlier) >= MAX_REPORTS_PER_STUDY
+                and report.status is not ReportStatus.WITHDRAWN
+            ):
                 raise LocalFault("The study has {n} reports.").format(n=len(earlier))
-            replaces = False
-            if report.source is ReportSource.RECEIVED:
-                others = [each for each in earlier if each.uid not in beside]
-                report, replaces = _placed(report, others, parent)
-            study = await self._attachments.check(study_uid)
-            pieces = report_file(report, pdf, study, entries, len(earlier) + 1, replaces=replaces)
+            number = max([len(earlier), *(each.number for each in earlier)]) + 1
+            report, study = (
+                replace(placed.report, number=number),
+                await self._attachments.check(study_uid),
+            )
+            pieces = report_file(report, pdf, study, entries, placed.replaces)
             await self._attachments.store(pieces, f"report of {report.clinic}")
-        return True
+        return report.uid, True
 
     async def get(self, study_uid: str, uid: str) -> ReportView:
         """One report that was added."""
@@ -79,41 +86,8 @@ class ArchivedReports(Component):
         raise Unavailable("The report is no longer in this archive.")
 
 
-def _placed(report: ReportView, earlier: list[ReportView], parent: str) -> tuple[ReportView, bool]:
-    """A received report with its predecessor, and whether it replaces that or adds to it.
-
-    It replaces the document with its own number, or else the `parent`, and is an addendum if that
-    is one. A new addendum replaces only its preliminary version, as some senders give one number to
-    all documents of a study. Without a match, it follows the latest findings. A preliminary report
-    never replaces a final one.
-    """
-    preliminary = ReportStatus.PRELIMINARY
-    received = [each for each in earlier if each.source is ReportSource.RECEIVED]
-    named = _versions(received, report.document_uid) or _versions(received, parent)
-    if report.is_addendum:
-        drafts = [e for e in named if e.status is preliminary and not e.is_replaced]
-        named = [each for each in drafts if each.is_addendum]
-
-    def rank(each: ReportView) -> tuple[bool, ...]:
-        """One message can have both a text and a PDF document, so the same format comes first."""
-        is_format, is_final = each.is_pdf == report.is_pdf, each.status is not preliminary
-        return not each.is_addendum, is_format, not each.is_replaced, is_final
-
-    if not (found := named or [each for each in received if not each.is_addendum]):
-        return report, False
-    before = max(reversed(found), key=rank)
-    is_addendum = report.is_addendum or before.is_addendum
-    replaces = before.is_addendum == is_addendum
-    if replaces and report.status is preliminary and before.status is not preliminary:
-        return replace(report, is_addendum=is_addendum), False
-    return replace(report, predecessor=before.uid, is_addendum=is_addendum), replaces
-
-
-def _versions(received: list[ReportView], document_uid: str) -> list[ReportView]:
-    """The reports with a document number, and those that have replaced them; the oldest first."""
-    found: dict[str, ReportView] = {}
-    for each in received if document_uid else ():
-        before = found.get(each.predecessor)
-        if each.document_uid == document_uid or (before and before.is_addendum == each.is_addendum):
-            found[each.uid] = each
-    return [*found.values()]
+def is_replaced(study: OpenStudy, uid: str) -> bool:
+    """Whether another report in this archive replaces a report. For worker threads."""
+    found = study.instance_metadata([e for e in study.entries() if e.modality in REPORT_MODALITIES])
+    reports = read_reports(document for _, document in found.instances())
+    return any(each.uid == uid and each.is_replaced for each in reports)

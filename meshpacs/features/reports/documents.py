@@ -2,7 +2,7 @@
 
 import re
 import unicodedata
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta, timezone
 from typing import Any
@@ -41,6 +41,8 @@ DESCRIPTIONS = {
     ReportStatus.PRELIMINARY: "Preliminary report",
     ReportStatus.FINAL: "Report",
     ReportStatus.CORRECTED: "Corrected report",
+    ReportStatus.OUTDATED: "Outdated report",
+    ReportStatus.WITHDRAWN: "Withdrawal of a report",
 }
 
 _NO_TEXT = re.compile("[\0-\x09\x0b-\x1f\x7f-\x9f\ud800-\udfff]")
@@ -77,25 +79,23 @@ def report_file(
     pdf: bytes,
     study: Json,
     entries: Mapping[str, InstanceEntry],
-    number: int,
-    *,
-    replaces: bool,
+    replaces: Collection[str] = (),
 ) -> list[bytes]:
-    """The pieces of the file of a study's report with this `number`.
+    """The pieces of the file of a study's report.
 
     `study` has the attributes of patient and study, and `entries` its instances. References to
-    others are left out: they were erased after the report was signed. `replaces` says whether the
-    report replaces its predecessor, or adds to it.
+    others are left out: they were erased after the report was signed. `replaces` are the UIDs of
+    the report's earlier versions. Without any, it adds to its predecessor.
     """
     at = datetime.fromtimestamp(report.signed_us / SECOND, UTC).astimezone()
-    moment, is_final = f"{at:%Y%m%d%H%M%S.%f%z}", report.status is not ReportStatus.PRELIMINARY
+    moment, is_final = f"{at:%Y%m%d%H%M%S.%f%z}", report.status.is_final
     name, content = _person(report.signer), []
     if name:
         content.append(_item("PNAME", OBSERVER, "HAS OBS CONTEXT", PersonName=name))
     own = attributes(
         SOPInstanceUID=report.uid,
         SeriesInstanceUID=uid_from(report.uid),
-        InstanceNumber=number,
+        InstanceNumber=report.number,
         ManufacturerModelName=MODELS[report.source],
         InstitutionName=instances.plain(report.clinic),
         ConceptNameCodeSequence=_code(TITLE),
@@ -103,9 +103,14 @@ def report_file(
     )
     if report.document_uid:
         own |= attributes(ObservationUID=report.document_uid)
-    if before := entries.get(report.predecessor):
+    if report.sent_us:
+        sent = datetime.fromtimestamp(report.sent_us / SECOND, UTC).astimezone()
+        own |= attributes(
+            InstanceCreationDate=f"{sent:%Y%m%d}", InstanceCreationTime=f"{sent:%H%M%S.%f}"
+        )
+    if before := [entries[uid] for uid in replaces or [report.predecessor] if uid in entries]:
         purpose = attributes(PurposeOfReferenceCodeSequence=_code(ADDENDED))
-        earlier = _references(report.study_uid, [before], {} if replaces else purpose)
+        earlier = _references(report.study_uid, before, {} if replaces else purpose)
         own |= attributes(PredecessorDocumentsSequence=earlier)
     if pdf:
         own |= attributes(AcquisitionDateTime=moment)
@@ -132,11 +137,12 @@ def report_file(
 def _document_state(report: ReportView, moment: str, *, is_final: bool) -> dict[str, Any]:
     state = attributes(
         ObservationDateTime=moment,
-        PreliminaryFlag="FINAL" if is_final else "PRELIMINARY",
         CompletionFlag="COMPLETE" if is_final else "PARTIAL",
         ReferencedPerformedProcedureStepSequence=[],
         PerformedProcedureCodeSequence=[],
     )
+    if is_final or report.status is ReportStatus.PRELIMINARY:
+        state |= attributes(PreliminaryFlag="FINAL" if is_final else "PRELIMINARY")
     if not (is_final and (name := _person(report.signer))):
         return state
     observer = attributes(
@@ -195,15 +201,19 @@ def read_reports(metadata: Iterable[bytes]) -> list[ReportView]:
     for document in map(msgspec.json.decode, metadata):
         if _name(document) in REPORT_TITLES:
             report = _read(document)
-            is_numbered = report.source is not ReportSource.OTHER
-            number = _number(document, "InstanceNumber") if is_numbered else 0
-            found.append((number, report.signed_us, report.uid, report))
+            found.append(report)
             for uid in _earlier_versions(document, report.source):
                 successors.setdefault(uid, []).append(document)
-    return [
-        replace(e, is_replaced=any(_replaces(s, e) for s in successors.get(e.uid, ())))
-        for *_, e in sorted(found)
-    ]
+
+    def with_successors(report: ReportView) -> ReportView:
+        later = successors.get(report.uid, ())
+        is_replaced = report.status is ReportStatus.OUTDATED or any(
+            _replaces(e, report) for e in later
+        )
+        is_withdrawn = ReportStatus.WITHDRAWN in map(_status, later)
+        return replace(report, is_replaced=is_replaced, is_withdrawn=is_withdrawn)
+
+    return [*map(with_successors, sorted(found, key=lambda e: (e.number, e.signed_us, e.uid)))]
 
 
 def _predecessors(document: Json) -> list[Json]:
@@ -263,13 +273,18 @@ def _read(document: Json) -> ReportView:
         is_addendum = any(map(_is_addended, before[-1:]))
     else:  # it may lack a predecessor, and those of 0.4.0 lack the purpose
         is_addendum = text_in(document, "SeriesDescription") == ADDENDUM[2]
+    created = text_in(document, "InstanceCreationDate") + text_in(document, "InstanceCreationTime")
     return ReportView(
         uid=text_in(document, "SOPInstanceUID"),
         study_uid=text_in(document, "StudyInstanceUID"),
         text="\n".join(line for e in content for line in text_in(e, "TextValue").splitlines()),
         signer=person_name(next(filter(None, names), "")),
         clinic=text_in(document, "InstitutionName"),
-        signed_us=_signed_us(document),
+        signed_us=_time_us(
+            text_in(document, "ObservationDateTime")
+            or text_in(document, "AcquisitionDateTime")
+            or text_in(document, "ContentDate") + text_in(document, "ContentTime")
+        ),
         key_images=tuple(
             (text_in(sop, "ReferencedSOPInstanceUID"), _number(sop, "ReferencedFrameNumber"))
             for each in content
@@ -283,6 +298,8 @@ def _read(document: Json) -> ReportView:
         series_uid=text_in(document, "SeriesInstanceUID"),
         is_addendum=is_addendum,
         document_uid=text_in(document, "ObservationUID"),
+        sent_us=_time_us(created) if source is ReportSource.RECEIVED else 0,
+        number=0 if source is ReportSource.OTHER else _number(document, "InstanceNumber"),
     )
 
 
@@ -291,19 +308,15 @@ def _status(document: Json) -> ReportStatus:
         is_final = text_in(document, "CompletionFlag") == "COMPLETE"
     else:
         is_final = text_in(document, "VerificationFlag") != "UNVERIFIED"
-    if text_in(document, "SeriesDescription") == DESCRIPTIONS[ReportStatus.CORRECTED]:
-        return ReportStatus.CORRECTED
+    for status in (ReportStatus.CORRECTED, ReportStatus.OUTDATED, ReportStatus.WITHDRAWN):
+        if text_in(document, "SeriesDescription") == DESCRIPTIONS[status]:
+            return status
     return ReportStatus.FINAL if is_final else ReportStatus.PRELIMINARY
 
 
-def _signed_us(document: Json) -> Micros:
-    """A report's time; 0 if it has none. One without an offset is local time."""
-    period = parse_dt(
-        text_in(document, "ObservationDateTime")
-        or text_in(document, "AcquisitionDateTime")
-        or text_in(document, "ContentDate") + text_in(document, "ContentTime")
-    )
-    if period is not None:
+def _time_us(written: str) -> Micros:
+    """The time in a DT value; 0 if it has none. One without an offset is local time."""
+    if (period := parse_dt(written)) is not None:
         offset = period.offset_us
         zone = None if offset is None else timezone(timedelta(microseconds=offset))
         with suppress(ValueError, OverflowError, OSError):

@@ -1,7 +1,6 @@
 """`Reports`: lists, drafts, signs and receives the reports of a study."""
 
-from collections.abc import Collection, Sequence
-from datetime import datetime
+from collections.abc import Sequence
 from hashlib import sha256
 
 import trio
@@ -35,11 +34,11 @@ from meshpacs.features.reports.study_digest import (
     check_unchanged,
 )
 from meshpacs.features.reports.submissions import SIGNED, Submissions
+from meshpacs.features.reports.versions import Lineage
 from meshpacs.features.reports.views import (
     DraftView,
     KeyImages,
     ReportSource,
-    ReportStatus,
     ReportView,
 )
 from meshpacs.node.audit.audit_log import AuditLog
@@ -163,7 +162,7 @@ class Reports(Component):
             if digest:  # a copy here may lack a correction that its owner has just made
                 await self._decisions.hear_from(self._ownership.owner_of(origin.origin))
                 await self._check_unchanged(study_uid, digest)
-            final = [e.uid for e in earlier.values() if e.status is not ReportStatus.PRELIMINARY]
+            final = [e.uid for e in earlier.values() if e.status.is_final and not e.is_withdrawn]
             report = ReportView(
                 uid, study_uid, text, signer, context.config.config.name, wall_us(), key_images,
                 final[-1] if final else "", is_addendum=bool(final),
@@ -200,20 +199,14 @@ class Reports(Component):
         study_uid: str,
         key: str,
         content: str | bytes,
-        *,
-        status: ReportStatus = ReportStatus.FINAL,
-        signer: str = "",
-        signed_at: datetime | None = None,
-        is_addendum: bool = False,
-        number: str = "",
-        parent: str = "",
-        beside: Collection[str] = (),
-    ) -> ReportView:
+        version: ReportView | None = None,
+        lineage: Lineage | None = None,
+    ) -> str:
         """Store a text or PDF document of practice software as a report, durably.
 
-        The same `key`, content and status give the same report again. `number` identifies the
-        document in all its versions, and `parent` is the number of another one that it replaces.
-        `beside` are the UIDs of the reports from the same message, none of which it replaces.
+        `version` has its status, signer, times and `document_uid`; by default it is final and new.
+        The same `key`, content and status give the same report again. Returns the report's UID, or
+        "" if it changes nothing: it was withdrawn before it came, or it withdraws nothing.
 
         Raises:
             LocalFault: the content cannot be used, or the study is not this clinic's.
@@ -222,18 +215,17 @@ class Reports(Component):
         check_size(text, ())
         if not text and not is_pdf_file(pdf):
             raise LocalFault("The report is not a PDF document.")
-        kind = status.value + " addendum" * is_addendum
-        uid = uid_from(ascii((study_uid, key, kind, text, sha256(pdf).hexdigest())))
-        at_us = round(signed_at.timestamp() * SECOND) if signed_at else wall_us()
-        own, parent = (each and uid_from(ascii((study_uid, each))) for each in (number, parent))
-        report = ReportView(
-            uid, study_uid, text, signer, self._context.config.config.name, at_us,
-            status=status, source=ReportSource.RECEIVED, is_pdf=bool(pdf),
-            is_addendum=is_addendum, document_uid=own,
+        version = version or ReportView("", "", "", "", "", wall_us())
+        kind = version.status.value + " addendum" * version.is_addendum
+        report = replace(
+            version, uid=uid_from(ascii((study_uid, key, kind, text, sha256(pdf).hexdigest()))),
+            study_uid=study_uid, text=text, clinic=self._context.config.config.name,
+            source=ReportSource.RECEIVED, is_pdf=bool(pdf),
         )  # fmt: skip
-        if await self._archived.add(report, pdf, parent, beside):
+        uid, is_new = await self._archived.add(report, pdf, lineage or Lineage())
+        if is_new:
             self._audit.note(Event.IMPORTED, study_uid, detail="received a report")
-        return await self._archived.get(study_uid, uid)
+        return uid
 
     async def _origin(self, study_uid: str) -> StudyOrigin:
         """The study's origin with the most images. Attachments and measurements do not count."""

@@ -158,7 +158,8 @@ class Submissions(Component):
                 min(max(sent.signed_us, 0), wall_us()), sent.key_images, sent.predecessor,
                 is_addendum=bool(sent.predecessor),
             )  # fmt: skip
-            if await self.archived.add(report):
+            _, is_new = await self.archived.add(report)
+            if is_new:
                 user = ActingUser(sent.user[:MAX_NAME_CHARACTERS] or clinic)
                 self._audit.note(Event.IMPORTED, study_uid, clinic=clinic, user=user, detail=SIGNED)
         except MeshError as fault:

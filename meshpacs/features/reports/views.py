@@ -22,6 +22,14 @@ class ReportStatus(StrEnum):
     FINAL = "final"
     CORRECTED = "corrected"
     """The report replaces its predecessor. An addendum instead is final, and adds to it."""
+    OUTDATED = "outdated"
+    """The report has arrived after the version that replaces it."""
+    WITHDRAWN = "withdrawn"
+    """A notice that the sender has withdrawn its predecessors. It has no findings."""
+
+    @property
+    def is_final(self) -> bool:
+        return self in (ReportStatus.FINAL, ReportStatus.CORRECTED)
 
 
 class ReportSource(StrEnum):
@@ -59,6 +67,12 @@ class ReportView(Frozen):
     """The study's owner, until it has stored the report."""
     refusal: str = ""
     """Why the owner has not stored the report: `refused`, `old_release` or `left`."""
+    is_withdrawn: bool = False
+    """Its sender has withdrawn the report, and the erasure that follows does not apply here."""
+    sent_us: Micros = 0
+    """When practice software has sent the report, by its own clock."""
+    number: int = 0
+    """Counts the reports of a study in the order in which they were stored."""
 
 
 class DraftView(Frozen):

@@ -214,6 +214,10 @@ class Config(Frozen):
         "hl7.modality", '"US"', 'The modality of orders that name none. "" refuses them.',
         kind="modality",
     )] = ""
+    hl7_accession_field: Annotated[Literal["OBR-18", "OBR-2", "OBR-3", "OBR-19", "OBR-20"], Setting(
+        "hl7.accession_field", '"OBR-3"',
+        "The field that has the accession number, unless a message has IPC-1.",
+    )] = "OBR-18"
     hl7_send_to: Annotated[str, Setting(
         "hl7.send_to", '"192.168.1.20:2576"',
         'The MLLP receiver that gets links to finished studies, and signed reports; "" for none.',

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 
 from meshpacs.common.phrases import counted, phrase
 from meshpacs.node.corrections.views import PatientCorrectionView, VersionsView
+from meshpacs.node.erasure.findings import RESULTS_WITHDRAWN
 
 
 def correction_findings(view: PatientCorrectionView) -> Iterator[str]:
@@ -23,6 +24,13 @@ def correction_findings(view: PatientCorrectionView) -> Iterator[str]:
             "The former patient keeps these worklist entries, each with a new study: {entries}. "
             "Have the modality read the worklist again before that examination.",
             entries=", ".join(view.entries_detached),
+        )
+    if view.results_withdrawn:
+        yield RESULTS_WITHDRAWN
+    elif view.has_results and view.studies:
+        yield phrase(
+            "The practice software has received results with the former data. They are withdrawn "
+            "only if no image stays with that patient and Patient ID."
         )
 
 

@@ -30,7 +30,7 @@ from meshpacs.node.corrections.views import (
     PatientCorrectionView,
     UncorrectableView,
 )
-from meshpacs.node.decisions.node_decisions import NodeDecisions
+from meshpacs.node.decisions.node_decisions import NodeDecisions, SentResults
 from meshpacs.node.patients.patients import (
     Patients,
     Search,
@@ -159,6 +159,7 @@ class PatientCorrections(Component):
         await self._keep_objections(studies, wanted, confirmed=confirmed)
         views, is_by_staff = [], confirmed and not is_listed
         entries = await self._entries_of(studies) if is_by_staff else set()
+        sent = now = SentResults() if is_listed else await self._decisions.sent_results(studies)
         for uid, match in studies.items():
             work = partial(archive.correct_patient, wanted[uid], confirmed=confirmed)
             executor = self._context.executor
@@ -182,12 +183,15 @@ class PatientCorrections(Component):
             with logged("decisions_not_applied"):
                 await self._decisions.reconcile(studies)
             entries -= await self._entries_of(studies)
+            now = await self._decisions.sent_results(studies)
         return PatientCorrectionView(
             studies=tuple(views),
             elsewhere=tuple(UncorrectableView(uid, names) for uid, names in others.items()),
             differing=differing,
             corrected=confirmed,
             entries_detached=tuple(sorted(entries)),
+            has_results=sent.studies > 0,
+            results_withdrawn=now.withdrawals > sent.withdrawals,
         )
 
     def _note(

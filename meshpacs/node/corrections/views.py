@@ -81,6 +81,9 @@ class PatientCorrectionView(Frozen):
     corrected: bool
     entries_detached: tuple[str, ...] = ()
     """The accession numbers of the former patient's worklist entries, which got a new study."""
+    has_results: bool = False
+    """Whether practice software had got results of the studies."""
+    results_withdrawn: bool = False
 
 
 class MoveView(Frozen):

@@ -5,7 +5,7 @@ Whatever the node sends by itself waits for `settled` first. Users' requests nev
 
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from contextlib import suppress
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 import trio
 
@@ -39,6 +39,19 @@ gives a row to another person.
 """
 
 
+class SentResults(NamedTuple):
+    """What practice software has got about some studies."""
+
+    studies: int = 0
+    """The studies of which it has results."""
+    withdrawals: int = 0
+    """How often results were withdrawn so far."""
+
+
+async def _nothing_sent(_study_uids: Collection[str]) -> SentResults:
+    return SentResults()
+
+
 class NodeDecisions(Component):
     _context: NodeContext
     _exchange: NoteExchange
@@ -54,6 +67,8 @@ class NodeDecisions(Component):
         """The revision at the beginning of the last pass over all stores."""
         self.apply_notes: Callable[[], Awaitable[None]]
         """A guard without a default: applies the notes that the exchange only stores."""
+        self.sent_results: Callable[[Collection[str]], Awaitable[SentResults]] = _nothing_sent
+        """Lets a decision tell staff what it means for the patients' charts."""
         restored = self._context.home.restored
         self._restored_us = restored.stat().st_mtime_ns // 1000 if restored.exists() else None
         self._started_s = trio.current_time()

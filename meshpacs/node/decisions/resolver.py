@@ -10,10 +10,18 @@ from enum import Enum
 from typing import NamedTuple, TypeVar
 
 from meshpacs.archive.index.stored_corrections import read_rule
+from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.structs import Component
 from meshpacs.dataset.person_names import are_same_name
 from meshpacs.dataset.uids import uid_from
-from meshpacs.mesh.signed_notes.study_notes import ERASURES, WITHDRAWALS, Act, origin_of, parts_of
+from meshpacs.mesh.signed_notes.study_notes import (
+    ERASURES,
+    WITHDRAWALS,
+    Act,
+    StudyNote,
+    origin_of,
+    parts_of,
+)
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.decisions.erased_patients import PatientErasure
 from meshpacs.node.ownership.ownership import Ownership
@@ -50,6 +58,16 @@ class Outcome(Enum):
 def detached_uid(study_uid: str, patient: StudyPatient) -> str:
     """The Study Instance UID that replaces a reassigned one. It is the same in all stores."""
     return uid_from(ascii(("detached", study_uid, patient.number)))
+
+
+def is_another_person(named: StudyPatient, present: StudyPatient) -> bool:
+    """Whether two of Patient ID, name and birth date differ. One may be a typing error."""
+    names = named.patient_name, present.patient_name
+    pairs = (named.number, present.number), (named.birth_date, present.birth_date)
+    differences = sum(all(pair) and pair[0] != pair[1] for pair in pairs)
+    differences += all(names) and not are_same_name(*names)
+    is_identified = named.number == present.number and is_placeholder(named.patient_name)
+    return differences > 1 and not is_identified
 
 
 class Resolver(Component):
@@ -101,6 +119,26 @@ class Resolver(Component):
 
         return await self._context.executor.read(work) if rows else {}
 
+    async def erasure(self, study_uid: str) -> tuple[str, list[InstanceEntry]]:
+        """The reason of the last erasure in this clinic's part of a study, and what is left of it.
+
+        The reason is empty if there is none. Lost and deleted instances count as left.
+        """
+
+        def work() -> tuple[str, list[InstanceEntry]]:
+            ownership, notes = self._ownership, self._erasures(study_uid)
+            own = [each for each in notes if ownership.is_ours(origin_of(each))]
+            if not (left := [*ownership.parts(study_uid).get(self._context.node, ())]):
+                is_known = self._context.archive.manifests(study_uid)  # or absence says nothing
+                own = [each for each in own if is_known or not parts_of(each)]
+            return max(own, key=lambda each: each.at_s).reason if own else "", left
+
+        return await self._context.executor.read(work)
+
+    def _erasures(self, study_uid: str) -> list[StudyNote]:
+        notes = self._store.table.notes.erasures(self._store.digest(study_uid))
+        return [each.note for each in notes if each.note.act in ERASURES]
+
     def _outcome(self, subject: Subject) -> Outcome | None:
         if any(self._erased_s(each.study_uid) for each in self._notes_about_patient(subject)):
             return Outcome.ERASED
@@ -137,8 +175,7 @@ class Resolver(Component):
 
     def _erased_s(self, study_uid: str) -> int:
         """When the last part of a study was erased; 0 if an owner still has one."""
-        ownership, erasures = self._ownership, self._store.table.notes.erasures
-        notes = [e.note for e in erasures(self._store.digest(study_uid)) if e.note.act in ERASURES]
+        ownership, notes = self._ownership, self._erasures(study_uid)
         if not notes or ownership.origins(study_uid):
             return 0
         others = ownership.restricting(study_uid)
@@ -164,16 +201,10 @@ class Resolver(Component):
             rules = (read_rule(store.unseal(uid, each.sealed) or b"") for each in own)
             records = [{**rule.old_values, **rule.values} for rule in rules if rule is not None]
         people = [*map(patient_in, records)]
-        return bool(people) and all(self._is_other(subject.patient, each) for each in people)
-
-    def _is_other(self, named: StudyPatient, present: StudyPatient) -> bool:
-        """Whether two of Patient ID, name and birth date differ. One may be a typing error."""
-        names = named.patient_name, present.patient_name
-        pairs = (named.number, present.number), (named.birth_date, present.birth_date)
-        differences = sum(all(pair) and pair[0] != pair[1] for pair in pairs)
-        differences += all(names) and not are_same_name(*names)
-        is_identified = named.number == present.number and is_placeholder(named.patient_name)
-        return differences > 1 and not is_identified and not self._is_same(named, present)
+        return bool(people) and all(
+            is_another_person(subject.patient, each) and not self._is_same(subject.patient, each)
+            for each in people
+        )
 
 
 class Probe(Resolver):

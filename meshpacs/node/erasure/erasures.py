@@ -106,6 +106,8 @@ class Erasures(Component):
         if not plan.is_known_to_all(self._context.node):
             old |= self._context.outdated_members()
         name_of, traces = self._context.name_of, await self._traces.preview(plan)
+        sent = await self.decisions.sent_results([study_uid])
+        traces = replace(traces, has_results=sent.studies > 0)
         # A founder can erase a former member's study without being one of its readers.
         released = await self.listing.released.laboratories([study_uid], is_planned=True)
         may_name = await self._context.executor.read(self._audit.may_name, study_uid)
@@ -146,7 +148,9 @@ class Erasures(Component):
         self._exchange.contact()
         await self.decisions.reconcile([study_uid])
         ids = tuple(map(erasure_id, notes))
-        return replace(view, erased=not waiting, waiting=waiting, ids=ids)
+        withdrawals = (await self.decisions.sent_results([study_uid])).withdrawals
+        traces = replace(traces, results_withdrawn=withdrawals > sent.withdrawals)
+        return replace(view, erased=not waiting, waiting=waiting, ids=ids, traces=traces)
 
     def _state(self, erasure: SignedNote) -> ErasureState:
         return self._store.table.notes.state(erasure)

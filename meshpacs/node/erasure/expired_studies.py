@@ -54,7 +54,8 @@ class ExpiredStudies(Component):
         left = dict.fromkeys({*study_uids} - {*expired}, "Its retention period has not ended.")
         members = context.roster.members()
         older = [node for node in context.other_archives() if not members[node].takes_batches]
-        batched = False
+        batched, decisions = False, self._erasures.decisions
+        sent = await decisions.sent_results(expired)
         for at in range(0, len(expired), MOST_STUDIES):
             uids = expired[at : at + MOST_STUDIES]
             is_single = bool(older) and self._most_signed() + len(uids) <= SINGLE_NOTES
@@ -62,7 +63,7 @@ class ExpiredStudies(Component):
             batched |= not is_single
         await self._erasures.erased_copies.apply()
         self._exchange.contact()
-        await self._erasures.decisions.reconcile(expired)
+        await decisions.reconcile(expired)
 
         def waits(study_uid: str) -> bool:
             erasures = notes.about(self._store.digest(study_uid), *ERASURES)
@@ -71,7 +72,7 @@ class ExpiredStudies(Component):
         waiting = await context.executor.read(lambda: [*filter(waits, expired)])
         erased = sorted({*expired} - {*waiting, *left})
         names = sorted(map(context.name_of, older)) if batched else ()
-        return ExpiredErasure(tuple(erased), tuple(waiting), left, tuple(names))
+        return ExpiredErasure(tuple(erased), tuple(waiting), left, tuple(names), sent.studies)
 
     def _most_signed(self) -> int:
         """The largest number of notes that this node or any founder has signed.

@@ -6,6 +6,11 @@ from meshpacs.common.phrases import counted, naming, phrase
 from meshpacs.node.core.view_json import member_json
 from meshpacs.node.erasure.views import EraseView, ErasureView, Laboratories, TracesView
 
+RESULTS_WITHDRAWN = phrase(
+    "A withdrawal of the results for the practice software is queued. Whatever is left for you to "
+    "do appears under Scheduled, and in `meshpacs practice results`."
+)
+
 RECEIPTS = {
     "deleted": "Copies deleted at {names}.",
     "hidden": "Copies hidden at {names}.",
@@ -92,3 +97,11 @@ def _traces(traces: TracesView, verb: str) -> Iterator[str]:
         traces.entries_kept,
     )
     yield from naming("The name stays in these UPS work items: {names}.", traces.work_items_kept)
+    if traces.results_withdrawn:
+        yield RESULTS_WITHDRAWN
+    elif traces.has_results:
+        yield phrase(
+            "The practice software has received results of this study: a link, and any signed "
+            "reports. Only an erasure as the wrong patient's withdraws them. Otherwise the chart "
+            "keeps them."
+        )

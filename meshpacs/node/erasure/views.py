@@ -49,6 +49,8 @@ class ExpiredErasure(Frozen):
     """For each study that was not erased, the reason."""
     unsupporting: tuple[str, ...] = ()
     """Clinics that keep their copies until they are updated."""
+    with_results: int = 0
+    """Studies whose results stay in the practice software."""
 
 
 class ErasedStudy(Frozen):
@@ -124,6 +126,9 @@ class TracesView(Frozen):
     entries_kept: tuple[str, ...] = ()
     work_items_kept: tuple[str, ...] = ()
     """UPS work items, by their UIDs."""
+    has_results: bool = False
+    """Whether practice software has got results of the study."""
+    results_withdrawn: bool = False
 
 
 class EraseView(Frozen):

@@ -5,6 +5,7 @@ at which it expires.
 """
 
 import json
+from collections import Counter
 from collections.abc import Awaitable, Callable, Collection
 from datetime import UTC, datetime
 from hashlib import sha256
@@ -16,7 +17,7 @@ import trio
 
 from meshpacs.common import limits
 from meshpacs.common.errors import LocalFault, MeshError
-from meshpacs.common.ids import SECOND
+from meshpacs.common.ids import SECOND, Micros
 from meshpacs.common.phrases import from_stored, joined, to_stored
 from meshpacs.common.structs import Component, Frozen, replace
 from meshpacs.common.workers import Worker
@@ -50,6 +51,8 @@ CREATE TABLE IF NOT EXISTS refused (
 );
 CREATE TABLE IF NOT EXISTS proposals (name TEXT PRIMARY KEY, expires_s REAL, document BLOB);
 CREATE TABLE IF NOT EXISTS handled (digest BLOB PRIMARY KEY, expires_s REAL) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS ended (digest BLOB, expires_s REAL, document BLOB);
+CREATE INDEX IF NOT EXISTS by_digest ON ended (digest);
 """
 
 
@@ -63,17 +66,23 @@ class Source(Frozen):
 
 
 class OrderNumbers(Frozen):
-    """The numbers by which a sender identifies an order. A message may give only some."""
+    """The values by which a sender identifies an examination. A message may give only some."""
 
     placer: str = ""
     filler: str = ""
     step: str = ""
-    """Distinguishes the examinations of one order."""
+    """Distinguishes the examinations of one order: procedure and step ID, and perhaps `#2`."""
     of_appointment: bool = False
     """Whether these are an appointment's numbers. Senders number appointments and orders apart."""
+    accession: str = ""
+    study_uid: str = ""
+    service: str = ""
+    side: str = ""
 
     def agree_with(self, other: "OrderNumbers") -> bool:
-        pairs = (self.placer, other.placer), (self.filler, other.filler), (self.step, other.step)
+        """Whether both can be of one step of an order."""
+        steps = zip(self.step.split("#"), other.step.split("#"), strict=False)
+        pairs = (self.placer, other.placer), (self.filler, other.filler), *steps
         return all(one == two for one, two in pairs if one and two)
 
 
@@ -94,6 +103,19 @@ class PlacedOrder(Frozen):
     received_s: float
     """The arrival time of the last message that changed the order."""
     cancelled: bool = False
+    sent_s: float = 0
+    """When that message was sent, by its sender's clock; 0 if that is unknown."""
+
+
+class EndedReport(Frozen):
+    """A report that its sender has withdrawn or replaced. It may still arrive, or be waiting."""
+
+    names: list[str]
+    """The digests of its document number and its order numbers; empty for those not given."""
+    details: list[str]
+    """Likewise for the values that tell the examinations of an order apart."""
+    signed_us: Micros
+    sent_us: Micros
 
 
 class RefusedMessage(Frozen):
@@ -107,6 +129,10 @@ class RefusedMessage(Frozen):
     patients: tuple[StudyPatient, ...]
     """The patients that the message names; empty if they could not be read."""
     study_uid: str
+
+    @property
+    def is_report(self) -> bool:
+        return self.kind.startswith(("ORU", "MDM"))
 
 
 class Proposal(Frozen):
@@ -137,8 +163,13 @@ class PracticeStore(Component):
     def __post_init__(self) -> None:
         self._store = SqliteStore(self._context.home.practice, SCHEMA, "PRAGMA secure_delete = ON")
         self.worker = Worker("practice_messages", self._expire, 3600, on_stop=self._store.close)
-        self.retries: dict[str, Callable[[RefusedMessage, bytes], Awaitable[None]]] = {}
-        """For each format, the function that applies a refused message, or raises `LocalFault`."""
+        self.retries: dict[str, Callable[[RefusedMessage, bytes, str], Awaitable[None]]] = {}
+        """For each format, the function that applies a refused message, or raises `LocalFault`.
+
+        Its last argument is the study that staff have chosen for a report, or "".
+        """
+        self.ignored = Counter[str]()
+        """For each kind of message, how many have needed no action since the start."""
 
     @property
     def is_used(self) -> bool:
@@ -156,7 +187,7 @@ class PracticeStore(Component):
 
     async def _expire(self) -> None:
         if self.is_used:
-            for table in ("orders", "refused", "proposals", "handled"):
+            for table in ("orders", "refused", "proposals", "handled", "ended"):
                 await self._rows(f"DELETE FROM {table} WHERE expires_s < ?", self.now_s())
             await self._store.empty_log()
 
@@ -181,6 +212,13 @@ class PracticeStore(Component):
         """Remember a message. Call it after its effect, which a crash may therefore repeat."""
         rows = [(each, self.now_s() + KEPT_S) for each in digests]
         await self._store.execute_many("REPLACE INTO handled VALUES (?, ?)", rows)
+
+    async def note_ended(self, patient_id: str, report: EndedReport) -> None:
+        row = name_for(patient_id), self.now_s() + KEPT_S, msgspec.json.encode(report)
+        await self._store.execute("INSERT INTO ended VALUES (?, ?, ?)", *row)
+
+    async def ended(self, patient_id: str) -> list[EndedReport]:
+        return await self._select(EndedReport, "ended WHERE digest = ?", name_for(patient_id))
 
     # ------------------------------------------------------------ orders
 
@@ -212,6 +250,11 @@ class PracticeStore(Component):
     async def orders_of(self, patient_id: str) -> list[PlacedOrder]:
         """The orders with this Patient ID of any issuer, including cancelled ones."""
         return await self._select(PlacedOrder, "orders WHERE patient_id = ?", patient_id)
+
+    async def issuers(self) -> set[str]:
+        """The Issuers of Patient ID in the orders."""
+        issuer = "json_extract(CAST(document AS TEXT), '$.patient.issuer')"
+        return {each for (each,) in await self._rows(f"SELECT DISTINCT {issuer} FROM orders")}
 
     # ------------------------------------------------------------ refused messages
 
@@ -247,8 +290,8 @@ class PracticeStore(Component):
     async def is_refused(self, name: str) -> bool:
         return bool(await self._rows("SELECT 1 FROM refused WHERE name = ?", name))
 
-    async def retry(self, name: str) -> None:
-        """Apply a refused message, and remove it.
+    async def retry(self, name: str, study_uid: str = "") -> None:
+        """Apply a refused message, and remove it. Staff may choose the study of a report.
 
         Raises:
             LocalFault: it is not waiting, or is refused again, and then waits with this reason.
@@ -258,7 +301,7 @@ class PracticeStore(Component):
             raise not_waiting()
         refused = msgspec.json.decode(rows[0][0], type=RefusedMessage)
         try:
-            await self.retries[refused.source.format](refused, rows[0][1])
+            await self.retries[refused.source.format](refused, rows[0][1], study_uid)
         except LocalFault as fault:
             document = msgspec.json.encode(replace(refused, reason=_reason(fault)))
             with trio.CancelScope(shield=True):
@@ -321,10 +364,14 @@ class PracticeStore(Component):
     async def _detach(self, order: PlacedOrder) -> None:
         """Give an order the new UID of its entry, unless a message has changed it meanwhile."""
         new = replace(order, study_uid=detached_uid(order.study_uid, order.patient))
-        await self._rows(
-            "UPDATE orders SET study_uid = ?, document = ? WHERE name = ? AND document = ?",
-            new.study_uid, msgspec.json.encode(new), order.name, msgspec.json.encode(order),
-        )  # fmt: skip
+
+        def work(con: Connection) -> None:
+            rows = con.execute("SELECT document FROM orders WHERE name = ?", (order.name,))
+            if [msgspec.json.decode(each, type=PlacedOrder) for (each,) in rows] == [order]:
+                update = "UPDATE orders SET study_uid = ?, document = ? WHERE name = ?"
+                con.execute(update, (new.study_uid, msgspec.json.encode(new), order.name))
+
+        await self._store.do(work)
 
 
 def not_waiting() -> LocalFault:

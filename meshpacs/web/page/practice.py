@@ -9,8 +9,10 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.dataset.person_names import person_name
 from meshpacs.features.practice_software import patient_changes, waiting
 from meshpacs.features.practice_software.hl7.server import is_listed
-from meshpacs.features.practice_software.results.watcher import own_study
+from meshpacs.features.practice_software.results.own_study import own_study
 from meshpacs.features.whole_node import WholeNode
+from meshpacs.node.worklist.practice_store import RefusedMessage
+from meshpacs.web.page.study_rows import StudyRow, study_row
 from meshpacs.web.page.view_base import Views, get, post, read_form, redirect
 from meshpacs.web.users import UserRole
 
@@ -35,7 +37,8 @@ class PracticeViews(Views):
         return self._writer.page(
             request,
             "practice.html",
-            refused=view.refused[:SHOWN],
+            refused=[(each, await self._choices(each)) for each in view.refused[:SHOWN]],
+            ignored=view.ignored,
             proposals=view.proposals[:SHOWN],
             results=[(e, await own_study(context, e.study_uid)) for e in results[:SHOWN]],
             further=len(view.refused[SHOWN:]) + len(view.proposals[SHOWN:]) + len(results[SHOWN:]),
@@ -44,6 +47,10 @@ class PracticeViews(Views):
             error=error,
             readable=person_name,
         )
+
+    async def _choices(self, message: RefusedMessage) -> list[StudyRow]:
+        found, names = await waiting.studies_to_choose(self._node, message), self._node.names()
+        return [study_row(self._node, each, names) for each in found[:SHOWN]]
 
     @post("/practice", UserRole.STAFF)
     async def decide(self, request: Request) -> Response:
@@ -56,7 +63,9 @@ class PracticeViews(Views):
             if "confirm" in form:
                 done = (await patient_changes.confirm(self._node, form["confirm"])).kind
             elif "retry" in form:
-                retried = await waiting.retry(self._node, form["retry"].split())
+                retried = await waiting.retry(
+                    self._node, form["retry"].split(), form.get("study", "")
+                )
                 done = "refused" if retried.reasons else "applied"
             else:
                 await waiting.dismiss(self._node, form.get("dismiss", "").split(" "))

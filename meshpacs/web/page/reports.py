@@ -58,7 +58,7 @@ class ReportViews(Views):
         document = {
             "html": self._writer.write(request, "report_list.html", others=others, **values),
             "seen": [each.uid for each in values["reports"]],
-            "is_reported": any(each.status != "preliminary" for each in values["reports"]),
+            "is_reported": any(e.status.is_final and not e.is_withdrawn for e in values["reports"]),
             "drafts": to_json(own),
             "signer": user.signs_as if user and user.may_report else "",
         }

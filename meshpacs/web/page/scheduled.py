@@ -25,7 +25,8 @@ from meshpacs.dicom.scp.worklist_entries import (
     find_entry,
     save_entry,
 )
-from meshpacs.features.practice_software.results.views import ResultState
+from meshpacs.dicom.scp.worklist_warnings import Warnings, warnings_of
+from meshpacs.features.practice_software.model.results import ResultState
 from meshpacs.features.prefetch.views import PriorsView
 from meshpacs.features.prefetch.worklist import prefetched_priors
 from meshpacs.node.patients.patients import InUse
@@ -74,6 +75,7 @@ class _Row(Frozen):
     withholding: list[str]
     """The owners that may have priors which they do not show."""
     unsought: Unsought | None
+    warnings: Warnings
 
 
 class ScheduledViews(Views):
@@ -143,6 +145,7 @@ class ScheduledViews(Views):
             await self._node.consents.if_required(timeline.person.patient.patient_id),
             sorted(map(self._node.context.name_of, timeline.withholding)),
             timeline.unsought,
+            warnings_of(step),
         )
 
     # ------------------------------------------------------------ the form

@@ -194,6 +194,7 @@ class PracticeForm(Form):
     name = "practice"
     keys = (
         *("hl7.listen", "hl7.tls_listen", "hl7.hosts", "hl7.charset", "hl7.modality"),
+        "hl7.accession_field",
         *("hl7.send_to", "hl7.send_tls", "hl7.send_ca", "results.quiet_minutes"),
     )
 

@@ -121,6 +121,7 @@ class Simulation(trio.abc.Instrument):
             ),
             # Every study gets a result.
             "meshpacs.features.practice_software.results.watcher.RECENT_S": EPOCH_S,
+            "meshpacs.features.practice_software.results.filing.RECENT_S": EPOCH_S,
             # As trio's own plug-in for Hypothesis does.
             "trio._core._run._ALLOW_DETERMINISTIC_SCHEDULING": True,
             "trio._core._run._r": self._random,

@@ -25,9 +25,9 @@ def following_reports(world: World) -> Iterator[None]:
     """Note a receipt whenever a report is stored, which can be many steps after it was signed."""
     add, model = ArchivedReports.add, world.model
 
-    async def add_and_note(self: ArchivedReports, report: ReportView) -> bool:
-        if not await add(self, report):
-            return False
+    async def add_and_note(self: ArchivedReports, report: ReportView) -> tuple[str, bool]:
+        if not (added := await add(self, report))[1]:
+            return added
         clinic = next(each for each in world.members.values() if each.node == self._context.node)
         image = image_of(report.uid)
         own = [each for each in model.owned(clinic, image.study) if not each.is_erased(clinic)]
@@ -39,7 +39,7 @@ def following_reports(world: World) -> Iterator[None]:
         receipt = Receipt(clinic, image, patient, {patient}, has_sender=False)
         receipt.is_inherited = any(each.is_inherited for each in own)
         model.receipts.append(receipt)
-        return True
+        return added
 
     with (
         patch.object(ArchivedReports, "add", add_and_note),

@@ -2,7 +2,7 @@
 
 from functools import partial
 
-from meshpacs.features.practice_software.results.views import Channel, Result
+from meshpacs.features.practice_software.model.results import Channel, Result
 from tests.campaigns.lifecycle.clinic import Clinic
 from tests.campaigns.lifecycle.hosts import on
 from tests.campaigns.lifecycle.images import study_uid
@@ -16,7 +16,7 @@ async def check_results(world: World) -> None:
             await clinic.service.results._send_all(Channel.HL7)
 
 
-async def _receive(world: World, clinic: Clinic, result: Result) -> bool:
+async def _receive(world: World, clinic: Clinic, result: Result, _begin: object) -> bool:
     shown = {e for e in world.seen[clinic].shown if study_uid(e.study) == result.study_uid}
     own = [e for image in shown for e in world.model.of(image) if e.owner is clinic]
     what = f"{clinic} sends a result about {result.study_uid}"

@@ -7,7 +7,7 @@ import re
 import pydicom
 import pytest
 
-from meshpacs.features.reports.views import DraftView, ReportStatus
+from meshpacs.features.reports.views import DraftView, ReportStatus, ReportView
 from tests.features.reports.test_reports import PDF
 from tests.node.whole_nodes import local_mesh
 from tests.web.page.browser import Browser
@@ -36,7 +36,12 @@ async def test_only_a_final_report_counts_also_beside_an_older_copy(tmp_path):
         signed = await reports.sign("1.1", "Normal", signer="Eva")
         await reports.receive("1.2", "k", PDF)
         for content in (PDF, "So far"):
-            await reports.receive("1.3", "k", content, status=ReportStatus.PRELIMINARY)
+            await reports.receive(
+                "1.3",
+                "k",
+                content,
+                ReportView("", "", "", "", "", 1, status=ReportStatus.PRELIMINARY),
+            )
         await nord.service.attachments.attach("1.4", PDF, "18748-4")
         await reports.save_draft(DraftView("d", "1.4", "max", "Stays at Nord"))
         await sued.service.reports.save_draft(DraftView("d", "1.5", "eva", "Begun"))

@@ -6,11 +6,12 @@ import pydicom
 import pytest
 import trio
 
+from meshpacs.common.clock import wall_us
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.limits import MAX_REPORT_CHARACTERS
 from meshpacs.common.structs import replace
 from meshpacs.features.reports.documents import read_reports
-from meshpacs.features.reports.views import DraftView, ReportSource, ReportStatus
+from meshpacs.features.reports.views import DraftView, ReportSource, ReportStatus, ReportView
 from meshpacs.node.outgoing.gate import LocalUser
 from meshpacs.web.dicomweb.wado.reports import report_text as rendered_text
 from tests.deidentification.samples import cleaned
@@ -59,12 +60,18 @@ async def test_a_report_and_its_addendum_are_valid_and_keep_their_text(nord, tmp
     assert (data.PatientID, data.VerificationFlag) == ("4711", "VERIFIED")
 
 
+async def receive(reports, content, signer="", signed_us=0, **values):
+    version = ReportView("", "", "", signer, "", signed_us or wall_us(), **values)
+    uid = await reports.receive("1.1", "k", content, version)
+    return next(each for each in await reports.stored("1.1") if each.uid == uid)
+
+
 @pytest.mark.parametrize("kind", ["signed", "signed by 0.4.0", "received"])
 async def test_an_addendum_says_so_in_its_file_and_in_its_rendering(nord, tmp_path, kind):
     reports = nord.service.reports
-    first = await reports.receive("1.1", "k", TEXT)
+    first = await receive(reports, TEXT)
     if kind == "received":
-        addendum = await reports.receive("1.1", "k", "Later.", is_addendum=True)
+        addendum = await receive(reports, "Later.", is_addendum=True)
     else:
         addendum = await reports.sign("1.1", "Later.", signer=SIGNER)
     assert (first.is_addendum, addendum.is_addendum) == (False, True)
@@ -76,35 +83,39 @@ async def test_an_addendum_says_so_in_its_file_and_in_its_rendering(nord, tmp_pa
     if kind == "signed by 0.4.0":
         del reference.PurposeOfReferenceCodeSequence
     assert read_reports([data.to_json().encode()])[0].is_addendum
-    assert "Addendum\n  Finding: Later." in rendered_text(data.to_json_dict())
+    assert "Addendum\n  Finding: Later." in rendered_text(data.to_json_dict(), is_replaced=False)
 
 
 @pytest.mark.parametrize("content", [TEXT, PDF])
 @pytest.mark.parametrize("signer", ["", "Weiß^Jörg"])
 async def test_a_received_report_is_stored_once_in_each_status(nord, tmp_path, content, signer):
     reports, at, before = nord.service.reports, datetime(2026, 3, 1, 8, tzinfo=UTC), ""
-    for status in ReportStatus:
-        given = {"status": status, "signer": signer, "signed_at": at}
-        report = await reports.receive("1.1", "k", content, **given)
-        assert await reports.receive("1.1", "k", content, **given) == report
-        assert (report.source, report.predecessor) == (ReportSource.RECEIVED, before)
+    states = [each for each in ReportStatus if each is not ReportStatus.OUTDATED]
+    for status in states[: 3 if content == PDF else 4]:
+        given = {"status": status, "signer": signer, "signed_us": int(at.timestamp() * 1e6)}
+        report = await receive(reports, content, **given)
+        assert await receive(reports, content, **given) == report
+        assert report.source is ReportSource.RECEIVED
+        assert report.predecessor == before or status is ReportStatus.WITHDRAWN
         assert (report.signer, report.signed_us) == (
             signer.replace("^", ", "),
             at.timestamp() * 1e6,
         )
         await validated(nord, report, tmp_path / "out")
         before = report.uid
-    assert [each.status for each in await reports.stored("1.1")] == [*ReportStatus]
+    stored = await reports.stored("1.1")
+    assert [each.status for each in stored] == states[: len(stored)]
+    assert [each.is_replaced for each in stored] == [True] * (len(stored) - 1) + [False]
 
 
 async def test_a_pdf_without_a_number_replaces_a_report_only_in_another_status(nord, tmp_path):
     reports = nord.service.reports
-    await reports.receive("1.1", "k", TEXT, number="1")
-    await reports.receive("1.1", "k", PDF)  # as 0.4.0 has stored the rest of a message
+    await receive(reports, TEXT)
+    await receive(reports, PDF)  # as 0.4.0 has stored the rest of a message
     assert [each.is_replaced for each in await reports.stored("1.1")] == [False, False]
-    await reports.receive("1.1", "k", PDF, status=ReportStatus.CORRECTED, number="2")
+    await receive(reports, PDF, status=ReportStatus.CORRECTED, document_uid="1.2")
     stored = await reports.stored("1.1")
-    assert [each.is_replaced for each in stored] == [False, True, False]
+    assert [each.is_replaced for each in stored] == [True, True, False]
     for each in stored[::2]:
         await validated(nord, each, tmp_path / "out")
 

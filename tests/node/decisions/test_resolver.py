@@ -8,7 +8,7 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import replace
 from meshpacs.dicom.scp.worklist_entries import Entry
-from meshpacs.features.practice_software.orders import Order, place_order
+from meshpacs.features.practice_software.orders import Mention, Order, place_order
 from meshpacs.features.practice_software.patient_changes import (
     PatientChange,
     confirm,
@@ -47,7 +47,9 @@ async def mesh(tmp_path):
 async def with_order(mesh):
     """A node at which Erika's study was ordered and made."""
     node = await mesh.founder(issuer="NORD")
-    await place_order(node.service, Order(RIS, OrderNumbers("1"), ERIKA, STUDY))
+    await place_order(
+        node.service, Order(Mention(RIS, OrderNumbers("1", study_uid=STUDY), None), ERIKA)
+    )
     await store(node, ct(1, "A"))
     return node
 
@@ -81,7 +83,9 @@ async def test_an_erasure_spares_appointments_later_rows_and_another_person_with
     assert (await items(node)).keys() == {"1.3", "1.4"}
     assert not entry_files(node.home)
     await add_item(node, "1.5")
-    await place_order(node.service, Order(RIS, OrderNumbers("1"), ERIKA, STUDY))
+    await place_order(
+        node.service, Order(Mention(RIS, OrderNumbers("1", study_uid=STUDY), None), ERIKA)
+    )
     await node.service.decisions.reconcile([STUDY])
     assert "1.5" in await items(node)
     assert entry_files(node.home)

@@ -21,7 +21,7 @@ from meshpacs.dicom.ae_registry import RemoteAe
 from meshpacs.dicom.scu.c_get_move import RetrieveOrder, get, move
 from meshpacs.dicom.scu.requestor import AeEndpoint
 from meshpacs.features.export.archive_export import ArchiveExport
-from meshpacs.features.practice_software.results.views import Channel
+from meshpacs.features.practice_software.model.results import Channel
 from meshpacs.mesh.fetching.metadata_client import request_metadata
 from meshpacs.mesh.protocol.messages import Chunk, WantChunks
 from meshpacs.mesh.signed_notes.study_notes import Act

@@ -27,6 +27,7 @@ class Field(StrEnum):
     DATE = "6200"
     TIME = "6201"
     FINDING = "6220"
+    COMMENT = "6227"
     FILE_NUMBER = "6302"
     FILE_FORMAT = "6303"
     FILE_DESCRIPTION = "6304"
@@ -36,6 +37,8 @@ class Field(StrEnum):
     RECEIVER = "8315"
     SENDER = "8316"
     PROCEDURE = "8402"
+    TEST = "8410"
+    TEST_NAME = "8411"
     CHARSET = "9206"
     VERSION = "9218"
 
@@ -60,6 +63,9 @@ class Extent(Enum):
 CHARSETS = {"1": "ascii", "2": "cp437", "3": "cp1252"}
 """The values of field 9206."""
 
+JOINED = {Field.COMMENT: b" ", Field.TEST: b", ", Field.TEST_NAME: b", "}
+"""The fields of which each repetition counts, with what stands between them."""
+
 LINE_OVERHEAD = len("0138000\r\n")
 MOST_CONTENT = 999 - LINE_OVERHEAD
 
@@ -75,7 +81,7 @@ _SPELLINGS = {
 
 class Record(Frozen):
     fields: Mapping[str, str]
-    """The first content of each field."""
+    """The first content of each field, or all of those in `JOINED`."""
     charset: str
     """Python's name of the character set in which it was written."""
 
@@ -133,7 +139,9 @@ def read_records(data: bytes) -> list[Record]:
             records.append({})
         if not records:
             break
-        if records[-1].setdefault(field, content) != content and field == Field.PATIENT_ID:
+        if field in JOINED and field in records[-1]:
+            records[-1][field] += JOINED[Field(field)] + content
+        elif records[-1].setdefault(field, content) != content and field == Field.PATIENT_ID:
             raise LocalFault("A record has two Patient IDs in field 3000.", remedy)
     if not records:
         raise LocalFault("The file does not begin with field 8000.", remedy)
@@ -146,7 +154,7 @@ def read_records(data: bytes) -> list[Record]:
 
 def _decoded(raw: Mapping[str, bytes]) -> Record:
     stated = CHARSETS.get(raw.get(Field.CHARSET, b"").decode("latin-1"), "cp437")
-    charset = _charset_of(b" ".join(raw.values()), stated)
+    charset = _charset_of(b"\n".join(raw.values()), stated)
     fields = {field: content.decode(charset, "replace") for field, content in raw.items()}
     if charset == "ascii":
         for name in fields.keys() & {Field.FAMILY_NAME, Field.GIVEN_NAME}:
@@ -157,7 +165,8 @@ def _decoded(raw: Mapping[str, bytes]) -> Record:
 def _charset_of(text: bytes, stated: str) -> str:
     """The stated character set, unless another one gives more letters: field 9206 is often wrong.
 
-    The umlauts of either code page are punctuation, lines or Greek in the other.
+    The umlauts of either code page are punctuation, lines or Greek in the other. A few bytes are
+    letters in both, as in `Šimek` and `èimek`: there the case decides.
     """
     if text.isascii():
         return stated
@@ -165,8 +174,12 @@ def _charset_of(text: bytes, stated: str) -> str:
         if not re.search("[\u0530-\u1dff]", text.decode()):  # such as ß and a quotation mark
             return "utf-8"
 
-    def letters(charset: str) -> int:
-        return len(re.findall("[À-ÖØ-öø-ž\u2019]", text.decode(charset, "replace")))
+    def letters(charset: str) -> float:
+        decoded = text.decode(charset, "replace")
+        found = [*re.finditer("[À-ÖØ-öø-ž\u2019]", decoded)]
+        pairs = ((decoded[each.start() - 1 : each.start()], each[0]) for each in found)
+        odd = sum((a == "\n" and b.islower()) or (a.islower() and b.isupper()) for a, b in pairs)
+        return len(found) - odd / 2
 
     return max((stated, "cp437", "cp1252"), key=letters)
 

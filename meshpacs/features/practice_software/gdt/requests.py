@@ -1,7 +1,7 @@
 """`GdtRequests`: applies the records of a file, or keeps it with the reason why it is unusable.
 
-GDT has no order numbers. A request for the same patient, device and procedure on the same day is
-a repetition, unless the examination has been done meanwhile.
+GDT has no order numbers. A request for the same patient, device, procedure and test on the same
+day is a repetition, unless the examination has been done meanwhile.
 """
 
 import re
@@ -15,7 +15,7 @@ from meshpacs.common import limits
 from meshpacs.common.acting_user import ActingUser, act_for
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.structs import Component, Frozen, asdict, replace
-from meshpacs.dicom.scp.worklist_entries import Entry, InvalidValue, checked_value
+from meshpacs.dicom.scp.worklist_entries import Entry, Identifiers, InvalidValue, checked_value
 from meshpacs.features.practice_software import patient_changes
 from meshpacs.features.practice_software.gdt.records import (
     Extent,
@@ -27,7 +27,8 @@ from meshpacs.features.practice_software.gdt.records import (
     read_records,
 )
 from meshpacs.features.practice_software.hl7.codec import dicom_name
-from meshpacs.features.practice_software.orders import Order, place_order
+from meshpacs.features.practice_software.model.examinations import fitted_description, side_in
+from meshpacs.features.practice_software.orders import Mention, Order, place_order
 from meshpacs.features.practice_software.results.outbox import Outbox
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.service import NodeService
@@ -100,7 +101,7 @@ class GdtRequests(Component):
             return await self._store.refuse(Source("gdt", name), kind, data, fault, patients)
         return True
 
-    async def _retry(self, refused: RefusedMessage, data: bytes) -> None:
+    async def _retry(self, refused: RefusedMessage, data: bytes, _study_uid: str) -> None:
         await self._apply(refused.source.application, data, refused.received_s)
 
     async def _apply(self, name: str, data: bytes, written_s: float) -> None:
@@ -152,18 +153,27 @@ class GdtRequests(Component):
     async def _order(self, name: FileName, source: Source, record: Record, entry: Entry) -> None:
         procedure, today = record[Field.PROCEDURE], datetime.now(UTC).astimezone().date()
         modality = name.modality or _modality(procedure) or _modality(name.device) or "OT"
-        entry = replace(entry, modality=modality, description=procedure or name.device)
+        test, described = record[Field.TEST], record[Field.TEST_NAME] or record[Field.TEST]
+        described = " ".join(filter(None, (procedure or name.device, described)))
+        entry = replace(
+            entry, modality=modality, description=fitted_description(described, side_in(described))
+        )
         same = entry.patient_id, entry.birth_date, name.device.upper(), procedure, today
-        numbers = OrderNumbers(name_for(*same)[:16])
+        numbers = OrderNumbers(name_for(*same, *filter(None, (test, record[Field.TEST_NAME])))[:16])
         while orders := await self._store.orders_with(numbers):
             if not await self._outbox.is_answered(orders[0].name):
                 break
             numbers = OrderNumbers(name_for(numbers)[:16])
         details = {
             "device": record[Field.RECEIVER], "procedure": procedure, "charset": record.charset,
-            "file": name.of_result,
+            "file": name.of_result, "test": test,
         }  # fmt: skip
-        await place_order(self._node, Order(source, numbers, entry, details=details))
+        notes = described * (described != entry.description), record[Field.COMMENT]
+        comments = {"RequestedProcedureComments": text} if (text := " ".join(notes).strip()) else {}
+        mention = Mention(source, numbers, entry.patient)
+        await place_order(
+            self._node, Order(mention, entry, Identifiers(attributes=comments), details)
+        )
 
     def pop_shown(self, sender: str) -> StudyPatient | None:
         """Remove and return the patient that this sender has asked to show.

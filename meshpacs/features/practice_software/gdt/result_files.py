@@ -1,15 +1,18 @@
 """Writes a result as a record 6310, in the manner of the request that it answers."""
 
 import textwrap
-from collections.abc import Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from datetime import UTC, datetime
+from functools import partial
+from hashlib import sha256
 from pathlib import Path
+from typing import TypeVar
 
 import trio
 
 from meshpacs.common import limits
-from meshpacs.common.disk import read_file, write_durably
+from meshpacs.common.disk import read_file, remove_file, write_durably
 from meshpacs.common.errors import Unavailable
 from meshpacs.common.ids import SECOND
 from meshpacs.common.phrases import phrase
@@ -20,18 +23,57 @@ from meshpacs.features.practice_software.gdt.records import (
     writable,
     write_record,
 )
-from meshpacs.features.practice_software.results.views import Result, ResultRefused
+from meshpacs.features.practice_software.model.charts import Filed
+from meshpacs.features.practice_software.model.results import (
+    Begin,
+    OrderReference,
+    Result,
+    ResultRefused,
+)
 from meshpacs.node.core.config_file import ConfigFile
+
+T = TypeVar("T")
+
+REMOVE_S = 5.0
+"""Seconds that an erasure waits for the folder."""
 
 LINE_CHARACTERS = 60
 """The length of a text field."""
 
 
-async def send_file(config: ConfigFile, result: Result) -> bool:
-    """Write a result into the folder. False if an unread file already has its name."""
+async def send_file(config: ConfigFile, result: Result, begin: Begin) -> bool:
+    """Write a result into the folder. False if an unread file already has its name.
+
+    A withdrawal removes the files, and raises `ResultRefused` if one has been read.
+    """
+    if result.withdraws is not None:
+        if not await _in_folder(config, partial(_remove, result.order, result.withdraws)):
+            raise ResultRefused(
+                "The practice software has read a result that GDT cannot withdraw. Remove it from "
+                "this patient's chart. Then dismiss this."
+            )
+        return True
+    data = result_record(result)
+    if (file := await _in_folder(config, partial(_file_for, result.order, data))) is None:
+        return False
+    if is_due := await begin(_digest_of(data)):
+        await _in_folder(
+            config, lambda _: None if file.exists() else write_durably(file, data, shared=True)
+        )
+    return is_due
+
+
+async def remove_unread(config: ConfigFile, results: Collection[Filed]) -> None:
+    """Remove the result files that the practice software has not read, if the folder answers."""
+    with trio.move_on_after(REMOVE_S):
+        for each in results if config.config.gdt_folder else ():
+            await _in_folder(config, partial(_remove, each.order, [each.digest]))
+
+
+async def _in_folder(config: ConfigFile, work: Callable[[Path], T]) -> T:
     folder = Path(config.config.gdt_results_folder or config.config.gdt_folder)
     try:
-        return await trio.to_thread.run_sync(_write, folder, result, abandon_on_cancel=True)
+        return await trio.to_thread.run_sync(work, folder, abandon_on_cancel=True)
     except OSError as error:
         raise folder_fault(folder, error) from error
 
@@ -43,19 +85,36 @@ def folder_fault(folder: Path, error: OSError) -> Unavailable:
     ).format(folder=folder, cause=phrase(error.strerror or type(error).__name__))
 
 
-def _write(folder: Path, result: Result) -> bool:
-    data, file = result_record(result), folder / result.order.repeated("file")
+def _names(order: OrderReference) -> list[str]:
+    """The names that the files of an order's results can have."""
+    file = Path(order.repeated("file"))
     is_counted = file.suffix[1:].isdigit()
-    names = [f"{file.stem}.{number:03}" for number in range(1, 1000)] if is_counted else [file.name]
-    present = {each.name.upper(): each for each in folder.iterdir()}
+    return [f"{file.stem}.{number:03}" for number in range(1, 1000)] if is_counted else [file.name]
+
+
+def _file_for(order: OrderReference, data: bytes, folder: Path) -> Path | None:
+    """The next free file, or the one that got this record just before a crash."""
+    names, present = _names(order), {each.name.upper(): each for each in folder.iterdir()}
     last = max((at for at, name in enumerate(names) if name.upper() in present), default=-1)
     with suppress(FileNotFoundError):
-        if last >= 0 and read_file(present[names[last].upper()]) == data:  # just before a crash
-            return True
-    if last + 1 == len(names):
-        return False
-    write_durably(folder / names[last + 1], data, shared=True)
-    return True
+        if last >= 0 and read_file(file := present[names[last].upper()]) == data:
+            return file
+    return folder / names[last + 1] if last + 1 < len(names) else None
+
+
+def _remove(order: OrderReference, digests: Collection[str], folder: Path) -> bool:
+    """Remove the files with these digests. False if one of them is not there any more."""
+    names, left = {name.upper() for name in _names(order)}, {*digests}
+    for file in folder.iterdir():
+        with suppress(FileNotFoundError):
+            if file.name.upper() in names and (digest := _digest_of(read_file(file))) in digests:
+                remove_file(file)
+                left.discard(digest)
+    return not left
+
+
+def _digest_of(data: bytes) -> str:
+    return sha256(data).hexdigest()
 
 
 def result_record(result: Result) -> bytes:
@@ -79,6 +138,7 @@ def result_record(result: Result) -> bytes:
         (Field.PROCEDURE, order.repeated("procedure", "ALLG00")),
         (Field.DATE, _day_first(result.date)),
         (Field.TIME, result.time),
+        *((Field.TEST, each) for each in order.repeated("test").split(", ")),
     ]
     for text in _texts(result):
         lines = textwrap.wrap(writable(text, charset), LINE_CHARACTERS)

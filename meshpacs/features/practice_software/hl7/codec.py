@@ -9,7 +9,7 @@ one emoji would make Python use four bytes for each character of an embedded doc
 
 import re
 from codecs import BOM_UTF8, iterdecode
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
 from enum import IntEnum
@@ -21,7 +21,7 @@ import hl7
 from meshpacs.common import limits
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.phrases import phrase
-from meshpacs.common.structs import Frozen
+from meshpacs.common.structs import Frozen, replace
 from meshpacs.typed.hl7_charsets import UTF_8, codec_of
 
 DELIMITERS = "|^~\\&"
@@ -34,7 +34,7 @@ NULL = '""'
 SHORT_CHARACTERS = 1000
 """Maximum characters that are read of a value other than a report."""
 
-BARE = "EVN|NTE|ORC|PD1|PV1|PV2|RGS|TQ1"
+BARE = "ADD|EVN|NTE|ORC|PD1|PV1|PV2|RGS|TQ1"
 """Segments that senders write without any field."""
 
 Value = str | Sequence["Value"]
@@ -53,6 +53,7 @@ class Code(IntEnum):
     TABLE_VALUE_NOT_FOUND = 103
     UNSUPPORTED_MESSAGE_TYPE = 200
     UNSUPPORTED_EVENT_CODE = 201
+    UNSUPPORTED_PROCESSING_ID = 202
     UNSUPPORTED_VERSION_ID = 203
     UNKNOWN_KEY_IDENTIFIER = 204
     APPLICATION_INTERNAL_ERROR = 207
@@ -150,6 +151,12 @@ class Segment(Frozen):
         found = map(str, self.fields[field]) if field < len(self.fields) else ()
         return ["" if each == NULL else _wide(self.syntax.unescaped(each)) for each in found]
 
+    def each_repetition(self, field: int) -> Iterator["Segment"]:
+        """This segment once for each repetition of a field, with only that one in the field."""
+        repeated = self.fields[field] if field < len(self.fields) else ()
+        for each in [repeated] if isinstance(repeated, str) else repeated:
+            yield replace(self, fields=[*[""] * field, [each]])
+
     def is_null(self, field: int) -> bool:
         return self.raw(field) == NULL
 
@@ -197,6 +204,13 @@ def parse(data: bytes, default_charset: str = "") -> Message:
         raise Refusal(Place("MSH", 18), Code.DATA_TYPE_ERROR, wrong) from error
 
 
+def parse_leniently(data: bytes) -> Message:
+    """Like `parse`, but read a message that is not in its character set as ISO 8859-1."""
+    with suppress(Refusal):
+        return parse(data)
+    return _parsed(data.removeprefix(BOM_UTF8), "latin-1")
+
+
 def parse_header(data: bytes) -> Segment:
     """Parse the MSH segment, even if the rest of the message is unreadable. Raises like `parse`."""
     line, *_ = data[:4096].removeprefix(BOM_UTF8).lstrip().splitlines() or [b""]
@@ -232,6 +246,9 @@ def _parsed(data: bytes, codec: str) -> Message:
         raise Refusal(Place("MSH"), Code.DATA_TYPE_ERROR, fault)
     # A last segment keeps the library from stripping bytes of UTF-8 that it takes for spaces.
     text = "\r".join([*(line.rstrip("\n") for line in re.split(end, text)), "END"])
+    text = re.sub(
+        rf"\rADD(?:{re.escape(marks[0])}|(?=\r))", "", text
+    )  # continues a segment (2.10.2)
     syntax, counts, segments = _Syntax(marks, codec), dict[str, int](), []
     for fields in _structure(text, marks)[:-1]:
         name = str(fields[0])[:3]

@@ -4,9 +4,11 @@ import re
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from datetime import datetime
+from itertools import islice
 from typing import NamedTuple
 
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.structs import replace
 from meshpacs.dicom.scp.worklist_entries import InvalidValue
 from meshpacs.features.practice_software.hl7.codec import (
     Code,
@@ -16,6 +18,7 @@ from meshpacs.features.practice_software.hl7.codec import (
     Segment,
     dicom_name,
 )
+from meshpacs.features.practice_software.model.examinations import side_in
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.worklist.practice_store import OrderNumbers, Source
 
@@ -28,11 +31,41 @@ MOST_IDS = 20
 OF_PID = {"patient_id": 3, "issuer": 3, "patient_name": 5, "birth_date": 7, "sex": 8}
 """The field of PID for each field of a worklist entry."""
 
+RECORD_NUMBERS = ("MR", "MRN", "PI")
+OTHER_NUMBERS = (
+    "AN", "BR", "CZ", "DL", "EI", "EN", "GI", "GN", "HC", "JHN", "MA", "MB", "MC", "MI", "NH", "NI",
+    "NII", "PEN", "PPN", "SN", "SS", "SSN", "TAX", "VN", "WC", "WCN",
+)  # fmt: skip
+"""Types of identifiers (HL7 table 0203): of a patient's record, and of accounts and cards."""
+
+CODES = ("CE", "CWE", "CNE")
+"""The data types of coded values."""
+
 STUDY_CODES = ("113014", "110180")
 """DICOM's codes for a study and for its UID, in OBX-3."""
 
+_SIDES = {
+    **dict.fromkeys(("L", "LT", "7771000", "G-A101"), "left"),
+    **dict.fromkeys(("R", "RT", "24028007", "G-A100"), "right"),
+    **dict.fromkeys(("B", "BIL", "50", "51440002", "G-A102"), "bilateral"),
+}
+"""The codes of HL7 table 0495, of HCPCS and CPT, and of SNOMED."""
+
 _UID = re.compile(r"(?=.{,64}$)[0-9]+(\.[0-9]+)+")
 _MOMENT = re.compile(r"(\d{8}(?:\d\d){0,3})(?:\.\d+)?([+-]\d{4}|Z)?", re.ASCII)
+
+
+NOT_FOR_IMAGING = "The message is not about imaging."
+ONLY_NEWS = "The message needs no action."
+"""What an acknowledgement says if its message has had no effect."""
+
+
+class Arrival(NamedTuple):
+    """How a message comes to be applied, if it has waited."""
+
+    received_s: float | None = None
+    study_uid: str = ""
+    """The study that staff have chosen for its report."""
 
 
 class Found(NamedTuple):
@@ -94,22 +127,30 @@ def source_of(header: Segment) -> Source:
     return Source("hl7", *(first_of(at(header, n), at(header, n, 2)).text for n in (3, 4)))
 
 
-def patient_of(segment: Segment, own_issuer: str) -> StudyPatient:
+def patient_of(segment: Segment, own_issuer: str, *, as_before: bool = False) -> StudyPatient:
     """The patient of a PID, or the former one of an MRG.
 
-    Of several IDs, the one of this clinic's issuer counts, then a medical record number or
-    internal ID (HL7 table 0203), then one without a type, then the first.
+    Of several IDs, the one of this clinic's issuer counts, then a record number, then one without
+    a type. The numbers of accounts and cards come last. `as_before` chooses as 0.4.0 did.
     """
     is_pid = segment.name == "PID"
     ids = []
     for field in (3, 2) if is_pid else (1, 4):
-        for n in range(1, MOST_IDS + 1):
+        for each in islice(segment.each_repetition(field), MOST_IDS):
             number, name, universal, kind = (
-                segment.text(field, *part, repetition=n)[:MOST_CHARACTERS]
+                each.text(field, *part)[:MOST_CHARACTERS]
                 for part in ((1, 1), (4, 1), (4, 2), (5, 1))
             )
             issuer = name or universal
-            rank = not (issuer and issuer == own_issuer), kind not in ("MR", "PI"), bool(kind)
+            is_foreign = not (issuer and issuer == own_issuer)
+            rank = (
+                kind.upper() in OTHER_NUMBERS,
+                is_foreign,
+                kind.upper() not in RECORD_NUMBERS,
+                bool(kind),
+            )
+            if as_before:
+                rank = False, is_foreign, kind not in ("MR", "PI"), bool(kind)
             ids += [(rank, number, issuer)] if number else []
     _, number, issuer = min(ids, key=lambda each: each[0], default=((), "", ""))
     born = at(segment, 7).text if is_pid else ""
@@ -119,9 +160,14 @@ def patient_of(segment: Segment, own_issuer: str) -> StudyPatient:
     return StudyPatient(number, issuer, name, born[:8] if _MOMENT.fullmatch(born) else born)
 
 
-def patient_values(pid: Segment, own_issuer: str) -> dict[str, Found]:
-    """The patient, by the fields of a worklist entry."""
-    patient = patient_of(pid, own_issuer)
+def patients_of(segment: Segment, own_issuer: str) -> list[StudyPatient]:
+    """The patient of a PID or MRG, and then with the ID that 0.4.0 chose, if that is another."""
+    found = (patient_of(segment, own_issuer, as_before=each) for each in (False, True))
+    return [*dict.fromkeys(found)]
+
+
+def patient_values(pid: Segment, patient: StudyPatient) -> dict[str, Found]:
+    """The patient of a PID, by the fields of a worklist entry."""
     if not patient.number:
         raise missing(pid.at(3 if pid else 0))
     sex = {"F": "F", "W": "F", "M": "M", "O": "O", "A": "O", "D": "O", "X": "O"}
@@ -147,14 +193,18 @@ def name_in(segment: Segment, field: int, start: int = 2) -> Found:
     return Found(name, segment.at(field))
 
 
-def moment_of(found: Found) -> datetime | None:
-    """A time stamp in local time. Raises `Refusal` if the field is neither a time nor empty."""
+def moment_of(found: Found, header: Segment) -> datetime | None:
+    """A time stamp in local time. One without a zone has that of MSH-7 (HL7 2.5.1, 2.15.9.7).
+
+    Raises `Refusal` if the field is neither a time nor empty.
+    """
     if not found.text:
         return None
     if parts := _MOMENT.fullmatch(found.text):
         digits = parts[1].ljust(14, "0")
         with suppress(ValueError, OverflowError, OSError):
-            zone = parts[2] if parts[2] and len(parts[1]) > 8 else ""
+            usual = _MOMENT.fullmatch(header.text(7))
+            zone = (parts[2] or (usual and usual[2]) or "") if len(parts[1]) > 8 else ""
             return datetime.fromisoformat(f"{digits[:8]}T{digits[8:]}{zone}").astimezone()
     fault = LocalFault("{text!r} is not a date and time.", "Write it like 202701310930.").format(
         text=found.text
@@ -162,9 +212,42 @@ def moment_of(found: Found) -> datetime | None:
     raise Refusal(found.place, Code.DATA_TYPE_ERROR, fault)
 
 
-def numbers_in(orc: Segment, obr: Segment) -> OrderNumbers:
-    placer, filler = (first_of(at(orc, n), at(obr, n)).text for n in (2, 3))
-    return OrderNumbers(placer, filler)
+def sent_s(header: Segment, received_s: float) -> float:
+    """When a message was sent, but not after its arrival: its sender's clock may be wrong."""
+    with suppress(Refusal):
+        if len(header.text(7)) > 8 and (sent := moment_of(at(header, 7), header)):
+            return min(sent.timestamp(), received_s)
+    return received_s
+
+
+def numbers_in(
+    orc: Segment, obr: Segment, ipc: Segment, accession_field: str
+) -> tuple[OrderNumbers, Place]:
+    """The examination of an order or report, and the place of its accession number."""
+    field = int(accession_field.removeprefix("OBR-"))
+    placer, filler = (first_of(at(orc, n), at(obr, n)) for n in (2, 3))
+    accession = {2: placer, 3: filler}.get(field) or at(obr, field)
+    accession = first_of(at(ipc, 1), accession) if ipc else accession
+    step = " ".join(step_ids(obr, ipc, accession_field)).strip()
+    service = first_of(at(obr, 4), at(obr, 4, 2)).text
+    numbers = OrderNumbers(
+        placer.text, filler.text, step, accession=accession.text, service=service
+    )
+    return replace(numbers, side=side_of(obr)), accession.place
+
+
+def step_ids(obr: Segment, ipc: Segment, accession_field: str) -> tuple[str, str]:
+    """The Requested Procedure ID and the Scheduled Procedure Step ID."""
+    procedure, step = ("" if accession_field == f"OBR-{n}" else at(obr, n).text for n in (19, 20))
+    return at(ipc, 2).text or procedure, at(ipc, 4).text or step
+
+
+def side_of(obr: Segment) -> str:
+    """The side that is to be examined: by a code, or else by the description."""
+    found = [(obr.text(15, n, 1), obr.text(15, n, 2)) for n in (5, 4)]
+    found += ((e.text(n), e.text(n, 2)) for n in (46, 47, 45) for e in obr.each_repetition(n))
+    coded = " ".join(_SIDES.get(code.upper(), f"{code} {text}") for code, text in found)
+    return side_in(coded) or side_in(f"{obr.text(4, 2) or obr.text(4)} {obr.text(44, 2)}")
 
 
 def study_in(group: Message, ipc: Segment | None = None) -> Found:

@@ -3,47 +3,68 @@
 All orders of a message are read and checked before the first one is applied.
 """
 
-import re
-from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
 
 import trio
 
+from meshpacs.common import limits
 from meshpacs.common.errors import LocalFault
-from meshpacs.common.structs import Frozen, asdict, replace
-from meshpacs.dicom.scp.worklist_entries import Entry, checked_entry, entry_of, read_entry
+from meshpacs.common.structs import Frozen, asdict, field, replace
+from meshpacs.dicom.scp.worklist_entries import (
+    Entry,
+    Identifiers,
+    checked_entry,
+    entry_of,
+    read_entry,
+)
 from meshpacs.features.practice_software import orders
-from meshpacs.features.practice_software.hl7 import fields
+from meshpacs.features.practice_software.hl7 import fields, order_attributes, services
 from meshpacs.features.practice_software.hl7.codec import Code, Message, Place, Refusal, Segment
-from meshpacs.features.practice_software.hl7.fields import Found, at, first_of, name_in
+from meshpacs.features.practice_software.hl7.fields import Arrival, Found, at, first_of, name_in
+from meshpacs.features.practice_software.hl7.order_attributes import PRIORITIES
+from meshpacs.features.practice_software.model.examinations import (
+    Intent,
+    fitted_description,
+    is_same_examination,
+    side_in,
+)
+from meshpacs.features.practice_software.patient_changes import keep_objections
+from meshpacs.node.core.config import Config
+from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.service import NodeService
-from meshpacs.node.worklist.practice_store import OrderNumbers
+from meshpacs.node.worklist.practice_store import OrderNumbers, PlacedOrder, Source, name_for
 from meshpacs.typed.modalities import codes_of
 
-PLACING, CANCELLING = ("NW", "XO", "XX", "SN"), ("CA", "OC", "DC", "OD")
-"""Order control codes (HL7 table 0119)."""
+NEW, CHANGES = ("NW", "SN", "CH", "RO", "PA"), ("XO", "XX", "XR")
+CANCELLING = ("CA", "OC", "CR", "DC", "OD", "DR", "RP", "RU", "RQ")
+NEWS = ("SC", "OK", "NA", "RE", "SR", "RR", "RL", "OE", "OR")
+"""Order control codes (HL7 table 0119). News has an effect only by the order's status."""
 
-BOOKING, UNBOOKING = ("S12", "S13", "S14"), ("S15", "S16", "S17", "S26")
+STATES = {
+    "CANCELLED": "CA",
+    "CANCELED": "CA",
+    "DISCONTINUED": "DC",
+    "SCHEDULED": "SC",
+    "COMPLETED": "CM",
+    "COMPLETE": "CM",
+}
+"""Words for the states of an order (HL7 table 0038)."""
+
+BOOKING, UNBOOKING = ("S12", "S13", "S14", "S18", "S19"), ("S15", "S16", "S17", "S26")
 """Trigger events of SIU."""
 
-UNBOOKED = ("cancelled", "deleted", "dc", "noshow")
+UNBOOKED = ("cancelled", "canceled", "no show", "deleted", "dc", "noshow")
 """States of an appointment (HL7 table 0278)."""
-
-SECTIONS = {"CUS": "US", "OUS": "US", "VUS": "US", "NMS": "NM", "EC": "ECG", "RAD": ""}
-"""The modality for each code of OBR-24 (HL7 table 0074) that is not a usual modality name."""
 
 REPEATED = {"application": 5, "facility": 6, "version": 12, "charset": 18}
 """The fields of MSH that the results of an order repeat."""
-
-GUESSED = ("BMD", "CR", "CT", "DX", "ECG", "MG", "MR", "NM", "OCT", "US", "XA")
-"""Modalities that are recognized in a description. Others, such as OP and PA, are also words."""
 
 
 class _Request(Frozen):
     """One examination of a message."""
 
-    cancels: bool
+    intent: Intent
     numbers: OrderNumbers
     place: Place
     """The field that has the examination's order number."""
@@ -51,48 +72,106 @@ class _Request(Frozen):
     values: dict[str, Found]
     """The values of the examination, by the fields of a worklist entry."""
     details: dict[str, str]
-    study: Found
-    procedure_id: str = ""
-    step_id: str = ""
+    study: Place
+    identifiers: Identifiers
     only_changes: bool = False
     """Whether the message only changes the examination, without saying that it is to be done."""
 
+    @property
+    def cancels(self) -> bool:
+        return self.intent is Intent.CANCEL
 
-async def apply_orders(node: NodeService, message: Message, received_s: float | None) -> None:
-    """Make, change or cancel the entries of a message. Raises `Refusal`."""
-    header, pid = message.first("MSH"), message.first("PID")
-    source, patient = fields.source_of(header), fields.patient_of(pid, node.patients.own_issuer)
-    named = patient if patient.number else None
-    checked = []
-    for request in await trio.to_thread.run_sync(lambda: [*_requests(message)]):
+
+class _Requests(Frozen):
+    imaging: list[_Request] = field(default_factory=list)
+    others: list[OrderNumbers] = field(default_factory=list)
+    """The orders and appointments that are for something else."""
+
+
+async def apply_orders(node: NodeService, message: Message, arrival: Arrival) -> str:
+    """Make, change or cancel the entries of a message. Raises `Refusal`.
+
+    Returns why the message needs no action; "" if it has had an effect.
+    """
+    header, pid, store = message.first("MSH"), message.first("PID"), node.practice_store
+    source, config = fields.source_of(header), node.context.config.config
+    sent_s = fields.sent_s(header, arrival.received_s or store.now_s())
+    requests = await trio.to_thread.run_sync(_requests, message, config)
+    patients, checked = fields.patients_of(pid, node.patients.own_issuer), []
+    others = requests.others
+    for request in requests.imaging:
+        related = await store.orders_with(request.numbers)
+        if (
+            request.cancels
+            and not related
+            and await _is_of_other_order(node, source, request.numbers)
+        ):
+            others.append(request.numbers)
+            continue
+        # An order of 0.4.0 keeps its Patient ID, which its images may have by now.
+        patient = next(
+            (p for p in patients if any(p.number == e.patient.number for e in related)), patients[0]
+        )
+        mention = orders.Mention(
+            source, request.numbers, patient if patient.number else None,
+            request.intent, sent_s, arrival.received_s,
+        )  # fmt: skip
         places = {name: pid.at(field) for name, field in fields.OF_PID.items()}
         places |= {name: found.place for name, found in request.values.items()}
-        places |= {"date": request.start.place, "study_uid": request.study.place}
+        places |= {"date": request.start.place, "study_uid": request.study}
         with fields.located(request.place, Code.UNKNOWN_KEY_IDENTIFIER, places):
-            known = await orders.known_orders(node, source, request.numbers, named, received_s)
+            known = await orders.known_orders(node, mention)
             if request.only_changes and known and all(each.cancelled for each in known):
                 raise LocalFault("This order was cancelled.", "Place it again with ORC-1 NW.")
-            name = known[0].name if known else ""
-            order = None if request.cancels else await _order(node, message, request, name)
-        checked.append((request, places, order))
-    for request, places, order in checked:
-        with fields.located(request.place, Code.UNKNOWN_KEY_IDENTIFIER, places):
-            if order:
-                await orders.place_order(node, order, received_s)
+            order = (
+                None if request.cancels else await _order(node, message, request, mention, known)
+            )
+        checked.append((request.place, places, order or mention))
+    for former in patients[1:] if checked else ():
+        await keep_objections(node, former.patient_id, patients[0].patient_id)
+    for place, places, each in checked:
+        with fields.located(place, Code.UNKNOWN_KEY_IDENTIFIER, places):
+            if isinstance(each, orders.Order):
+                await orders.place_order(node, each)
             else:
-                await orders.cancel_order(node, source, request.numbers, named, received_s)
+                await orders.cancel_order(node, each)
+    if others:
+        await store.note_handled(*(digest for each in others for digest in _digests(source, each)))
+    return "" if checked else fields.NOT_FOR_IMAGING if others else fields.ONLY_NEWS
 
 
-async def _order(node: NodeService, message: Message, request: _Request, name: str) -> orders.Order:
-    """The checked order. Empty fields keep the values of the entry with this name."""
-    header, pid = message.first("MSH"), message.first("PID")
-    sent = request.values | fields.patient_values(pid, node.patients.own_issuer)
-    file = node.context.home.scheduled / f"{name}.json"
-    old = await trio.to_thread.run_sync(read_entry, file) if name else None
+def _digests(source: Source, numbers: OrderNumbers) -> list[bytes]:
+    """The digests by which the node remembers an order that is not for imaging."""
+    given = enumerate((numbers.placer, numbers.filler))
+    return [
+        bytes.fromhex(name_for(source, numbers.of_appointment, *each)) for each in given if each[1]
+    ]
+
+
+async def _is_of_other_order(node: NodeService, source: Source, numbers: OrderNumbers) -> bool:
+    return any([await node.practice_store.was_handled(each) for each in _digests(source, numbers)])
+
+
+async def _order(
+    node: NodeService,
+    message: Message,
+    request: _Request,
+    mention: orders.Mention,
+    known: Sequence[PlacedOrder],
+) -> orders.Order:
+    """The checked order. Empty fields keep the values of the `known` examination's entry."""
+    header, pid, home = message.first("MSH"), message.first("PID"), node.context.home
+    sent = request.values | fields.patient_values(
+        pid, mention.patient or StudyPatient("", "", "", "")
+    )
+    old, side = None, request.numbers.side
+    for each in known[:1]:
+        old = await trio.to_thread.run_sync(read_entry, home.scheduled / f"{each.name}.json")
+        side = side or each.numbers.side
     values = asdict(entry_of(old) if old else Entry())
     values |= {key: "" for key, field in fields.OF_PID.items() if pid.is_null(field)}
     values |= {key: found.text for key, found in sent.items() if found.text}
-    if start := fields.moment_of(request.start):
+    if start := fields.moment_of(request.start, header):
         values |= {"date": f"{start:%Y%m%d}", "time": f"{start:%H%M}"}
     usual = node.context.config.config.hl7_modality
     if not values["modality"] or (usual and codes_of(usual)[0] in codes_of(values["modality"])):
@@ -100,110 +179,149 @@ async def _order(node: NodeService, message: Message, request: _Request, name: s
     if not values["modality"]:
         fault = LocalFault("The modality is missing.", "Send it, or set hl7.modality.")
         raise Refusal(sent["modality"].place, Code.REQUIRED_FIELD_MISSING, fault)
-    values["description"] = values["description"] or values["modality"]
-    for key in ("description", "referrer"):  # these identify nothing, so they are made to fit
-        values[key] = " ".join(values[key].replace("\\", "/").split())[:64]
+    # These identify nothing, so they are made to fit.
+    values["description"] = fitted_description(values["description"] or values["modality"], side)
+    values["referrer"] = fitted_description(values["referrer"], "")
     entry = Entry(**values)
     checked_entry(entry, datetime.now(UTC).astimezone(), entry_of(old) if old else None)
-    ids = (each if len(each) <= 16 else "" for each in (request.procedure_id, request.step_id))
     details = request.details | {key: at(header, field).text for key, field in REPEATED.items()}
-    return orders.Order(
-        fields.source_of(header), request.numbers, entry, request.study.text, next(ids), next(ids),
-        details,
-    )  # fmt: skip
+    return orders.Order(mention, entry, request.identifiers, details)
 
 
-def _requests(message: Message) -> Iterator[_Request]:
+def _requests(message: Message, config: Config) -> _Requests:
     """The examinations of a message, each with numbers of its own."""
     is_siu = message.first("MSH").text(9) == "SIU"
-    seen = Counter[OrderNumbers]()
-    requests = [*(_appointments(message) if is_siu else _orders(message))]
-    counts = Counter(each.numbers for each in requests if not each.cancels)
+    read = [*(_appointments if is_siu else _orders)(message, config)]
+    found = _Requests(others=[each for each in read if isinstance(each, OrderNumbers)])
+    requests = [each for each in read if isinstance(each, _Request)]
+    if len(requests) > limits.MAX_HL7_GROUPS:
+        raise fields.too_many(requests[-1].place, limits.MAX_HL7_GROUPS)
+    placing = [each for each in requests if not each.cancels]
     for each in requests:
         numbers = each.numbers
         if not (numbers.placer or numbers.filler):
             raise fields.missing(each.place)
-        if counts[numbers] > 1 and not each.cancels:
-            seen[numbers] += 1
-            numbers = replace(numbers, step=f"{numbers.step}#{seen[numbers]}")
-        yield replace(each, numbers=numbers)
+        siblings = [] if each.cancels else [e for e in placing if e.numbers.agree_with(numbers)]
+        twins = [id(e) for e in siblings if is_same_examination(e.numbers, numbers)]
+        if twins[1:]:
+            numbers = replace(numbers, step=f"{numbers.step}#{twins.index(id(each)) + 1}")
+        # Beside others of its order, an examination is not a change of one of them.
+        intent = Intent.NEW if siblings[1:] else each.intent
+        found.imaging.append(replace(each, numbers=numbers, intent=intent))
+    return found
 
 
-def _orders(message: Message) -> Iterator[_Request]:
+def _orders(message: Message, config: Config) -> Iterator[_Request | OrderNumbers]:
+    """The examinations of an order message, and the numbers of its other orders."""
     if not (groups := message.groups("ORC")):
         raise fields.missing(Place("ORC"))
+    has_children = any(each.text(1).upper() == "CH" for each in message.all("ORC"))
     for group in groups:
         orc = group.first("ORC")
-        control = orc.text(1)
-        cancels = control in CANCELLING or orc.text(5) in ("CA", "DC")
-        if control not in (known := (*PLACING, *CANCELLING, "SC")):
-            raise fields.unsupported(at(orc, 1), ", ".join(known))
-        is_due = orc.text(5) == "SC" or (control != "SC" and orc.text(5) != "CM")
-        if cancels or is_due:  # the progress of an examination comes from MPPS
-            for part in group.groups("OBR") or [group]:
+        control, state = orc.text(1).upper(), STATES.get(orc.text(5).upper(), orc.text(5).upper())
+        cancels = control in CANCELLING or state in ("CA", "DC", "RP")
+        # The progress of an examination comes from MPPS.
+        is_due = state == "SC" or (control not in NEWS and state != "CM")
+        for part in group.groups("OBR") or [group]:
+            if services.is_other_order(part):
+                placer, filler = (first_of(at(orc, n), at(part.first("OBR"), n)) for n in (2, 3))
+                yield OrderNumbers(placer.text, filler.text)
+            elif control not in (known := (*NEW, *CHANGES, *CANCELLING, *NEWS)):
+                raise fields.unsupported(at(orc, 1), ", ".join(known))
+            elif cancels or (is_due and not (control == "PA" and has_children)):
                 for ipc in part.all("IPC") or [Segment("IPC")]:
-                    yield _examination(message.first("PV1"), group, part, ipc, cancels=cancels)
+                    request = _examination(message, group, part, ipc, config.hl7_accession_field)
+                    only_changes = not cancels and control in CHANGES and state != "SC"
+                    intent = (
+                        Intent.CANCEL
+                        if cancels
+                        else Intent.NEW
+                        if control in NEW
+                        else Intent.CHANGE
+                    )
+                    yield replace(request, intent=intent, only_changes=only_changes)
 
 
 def _examination(
-    pv1: Segment, order: Message, part: Message, ipc: Segment, *, cancels: bool
+    message: Message, order: Message, part: Message, ipc: Segment, accession_field: str
 ) -> _Request:
-    orc, obr = order.first("ORC"), part.first("OBR")
-
-    def either(of_ipc: int, of_obr: int) -> Found:
-        return first_of(at(ipc, of_ipc), at(obr, of_obr)) if ipc else at(obr, of_obr)
-
-    accession, modality = either(1, 18), either(5, 24)
-    procedure_id, step_id = either(2, 19).text, either(4, 20).text
-    numbers = replace(fields.numbers_in(orc, obr), step=f"{procedure_id} {step_id}".strip())
+    orc, obr, study = order.first("ORC"), part.first("OBR"), fields.study_in(part, ipc)
+    numbers, of_accession = fields.numbers_in(orc, obr, ipc, accession_field)
+    numbers = replace(numbers, study_uid=study.text)
     if not (numbers.placer or numbers.filler):
-        numbers = replace(numbers, filler=accession.text)
+        numbers = replace(numbers, filler=numbers.accession)
+    timing = part.first("TQ1") or order.first("TQ1")
     start = first_of(
-        at(order.first("TQ1"), 7), at(orc, 7, 4), at(obr, 27, 4), at(obr, 36), at(obr, 7),
-        at(obr, 6),
-    )  # fmt: skip
-    code = SECTIONS.get(modality.text, modality.text) or _modality_in(at(obr, 4), at(obr, 4, 2))
+        at(timing, 7), at(orc, 7, 4), at(obr, 27, 4), at(obr, 36), at(obr, 7), at(obr, 6)
+    )
+    section = first_of(at(ipc, 5), at(obr, 24)) if ipc else at(obr, 24)
+    modality = services.modality_of(section.text) or services.modality_in(
+        obr.text(4), obr.text(4, 2)
+    )
+    described = obr.text(4, 2) or obr.text(44, 2) or obr.text(4, 5) or obr.text(4)
     values = {
-        "accession": accession,
-        "modality": Found(code, modality.place),
+        "accession": Found(numbers.accession, of_accession),
+        "modality": Found(modality, section.place),
         "station": Found(ipc.text(9) if len(ipc.text(9)) <= 16 else "", ipc.at(9)),
-        "description": first_of(at(obr, 4, 2), at(obr, 44, 2), at(obr, 4, 5), at(obr, 4)),
-        "referrer": first_of(name_in(pv1, 8), name_in(obr, 16), name_in(orc, 12)),
+        "description": Found(described, obr.at(4)),
+        "referrer": first_of(name_in(message.first("PV1"), 8), name_in(obr, 16), name_in(orc, 12)),
     }
-    study, namespace = fields.study_in(part, ipc), first_of(at(orc, 2, 2), at(obr, 2, 2))
-    details = {"service": at(obr, 4).text, "placer_namespace": namespace.text}
+    procedure_id, step_id = fields.step_ids(obr, ipc, accession_field)
+    details = {
+        "service": at(obr, 4).text, "procedure_id": procedure_id, "step_id": step_id,
+        "placer_namespace": first_of(at(orc, 2, 2), at(obr, 2, 2)).text,
+    }  # fmt: skip
+    identifiers = Identifiers(
+        procedure_id=procedure_id * (len(procedure_id) <= 16),
+        step_id=step_id * (len(step_id) <= 16),
+        attributes=order_attributes.order_attributes(message, order, part),
+        step_attributes=order_attributes.step_attributes(obr, ipc, described),
+    )
     return _Request(
-        cancels, numbers, orc.at(2), start, values, details, study, procedure_id, step_id,
-        only_changes=not cancels and orc.text(1) in ("XO", "XX") and orc.text(5) != "SC",
-    )  # fmt: skip
+        Intent.NEW, numbers, orc.at(2), start, values, details, study.place, identifiers
+    )
 
 
-def _appointments(message: Message) -> Iterator[_Request]:
+def _appointments(message: Message, config: Config) -> Iterator[_Request | OrderNumbers]:
+    """Like `_orders`. An appointment for an order is that order, and makes no second entry."""
     sch, aig, ail = map(message.first, ("SCH", "AIG", "AIL"))
-    cancels = fields.event_of(message).text in UNBOOKING or sch.text(25).lower() in UNBOOKED
-    # An appointment for an order is that order, and must not make a second entry.
-    numbers = OrderNumbers(at(sch, 26).text, at(sch, 27).text)
-    if numbers == OrderNumbers():
-        numbers = OrderNumbers(at(sch, 1).text, at(sch, 2).text, of_appointment=True)
-    for ais in message.all("AIS") or [Segment("AIS")]:
+    event, study = fields.event_of(message).text, fields.study_in(message)
+    cancels = event in UNBOOKING or sch.text(25).lower() in UNBOOKED
+    numbers = OrderNumbers(at(sch, 26).text, at(sch, 27).text, study_uid=study.text)
+    if not (numbers.placer or numbers.filler):
+        numbers = replace(
+            numbers, placer=at(sch, 1).text, filler=at(sch, 2).text, of_appointment=True
+        )
+    attributes = order_attributes.patient_attributes(message)
+    if priority := PRIORITIES.get((sch.text(11, 6) or message.first("TQ1").text(9)).upper()):
+        attributes["RequestedProcedurePriority"] = priority
+    notes = order_attributes.notes_in(message.all("NTE"))
+    identifiers = Identifiers(
+        attributes=attributes,
+        step_attributes={"CommentsOnTheScheduledProcedureStep": notes} if notes else {},
+    )
+    for ais in (listed := message.all("AIS")) or [Segment("AIS")]:
         start = first_of(
             at(ais, 4), at(sch, 11, 4), at(message.first("TQ1"), 7), at(aig, 8), at(ail, 6)
         )
         described = first_of(at(ais, 3, 2), at(ais, 3), at(sch, 7, 2), at(sch, 7), at(sch, 6, 2))
-        modality = _modality_in(at(aig, 4), at(aig, 3), at(ais, 3), described, at(ail, 3))
+        modality = services.modality_in(
+            aig.text(4), aig.text(3), ais.text(3), described.text, ail.text(3)
+        )
+        is_other = services.is_other_appointment(
+            described.text, has_default=bool(config.hl7_modality)
+        )
+        if is_other and numbers.of_appointment and not (modality or study.text or cancels):
+            yield numbers
+            continue
         values = {
             "modality": Found(modality, ais.at(3)),
             "description": described,
             "referrer": name_in(message.first("PV1"), 8),
         }
-        study, details = fields.study_in(message), {"service": at(ais, 3).text}
-        yield _Request(cancels, numbers, sch.at(1), start, values, details, study)
-
-
-def _modality_in(*found: Found) -> str:
-    """The first modality with which one of these texts begins, as in `CT2` or `MRI knee`."""
-    for each in found:
-        code, *others = codes_of(re.split(r"[\d\s_-]", each.text)[0])
-        if code in GUESSED and not others:
-            return code
-    return ""
+        own, service = numbers, at(ais, 3).text
+        if not cancels and (numbers.of_appointment or listed[1:]):
+            own = replace(numbers, service=service or described.text, side=side_in(described.text))
+        intent = Intent.CANCEL if cancels else Intent.NEW if event == "S18" else Intent.CHANGE
+        details = {"service": service}
+        yield _Request(intent, own, sch.at(1), start, values, details, study.place, identifiers)

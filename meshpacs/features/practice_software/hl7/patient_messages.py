@@ -2,32 +2,78 @@
 
 from datetime import UTC, datetime
 
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.structs import replace
 from meshpacs.dicom.scp.worklist_entries import checked_value
 from meshpacs.features.practice_software import patient_changes
 from meshpacs.features.practice_software.hl7 import fields
-from meshpacs.features.practice_software.hl7.codec import Code, Message, Place
+from meshpacs.features.practice_software.hl7.codec import Code, Message, Place, Refusal
+from meshpacs.features.practice_software.patient_changes import PatientChange
 from meshpacs.node.service import NodeService
 
-UPDATES, MERGE, NEW_ID = ("A08", "A31"), "A40", "A47"
+UPDATES = "A01", "A04", "A05", "A08", "A28", "A31"
+MERGES = "A18", "A30", "A34", "A36", "A39", "A40"
+NEW_IDS = "A46", "A47"
+MOVES = "A43", "A44", "A45"
+"""Trigger events. The last ones move an ID, an account or a visit to another patient."""
+
+EVENTS = tuple(f"A{number:02}" for number in range(1, 63) if number != 19)
+"""All trigger events but the query. The others, such as transfers, need no action."""
 
 
-async def apply_patients(node: NodeService, message: Message, _received_s: float | None) -> None:
-    """Apply the change of each patient in a message. Raises `Refusal`."""
-    event, own_issuer = fields.event_of(message).text, node.patients.own_issuer
-    source, now = fields.source_of(message.first("MSH")), datetime.now(UTC).astimezone()
-    changes = []
-    for group in message.groups("PID"):
-        pid, values = group.first("PID"), {}
-        for name, (text, place) in fields.patient_values(pid, own_issuer).items():
-            if text or pid.is_null(place.field):
-                with fields.located(place, Code.DATA_TYPE_ERROR):
-                    values[name] = checked_value(name, text, now)
-        old = fields.patient_of(pid if event in UPDATES else group.first("MRG"), own_issuer)
-        if not old.number:
-            raise fields.missing(group.first("MRG").at(1))
-        changes.append(patient_changes.PatientChange(source, old, values, is_merge=event == MERGE))
-    if not changes:
+async def apply_patients(node: NodeService, message: Message, _arrival: fields.Arrival) -> str:
+    """Apply the change of each patient in a message. Raises `Refusal`.
+
+    Returns why the message needs no action; "" if it may have had an effect.
+    """
+    event, own_issuer = fields.event_of(message), node.patients.own_issuer
+    if event.text in MOVES:
+        for mrg in message.all("MRG"):
+            if await patient_changes.is_known(node, fields.patient_of(mrg, own_issuer).number):
+                fault = LocalFault(
+                    "A visit or an ID of a patient of this clinic was moved to another patient.",
+                    "Check the studies and worklist entries of both. Then dismiss this message.",
+                )
+                raise Refusal(event.place, Code.UNSUPPORTED_EVENT_CODE, fault)
+    if event.text not in (*UPDATES, *MERGES, *NEW_IDS):
+        return fields.ONLY_NEWS
+    if not (groups := message.groups("PID")):
         raise fields.missing(Place("PID"))
+    changes = []
+    for group in groups:
+        try:
+            changes += _changes(message, group, own_issuer)
+        except Refusal:  # an error in the data of a stranger needs no staff
+            patients = fields.patients_of(group.first("PID"), own_issuer)
+            if event.text not in UPDATES or any(
+                [await patient_changes.is_known(node, e.number) for e in patients]
+            ):
+                raise
     for change in changes:
         await patient_changes.update_worklist(node, change)
         await patient_changes.propose(node, change)
+    return "" if changes else fields.ONLY_NEWS
+
+
+def _changes(message: Message, group: Message, own_issuer: str) -> list[PatientChange]:
+    """The change of one patient, also under the ID that 0.4.0 chose, if that is another."""
+    pid, event, values = group.first("PID"), fields.event_of(message).text, {}
+    source, now = fields.source_of(message.first("MSH")), datetime.now(UTC).astimezone()
+    for name, (text, place) in fields.patient_values(
+        pid, fields.patient_of(pid, own_issuer)
+    ).items():
+        if text or pid.is_null(place.field):
+            with fields.located(place, Code.DATA_TYPE_ERROR):
+                values[name] = checked_value(name, text, now)
+    old, *former = fields.patients_of(pid if event in UPDATES else group.first("MRG"), own_issuer)
+    if not old.number:
+        raise fields.missing(group.first("MRG").at(1))
+    changes = [
+        PatientChange(source, each, values, is_merge=event in MERGES) for each in (old, *former)
+    ]
+    if event in UPDATES and former:  # only a merge or a new ID changes the ID of an entry
+        changes[1] = replace(
+            changes[1],
+            values={k: v for k, v in values.items() if k not in ("patient_id", "issuer")},
+        )
+    return changes

@@ -20,19 +20,13 @@ from meshpacs.common.logger import log
 from meshpacs.common.workers import fault_of, log_fault, logged
 from meshpacs.features.practice_software.hl7 import codec, fields
 from meshpacs.features.practice_software.hl7.codec import Code, Message, Place, Refusal, Segment
-from meshpacs.features.practice_software.hl7.fields import at
+from meshpacs.features.practice_software.hl7.fields import Arrival, at
 from meshpacs.features.practice_software.hl7.mllp import END, Frame
 from meshpacs.features.practice_software.hl7.order_messages import BOOKING, UNBOOKING, apply_orders
-from meshpacs.features.practice_software.hl7.patient_messages import (
-    MERGE,
-    NEW_ID,
-    UPDATES,
-    apply_patients,
-)
-from meshpacs.features.practice_software.hl7.report_messages import (
-    DOCUMENTS,
-    apply_reports,
-)
+from meshpacs.features.practice_software.hl7.patient_messages import EVENTS, apply_patients
+from meshpacs.features.practice_software.hl7.report_contents import DOCUMENTS
+from meshpacs.features.practice_software.hl7.report_messages import apply_reports
+from meshpacs.features.practice_software.hl7.report_studies import NoStudy
 from meshpacs.features.reports.reports import Reports
 from meshpacs.node.service import NodeService
 from meshpacs.node.worklist.practice_store import RefusedMessage, name_for
@@ -43,18 +37,24 @@ TYPES = {
     "OMG": ("orders", ("O19",)),
     "OMI": ("orders", ("O23",)),
     "SIU": ("orders", (*BOOKING, *UNBOOKING)),
-    "ADT": ("patients", (*UPDATES, MERGE, NEW_ID)),
+    "ADT": ("patients", EVENTS),
     "ORU": ("reports", ("R01",)),
     "MDM": ("reports", DOCUMENTS),
 }
 """The subject and the trigger events of each message type."""
+
+OTHER_TYPES = frozenset({
+    "BAR", "DFT", "MFN", "OMB", "OMD", "OML", "OMN", "OMP", "OMS", "ORL", "ORR", "OUL", "PPR",
+    "RAS", "RDE", "RDS", "RGV", "VXU", "SIU^S23", "SIU^S24", "ORU^R30", "ORU^R31", "ORU^R32",
+})  # fmt: skip
+"""Messages about bills, master files, laboratories, drugs and the like. They need no action."""
 
 VERSIONS = re.compile(r"2\.[3-9](\.\d)?")
 """Versions after 2.5.1 only add to the fields that are read."""
 
 REJECTED = (
     Code.UNSUPPORTED_MESSAGE_TYPE, Code.UNSUPPORTED_EVENT_CODE, Code.UNSUPPORTED_VERSION_ID,
-    Code.APPLICATION_INTERNAL_ERROR,
+    Code.UNSUPPORTED_PROCESSING_ID, Code.APPLICATION_INTERNAL_ERROR,
 )  # fmt: skip
 """The conditions that are answered with AR. AE means an error in the content."""
 
@@ -80,7 +80,7 @@ class Receiver:
 
     async def answer(self, frame: Frame, host: str) -> bytes | None:
         """Apply or refuse a message, and return its ACK; None if the message is itself an ACK."""
-        message, refusal = Message(), None
+        message, refusal, unused = Message(), None, ""
         data = frame.data if frame.is_whole else frame.data + CUT
         async with self._one:
             try:
@@ -89,7 +89,7 @@ class Receiver:
                     return None
                 message = await self._parse(data)
                 act_for(ActingUser(f"HL7 {at(message.first('MSH'), 3).text}".strip(), host))
-                await self._apply_once(message, None)
+                unused = await self._apply_once(message, Arrival())
                 if await self._store.is_refused(name := name_for(data)):
                     await self._store.remove([name])
             except Refusal as error:
@@ -100,19 +100,29 @@ class Receiver:
                 refusal = Refusal(Place("MSH"), Code.APPLICATION_INTERNAL_ERROR, fault)
             if refusal:
                 log.warning("hl7_refused", host=host, field=str(refusal.place), code=refusal.code)
-                with logged("hl7_refusal_not_kept"):
-                    await self._keep(data, message, refusal)
+                refusal = await self._keep(data, message, refusal)
+        if not refusal and message.first("MSH").text(9) in ("ORU", "MDM"):
+            with logged("hl7_reports_not_retried"):
+                await self._drop_ended(message)
         charset = self._node.context.config.config.hl7_charset
-        return _acknowledgement(message.first("MSH"), refusal, charset)
+        return _acknowledgement(message.first("MSH"), refusal, unused, charset)
+
+    async def _drop_ended(self, message: Message) -> None:
+        """Try the patient's waiting reports again, as the message may have withdrawn one."""
+        number = fields.patient_of(message.first("PID"), self._node.patients.own_issuer).number
+        for each in await self.refused_reports() if await self._store.ended(number) else ():
+            if any(patient.number == number for patient in each.patients):
+                with suppress(LocalFault):  # it goes on waiting
+                    await self._store.retry(each.name)
 
     async def refused_reports(self) -> list[RefusedMessage]:
         """The waiting ORU and MDM messages, with one that is just being refused."""
         async with self._one:
-            return [e for e in await self._store.refused() if e.kind.startswith(("ORU", "MDM"))]
+            return [e for e in await self._store.refused() if e.is_report]
 
-    async def _retry(self, refused: RefusedMessage, data: bytes) -> None:
+    async def _retry(self, refused: RefusedMessage, data: bytes, study_uid: str) -> None:
         async with self._one:
-            await self._apply_once(await self._parse(data), refused.received_s)
+            await self._apply_once(await self._parse(data), Arrival(refused.received_s, study_uid))
 
     async def _parse(self, data: bytes) -> Message:
         if data.endswith(CUT):
@@ -123,14 +133,17 @@ class Receiver:
         charset = self._node.context.config.config.hl7_charset
         return await trio.to_thread.run_sync(codec.parse, data, charset)
 
-    async def _apply_once(self, message: Message, received_s: float | None) -> None:
-        """Apply a message unless it is a repetition.
+    async def _apply_once(self, message: Message, arrival: Arrival) -> str:
+        """Apply a message unless it is a repetition. Returns why it has no effect, or "".
 
         Some senders give a repetition a new time, and some use one control ID for many messages. So
         the time counts only for a control ID that has come with different contents.
         """
-        _check_structure(message)
         header, known = message.first("MSH"), self._store.was_handled
+        if other := OTHER_TYPES & {header.text(9), _kind_of(message)}:
+            self._store.ignored[min(other)] += 1
+            return fields.NOT_FOR_IMAGING
+        _check_structure(message)
         sender = fields.source_of(header), header.text(10)
         body = name_for(header.repetitions(9), [str(each.fields) for each in message.segments[1:]])
         control_id, reused, content, exact = (
@@ -139,20 +152,34 @@ class Receiver:
         )
         is_used = await known(control_id)
         if is_used and await known(exact if await known(reused) else content):
-            return
+            return ""
         subject, _ = TYPES[header.text(9)]
-        await self._appliers[subject](message, received_s)
-        await self._store.note_handled(reused if is_used else control_id, content, exact)
+        if unused := await self._appliers[subject](message, arrival):
+            self._store.ignored[_kind_of(message)] += 1
+        else:
+            await self._store.note_handled(reused if is_used else control_id, content, exact)
+        return unused
 
-    async def _keep(self, data: bytes, message: Message, refusal: Refusal) -> None:
+    async def _keep(self, data: bytes, message: Message, refusal: Refusal) -> Refusal:
+        """Keep a refused message for staff. Returns the refusal, which says so if that failed."""
         header, own_issuer, study_uid = message.first("MSH"), self._node.patients.own_issuer, ""
         named = (*message.all("PID"), *message.all("MRG"))[: 2 * limits.MAX_HL7_GROUPS]
         found = dict.fromkeys(fields.patient_of(each, own_issuer) for each in named)
         patients = tuple(each for each in found if each.number or each.patient_name)
         with suppress(Refusal):
             study_uid = fields.study_in(message).text
-        kind = f"{at(header, 9).text}^{fields.event_of(message).text}".strip("^")
-        await self._store.refuse(fields.source_of(header), kind, data, refusal, patients, study_uid)
+        with logged("hl7_refusal_not_kept"):
+            source, kind = fields.source_of(header), _kind_of(message)
+            if await self._store.refuse(source, kind, data, refusal, patients, study_uid):
+                return refusal
+        if not isinstance(refusal, NoStudy):
+            return refusal
+        fault = LocalFault("The report has no study, and was not kept.", "Send it again later.")
+        return Refusal(refusal.place, Code.APPLICATION_INTERNAL_ERROR, fault)
+
+
+def _kind_of(message: Message) -> str:
+    return f"{at(message.first('MSH'), 9).text}^{fields.event_of(message).text}".strip("^")
 
 
 def _check_structure(message: Message) -> None:
@@ -161,10 +188,18 @@ def _check_structure(message: Message) -> None:
         raise fields.unsupported(at(header, 9), ", ".join(TYPES), Code.UNSUPPORTED_MESSAGE_TYPE)
     _, events = TYPES[header.text(9)]
     if event.text not in events and (event.text or len(events) > 1):
-        raise fields.unsupported(event, ", ".join(events), Code.UNSUPPORTED_EVENT_CODE)
+        known = ", ".join(events) if len(events) < 20 else f"{events[0]} to {events[-1]}"
+        raise fields.unsupported(event, known, Code.UNSUPPORTED_EVENT_CODE)
     if not VERSIONS.fullmatch(header.text(12)):
         versions = "2.3, 2.3.1, 2.4, 2.5, 2.5.1"
         raise fields.unsupported(at(header, 12), versions, Code.UNSUPPORTED_VERSION_ID)
+    if TYPES[header.text(9)][0] == "reports" and header.text(11).upper() in ("T", "D"):
+        fault = LocalFault("This report is for training or debugging.", "Send P for a real one.")
+        raise Refusal(header.at(11), Code.UNSUPPORTED_PROCESSING_ID, fault)
+    pointer = fields.first_of(at(message.first("DSC"), 1), at(header, 14))
+    if pointer.text not in ("", "NE", "ER", *ON_SUCCESS):  # some senders leave out a field
+        fault = LocalFault("This is only a part of a message.", "Send the message in one piece.")
+        raise Refusal(pointer.place, Code.SEGMENT_SEQUENCE_ERROR, fault)
     most = dict.fromkeys(("PID", "ORC", "OBR", "IPC", "AIS"), limits.MAX_HL7_GROUPS)
     most |= {"MSH": 1, "SCH": 1, "OBX": limits.MAX_HL7_OBSERVATIONS}
     most |= {} if header.text(9) in ("ADT", "ORU") else {"PID": 1}
@@ -177,11 +212,14 @@ def _check_structure(message: Message) -> None:
             raise fields.too_many(each.at(), most[each.name])
 
 
-def _acknowledgement(header: Segment, refusal: Refusal | None, default_charset: str) -> bytes:
+def _acknowledgement(
+    header: Segment, refusal: Refusal | None, unused: str, default_charset: str
+) -> bytes:
     """The only ACK of a message, in the message's version and character set.
 
     It is a commit acknowledgement if the sender asks for that, and expects no application
-    acknowledgement after success.
+    acknowledgement after success. `unused` says why an accepted message has had no effect; only
+    versions from 2.5 on can say that without reporting an error.
     """
     mode = "C" if header.text(15) in ON_SUCCESS and header.text(16) not in ON_SUCCESS else "A"
     version = header.text(12) if VERSIONS.fullmatch(header.text(12)) else "2.5.1"
@@ -191,6 +229,8 @@ def _acknowledgement(header: Segment, refusal: Refusal | None, default_charset: 
     except LocalFault:
         charset = UTF_8
     segments: list[codec.Fields] = [("MSA", {1: f"{mode}A", 2: control_id})]
+    if unused and version >= "2.5":
+        segments.append(("ERR", {3: ("0", "Message accepted", "HL70357"), 4: "I", 8: unused}))
     if refusal:
         place, code, text = refusal.place, refusal.code, str(refusal)
         location = place.segment, str(place.sequence), str(place.field or "")

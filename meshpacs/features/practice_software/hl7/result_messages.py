@@ -14,7 +14,7 @@ from meshpacs.common.ids import SECOND
 from meshpacs.common.phrases import phrase
 from meshpacs.features.practice_software.hl7 import codec
 from meshpacs.features.practice_software.hl7.mllp import FrameReader, framed
-from meshpacs.features.practice_software.results.views import Result, ResultRefused
+from meshpacs.features.practice_software.model.results import Begin, Result, ResultRefused
 from meshpacs.features.reports.views import ReportView
 from meshpacs.node.core.config import Config
 from meshpacs.node.core.context import NodeContext
@@ -27,6 +27,8 @@ STUDY = "113014", "DICOM Study", "DCM"
 LINK = "IID", "Link to the images", "L"
 REPORT = "18748-4", "Diagnostic imaging study", "LN"
 
+WITHDRAWN = "Withdrawn: the images and reports of this examination may not be this patient's."
+
 
 def result_message(result: Result, config: Config, now: datetime) -> bytes:
     """The message in the version and character set of its order; in UTF-8 if it needs that."""
@@ -35,7 +37,7 @@ def result_message(result: Result, config: Config, now: datetime) -> bytes:
     def build(charset: str) -> bytes:
         return codec.build(
             ("ORU", "R01", "ORU_R01"),
-            _segments(result),
+            _segments(result, int(config.hl7_accession_field.removeprefix("OBR-"))),
             control_id=result.id,
             now=now,
             sender=(
@@ -51,18 +53,34 @@ def result_message(result: Result, config: Config, now: datetime) -> bytes:
     return wanted if wanted.count(b"?") == whole.count(b"?") else whole
 
 
-def _segments(result: Result) -> Iterator[codec.Fields]:
+def _segments(result: Result, accession_field: int) -> Iterator[codec.Fields]:
     patient, order, reports = result.patient, result.order, result.reports
     placer = (
         (order.numbers.placer, order.repeated("placer_namespace")) if order.numbers.placer else ""
     )
-    numbers: dict[int, codec.Value] = {2: placer, 3: order.numbers.filler or result.accession}
+    # Each order of a study has its own accession number.
+    accession = order.numbers.accession or result.accession
+    numbers: dict[int, codec.Value] = {2: placer, 3: order.numbers.filler or accession}
     # Table 0123: stored and not verified, final, corrected.
     status = "R" if not reports else "C" if reports[1:] or reports[0].is_addendum else "F"
     request: dict[int, codec.Value] = {
         1: "1", 4: (order.repeated("service", "IMAGING"), result.description),
-        7: result.date and result.date + result.time, 18: result.accession, 24: "RAD", 25: status,
+        7: result.date and result.date + result.time, 19: order.repeated("procedure_id"),
+        20: order.repeated("step_id"), 24: "RAD", 25: status, accession_field: accession,
     }  # fmt: skip
+    observations = [
+        ("FT", REPORT, "\n\n".join(_texts(reports)), status),
+        ("RP", LINK, result.link, "F"),
+        ("ST", STUDY, result.study_uid, "F"),
+    ]
+    observations = [each for each in observations if each[2]]
+    if result.withdraws is not None:  # table 0085: the original was wrong, as for another patient
+        request[25] = "C"
+        observations = [
+            ("FT", REPORT, WITHDRAWN, "W"),
+            ("RP", LINK, "", "W"),
+            ("ST", STUDY, result.study_uid, "W"),
+        ]
     if reports:
         request |= {22: f"{_signed(reports[-1]):%Y%m%d%H%M%S%z}", 32: (("", reports[-1].signer),)}
     yield "PID", {
@@ -70,13 +88,8 @@ def _segments(result: Result) -> Iterator[codec.Fields]:
         5: codec.hl7_name(patient.patient_name), 7: patient.birth_date, 8: result.sex,
     }  # fmt: skip
     yield "ORC", {1: "RE", 5: "CM", **numbers}
-    yield "OBR", request | numbers
-    observations = (
-        ("FT", REPORT, "\n\n".join(_texts(reports)), status),
-        ("RP", LINK, result.link, "F"),
-        ("ST", STUDY, result.study_uid, "F"),
-    )
-    for number, (kind, code, value, state) in enumerate((e for e in observations if e[2]), 1):
+    yield "OBR", request | {field: value for field, value in numbers.items() if value}
+    for number, (kind, code, value, state) in enumerate(observations, 1):
         yield "OBX", {1: str(number), 2: kind, 3: code, 5: value, 11: state}
 
 
@@ -92,8 +105,8 @@ def _signed(report: ReportView) -> datetime:
     return datetime.fromtimestamp(report.signed_us / SECOND, UTC).astimezone()
 
 
-async def send_message(context: NodeContext, result: Result) -> bool:
-    """Deliver a result to `hl7.send_to`, on a connection of its own.
+async def send_message(context: NodeContext, result: Result, begin: Begin) -> bool:
+    """Deliver a result to `hl7.send_to`, on a connection of its own. False: `begin` has said no.
 
     Raises:
         ResultRefused: the acknowledgement is negative.
@@ -108,6 +121,10 @@ async def send_message(context: NodeContext, result: Result) -> bool:
         with trio.move_on_after(ANSWER_S):
             async with await trio.open_tcp_stream(host, port) as plain:
                 stream = trio.SSLStream(plain, tls, server_hostname=host) if tls else plain
+                if isinstance(stream, trio.SSLStream):
+                    await stream.do_handshake()
+                if not await begin(""):
+                    return False
                 await stream.send_all(framed(message))
                 frames = FrameReader()
                 async for chunk in stream:
@@ -135,7 +152,7 @@ def _tls_context(context: NodeContext) -> ssl.SSLContext:
 def _accepts(data: bytes, control_id: str) -> bool:
     """Whether a frame acknowledges the message. Raises `ResultRefused` if it is negative."""
     try:
-        answer = codec.parse(data)
+        answer = codec.parse_leniently(data)
         msa, err = answer.first("MSA"), answer.first("ERR")
         code, about = msa.text(1).upper(), msa.text(2)
         text = msa.text(3) or err.text(8) or err.text(3, 2) or err.text(1, 4, 2)

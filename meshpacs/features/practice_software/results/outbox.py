@@ -1,4 +1,4 @@
-"""`Outbox`: the file with the results that are to be sent, and the orders that they answer.
+"""`Outbox`: the file with the results to be sent, their orders, and what the receivers have.
 
 A row only names a study or a report. Its content is read from the archive at each attempt, so a
 result that waits follows corrections and erasures. Sent rows stay, so that nothing is sent twice.
@@ -15,15 +15,16 @@ import msgspec
 from meshpacs.archive.index.reader import ChangePosition
 from meshpacs.common.ids import Micros
 from meshpacs.common.phrases import from_stored, to_stored
-from meshpacs.common.structs import replace
-from meshpacs.features.practice_software.results.views import (
+from meshpacs.features.practice_software.model.charts import Filed
+from meshpacs.features.practice_software.model.results import (
     Channel,
     OrderReference,
     ResultState,
     ResultView,
 )
 from meshpacs.node.core.sqlite_store import SqliteStore
-from meshpacs.node.worklist.practice_store import OrderNumbers, PlacedOrder
+from meshpacs.node.decisions.node_decisions import SentResults
+from meshpacs.node.worklist.practice_store import PlacedOrder
 
 SCHEMA = """
 PRAGMA secure_delete = ON;
@@ -38,10 +39,27 @@ CREATE TABLE IF NOT EXISTS orders (
     study_uid TEXT NOT NULL, channel TEXT NOT NULL, name TEXT NOT NULL, patient_id TEXT NOT NULL,
     document BLOB NOT NULL, PRIMARY KEY (study_uid, channel)
 ) STRICT;
-CREATE INDEX IF NOT EXISTS orders_name ON orders (name);
+CREATE TABLE IF NOT EXISTS answered (
+    study_uid TEXT NOT NULL, channel TEXT NOT NULL, name TEXT NOT NULL, patient_id TEXT NOT NULL,
+    document BLOB NOT NULL, UNIQUE (study_uid, name)
+) STRICT;
+CREATE INDEX IF NOT EXISTS answered_name ON answered (name);
+INSERT OR IGNORE INTO answered SELECT * FROM orders;  -- 0.4.0 had one order for each study
+DROP TABLE orders;
+CREATE TABLE IF NOT EXISTS filed (
+    id TEXT PRIMARY KEY, study_uid TEXT NOT NULL, is_confirmed INTEGER NOT NULL,
+    withdrawal TEXT NOT NULL, document BLOB NOT NULL
+) STRICT;
+CREATE INDEX IF NOT EXISTS filed_study ON filed (study_uid);
+CREATE TABLE IF NOT EXISTS doubts (
+    study_uid TEXT PRIMARY KEY, withdrawals INTEGER NOT NULL, released_for TEXT NOT NULL
+) STRICT;
 CREATE TABLE IF NOT EXISTS channels (name TEXT PRIMARY KEY, since_us INTEGER NOT NULL) STRICT;
 CREATE TABLE IF NOT EXISTS position (changed INTEGER NOT NULL, study INTEGER NOT NULL) STRICT;
 """
+
+WITHDRAWAL = "withdrawal"
+"""Stands for the report's UID in the row of a withdrawal."""
 
 _AMONG = "IN (SELECT value FROM json_each(?))"
 
@@ -78,29 +96,110 @@ class Outbox(SqliteStore):
         reference = OrderReference(order.source, order.numbers, order.details, order.patient.issuer)
         document = msgspec.json.encode(reference)
         await self.execute(
-            "REPLACE INTO orders VALUES (?, ?, ?, ?, ?)",
+            "INSERT INTO answered VALUES (?1, ?2, ?3, ?4, ?5) ON CONFLICT DO UPDATE"
+            " SET patient_id = ?4, document = ?5",
             study_uid, order.source.format.upper(), order.name, order.patient.number, document,
         )  # fmt: skip
 
-    async def orders(
-        self, study_uid: str, patient_ids: Collection[str]
-    ) -> dict[Channel, OrderReference]:
-        """A study's orders, by channel.
-
-        An order that was placed under none of these Patient IDs is returned without its numbers: it
-        may be a mix-up.
-        """
-        select, found = "SELECT channel, patient_id, document FROM orders WHERE study_uid = ?", {}
-        for channel, ordered_for, document in await self.execute(select, study_uid):
-            order = msgspec.json.decode(document, type=OrderReference)
-            if ordered_for not in patient_ids:
-                order = replace(order, numbers=OrderNumbers(), issuer="")
-            found[Channel(channel)] = order
-        return found
+    async def orders(self, study_uid: str, channel: Channel) -> list[tuple[str, OrderReference]]:
+        """A study's orders by one channel, each with the Patient ID under which it was placed."""
+        select = "SELECT patient_id, document FROM answered WHERE study_uid = ? AND channel = ?"
+        rows = await self.execute(f"{select} ORDER BY rowid", study_uid, channel)
+        return [(number, msgspec.json.decode(each, type=OrderReference)) for number, each in rows]
 
     async def is_answered(self, order_name: str) -> bool:
         """Whether an order has a study."""
-        return bool(await self.execute("SELECT 1 FROM orders WHERE name = ?", order_name))
+        return bool(await self.execute("SELECT 1 FROM answered WHERE name = ?", order_name))
+
+    # ------------------------------------------------------------ the receivers' charts
+
+    async def filed(self, study_uid: str, withdrawal: str = "") -> list[Filed]:
+        """A study's valid messages in the charts, or those that a withdrawal's row is about."""
+        select = "SELECT document FROM filed WHERE study_uid = ? AND withdrawal = ? ORDER BY rowid"
+        rows = await self.execute(select, study_uid, withdrawal)
+        return [msgspec.json.decode(document, type=Filed) for (document,) in rows]
+
+    async def file(self, message: Filed) -> bool:
+        """Note that a receiver may get a message, or update it. False if it was noted before."""
+
+        def work(con: Connection) -> bool:
+            known = con.execute("SELECT 1 FROM filed WHERE id = ?", (message.id,)).fetchone()
+            con.execute(
+                "INSERT INTO filed VALUES (?1, ?2, 0, '', ?3)"
+                " ON CONFLICT DO UPDATE SET document = ?3",
+                (message.id, message.study_uid, msgspec.json.encode(message)),
+            )
+            return not known
+
+        return await self.do(work)
+
+    async def confirm(self, message_id: str) -> None:
+        await self.execute("UPDATE filed SET is_confirmed = 1 WHERE id = ?", message_id)
+
+    async def is_confirmed(self, message_id: str) -> bool:
+        select = "SELECT 1 FROM filed WHERE id = ? AND is_confirmed"
+        return bool(await self.execute(select, message_id))
+
+    async def unfile(self, messages: Collection[Filed]) -> None:
+        """Forget messages, and overwrite their bytes."""
+        if messages:
+            await self.execute_many("DELETE FROM filed WHERE id = ?", [(e.id,) for e in messages])
+            await self.empty_log()
+
+    async def withdraw(self, study_uid: str, now_us: Micros) -> None:
+        """Queue the withdrawal of all messages about a study. Its results are then due again."""
+
+        def work(con: Connection) -> None:
+            count = "ON CONFLICT DO UPDATE SET withdrawals = withdrawals + 1, released_for = ''"
+            con.execute(f"INSERT INTO doubts VALUES (?, 1, '') {count}", (study_uid,))  # noqa: S608
+            (number,) = con.execute(
+                "SELECT withdrawals FROM doubts WHERE study_uid = ?", (study_uid,)
+            ).fetchone()
+            due = "UPDATE results SET state = 'waiting', changed_us = ? WHERE study_uid = ?"
+            con.execute(f"{due} AND state = 'sent'", (now_us, study_uid))
+            for channel in Channel:
+                name = _id_of(channel, study_uid, f"{WITHDRAWAL} {number} {now_us}")
+                if con.execute(
+                    "UPDATE filed SET withdrawal = ? WHERE study_uid = ? AND withdrawal = ''"
+                    " AND json_extract(CAST(document AS TEXT), '$.channel') = ?",
+                    (name, study_uid, channel),
+                ).rowcount:
+                    row = name, channel, study_uid, WITHDRAWAL, ResultState.WAITING, now_us
+                    con.execute("INSERT INTO results VALUES (?, ?, ?, ?, ?, ?, '', 0)", row)
+
+        await self.do(work)
+
+    async def doubt(self, study_uid: str) -> tuple[int, str]:
+        """How often a study's results were withdrawn, and for whom staff have released them."""
+        select = "SELECT withdrawals, released_for FROM doubts WHERE study_uid = ?"
+        return next(iter(await self.execute(select, study_uid)), (0, ""))
+
+    async def release(self, study_uid: str, patient_digest: str) -> None:
+        statement = (
+            "INSERT INTO doubts VALUES (?1, 0, ?2) ON CONFLICT DO UPDATE SET released_for = ?2"
+        )
+        await self.execute(statement, study_uid, patient_digest)
+
+    async def count_filed(self, study_uids: Collection[str]) -> SentResults:
+        """How many of these studies have results in a chart, and how often any were withdrawn."""
+        select = (
+            f"SELECT (SELECT count(DISTINCT study_uid) FROM filed WHERE study_uid {_AMONG}"  # noqa: S608
+            f" AND withdrawal = ''), total(withdrawals) FROM doubts WHERE study_uid {_AMONG}"
+        )
+        uids = json.dumps([*study_uids])
+        rows = await self.execute(select, uids, uids) if self.exists else [(0, 0)]
+        return SentResults(*map(int, rows[0]))
+
+    async def sent_before_update(self) -> list[ResultView]:
+        """The results that 0.4.0 has sent, the newest first, until `note_updated` is called."""
+        if not self.exists or await self.execute("PRAGMA user_version") != [(0,)]:
+            return []
+        return (
+            await self._select("state = ? AND id NOT IN (SELECT id FROM filed)", ResultState.SENT)
+        )[::-1]
+
+    async def note_updated(self) -> None:
+        await self.execute("PRAGMA user_version = 1")
 
     # ------------------------------------------------------------ results
 
@@ -111,8 +210,7 @@ class Outbox(SqliteStore):
 
         Each further image restarts the wait for the last one.
         """
-        # MSH-10 has up to 20 characters.
-        name = sha256(f"{channel} {study_uid} {report_uid}".encode()).hexdigest()[:20]
+        name = _id_of(channel, study_uid, report_uid)
         state = ResultState.WAITING if report_uid else ResultState.INCOMPLETE
         await self.execute(
             "INSERT INTO results VALUES (?1, ?2, ?3, ?4, ?5, ?6, '', ?7) ON CONFLICT DO UPDATE"
@@ -129,12 +227,23 @@ class Outbox(SqliteStore):
             state, now_us, to_stored(reason), result.id, result.state,
         )  # fmt: skip
 
+    async def set_sent(self, result: ResultView, now_us: Micros) -> None:
+        """Mark a result as sent, unless a withdrawal has been queued while it was on its way."""
+        await self.execute(
+            "UPDATE results SET state = 'sent', changed_us = ?1, reason = '' WHERE id = ?2 AND NOT"
+            " EXISTS (SELECT 1 FROM results WHERE (study_uid, channel, report_uid) = (?3, ?4, ?5))",
+            now_us, result.id, result.study_uid, result.channel, WITHDRAWAL,
+        )  # fmt: skip
+
     async def remove(self, result: ResultView) -> None:
         await self.execute("DELETE FROM results WHERE id = ?", result.id)
 
     async def studies(self, among: Collection[str] | None = None) -> list[str]:
-        """The studies with an order or an unsent result: all of them, or those `among` some."""
-        select = "SELECT study_uid FROM orders UNION SELECT study_uid FROM results WHERE state != ?"
+        """The studies with an order, or an unsent or filed result: all, or those `among` some."""
+        select = (
+            "SELECT study_uid FROM answered UNION SELECT study_uid FROM filed"
+            " UNION SELECT study_uid FROM results WHERE state != ?"
+        )
         if among is None:
             rows = await self.execute(select, ResultState.SENT)
         else:
@@ -143,9 +252,10 @@ class Outbox(SqliteStore):
         return [uid for (uid,) in rows]
 
     async def forget(self, study_uid: str) -> None:
-        """Remove a study's orders and unsent results."""
-        await self.execute("DELETE FROM orders WHERE study_uid = ?", study_uid)
-        await self.execute("DELETE FROM results WHERE study_uid = ? AND state != 'sent'", study_uid)
+        """Remove a study's orders and unsent results, but not its withdrawals."""
+        await self.execute("DELETE FROM answered WHERE study_uid = ?", study_uid)
+        unsent = "DELETE FROM results WHERE study_uid = ? AND state != 'sent' AND report_uid != ?"
+        await self.execute(unsent, study_uid, WITHDRAWAL)
         await self.empty_log()
 
     async def in_state(self, *states: ResultState) -> list[ResultView]:
@@ -163,10 +273,16 @@ class Outbox(SqliteStore):
                 name,
                 Channel(channel),
                 study,
-                report,
+                "" if report == WITHDRAWAL else report,
                 ResultState(state),
                 at_us,
                 from_stored(reason),
+                is_withdrawal=report == WITHDRAWAL,
             )
             for name, channel, study, report, state, at_us, reason, _ in rows
         ]
+
+
+def _id_of(channel: Channel, study_uid: str, report_uid: str) -> str:
+    """MSH-10 has up to 20 characters."""
+    return sha256(f"{channel} {study_uid} {report_uid}".encode()).hexdigest()[:20]

@@ -16,33 +16,32 @@ from meshpacs.common.phrases import phrase
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Component, replace
 from meshpacs.common.workers import Worker
-from meshpacs.features.practice_software.results.outbox import Outbox
-from meshpacs.features.practice_software.results.views import (
+from meshpacs.features.practice_software.model import charts
+from meshpacs.features.practice_software.model.charts import Filed, StudyNow
+from meshpacs.features.practice_software.model.results import (
+    Begin,
     Channel,
-    OrderReference,
     Result,
     ResultRefused,
     ResultState,
     ResultView,
 )
-from meshpacs.features.practice_software.results.watcher import (
-    WRONG_ENTRY,
-    channels_on,
-    own_study,
-)
+from meshpacs.features.practice_software.results.filing import Filing
+from meshpacs.features.practice_software.results.own_study import own_study
+from meshpacs.features.practice_software.results.watcher import WRONG_ENTRY, channels_on
 from meshpacs.features.reports.reports import Reports
-from meshpacs.features.reports.views import ReportSource, ReportStatus, ReportView
+from meshpacs.features.reports.views import ReportSource, ReportView
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.study_changes import LOOK_S
 from meshpacs.node.decisions.node_decisions import NodeDecisions
-from meshpacs.node.decisions.resolver import Resolver
 from meshpacs.node.outgoing.gate import Gate, LocalUser
 from meshpacs.node.patients.person import patient_in
+from meshpacs.node.worklist.practice_store import name_for
 from meshpacs.query.order import moment_of
 
-Send = Callable[[Result], Awaitable[bool]]
+Send = Callable[[Result, Begin], Awaitable[bool]]
 """Delivers a result. False: its receiver is busy. Raises `ResultRefused`, or a channel's fault."""
 
 LATE_US = 3600 * SECOND
@@ -52,8 +51,11 @@ RETRY_S = 1.0, 30.0
 
 UNSENT = ResultState.INCOMPLETE, ResultState.WAITING, ResultState.REFUSED
 
+DOUBTS = charts.REASSIGNED, charts.FROM_ELSEWHERE, charts.ID_OF_ANOTHER
+
 _TURNED_OFF = phrase("No receiver is set.")
 _RESTORED = phrase("It comes from a backup, and waits for the decisions that other clinics know.")
+_AFTER_WITHDRAWAL = phrase("It waits for the withdrawal of the study's former result.")
 _BUSY = phrase("The practice software has not read the previous result.")
 
 
@@ -69,7 +71,7 @@ def _up_to(stored: list[ReportView], uid: str) -> list[ReportView]:
     def belongs(each: ReportView) -> bool:
         if each.source is ReportSource.SIGNED:
             return each in earlier
-        is_valid = not each.is_replaced and each.status is not ReportStatus.PRELIMINARY
+        is_valid = each.status.is_final and not each.is_replaced
         return new.is_addendum and is_valid and each.source is ReportSource.RECEIVED
 
     return [*filter(belongs, stored), new]
@@ -77,15 +79,15 @@ def _up_to(stored: list[ReportView], uid: str) -> list[ReportView]:
 
 class Results(Component):
     _context: NodeContext
-    outbox: Outbox
+    _filing: Filing
     _reports: Reports
     _gate: Gate
     _log: AuditLog
     _decisions: NodeDecisions
 
     def __post_init__(self) -> None:
-        self.page = ""
-        """The web page's address for workstations, if there is one."""
+        self.outbox, self.page = self._filing.outbox, ""
+        """`page` is the web page's address for workstations, if there is one."""
         self._senders: Mapping[Channel, Send] = {}
         self.workers = {
             channel: Worker(
@@ -96,13 +98,6 @@ class Results(Component):
         }  # fmt: skip
         self._tried_s: dict[Channel, dict[str, float]] = {each: {} for each in Channel}
         """When each study was tried. After a fault it goes last, as it may be the cause."""
-
-    async def reconcile(self, resolver: Resolver) -> None:
-        """Remove the orders and unsent results of which this clinic's study is gone."""
-        if self.outbox.exists:
-            for uid in await self.outbox.studies(await resolver.decided(self.outbox.studies)):
-                if await own_study(self._context, uid) is None:
-                    await self.outbox.forget(uid)
 
     # ------------------------------------------------------------ sending
 
@@ -128,32 +123,108 @@ class Results(Component):
         rows = [e for e in await outbox.of_study(row.study_uid) if e.channel is row.channel]
         if row not in rows:  # dismissed or erased meanwhile
             return
-        earlier = [each for each in rows[: rows.index(row)] if each.state in UNSENT]
-        if any(each.state is not ResultState.REFUSED for each in earlier):
-            return
         self._tried_s[row.channel][row.study_uid] = trio.current_time()
+        earlier = [each for each in rows[: rows.index(row)] if each.state in UNSENT]
+        is_due = all(each.state is ResultState.REFUSED for each in earlier)
         try:
-            if (result := await self._content(row)) is None:
-                await outbox.remove(row)  # if it comes back, the watcher adds it again
+            if row.is_withdrawal:
+                await self._withdraw(row)
                 return
-            if not await self._senders[row.channel](result):
+            if (
+                not is_due
+                or any(each.is_withdrawal for each in rows)
+                or not await self._deliver(row)
+            ):
                 return
         except ResultRefused as refusal:
             self._audit(row, "refused", failed=True)
             await outbox.set_state(row, ResultState.REFUSED, wall(), refusal.what)
             return
         self._audit(row, "sent")
-        await outbox.set_state(row, ResultState.SENT, wall())
         if row.channel is Channel.HL7:  # an ORU replaces the earlier ones, and has their content
             for each in earlier:
                 await outbox.set_state(each, ResultState.DISMISSED, wall())
 
+    async def _deliver(self, row: ResultView) -> bool:
+        """Send a result to each of its orders that lacks it. False: it is not sent yet."""
+        outbox, revision = self.outbox, self._context.revision.now()
+        if not (results := await self._contents(row)):
+            if results is None:
+                await outbox.remove(row)  # if it comes back, the watcher adds it again
+            return False
+        refusals = []
+        for result in results:
+            try:
+                if not await outbox.is_confirmed(result.id) and not await self._file(
+                    row, result, revision
+                ):
+                    return False
+            except ResultRefused as refusal:
+                refusals.append(refusal)
+        if refusals:
+            raise refusals[0]
+        await outbox.set_sent(row, self._context.clock.wall())
+        return True
+
+    async def _file(self, row: ResultView, result: Result, revision: object) -> bool:
+        """Send one message. It is noted first, since its acknowledgement may get lost."""
+        filed = Filed(
+            result.id,
+            row.channel,
+            row.study_uid,
+            row.report_uid,
+            result.order,
+            result.patient,
+            result.accession,
+        )
+        new: list[Filed] = []
+
+        async def begin(digest: str) -> bool:
+            new.extend([filed] * await self.outbox.file(replace(filed, digest=digest)))
+            # A decision since the content was read may not have seen this message.
+            return self._context.revision.now() == revision
+
+        try:
+            is_sent = await self._senders[row.channel](result, begin)
+        except ResultRefused:
+            await self.outbox.unfile(new)
+            raise
+        await (self.outbox.confirm(result.id) if is_sent else self.outbox.unfile(new))
+        return is_sent
+
+    async def _withdraw(self, row: ResultView) -> None:
+        """Send a withdrawal for each order that has got a message. Raises `ResultRefused`."""
+
+        async def begin(_digest: str) -> bool:
+            return True
+
+        by_order: dict[str, list[Filed]] = {}
+        for each in await self.outbox.filed(row.study_uid, row.id):
+            by_order.setdefault(
+                name_for(row.id, each.order.numbers, each.patient.number), []
+            ).append(each)
+        for name, filed in by_order.items():
+            last, digests = filed[-1], tuple(each.digest for each in filed)
+            patient = await self._filing.addressee(last.patient)
+            withdrawal = Result(
+                name[:20], last.order, patient, "", row.study_uid, last.accession, "", "", "", "",
+                reports=(), withdraws=digests,
+            )  # fmt: skip
+            await self._senders[row.channel](withdrawal, begin)
+            await self.outbox.unfile(filed)
+        self._audit(row, "sent")
+        await self.outbox.remove(row)
+
     def _audit(self, row: ResultView, outcome: str, *, failed: bool = False) -> None:
-        detail = f"{row.channel} result {row.id} for the practice software {outcome}"
+        kind = "withdrawal" if row.is_withdrawal else "result"
+        detail = f"{row.channel} {kind} {row.id} for the practice software {outcome}"
         self._log.note(Event.EXPORTED, row.study_uid, detail=detail, failed=failed)
 
-    async def _content(self, row: ResultView) -> Result | None:
-        """The result as the archive has it now; None if its images or its report are gone."""
+    async def _contents(self, row: ResultView) -> list[Result] | None:
+        """The result for each order, as the archive has it now; none if a withdrawal goes first.
+
+        Returns None if its images or its report are gone.
+        """
         uid = row.study_uid
         await self._gate.wait_hidden(uid)
         study = await own_study(self._context, uid)
@@ -164,7 +235,7 @@ class Results(Component):
             ):
                 raise ResultRefused("The report's file cannot be read.")
             return None
-        if study is None or not (row.report_uid or study.has_images):
+        if study is None or not (row.report_uid or study.examined):
             return None
         if (part := (await self._gate.open(LocalUser(), uid, None, or_part=True)).part) is not None:
             reports = [each for each in reports if any(each.uid == e.sop_uid for e in part)]
@@ -174,57 +245,102 @@ class Results(Component):
             raise ResultRefused("The study has no Patient ID.")
         if not all(self._decisions.is_same(study.patient, patient_in(e)) for e in study.records):
             raise ResultRefused("The study has images of several patients.")
-        known_as = self._decisions.known_as(study.patient)
-        orders = await self.outbox.orders(uid, [each.number for each in known_as])
+        await self._filing.follow(uid, study, StudyNow(()))
+        if any(
+            each.is_withdrawal and each.channel is row.channel
+            for each in await self.outbox.of_study(uid)
+        ):
+            return []
+        orders, accession = await self._filing.references(study, row.channel)
+        if reason := await self._filing.reason_to_wait(study, orders):
+            raise ResultRefused(reason)
+        patient, (withdrawals, _) = (
+            self._decisions.known_as(study.patient)[0],
+            await self.outbox.doubt(uid),
+        )
         moment = moment_of(study.records[0])
         path = f"/IHEInvokeImageDisplay?requestType=STUDY&studyUID={quote(uid, safe='')}"
-        return Result(
-            id=row.id,
-            order=orders.get(row.channel, OrderReference()),
-            patient=known_as[0],
+        # Receivers drop a message whose id they know, even if it was for another chart.
+        first = (
+            name_for(row.id, withdrawals, patient.number)[:20]
+            if withdrawals or accession != study.accession
+            else row.id
+        )
+        result = Result(
+            id=first,
+            order=orders[0],
+            patient=patient,
             sex=study.text("PatientSex"),
             study_uid=uid,
-            accession=study.accession,
+            accession=accession,
             description=study.text("StudyDescription"),
             date=moment[:8] if int(moment[:8]) else "",
             time=moment[8:] if int(moment[8:]) else "",
             link=self.page and self.page + path,
             reports=tuple(reports),
         )
+        return [
+            result,
+            *(
+                replace(result, id=name_for(first, each.numbers)[:20], order=each)
+                for each in orders[1:]
+            ),
+        ]
 
     # ------------------------------------------------------------ for users
 
     async def unsent(self) -> list[ResultView]:
         """The results that are neither sent nor dismissed, with the reason why they wait."""
         on, rows = channels_on(self._context.config.config), await self.outbox.in_state(*UNSENT)
+        withdrawing = {(each.study_uid, each.channel) for each in rows if each.is_withdrawal}
 
         def reason(row: ResultView) -> str:
             if row.channel not in on:
                 return _TURNED_OFF
             if self._decisions.is_from_backup(row.changed_us):
                 return _RESTORED
+            if not row.is_withdrawal and (row.study_uid, row.channel) in withdrawing:
+                return _AFTER_WITHDRAWAL
             if fault := self.workers[row.channel].fault:
                 return fault.what
             was_tried = row.study_uid in self._tried_s[row.channel]
             return _BUSY if row.channel is Channel.GDT and was_tried else ""
 
-        return [replace(e, reason=reason(e)) if e.state is ResultState.WAITING else e for e in rows]
+        async def view(row: ResultView) -> ResultView:
+            filed = await self.outbox.filed(row.study_uid, row.id) if row.is_withdrawal else ()
+            row = replace(row, withdrawn_from=tuple(dict.fromkeys(each.patient for each in filed)))
+            return replace(row, reason=reason(row)) if row.state is ResultState.WAITING else row
+
+        return [await view(each) for each in rows]
 
     async def decide(self, result: str, *, send: bool) -> int:
         """Send or dismiss the result with this id, or with "all" every complete result.
 
-        Returns their number. Images of a wrong worklist entry are sent only by their id. Raises
-        `LocalFault` if no unsent result has the id.
+        Returns their number. A result whose patient is in doubt is sent only by its id, and then
+        the study's others follow. A withdrawal is dismissed only by its id. Raises `LocalFault` if
+        no unsent result has the id.
         """
-        rows, name = await self.outbox.in_state(*UNSENT), result.strip().lower()
+        unsent, name = await self.outbox.in_state(*UNSENT), result.strip().lower()
         if name == "all":
-            rows = [each for each in rows if each.state is not ResultState.INCOMPLETE]
-            rows = [each for each in rows if not (send and each.reason == WRONG_ENTRY)]
-        elif not (rows := [each for each in rows if each.id == name]):
+            rows = [each for each in unsent if each.state is not ResultState.INCOMPLETE]
+            rows = [
+                e
+                for e in rows
+                if not (e.reason in (WRONG_ENTRY, *DOUBTS) if send else e.is_withdrawal)
+            ]
+        elif not (rows := [each for each in unsent if each.id == name]):
             raise LocalFault("No such result is waiting.", "It may have been sent in the meantime.")
+        elif send and rows[0].reason in (WRONG_ENTRY, *DOUBTS):
+            await self._filing.release(uid := rows[0].study_uid)
+            rows = [
+                e for e in unsent if e.id == name or (e.study_uid == uid and e.reason in DOUBTS)
+            ]
         for row in rows:
             state = ResultState.WAITING if send else ResultState.DISMISSED
-            if state is not row.state or self._decisions.is_from_backup(row.changed_us):
+            if row.is_withdrawal and not send:
+                await self.outbox.unfile(await self.outbox.filed(row.study_uid, row.id))
+                await self.outbox.remove(row)
+            elif state is not row.state or self._decisions.is_from_backup(row.changed_us):
                 await self.outbox.set_state(row, state, self._context.clock.wall())
             self.workers[row.channel].wake()
             if not send:

@@ -2,29 +2,28 @@
 
 Only images that this clinic receives, and reports that are signed, while a channel is turned on
 give results. Images need an order by that channel. For HL7 it is also enough that an AE has sent
-a recent study: imported files and other clinics' studies have Patient IDs of other issuers, and
-old studies come from a former archive.
+a recent study: imported files may have anybody's Patient ID, and old studies come from a former
+archive.
 """
 
-from collections.abc import Callable
 from datetime import UTC, datetime
 
 from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import SECOND, Micros
 from meshpacs.common.phrases import phrase
-from meshpacs.common.structs import Component, Frozen
+from meshpacs.common.structs import Component
 from meshpacs.common.workers import Worker
-from meshpacs.dataset.attributes import Record, stripped_text, tag_of
+from meshpacs.features.practice_software.model.examinations import answered
+from meshpacs.features.practice_software.model.results import Channel, ResultState, ResultView
+from meshpacs.features.practice_software.results.filing import RECENT_S, Filing
 from meshpacs.features.practice_software.results.outbox import Outbox
-from meshpacs.features.practice_software.results.views import Channel, ResultState, ResultView
+from meshpacs.features.practice_software.results.own_study import NO_IMAGES, OwnStudy, own_study
 from meshpacs.features.reports.reports import Reports
 from meshpacs.features.reports.views import ReportSource, ReportView
 from meshpacs.node.core.config import Config
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.study_changes import LOOK_S, Changed, StudyChanges
 from meshpacs.node.decisions.node_decisions import NodeDecisions
-from meshpacs.node.patients.person import patient_in
-from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.worklist.mpps_status import PerformedStep
 from meshpacs.node.worklist.performed_steps import PerformedSteps
 from meshpacs.node.worklist.practice_store import PracticeStore
@@ -33,14 +32,8 @@ from meshpacs.query.order import moment_of
 BATCH = 100
 """Studies that are read at once, and that may fail before all others wait."""
 
-RECENT_S = 7 * 24 * 3600
-"""The age up to which a study without an order is reported."""
-
 STEP_WAIT_US = 3600 * SECOND
 """How long after the last image a step may still end, or an image that it has listed arrive."""
-
-NO_IMAGES = frozenset({"SR", "DOC", "KO", "PR"})
-"""Modalities of instances that are added to a study, and are not examinations by themselves."""
 
 WRONG_ENTRY = phrase("The modality reports that the wrong worklist entry was chosen.")
 
@@ -48,41 +41,6 @@ WRONG_ENTRY = phrase("The modality reports that the wrong worklist entry was cho
 def channels_on(config: Config) -> set[Channel]:
     settings = {Channel.HL7: config.hl7_send_to, Channel.GDT: config.gdt_folder}
     return {channel for channel, value in settings.items() if value}
-
-
-class OwnStudy(Frozen):
-    """The part of a study that this clinic has received."""
-
-    uid: str
-    records: tuple[Record, ...]
-    """One record for each patient in the study, with corrections applied."""
-    has_images: bool
-    """False if only reports or notes are left, as after the rejection of every image."""
-
-    @property
-    def patient(self) -> StudyPatient:
-        return patient_in(self.records[0])
-
-    @property
-    def accession(self) -> str:
-        return self.text("AccessionNumber")
-
-    def text(self, keyword: str) -> str:
-        return stripped_text(self.records[0], tag_of(keyword))
-
-
-async def own_study(context: NodeContext, study_uid: str) -> OwnStudy | None:
-    """This clinic's part of a study; None if it has received nothing of it, or that is erased."""
-    archive = context.archive
-
-    def read() -> OwnStudy | None:
-        entries = archive.own_entries(study_uid)
-        patients = archive.patients_of_instances([each.sop_uid for each in entries])
-        records = tuple(record for record, _ in patients)
-        has_images = any(each.modality not in NO_IMAGES for each in entries)
-        return OwnStudy(study_uid, records, has_images) if records else None
-
-    return await context.executor.read(read)
 
 
 async def signed_reports(reports: Reports, study_uid: str) -> list[ReportView]:
@@ -96,7 +54,7 @@ class ResultWatcher(Component):
     _reports: Reports
     _performed: PerformedSteps
     _practice: PracticeStore
-    _migration_source: Callable[[], str]
+    _filing: Filing
     _decisions: NodeDecisions
 
     def __post_init__(self) -> None:
@@ -111,6 +69,8 @@ class ResultWatcher(Component):
     async def _look(self) -> None:
         on, outbox = channels_on(self._context.config.config), self._outbox
         now_us = self._context.clock.wall()
+        if self._since is None:
+            await self._filing.adopt_sent()
         if self._since is None and on:
             self._changes.seek(self._context.archive.position_after_open(await outbox.position()))
         if self._since is None or on != self._since.keys():
@@ -141,32 +101,45 @@ class ResultWatcher(Component):
 
     async def _note_study(self, study: OwnStudy) -> None:
         context, outbox, now_us = self._context, self._outbox, self._context.clock.wall()
-        placed = await self._practice.orders_for(study.uid, study.accession)
-        for order in sorted(placed, key=lambda each: each.study_uid == study.uid):
-            if self._decisions.is_same(study.patient, order.patient):
-                await outbox.keep_order(study.uid, order)
-        orders = await outbox.orders(study.uid, [study.patient.number])
+        await self._note_orders(study)
         others = {*context.issuers().values()} - {context.config.config.issuer}
         for channel, since_us in (self._since or {}).items():
-            if channel not in orders and (channel is Channel.GDT or study.patient.issuer in others):
+            is_ordered = bool(await outbox.orders(study.uid, channel))
+            if not is_ordered and (channel is Channel.GDT or study.patient.issuer in others):
                 continue
             entries = await context.executor.read(context.archive.own_entries, study.uid, since_us)
             images = sum(each.modality not in NO_IMAGES for each in entries)
-            if images and (channel in orders or await self._is_new_examination(study)):
+            if images and (is_ordered or await self._is_new_examination(study)):
                 await outbox.add(channel, study.uid, "", now_us, images)
             for report in await signed_reports(self._reports, study.uid) if entries else ():
                 if report.signed_us // SECOND >= since_us // SECOND:
                     await outbox.add(channel, study.uid, report.uid, now_us)
 
+    async def _note_orders(self, study: OwnStudy) -> None:
+        """Keep the orders that a study answers, including those that MPPS groups with it."""
+        grouped = {
+            ("", each.accession)
+            for step in await self._steps(study)
+            if any(each.study_uid == study.uid for each in step.orders)
+            for each in step.orders
+            if each.accession != study.accession
+        }
+        for study_uid, accession in (study.uid, study.accession), *sorted(grouped):
+            placed = await self._practice.orders_for(study_uid, accession)
+            own = [each for each in placed if self._decisions.is_same(study.patient, each.patient)]
+            for order in answered(study_uid, accession, own):
+                await self._outbox.keep_order(study.uid, order)
+
     async def _is_new_examination(self, study: OwnStudy) -> bool:
         context = self._context
-        if any(not each.report_uid for each in await self._outbox.of_study(study.uid)):
+        rows = await self._outbox.of_study(study.uid)
+        if any(not (each.report_uid or each.is_withdrawal) for each in rows):
             return True
         oldest = datetime.fromtimestamp(context.clock.wall() / SECOND - RECENT_S, UTC)
         if moment_of(study.records[0]) < f"{oldest:%Y%m%d}":
             return False
         senders = await context.executor.read(context.archive.senders, study.uid)
-        return bool({*senders.values()} - {"", self._migration_source()})
+        return bool({*senders.values()} - {"", self._filing.migration_source()})
 
     async def _check_complete(self, result: ResultView) -> None:
         """Release the images' result when MPPS, a pause or a report says that they are complete."""

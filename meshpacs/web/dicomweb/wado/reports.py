@@ -34,7 +34,7 @@ class _Entry(NamedTuple):
     below: "list[_Entry]"
 
 
-def report_text(report: Json) -> str:
+def report_text(report: Json, *, is_replaced: bool) -> str:
     """The report with one line for each entry, indented by its depth."""
 
     def lines(entries: list[_Entry], indent: str) -> Iterator[str]:
@@ -43,11 +43,12 @@ def report_text(report: Json) -> str:
             yield from (indent + line for line in text.splitlines())
             yield from lines(below, indent + "  ")
 
-    parts = (_title(report), "", *lines(_head(report), ""), "", *lines(_content(report), ""), "")
+    title = _title(report, is_replaced=is_replaced)
+    parts = (title, "", *lines(_head(report), ""), "", *lines(_content(report), ""), "")
     return "\n".join(parts)
 
 
-def report_html(report: Json) -> str:
+def report_html(report: Json, *, is_replaced: bool) -> str:
     """The report as nested lists, without style and script."""
 
     def listed(entries: list[_Entry]) -> str:
@@ -58,7 +59,7 @@ def report_html(report: Json) -> str:
         )
         return f"<ul>\n{''.join(written)}</ul>" if entries else ""
 
-    title = escape(_title(report))
+    title = escape(_title(report, is_replaced=is_replaced))
     return (
         '<!DOCTYPE html>\n<html lang="en"><head><meta charset="utf-8">'
         f'<meta name="viewport" content="width=device-width"><title>{title}</title></head>\n'
@@ -67,8 +68,9 @@ def report_html(report: Json) -> str:
     )
 
 
-def _title(report: Json) -> str:
-    return _meaning(report, "ConceptNameCodeSequence") or "Report"
+def _title(report: Json, *, is_replaced: bool) -> str:
+    title = _meaning(report, "ConceptNameCodeSequence") or "Report"
+    return f"No longer valid: {title}" if is_replaced else title
 
 
 def _head(report: Json) -> list[_Entry]:

@@ -17,8 +17,8 @@ async def test_a_refusal_names_its_field_and_waits_once_without_a_patient_in_the
     cases = {
         "Muster": "AE MSH",
         "MSH|^^^^|": "AE MSH-2",
-        message("DFT^P03", ANNA): "AR MSH-9",
-        message("ADT^A03", ANNA): "AR MSH-9",
+        message("QRY^A19", ANNA): "AR MSH-9",
+        message("ADT^A99", ANNA): "AR MSH-9",
         message("ADT^A40", ANNA): "AE MRG-1",
         message("ORM^O01", ANNA): "AE ORC",
         order(version="3.0"): "AR MSH-12",
@@ -99,7 +99,7 @@ async def test_a_retry_keeps_the_order_of_messages_and_undoes_no_later_one(clini
     for number in ("waits", "cancelled", "corrected"):
         await clinic.send(order("NW", number, obr={4: number, 24: ""}))
     await clinic.send(order("CA", "cancelled"))
-    await clinic.accept(order("NW", "corrected"))
+    await clinic.accept(order("NW", "corrected", obr={4: "corrected^Knee"}))
     await clinic.node.change_settings({"hl7.modality": "sono"})
     (reason,) = (await retry_all(clinic)).reasons
     assert "A later message" in reason

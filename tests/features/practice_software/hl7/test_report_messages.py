@@ -71,7 +71,7 @@ async def test_an_addendum_leaves_the_findings_valid_and_a_correction_replaces_t
         ("T02,1,,PA T06,1,,AU T06,1,,AU T04,1,,AU", "rAAR"),
         ("T02,,,AU T06,,,AU T10,3,2,AU T02,,,AU", "rArR"),
         ("T02,1,,AU T02,1,,PA", "RR"),
-        ("T02,1,,AU T02,1,,PA T08,1,,AU", "rRR"),
+        ("T02,1,,AU T02,1,,PA T08,1,,AU", "rrR"),
     ],
 )
 async def test_the_document_numbers_decide_what_is_replaced(clinic, messages, expected):
@@ -107,7 +107,7 @@ async def test_a_report_never_reaches_the_study_of_another_patient(clinic):
         (result(pid=ANNA.replace("1970", "1971")), "PID-3"),
         (result(pid="PID|||4711"), "PID-3"),
         *((result(obr={18: each}), "OBR-18") for each in ("", "A*", "A3")),
-        (result(obr={25: "X"}), "OBR-25"),
+        (result(obr={25: "?"}), "OBR-25"),
     ):
         assert await clinic.send(sent) == f"AE {field}"
     assert [await clinic.node.reports.stored(f"1.{n}") for n in range(1, 5)] == [[]] * 4

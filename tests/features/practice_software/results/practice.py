@@ -9,7 +9,8 @@ from meshpacs import daemon
 from meshpacs.dicom.scp.worklist_entries import Entry, entry_of, read_entries
 from meshpacs.features.practice_software.hl7.codec import parse
 from meshpacs.features.practice_software.hl7.mllp import FrameReader, framed
-from meshpacs.features.practice_software.orders import Order, place_order
+from meshpacs.features.practice_software.orders import Mention, Order, place_order
+from meshpacs.node.corrections.patient_corrections import typed_values
 from meshpacs.node.worklist.practice_store import OrderNumbers, Source
 from tests.node.rejections.test_rejections import CT, item, send
 from tests.node.whole_nodes import local_mesh
@@ -93,9 +94,8 @@ class Practice:
 
     async def order(self, study, **details):
         entry = Entry("Müller^Eva", "7", "19700131", modality="CT", description="Thorax")
-        order = Order(
-            Source("hl7", "RIS"), OrderNumbers(f"P{study}"), entry, study, details=details
-        )
+        mention = Mention(Source("hl7", "RIS"), OrderNumbers(f"P{study}", study_uid=study), None)
+        order = Order(mention, entry, details=details)
         return await place_order(self.node.service, order)
 
     async def store(self, study, number=1, **values):
@@ -111,6 +111,23 @@ class Practice:
         (self.folder / name).write_bytes(data)
         await self.gdt.worker.catch_up()
         return [*map(entry_of, read_entries(self.node.home))]
+
+
+def sent(practice, segment, *place):
+    return [each.first(segment).text(*place) for each in practice.messages]
+
+
+async def correct(practice, study, name="Meier, Anna", number="8", born=None):
+    values = typed_values(name, number, born, None)
+    return await practice.node.service.patient_corrections.correct(
+        study, "", values, confirmed=True
+    )
+
+
+async def send_first(practice):
+    """Staff send the first result that waits. Returns the states of the unsent ones."""
+    await practice.results.decide((await practice.results.unsent())[0].id, send=True)
+    return await practice.settle()
 
 
 @asynccontextmanager

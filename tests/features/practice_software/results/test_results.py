@@ -8,9 +8,14 @@ from meshpacs.common import workers
 from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.dicom.tls_key_store import create_credentials
 from meshpacs.features.practice_software.results import results, watcher
-from meshpacs.node.corrections.patient_corrections import typed_values
 from tests.dicom.scp.test_mpps import begun, ended, modality, today
-from tests.features.practice_software.results.practice import image, practice_at
+from tests.features.practice_software.results.practice import (
+    correct,
+    image,
+    practice_at,
+    send_first,
+    sent,
+)
 from tests.node.rejections.test_rejections import STUDY, WRONG, note, send
 from tests.node.whole_nodes import LocalMesh
 from tests.waiting import until
@@ -26,10 +31,6 @@ async def practice(tmp_path, monkeypatch):
     async with practice_at(tmp_path) as practice:
         await practice.listen()
         yield practice
-
-
-def sent(practice, segment, *place):
-    return [each.first(segment).text(*place) for each in practice.messages]
 
 
 async def test_images_report_and_addendum_are_each_sent_once_and_in_order(practice):
@@ -186,29 +187,29 @@ async def test_a_dismissed_or_superseded_result_is_never_sent(practice):
     assert (await practice.settle(), sent(practice, "OBR", 25)) == ([], ["F"])
 
 
-async def test_a_waiting_result_follows_a_correction_and_an_erasure(practice):
-    service, practice.answer = practice.node.service, lambda _: None
+async def test_a_result_that_never_left_follows_a_correction_and_an_erasure(practice):
+    service = practice.node.service
+    await practice.set({"hl7.send_to": "127.0.0.1:1"})
     await practice.examine(ONE)
     await practice.examine(TWO)
-    values = typed_values("Meier, Anna", "8", None, None)
-    await service.patient_corrections.correct(ONE, "", values, confirmed=True)
+    await correct(practice, ONE)
     await service.erasures.erase(TWO, "wrong-patient", confirmed=True)
-    assert await practice.settle() == ["waiting"]
+    await practice.listen()
+    assert await practice.settle() == ["refused"]
     for file in practice.node.home.folder.glob("results.sqlite*"):
         assert TWO.encode() not in file.read_bytes()
-    practice.answer = lambda _: "AA"
-    await practice.settle()
+    assert await practice.results.decide("all", send=True) == 0
+    await send_first(practice)
     assert (sent(practice, "PID", 5), sent(practice, "OBR", 2)) == (["Meier"], [""])
 
 
 async def test_a_waiting_result_is_dropped_when_all_its_images_are_rejected(practice):
-    practice.answer = lambda _: None
+    await practice.set({"hl7.send_to": "127.0.0.1:1"})
     assert await practice.examine(STUDY, SOPInstanceUID=WRONG, PatientID="7") == ["waiting"]
     rejection = note()
     rejection.Modality = "KO"
     await send(practice.node, rejection)
-    practice.answer = lambda _: "AA"
-    practice.messages.clear()
+    await practice.listen()
     assert (await practice.settle(), practice.messages) == ([], [])
 
 

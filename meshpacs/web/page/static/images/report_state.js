@@ -1,10 +1,13 @@
-/** Says whether a report is preliminary, partial, verified or replaced, and who has signed it (PS3.3 C.17.2). */
+/** Says whether a report is preliminary, partial, verified, replaced or withdrawn, and who has signed it (PS3.3 C.17.2). */
 
 import { items, text } from "./attributes.js";
 import { isolate } from "./labels.js";
 
 const ADDENDED = "121361"; // Purpose of Reference (PS3.16 CID 7009)
 const EDITOR = "meshpacs editor"; // Model name. It writes only addenda, and those of 0.4.0 lack the purpose.
+
+const OUTDATED = "Outdated report"; // Series Descriptions, as in `documents.py`
+const WITHDRAWAL = "Withdrawal of a report";
 
 /** A DICOM date with its time of day, as the page writes it. */
 function moment(written, texts) {
@@ -19,9 +22,10 @@ function signature(written) {
   return [prefix, given, middle, family, suffix].filter(Boolean).join(" ");
 }
 
+const isPreliminary = (each) => (text(each, "00080060") === "SR" ? text(each, "0040A491") !== "COMPLETE" : text(each, "0040A493") === "UNVERIFIED");
+
 /** Whether a PDF document may have come together with its predecessor, which then stays valid. `read_reports` must agree. */
 function isEnclosure(pdf, before) {
-  const isPreliminary = (each) => (text(each, "00080060") === "SR" ? text(each, "0040A491") !== "COMPLETE" : text(each, "0040A493") === "UNVERIFIED");
   const isCorrected = (each) => text(each, "0008103E") === "Corrected report";
   return !text(pdf, "0040A171") && isPreliminary(pdf) === isPreliminary(before) && ![pdf, before].some(isCorrected);
 }
@@ -42,7 +46,10 @@ async function successors({ instance, person }, before, { study, source, texts }
     const isAddendum = text(items(reference, "0040A170")[0], "00080100") === ADDENDED || text(document, "00081090") === EDITOR;
     const when = moment(text(document, "00080023") + text(document, "00080033"), texts);
     const isPdf = text(document, "00080060") === "DOC";
-    if (reference && (isAddendum || !isPdf || !isEnclosure(document, before))) lines.push([isAddendum ? texts.report_addended : texts.report_replaced, when].filter(Boolean).join(": "));
+    const isWithdrawal = text(document, "0008103E") === WITHDRAWAL;
+    const staysValid = (isPdf && isEnclosure(document, before)) || (isPreliminary(document) && !isPreliminary(before));
+    const line = isWithdrawal ? texts.report_withdrawn : isAddendum ? texts.report_addended : !staysValid && texts.report_replaced;
+    if (reference && line) lines.push([line, when].filter(Boolean).join(": "));
     if (!document) lines.push(texts.report_unchecked);
   }
   return [...new Set(lines)];
@@ -51,6 +58,8 @@ async function successors({ instance, person }, before, { study, source, texts }
 /** {lines, isFinal}; no lines if the document has no state, as a key object note. */
 export async function reportState(frame, document, context) {
   const { texts } = context;
+  const invalid = { [OUTDATED]: texts.report_replaced, [WITHDRAWAL]: texts.report_withdrawn };
+  if (Object.hasOwn(invalid, text(document, "0008103E"))) return { lines: [invalid[text(document, "0008103E")]], isFinal: false };
   const [preliminary, completion, verification] = ["0040A496", "0040A491", "0040A493"].map((tag) => text(document, tag).toUpperCase());
   const flags = [preliminary, completion === "PARTIAL" && completion, verification].filter(Boolean);
   const state = flags.map((flag) => texts[`report_${flag.toLowerCase()}`] ?? flag).join(" · ");

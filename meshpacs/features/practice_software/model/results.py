@@ -1,5 +1,6 @@
 """A result as a channel gets it, and as commands and the page show it."""
 
+from collections.abc import Awaitable, Callable
 from enum import StrEnum
 
 from meshpacs.common.errors import LocalFault
@@ -54,6 +55,10 @@ class ResultView(Frozen):
     changed_us: Micros
     reason: str
     """Why the result was refused."""
+    is_withdrawal: bool = False
+    """Whether the row withdraws the study's results that were sent before."""
+    withdrawn_from: tuple[StudyPatient, ...] = ()
+    """In a list for staff: the patients whose charts have those results."""
 
 
 class Result(Frozen):
@@ -74,3 +79,9 @@ class Result(Frozen):
     """The link to the study; empty if the node has no web page."""
     reports: tuple[ReportView, ...]
     """The study's reports: the earlier ones that the new one adds to, and then the new one."""
+    withdraws: tuple[str, ...] | None = None
+    """For a withdrawal, the digests of the messages that it withdraws."""
+
+
+Begin = Callable[[str], Awaitable[bool]]
+"""Called with a message's digest just before it leaves. False: it must not leave now."""

@@ -1,0 +1,186 @@
+"""Maps the warnings, notes and codes of an order to worklist attributes, as in IHE RAD TF-2, B.
+
+An empty field gives no attribute, so that a change keeps the former value. `""` gives an empty one.
+A text that is too long for its attribute goes into a comment, too.
+"""
+
+import textwrap
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from itertools import takewhile
+
+from meshpacs.dicom.scp.worklist_values import LONGEST
+from meshpacs.features.practice_software.hl7 import codec, fields
+from meshpacs.features.practice_software.hl7.codec import Message, Place, Segment
+from meshpacs.features.practice_software.hl7.fields import at, first_of, name_in
+from meshpacs.features.practice_software.model.examinations import side_in
+
+PRIORITIES = {
+    "S": "STAT", "STAT": "STAT", **dict.fromkeys(("A", "ASAP", "P", "C", "URGENT"), "HIGH"),
+    "T": "MEDIUM", "R": "ROUTINE", "ROUTINE": "ROUTINE",
+}  # fmt: skip
+"""By the priorities of HL7 table 0485."""
+
+AMBULATORY = {
+    "A1": "walking aid", "A2": "wheelchair or stretcher", "A3": "comatose", "A4": "disoriented",
+    "A5": "impaired vision", "A6": "impaired hearing", "A7": "impaired speech",
+    "A8": "needs an interpreter", "B1": "oxygen", "B2": "tubes or catheters", "B3": "amputee",
+    "B4": "mastectomy", "B5": "paraplegic",
+}  # fmt: skip
+"""The special needs of HL7 table 0009. B6 is a pregnancy."""
+
+MEASURES = {
+    "PatientWeight": (("body weight", "29463-7", "3141-9"), {"kg": 1, "g": 0.001, "lb": 0.4536}),
+    "PatientSize": (("body height", "8302-2"), {"m": 1, "cm": 0.01, "in": 0.0254}),
+}
+"""The names and LOINC codes in OBX-3, and the factor for each unit."""
+
+Attributes = dict[str, object]
+
+
+def order_attributes(message: Message, order: Message, part: Message) -> Attributes:
+    """The attributes of the patient, the visit and the procedure.
+
+    `order` has the segments from an ORC on, and `part` those from one of its OBR on.
+    """
+    obr, orc = part.first("OBR"), order.first("ORC")
+    timing = part.first("TQ1") or order.first("TQ1")
+    priority = first_of(at(timing, 9), at(orc, 7, 6), at(obr, 27, 6), at(obr, 5)).text.upper()
+    reason, state = "; ".join(_texts(obr, 31) or _texts(orc, 16)), "; ".join(_texts(obr, 12))
+    alerts = _plain("; ".join(obr.repetitions(13)))
+    if len(state) > LONGEST["LO"]:
+        alerts = f"{alerts}; {state}".lstrip("; ")
+    diagnoses = ("; ".join(_texts(each, 3) or _texts(each, 4)) for each in part.all("DG1"))
+    before_request = Message([*takewhile(lambda each: each.name != "OBR", order.segments)])
+    notes = {each.sequence: each for each in (*before_request.all("NTE"), *part.all("NTE"))}
+    found = patient_attributes(message) | {
+        "RequestedProcedurePriority": PRIORITIES.get(priority),
+        "MedicalAlerts": _lines([alerts], obr.at(13)),
+        "PatientState": _plain(state),
+        "ReasonForTheRequestedProcedure": _plain(reason),
+        "ReasonForRequestedProcedureCodeSequence": _codes(obr, 31),
+        "RequestedProcedureCodeSequence": _codes(obr, 44) or _codes(obr, 4),
+        "PatientTransportArrangements": _plain(obr.text(30))[: LONGEST["LO"]],
+        "RequestingPhysician": first_of(name_in(obr, 16), name_in(orc, 12)).text[: LONGEST["PN"]],
+        "RequestedProcedureComments": notes_in(notes.values()),
+        "ImagingServiceRequestComments": _comment(
+            [reason * (len(reason) > LONGEST["LO"]), *diagnoses], obr.at(31)
+        ),
+    }
+    deleted = {"MedicalAlerts": 13, "PatientState": 12, "ReasonForTheRequestedProcedure": 31}
+    found |= _observations(part.all("OBX"))
+    return {
+        **{keyword: "" for keyword, field in deleted.items() if obr.is_null(field)},
+        **{keyword: value for keyword, value in found.items() if value or value == ()},
+    }
+
+
+def step_attributes(obr: Segment, ipc: Segment, described: str) -> Attributes:
+    """The protocol of a step, and what its description has no room for."""
+    site = obr.text(15, 4, 2) or obr.text(15, 4)
+    further = [site, *(text for field in (45, 46, 47) for text in _texts(obr, field))]
+    further = [each for each in further if each.casefold() != side_in(each)]
+    found = {
+        "ScheduledProtocolCodeSequence": _codes(ipc, 6) or _codes(obr, 4, start=4),
+        "ScheduledStationName": _plain(ipc.text(7))[: LONGEST["SH"]],
+        "CommentsOnTheScheduledProcedureStep": _comment(
+            [described * (len(described) > LONGEST["LO"] - len(", bilateral")), *further], obr.at(4)
+        ),
+    }
+    return {keyword: value for keyword, value in found.items() if value}
+
+
+def patient_attributes(message: Message) -> Attributes:
+    """The attributes that are the same for all orders or appointments of a message."""
+    pv1, pid = message.first("PV1"), message.first("PID")
+    states = [each.text(15).upper() for each in pv1.each_repetition(15) if each.text(15)]
+    allergies = [
+        ": ".join(filter(None, (", ".join(_texts(each, 3)), ", ".join(_texts(each, 5)))))
+        for each in (*message.all("AL1"), *message.all("IAM"))
+    ]
+    after_pid = message.segments[message.segments.index(pid) + 1 :] if pid else ()
+    notes = Message([*takewhile(lambda each: each.name in ("PD1", "NTE"), after_pid)]).all("NTE")
+    found: Attributes = {
+        "PregnancyStatus": 3 if "B6" in states else None,
+        "SpecialNeeds": ", ".join(AMBULATORY[each] for each in states if each in AMBULATORY),
+        "Allergies": _lines([f"{e};" for e in allergies[:-1]] + allergies[-1:], Place("AL1", 3)),
+        "PatientComments": notes_in(notes),
+        "AdmissionID": _plain(pv1.text(19) or pid.text(18))[: LONGEST["LO"]],
+        "CurrentPatientLocation": _plain(" ".join(pv1.text(3, n) for n in (1, 2, 3)))[
+            : LONGEST["LO"]
+        ],
+    }
+    given = {keyword: value for keyword, value in found.items() if value}
+    is_restated = states or pv1.is_null(15)
+    return (
+        dict[str, object].fromkeys(("PregnancyStatus", "SpecialNeeds") if is_restated else (), ())
+        | given
+    )
+
+
+def notes_in(notes: Iterable[Segment]) -> str:
+    """The text of NTE segments."""
+    return _comment((line for each in notes for line in each.repetitions(3)), Place("NTE", 3))
+
+
+def _observations(observed: Iterable[Segment]) -> Attributes:
+    """Weight and height, and as text all other observations, such as the answers to questions."""
+    found: Attributes = {}
+    lines = []
+    for obx in observed:
+        if fields.is_study_uid(obx) or obx.text(2) in ("ED", "RP"):
+            continue
+        names, unit = {obx.text(3), obx.text(3, 2).casefold()}, obx.text(6)
+        keyword = next((key for key, (known, _) in MEASURES.items() if names & {*known}), "")
+        with suppress(KeyError, ValueError):
+            found[keyword] = (
+                f"{MEASURES[keyword][1][unit.lower()] * float(obx.text(5).replace(',', '.')):.4g}"
+            )
+            continue
+        values = _texts(obx, 5) if obx.text(2) in fields.CODES else obx.repetitions(5)
+        lines.append(f"{obx.text(3, 2) or obx.text(3)}: {', '.join(values)} {unit}".strip(": "))
+    return found | {"AdditionalPatientHistory": _comment(lines, Place("OBX", 5))}
+
+
+def _texts(segment: Segment, field: int) -> list[str]:
+    """The text of each repetition of a coded field, or else its code."""
+    found = (each.text(field, 2) or each.text(field) for each in segment.each_repetition(field))
+    return [*filter(None, found)]
+
+
+def _codes(segment: Segment, field: int, start: int = 1) -> list[dict[str, str]]:
+    """A code sequence. A code without a coding system is local; a text alone is no code."""
+    found = []
+    for each in segment.each_repetition(field):
+        code, text, system = (_plain(each.text(field, start + n)) for n in range(3))
+        if code and (text or system):
+            keyword = "CodeValue" if len(code) <= LONGEST["SH"] else "LongCodeValue"
+            scheme = system[: LONGEST["SH"]] or "L"
+            found.append(
+                {keyword: code, "CodingSchemeDesignator": scheme, "CodeMeaning": text or code}
+            )
+    return found
+
+
+def _plain(text: str) -> str:
+    return " ".join(text.replace("\\", "/").split())
+
+
+def _lines(texts: Iterable[str], place: Place) -> list[str]:
+    """Texts as the values of an attribute that may have many, each within its limit."""
+    lines = _comment(map(_plain, texts), place).splitlines()
+    return [
+        part
+        for line in lines
+        for part in textwrap.wrap(line, LONGEST["LO"], break_on_hyphens=False)
+    ]
+
+
+def _comment(lines: Iterable[str], place: Place) -> str:
+    if len(text := "\r\n".join(_given(lines))) > LONGEST["LT"]:
+        raise codec.too_much_text(place)
+    return text
+
+
+def _given(texts: Iterable[str]) -> Iterator[str]:
+    return (line.strip() for text in texts for line in text.splitlines() if line.strip())

@@ -1,0 +1,151 @@
+"""Reads the reports of an ORU or MDM message: their status, their text and their PDF documents."""
+
+from base64 import b64decode
+from collections.abc import Iterable, Iterator
+
+from meshpacs.common import limits
+from meshpacs.common.errors import LocalFault
+from meshpacs.features.practice_software.hl7 import fields
+from meshpacs.features.practice_software.hl7.codec import Code, Message, Place, Refusal, Segment
+from meshpacs.features.practice_software.hl7.fields import CODES, at, first_of
+from meshpacs.features.reports.views import ReportStatus
+
+ADDENDA, EDITS, REPLACEMENTS = ("T05", "T06"), ("T07", "T08"), ("T09", "T10")
+CANCELLATION = "T11"
+DOCUMENTS = "T01", "T02", "T03", "T04", *ADDENDA, *EDITS, *REPLACEMENTS, CANCELLATION
+"""The trigger events of MDM. Those with an odd number have no content."""
+
+ADDENDUM_STATES = ("ADDENDUM", "ADDENDED")
+STATES = {
+    **dict.fromkeys(("F", "U", "AU", "LA", *ADDENDUM_STATES), ReportStatus.FINAL),
+    **dict.fromkeys(("FINAL", "FINALIZED", "SIGNED", "VERIFIED"), ReportStatus.FINAL),
+    **dict.fromkeys(("P", "R", "A", "S", "I", "O"), ReportStatus.PRELIMINARY),
+    **dict.fromkeys(("DI", "DO", "IN", "IP", "PA", "DICTATED"), ReportStatus.PRELIMINARY),
+    **dict.fromkeys(("PRELIM", "PRELIMINARY", "WET READ", "DRAFT"), ReportStatus.PRELIMINARY),
+    **dict.fromkeys(("C", "CORRECTED", "CORRECTION", "AMENDED"), ReportStatus.CORRECTED),
+    **dict.fromkeys(("X", "W", "D", "CANCELLED", "CANCELED", "WITHDRAWN"), ReportStatus.WITHDRAWN),
+}  # fmt: skip
+"""By the status of a result, observation or document (HL7 tables 0123, 0085 and 0271)."""
+
+TEXTS = ("TX", "FT", "ST", "")
+
+PDF_STARTS = ("JVBERi0", "255044462")
+"""`%PDF-` in Base64 and in hexadecimal digits."""
+
+NO_SPACES = str.maketrans("", "", " \t\r\n")
+
+
+def parts_of(patient: Message) -> Iterator[tuple[Message, Message]]:
+    """Each OBR with the ORC before it, and the part that has its observations.
+
+    With ORC-1 CN, several examinations share the report that follows the last one.
+    """
+    if not patient.first("OBR"):
+        raise fields.missing(Place("OBR"))
+    parts: list[list[Segment]] = [[]]
+    has_request = False
+    for segment in patient.segments:
+        if segment.name in ("ORC", "OBR"):
+            parts += [[]] if has_request else []
+            has_request = segment.name == "OBR"
+        parts[-1].append(segment)
+    combined = []
+    for part in map(Message, parts):
+        combined.append(part)
+        if part.first("ORC").text(1).upper() != "CN" or part.first("OBX"):
+            yield from ((each, part) for each in combined)
+            combined = []
+    if combined:
+        raise fields.missing(Place("OBX"))
+
+
+def status_of(part: Message, event: str) -> tuple[ReportStatus, bool]:
+    """The status of a report, and whether it is an addendum. It is only as final as its lines."""
+    txa, observed = part.first("TXA"), [*filter(_is_content, part.all("OBX"))]
+    state = first_of(at(txa, 17), at(part.first("OBR"), 25), *(at(each, 11) for each in observed))
+    # O only describes the order.
+    lines = [STATES.get(each.text(11).upper()) for each in observed if each.text(11) != "O"]
+    is_addendum = event in ADDENDA or state.text.upper() in ADDENDUM_STATES
+    if (
+        event == CANCELLATION
+        or txa.text(19).upper() == "CA"
+        or {*lines} == {ReportStatus.WITHDRAWN}
+    ):
+        return ReportStatus.WITHDRAWN, False
+    if (status := STATES.get(state.text.upper() or "F")) is None:
+        raise fields.unsupported(state, "AU, LA, PA" if txa else "F, C, P, X")
+    if status is ReportStatus.WITHDRAWN and state.place.segment != "OBX":
+        return status, False
+    if ReportStatus.PRELIMINARY in (status, *lines):
+        return ReportStatus.PRELIMINARY, is_addendum
+    is_changed = any(each.text(11).upper() in ("C", "D", "W") for each in observed)
+    is_corrected = (
+        is_changed or status is ReportStatus.CORRECTED or event in (*EDITS, *REPLACEMENTS)
+    )
+    return (
+        ReportStatus.CORRECTED if is_corrected and not is_addendum else ReportStatus.FINAL,
+        is_addendum,
+    )
+
+
+def contents_of(part: Message) -> list[tuple[Place, str | bytes]]:
+    """The PDF documents of a report, and its text; none if the message has only its status."""
+    lines: list[str] = []
+    heading, observed = "", [each for each in part.all("OBX") if _is_valid(each)]
+    contents: list[tuple[Place, str | bytes]] = [*_pdfs(e for e in observed if e.text(2) == "ED")]
+    observed = [each for each in observed if each.text(2) != "ED"]
+    has_sections = len({each.text(3, 2) for each in observed}) > 1
+    for obx in observed:
+        kind = obx.text(2)
+        if (has_sections or kind not in TEXTS) and heading != (heading := obx.text(3, 2)):
+            lines += ["", heading and f"{heading}:"]
+        values = obx.repetitions(5) or [""]
+        if kind in CODES:
+            values = [obx.text(5, 2, repetition=n) or v for n, v in enumerate(values, 1)]
+        elif kind in ("NM", "SN"):
+            values = [f"{each.replace('^', '')} {at(obx, 6).text}".strip() for each in values]
+        lines += values
+    if text := "\n".join(lines).strip():
+        after = part.segments[part.segments.index(part.first("OBR") or observed[0]) :]
+        notes = (line for nte in Message(after).all("NTE") for line in nte.repetitions(3))
+        contents.insert(0, (observed[0].at(5), "\n".join((text, *notes))))
+    return contents
+
+
+def _is_content(obx: Segment) -> bool:
+    """Whether an observation is a line of the report, and not a UID or a link."""
+    is_uid = fields.is_study_uid(obx) or obx.text(3, 2).endswith("Instance UID")
+    return not is_uid and obx.text(2) not in ("RP", "HD")
+
+
+def _is_valid(obx: Segment) -> bool:
+    return _is_content(obx) and obx.text(11).upper() not in ("D", "W")
+
+
+def _pdfs(observed: Iterable[Segment]) -> Iterator[tuple[Place, bytes]]:
+    """The documents in these OBX segments. One may span several, as OBX-5 is limited to 64 K."""
+    documents: list[tuple[Segment, list[str]]] = []
+    for obx in observed:
+        piece = obx.syntax.unescaped(obx.raw(5, 5) or obx.raw(5, 4) or obx.raw(5))
+        piece = piece.translate(NO_SPACES)
+        kinds = {(e.text(3), e.text(5, 3)) for e in (obx, documents[-1][0])} if documents else ()
+        if len(kinds) != 1 or piece.startswith(PDF_STARTS):
+            if len(documents) >= limits.MAX_HL7_GROUPS:
+                raise fields.too_many(obx.at(), limits.MAX_HL7_GROUPS)
+            documents.append((obx, []))
+        documents[-1][1].append(piece)
+    return ((obx.at(5), _pdf(obx, pieces)) for obx, pieces in documents)
+
+
+def _pdf(obx: Segment, pieces: list[str]) -> bytes:
+    is_hex = obx.text(5, 4).casefold() == "hex"
+    if any(len(each) % 4 for each in pieces):  # otherwise each may have its own padding
+        pieces = ["".join(pieces)]
+    try:
+        data = b"".join(bytes.fromhex(e) if is_hex else b64decode(e, validate=True) for e in pieces)
+    except ValueError:
+        data = b""
+    if b"%PDF-" not in data[:1024] or b"%%EOF" not in data[-2048:]:
+        fault = LocalFault("The document is not a complete PDF in Base64.", "Send a PDF or a text.")
+        raise Refusal(obx.at(5), Code.DATA_TYPE_ERROR, fault)
+    return data

@@ -1,0 +1,99 @@
+"""Finds the study of a received report. The message must name both the study and its patient."""
+
+from meshpacs.common.errors import LocalFault
+from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, stripped_text
+from meshpacs.dataset.person_names import are_same_name, are_similar_names
+from meshpacs.features.practice_software.hl7.codec import Code, Refusal
+from meshpacs.features.practice_software.hl7.sent_reports import SentReport
+from meshpacs.features.practice_software.model import examinations
+from meshpacs.features.practice_software.studies import former_patients, own_studies_with
+from meshpacs.node.patients.person import patient_in, study_uid_of
+from meshpacs.node.patients.timeline import has_only_attachments
+from meshpacs.node.patients.views import StudyPatient
+from meshpacs.node.service import NodeService
+from meshpacs.node.worklist.practice_store import PlacedOrder
+from meshpacs.query.merge import Match
+from meshpacs.query.order import ACCESSION
+
+
+class NoStudy(Refusal):
+    """No study of the patient that this clinic has fits a report."""
+
+
+async def study_of(node: NodeService, report: SentReport, chosen: str) -> tuple[str, int]:
+    """The study of a report, and the number of orders that it answers. Staff may have `chosen` it.
+
+    Raises:
+        NoStudy: there is none.
+        Refusal: the report fits several.
+    """
+    sent, code = report.numbers, Code.UNKNOWN_KEY_IDENTIFIER
+    is_named = chosen or sent.study_uid or sent.accession or sent.placer or sent.filler
+    if not (report.patients[0].number and is_named):
+        place = report.place if report.patients[0].number else report.of_patient
+        raise NoStudy(
+            place, Code.REQUIRED_FIELD_MISSING, LocalFault("It is required, but missing.")
+        )
+    orders = await _orders_for(node, report)
+    uids = {chosen, sent.study_uid, *(each.study_uid for each in orders)}
+    accessions = {sent.accession, *(each.accession for each in orders)}
+    accessions |= set() if sent.accession else {sent.placer, sent.filler}
+    found = [
+        m for each in sorted(accessions) for m in await own_studies_with(node, ACCESSION, each)
+    ]
+    own: dict[str, Match] = {}
+    for uid in sorted(uids | {*map(study_uid_of, found)}):
+        people = await own_studies_with(node, STUDY_INSTANCE_UID, uid)  # there may be two
+        found += people
+        if people and all([await _is_of_patient(node, report, each) for each in people]):
+            own[uid] = people[0]
+    own = {uid: m for uid, m in own.items() if uid in uids or not has_only_attachments(m)} or own
+    studies = {uid: stripped_text(match.record, ACCESSION) for uid, match in own.items()}
+    fitting = {chosen} if chosen else examinations.studies_for(sent, orders, studies)
+    if len(fitting) == 1 and (uid := min(fitting)) in studies:
+        return uid, len(examinations.answered(uid, studies[uid], orders))
+    if fitting & studies.keys():
+        fault = LocalFault("Several examinations fit.", "Choose the study, or send its UID.")
+        raise Refusal(report.place, code, fault)
+    if found and (not studies or {sent.study_uid, *fitting} & {*map(study_uid_of, found)}):
+        fault = LocalFault(
+            "The study has another Patient ID, name or birth date.",
+            "If it is the same person, correct the study, and try again.",
+        )
+        raise NoStudy(report.of_patient, code, fault)
+    fault = LocalFault("This clinic has no such study.", "The report waits for its images.")
+    raise NoStudy(report.place, code, fault)
+
+
+async def _orders_for(node: NodeService, report: SentReport) -> list[PlacedOrder]:
+    """The patient's orders that a report names, and those that share their accession numbers."""
+    store, sent = node.practice_store, report.numbers
+    numbers = {each.number for known in report.patients for each in node.decisions.known_as(known)}
+    orders = [e for number in sorted(numbers) for e in await store.orders_of(number)]
+    return examinations.related(sent, [each for each in orders if not each.cancelled])
+
+
+async def _is_of_patient(node: NodeService, report: SentReport, study: Match) -> bool:
+    people = [patient_in(study.record)]
+    if report.withdraws:  # a report stays with a corrected study, and its sender does not know that
+        people += await former_patients(node.context, study.record)
+    return any(
+        _is_patient(sent, stored, node.patients.own_issuer)
+        for each in people
+        for stored in node.decisions.known_as(each)
+        for sent in report.patients
+    )
+
+
+def _is_patient(sent: StudyPatient, stored: StudyPatient, own_issuer: str) -> bool:
+    """Whether the Patient IDs are equal, name or birth date agree, and neither contradicts.
+
+    Many modalities drop the sender's issuer, so the study may have this clinic's issuer if both
+    name and birth date agree.
+    """
+    names, days = (sent.patient_name, stored.patient_name), (sent.birth_date, stored.birth_date)
+    agree = [are_same_name(*names) or are_similar_names(*names)] if all(names) else []
+    agree += [days[0] == days[1]] if all(days) else []
+    issuers = {each.issuer or own_issuer for each in (sent, stored)}
+    is_certain = len(agree) >= len(issuers) and (len(issuers) == 1 or own_issuer in issuers)
+    return sent.number == stored.number and is_certain and all(agree)

@@ -1,0 +1,93 @@
+"""Tells the modality of an order, and recognizes orders and results that are not for imaging.
+
+Only clear evidence makes a message one that is not for imaging, since it then has no effect.
+"""
+
+import re
+
+from meshpacs.features.practice_software.hl7.codec import Message
+from meshpacs.typed.modalities import codes_of
+
+SECTIONS = {
+    **dict.fromkeys(("CUS", "OUS", "RUS", "VUS"), "US"), **dict.fromkeys(("RAD", "IMG", "OTH"), ""),
+    "NMS": "NM", "EC": "ECG", "EN": "EEG", "CTH": "XA", "XRC": "RF",
+}  # fmt: skip
+"""The modality for each code of OBR-24 (HL7 table 0074) that is not a usual modality name."""
+
+OTHER_SECTIONS = frozenset({
+    "BG", "BLB", "CG", "CH", "CP", "GE", "HM", "ICU", "IMM", "LAB", "MB", "MCB", "MYC", "NRS",
+    "OSL", "PAR", "PAT", "PF", "PHR", "PHY", "RC", "RT", "SP", "SR", "TX", "URN", "VR",
+})  # fmt: skip
+"""The rest of that table, without AU, OT and PT: IHE has DICOM's modalities in the field."""
+
+OTHER_SEGMENTS = frozenset({"RXO", "RXE", "RXA", "ODS", "ODT", "RQD", "SPM", "SAC", "BPO"})
+"""Segments of drugs, diets, supplies, specimens and blood products."""
+
+GUESSED = ("BMD", "CR", "CT", "DX", "ECG", "MG", "MR", "NM", "OCT", "US", "XA")
+"""Modalities that are recognized in a description. Others, such as OP and PA, are also words."""
+
+_OTHER_SERVICE = re.compile(
+    r"(cbc|(complete |full )?blood (count|culture|test)|(kleines |großes )?blutbild|urinalysis"
+    r"|(basic |comprehensive )?metabolic panel|lipid panel|glucose|vaccination|impfung|surgery"
+    r"|(physical|occupational) therapy|physiotherap\w+)\b",
+    re.IGNORECASE,
+)
+_VISIT = re.compile(
+    r"\b(check-?up|follow-? ?up|consult\w*|(office|clinic|routine) visit|therapy|sprechstunde)\b",
+    re.IGNORECASE,
+)
+
+
+def modality_of(section: str) -> str:
+    """The modality for a code of OBR-24 or IPC-5; empty if that names none."""
+    return "" if section.upper() in OTHER_SECTIONS else SECTIONS.get(section.upper(), section)
+
+
+def modality_in(*texts: str) -> str:
+    """The first modality with which one of these texts begins, as in `CT2` or `MRI knee`."""
+    for each in texts:
+        code, *others = codes_of(re.split(r"[\d\s_-]", each)[0])
+        if code in GUESSED and not others:
+            return code
+    return ""
+
+
+def is_other_order(part: Message) -> bool:
+    """Whether an ORC or OBR, with its segments, is clearly about something else than imaging."""
+    obr, names = part.first("OBR"), {each.name for each in part.segments}
+    section, described = obr.text(24).upper(), obr.text(4, 2) or obr.text(4)
+    if names & {"ZDS", "IPC"} or modality_in(obr.text(4), described):
+        return False
+    if section in OTHER_SECTIONS or (section in ("PT", "OT") and "therap" in described.casefold()):
+        return True
+    if section or _names_imaging(described):
+        return False
+    has_specimen = bool(obr.text(11) or obr.text(15)) and not obr.text(18)
+    return bool(names & OTHER_SEGMENTS or has_specimen or _OTHER_SERVICE.match(described))
+
+
+def is_other_result(part: Message) -> bool:
+    """Like `is_other_order`, for a result or a document (HL7 table 0270)."""
+    if kind := part.first("TXA").text(2).upper():
+        return kind not in ("DI", "RAD", "18748-4") and not _names_imaging(
+            part.first("TXA").text(2, 2)
+        )
+    observed, obr = part.all("OBX"), part.first("OBR")
+    is_measured = bool(observed) and all(each.text(2) in ("NM", "SN") for each in observed)
+    return is_other_order(part) or (is_measured and not (obr.text(18) or obr.text(24)))
+
+
+def is_other_appointment(described: str, *, has_default: bool) -> bool:
+    """Whether an appointment that names no modality is clearly for something else.
+
+    If `hl7.modality` gives a default, the practice examines patients during their visits.
+    """
+    is_visit = not has_default and _VISIT.search(described)
+    return bool(is_visit or _OTHER_SERVICE.match(described)) and not _names_imaging(described)
+
+
+def _names_imaging(text: str) -> bool:
+    words = re.findall(r"[\w-]+", text)
+    return bool(re.search("(?i)radiol|imaging|scan|graph", text)) or any(
+        codes_of(each)[0] in (*GUESSED, "PT") for each in words
+    )

@@ -1,0 +1,112 @@
+"""Says what becomes of the results in a receiver's charts, and which ones only staff may send."""
+
+from collections.abc import Collection, Iterable
+from enum import Enum, auto
+
+from meshpacs.common.phrases import phrase
+from meshpacs.common.structs import Frozen
+from meshpacs.features.practice_software.model.results import Channel, OrderReference
+from meshpacs.node.patients.person import are_same_at_one_issuer
+from meshpacs.node.patients.views import StudyPatient
+from meshpacs.query.naming import is_placeholder
+
+WRONG_PATIENT = "wrong-patient", "wrong-worklist-entry", "patient-safety"
+"""The reasons of erasures and rejection notes which say that a study was not its patient's."""
+
+REASSIGNED = phrase(
+    "The study was corrected to another patient, or its result was withdrawn. Check the patient, "
+    "and that no other chart has the result. Then send it."
+)
+FROM_ELSEWHERE = phrase(
+    "The study may come from elsewhere, and its Patient ID may be somebody else's in the practice "
+    "software. Correct the ID, or check it. Then send the result."
+)
+ID_OF_ANOTHER = phrase(
+    "Another patient of this clinic has the study's Patient ID. Correct the study's patient. Then "
+    "send the result."
+)
+
+
+class Filed(Frozen):
+    """A message that the receiver has filed in a patient's chart, or may have."""
+
+    id: str
+    channel: Channel
+    study_uid: str
+    report_uid: str
+    order: OrderReference
+    patient: StudyPatient
+    accession: str
+    digest: str = ""
+    """Identifies the file of a GDT result."""
+
+
+class StudyNow(Frozen):
+    """What has become of a study since its results were sent."""
+
+    people: Collection[StudyPatient]
+    """The patients of its images, under each of their IDs; none if the images are not here."""
+    erased_as: str = ""
+    """The reason of its last erasure; empty if nothing of it is erased."""
+    has_images: bool = True
+    left: Collection[str] = ()
+    """After an erasure, the UIDs of the instances that are left."""
+
+
+class Fate(Enum):
+    STAYS = auto()
+    WITHDRAWN = auto()
+    FORGOTTEN = auto()
+    """The result stays in the chart, and the node forgets that with the erased study."""
+
+
+def fate_of(filed: Filed, study: StudyNow) -> Fate:
+    """Only a decision ends a result. Images that are deleted here or lost change nothing."""
+    if study.people and not has_chart(filed.patient, study.people):
+        return Fate.WITHDRAWN
+    is_left = filed.report_uid in study.left if filed.report_uid else study.has_images
+    if study.erased_as in WRONG_PATIENT and not (is_left and study.has_images):
+        return Fate.WITHDRAWN
+    return Fate.FORGOTTEN if study.erased_as and not (is_left or study.has_images) else Fate.STAYS
+
+
+def has_chart(addressed: StudyPatient, people: Iterable[StudyPatient]) -> bool:
+    """Whether the chart that has got a result is that of one of these people.
+
+    Receivers file by the Patient ID, so even a typing error in it reaches another chart.
+    """
+    return any(
+        each.number == addressed.number
+        and (are_same_at_one_issuer(each, addressed) or is_placeholder(addressed.patient_name))
+        for each in people
+    )
+
+
+class Provenance(Frozen):
+    """What is known about the patient of a study whose result is due."""
+
+    is_ordered: bool
+    """The study answers an order for this person, or this person's chart has a result of it."""
+    is_known: bool
+    """The practice software has ordered other examinations for this person."""
+    is_id_shared: bool
+    is_from_elsewhere: bool
+    is_reassigned: bool
+    was_withdrawn: bool
+    is_released: bool
+    """Staff have sent a result of the study to this person since its last withdrawal."""
+
+
+def reason_to_wait(study: Provenance) -> str:
+    """Why only staff may send a study's results; empty if the node may."""
+    if study.is_id_shared and not (study.is_ordered or study.is_known):
+        return ID_OF_ANOTHER
+    if study.is_released:
+        return ""
+    if study.was_withdrawn or (study.is_reassigned and not study.is_ordered):
+        return REASSIGNED
+    return (
+        FROM_ELSEWHERE
+        if study.is_from_elsewhere and not (study.is_ordered or study.is_known)
+        else ""
+    )

@@ -1,0 +1,181 @@
+"""Says which examinations a message means, which orders a study answers, and where a report goes.
+
+An examination is identified by all that its sender gives. Two values contradict each other only if
+both are given.
+"""
+
+import re
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from enum import Enum, auto
+
+from meshpacs.common.structs import asdict, replace
+from meshpacs.node.worklist.practice_store import OrderNumbers, PlacedOrder
+
+IDENTIFIERS, DESCRIPTIONS = ("accession", "study_uid"), ("service", "side")
+
+SIDES = {
+    **dict.fromkeys(("left", "links"), "left"),
+    **dict.fromkeys(("right", "rechts"), "right"),
+    **dict.fromkeys(("bilateral", "beidseits", "bds"), "bilateral"),
+}
+
+MOST_CHARACTERS = 64
+
+_MADE_UP = re.compile("[0-9]{11}")
+"""An accession number that the node has generated."""
+
+
+class Intent(Enum):
+    """What a message asks for."""
+
+    NEW = auto()
+    CHANGE = auto()
+    CANCEL = auto()
+
+
+def side_in(text: str) -> str:
+    """The side that a text names; empty if it names none."""
+    sides = {SIDES[word] for word in re.findall(r"\w+", text.casefold()) if word in SIDES}
+    return "bilateral" if len(sides) > 1 else "".join(sides)
+
+
+def fitted_description(text: str, side: str) -> str:
+    """A description that fits its attribute, and names the side even if it had to be cut."""
+    text = " ".join(text.replace("\\", "/").split())
+    if not side or side_in(text[:MOST_CHARACTERS]) == side:
+        return text[:MOST_CHARACTERS].rstrip()
+    return f"{text[: MOST_CHARACTERS - len(side) - 2].rstrip(' ,')}, {side}"
+
+
+def is_same_examination(one: OrderNumbers, other: OrderNumbers) -> bool:
+    return one.agree_with(other) and _agree(one, other, (*IDENTIFIERS, *DESCRIPTIONS))
+
+
+def _agree(one: OrderNumbers, other: OrderNumbers, names: Iterable[str]) -> bool:
+    pairs = ((getattr(one, name), getattr(other, name)) for name in names)
+    return all(first == second for first, second in pairs if first and second)
+
+
+def _given(order: PlacedOrder) -> OrderNumbers:
+    """The values that an order's sender has given. 0.4.0 has stored two of them elsewhere."""
+    numbers, accession = (
+        order.numbers,
+        "" if _MADE_UP.fullmatch(order.accession) else order.accession,
+    )
+    service = numbers.service or order.details.get("service", "")
+    return replace(numbers, accession=numbers.accession or accession, service=service)
+
+
+def updated(old: OrderNumbers, sent: OrderNumbers) -> OrderNumbers:
+    """An examination's values after a change, in which an empty one stays as it was."""
+    return replace(old, **{name: value for name, value in asdict(sent).items() if value})
+
+
+def meant(sent: OrderNumbers, orders: Sequence[PlacedOrder], intent: Intent) -> list[PlacedOrder]:
+    """Of the examinations with a message's order numbers, those that it is about.
+
+    A change may contradict an examination in what is examined, or else in its identifiers. The
+    cancellation of an order's only examination may name another service.
+    """
+
+    def agreeing(*names: str) -> list[PlacedOrder]:
+        return [each for each in orders if _agree(sent, _given(each), names)]
+
+    found, is_single = agreeing(*IDENTIFIERS, *DESCRIPTIONS), len(orders) == 1
+    if not found and intent is Intent.CHANGE:
+        found = agreeing(*IDENTIFIERS) or agreeing(*DESCRIPTIONS) * is_single
+    elif not found and intent is Intent.CANCEL and is_single:
+        found = agreeing(*IDENTIFIERS, "side")
+
+    def in_common(order: PlacedOrder) -> int:
+        given = asdict(_given(order))
+        return sum(bool(value) and value == given[name] for name, value in asdict(sent).items())
+
+    most = max(map(in_common, found), default=0)
+    return [each for each in found if in_common(each) == most]
+
+
+def answered(study_uid: str, accession: str, orders: Collection[PlacedOrder]) -> list[PlacedOrder]:
+    """Of a patient's orders, those that a study answers.
+
+    Some modalities keep only the accession number. That is not enough if several procedures share
+    it, as IHE allows.
+    """
+    if own := [each for each in orders if each.study_uid == study_uid]:
+        return own
+    shared = [each for each in orders if accession and each.accession == accession]
+    return shared if len({*map(_procedure, shared)}) == 1 else []
+
+
+def _procedure(order: PlacedOrder) -> tuple[str, str, str]:
+    """The values by which a sender says that examinations are studies of their own."""
+    numbers = order.numbers
+    return numbers.study_uid, re.split("[ #]", numbers.step)[0], numbers.side
+
+
+def related(sent: OrderNumbers, orders: Collection[PlacedOrder]) -> list[PlacedOrder]:
+    """Of a patient's orders, those that a report names, and all with their accession numbers."""
+    named = [
+        each
+        for each in orders
+        if each.study_uid == sent.study_uid
+        or each.accession == sent.accession
+        or (not sent.accession and _has_number(each.numbers, sent))
+    ]
+    return [e for e in orders if any(e.accession == each.accession for each in named)]
+
+
+def _has_number(order: OrderNumbers, sent: OrderNumbers) -> bool:
+    pairs = (order.placer, sent.placer), (order.filler, sent.filler)
+    return any(one == other != "" for one, other in pairs) and _agree(
+        order, sent, ("placer", "filler")
+    )
+
+
+def _reported(sent: OrderNumbers, orders: Collection[PlacedOrder]) -> list[PlacedOrder]:
+    """Of the `related` orders, those that a report may be about.
+
+    Its sender may be another program with numbers of its own, so a value that fits none is ignored.
+    """
+    found = [each for each in orders if sent.study_uid in ("", each.study_uid)]
+    found = [each for each in found if sent.study_uid or sent.accession in ("", each.accession)]
+
+    def has(order: PlacedOrder, name: str) -> bool:
+        value, own = getattr(sent, name), getattr(_given(order), name)
+        words = re.split("[ #]", own) if name == "step" else [own]
+        return bool(value) and {*(value.split() if name == "step" else [value])} <= {*words}
+
+    for name in ("placer", "filler", "step", "side", "service"):
+        found = [each for each in found if has(each, name)] or found
+    return found
+
+
+def studies_for(
+    sent: OrderNumbers, orders: Collection[PlacedOrder], studies: Mapping[str, str]
+) -> set[str]:
+    """The studies that a report fits, including ordered ones that have no images yet.
+
+    `orders` are the `related` ones, and `studies` has the accession numbers of the patient's
+    studies. The report may be stored only if it fits exactly one.
+    """
+    if sent.study_uid in studies:
+        is_other = studies[sent.study_uid] not in ("", sent.accession)
+        others = (uid for uid, accession in studies.items() if accession == sent.accession != "")
+        return {sent.study_uid, *(others if is_other else ())}
+    if not (wanted := _reported(sent, orders)):
+        # Many systems use an order number as the accession number.
+        keys = (
+            []
+            if sent.study_uid
+            else [sent.accession]
+            if sent.accession
+            else [sent.filler, sent.placer]
+        )
+        fitting = ({uid for uid in studies if studies[uid] == key} for key in keys if key)
+        return next(filter(None, fitting), set())
+    return {
+        uid
+        for order in wanted
+        for uid in [e for e in studies if order in answered(e, studies[e], orders)]
+        or [order.study_uid]
+    }

@@ -1,0 +1,199 @@
+"""`Filing`: keeps the receivers' charts in line with the decisions about their studies.
+
+It gathers the facts for the rules in `model/charts.py`, and carries out their verdicts.
+"""
+
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from datetime import UTC, datetime
+
+from meshpacs.common.ids import SECOND
+from meshpacs.common.structs import Component, replace
+from meshpacs.common.workers import logged
+from meshpacs.dataset.attributes import PATIENT_ID
+from meshpacs.dataset.dates import parse_da
+from meshpacs.features.practice_software.model import charts
+from meshpacs.features.practice_software.model.charts import Fate, Filed, Provenance, StudyNow
+from meshpacs.features.practice_software.model.results import Channel, OrderReference
+from meshpacs.features.practice_software.results.outbox import Outbox
+from meshpacs.features.practice_software.results.own_study import NO_IMAGES, OwnStudy, own_study
+from meshpacs.features.practice_software.studies import former_patients, own_studies_with
+from meshpacs.node.decisions.resolver import Resolver, is_another_person
+from meshpacs.node.patients.person import patient_in
+from meshpacs.node.patients.views import StudyPatient
+from meshpacs.node.service import NodeService
+from meshpacs.node.worklist.practice_store import OrderNumbers, name_for
+
+RECENT_S = 7 * 24 * 3600
+"""The age up to which a study without an order counts as an examination of this clinic."""
+
+
+class Filing(Component):
+    _node: NodeService
+    outbox: Outbox
+    migration_source: Callable[[], str]
+    _remove_unread: Callable[[Collection[Filed]], Awaitable[object]]
+    """Removes the GDT files that the practice software has not read yet."""
+
+    def __post_init__(self) -> None:
+        self._context, self._decisions = self._node.context, self._node.decisions
+
+    # ------------------------------------------------------------ following decisions
+
+    async def reconcile(self, resolver: Resolver) -> None:
+        """Withdraw what is in the wrong chart, and forget the studies that are gone."""
+        if not self.outbox.exists:
+            return
+        for uid in await self.outbox.studies(await resolver.decided(self.outbox.studies)):
+            study, (reason, left) = await own_study(self._context, uid), await resolver.erasure(uid)
+            has_images = not reason or any(each.modality not in NO_IMAGES for each in left)
+            now = StudyNow((), reason, has_images, {each.sop_uid for each in left})
+            await self.follow(uid, study, now)
+            if study is None:
+                await self.outbox.forget(uid)
+
+    async def follow(self, study_uid: str, study: OwnStudy | None, now: StudyNow) -> None:
+        """Apply the fate of each message about a study."""
+        people = [
+            each
+            for patient in (study.examined if study else ())
+            for each in self._decisions.known_as(patient)
+        ]
+        fates: dict[Fate, list[Filed]] = {each: [] for each in Fate}
+        for filed in await self.outbox.filed(study_uid):
+            addressed = filed.patient
+            if not charts.has_chart(addressed, people):
+                addressed = await self.addressee(addressed)
+            fate = charts.fate_of(replace(filed, patient=addressed), replace(now, people=people))
+            fates[fate].append(filed)
+            present = next((each for each in people if charts.has_chart(addressed, [each])), None)
+            if fate is Fate.STAYS and present and present != filed.patient:
+                await self.outbox.file(replace(filed, patient=present))  # keeps no former name
+        if fates[Fate.WITHDRAWN]:
+            await self.outbox.withdraw(study_uid, self._context.clock.wall())
+        elif forgotten := fates[Fate.FORGOTTEN]:
+            with logged("gdt_result_not_removed"):
+                await self._remove_unread([e for e in forgotten if e.channel is Channel.GDT])
+            await self.outbox.unfile(forgotten)
+
+    async def addressee(self, patient: StudyPatient) -> StudyPatient:
+        """The patient who has a chart now, after the changes in the practice software."""
+        for each in await self._node.practice_store.proposals():
+            if charts.has_chart(patient, [each.old]):
+                return each.new
+        return self._decisions.known_as(patient)[0]
+
+    async def adopt_sent(self) -> None:
+        """Note the results that 0.4.0 has sent, as being in the chart of the present patient."""
+        if rows := await self.outbox.sent_before_update():
+            for row in rows:
+                if study := await own_study(self._context, row.study_uid):
+                    (order, *_), accession = await self.references(study, row.channel)
+                    await self.outbox.file(
+                        Filed(
+                            row.id,
+                            row.channel,
+                            study.uid,
+                            row.report_uid,
+                            order,
+                            study.patient,
+                            accession,
+                        )
+                    )
+            await self.outbox.note_updated()
+
+    # ------------------------------------------------------------ before sending
+
+    async def references(
+        self, study: OwnStudy, channel: Channel
+    ) -> tuple[list[OrderReference], str]:
+        """The orders that a study's results answer, or an empty one, and the accession number.
+
+        The numbers of another person's order are left out, as the receiver may file by them.
+        """
+        orders = await self.outbox.orders(study.uid, channel)
+        numbers = {each.number for each in self._decisions.known_as(study.patient)}
+        is_reassigned = await self._is_reassigned(study)
+        former = {each.number for each in await former_patients(self._context, study.records[0])}
+        # A correction may keep the Patient ID. Then the order is this person's only if it still is.
+        stale = former if is_reassigned and not await self._is_known(study.patient) else set()
+        if own := [order for number, order in orders if number in numbers - stale]:
+            return own, study.accession
+        if not orders:
+            return [OrderReference()], "" if is_reassigned else study.accession
+        _, order = orders[0]
+        details = {
+            k: v
+            for k, v in order.details.items()
+            if k not in ("service", "procedure_id", "step_id")
+        }
+        return [replace(order, numbers=OrderNumbers(), issuer="", details=details)], ""
+
+    async def reason_to_wait(self, study: OwnStudy, orders: Sequence[OrderReference]) -> str:
+        """Why only staff may send a study's results; empty if the node may."""
+        patient, (withdrawals, released_for) = study.patient, await self.outbox.doubt(study.uid)
+        people = self._decisions.known_as(patient)
+        is_ordered = orders[0].numbers != OrderNumbers() or any(
+            charts.has_chart(each.patient, people) for each in await self.outbox.filed(study.uid)
+        )
+        is_from_elsewhere = not is_ordered and await self._is_from_elsewhere(study)
+        others = [
+            each.patient for each in await self._node.practice_store.orders_of(patient.number)
+        ]
+        if is_from_elsewhere:
+            found = await own_studies_with(self._node, PATIENT_ID, patient.number)
+            others += (patient_in(each.record) for each in found)
+        return charts.reason_to_wait(
+            Provenance(
+                is_ordered=is_ordered,
+                is_known=await self._is_known(patient),
+                is_id_shared=not all(self._decisions.is_same(patient, each) for each in others),
+                is_from_elsewhere=is_from_elsewhere,
+                is_reassigned=await self._is_reassigned(study),
+                was_withdrawn=withdrawals > 0,
+                is_released=released_for == _digest_of(patient),
+            )
+        )
+
+    async def release(self, study_uid: str) -> None:
+        """Let the node send a study's results for as long as it has its present patient."""
+        if study := await own_study(self._context, study_uid):
+            await self.outbox.release(study_uid, _digest_of(study.patient))
+
+    async def _is_known(self, patient: StudyPatient) -> bool:
+        orders = await self._node.practice_store.orders_of(patient.number)
+        return any(self._decisions.is_same(patient, each.patient) for each in orders)
+
+    async def _is_reassigned(self, study: OwnStudy) -> bool:
+        return any(
+            is_another_person(each, study.patient)
+            and not self._decisions.is_same(each, study.patient)
+            for each in await former_patients(self._context, study.records[0])
+        )
+
+    async def _is_from_elsewhere(self, study: OwnStudy) -> bool:
+        """Whether a study has a foreign issuer, came in a file, or came long after it was made."""
+        context, patient = self._context, study.patient
+        if any(
+            e.number != patient.number for e in await former_patients(context, study.records[0])
+        ):
+            return False  # staff have given it its Patient ID
+        if patient.issuer not in ("", self._node.patients.own_issuer):
+            issuers = await self._node.practice_store.issuers()
+            if issuers and patient.issuer not in issuers:
+                return True
+        senders = {*(await context.executor.read(context.archive.senders, study.uid)).values()} - {
+            ""
+        }
+        if self.migration_source() in senders:
+            return False
+        if not senders or not parse_da(day := study.text("StudyDate")):
+            return not senders
+        made_s = datetime.strptime(day.replace(".", ""), "%Y%m%d").replace(tzinfo=UTC).timestamp()
+        read, late_us = context.executor.read, round(max(1, made_s + RECENT_S) * SECOND)
+        return await read(context.archive.own_entries, study.uid, late_us) == await read(
+            context.archive.own_entries, study.uid
+        )
+
+
+def _digest_of(patient: StudyPatient) -> str:
+    return name_for(patient.number, patient.birth_date)

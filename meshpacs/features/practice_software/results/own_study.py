@@ -1,0 +1,46 @@
+"""Reads the part of a study that this clinic has received, about which results are sent."""
+
+from meshpacs.common.structs import Frozen
+from meshpacs.dataset.attributes import Record, stripped_text, tag_of
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.patients.person import patient_in
+from meshpacs.node.patients.views import StudyPatient
+
+NO_IMAGES = frozenset({"SR", "DOC", "KO", "PR"})
+"""Modalities of instances that are added to a study, and are not examinations by themselves."""
+
+
+class OwnStudy(Frozen):
+    """The part of a study that this clinic has received."""
+
+    uid: str
+    records: tuple[Record, ...]
+    """One record for each patient in the study, with corrections applied."""
+    examined: tuple[StudyPatient, ...]
+    """The patients of its images; none if only reports or notes are left."""
+
+    @property
+    def patient(self) -> StudyPatient:
+        return patient_in(self.records[0])
+
+    @property
+    def accession(self) -> str:
+        return self.text("AccessionNumber")
+
+    def text(self, keyword: str) -> str:
+        return stripped_text(self.records[0], tag_of(keyword))
+
+
+async def own_study(context: NodeContext, study_uid: str) -> OwnStudy | None:
+    """This clinic's part of a study; None if it has received nothing of it, or that is erased."""
+    archive = context.archive
+
+    def read() -> OwnStudy | None:
+        entries = archive.own_entries(study_uid)
+        patients = archive.patients_of_instances([each.sop_uid for each in entries])
+        records = tuple(record for record, _ in patients)
+        images = {each.sop_uid for each in entries if each.modality not in NO_IMAGES}
+        examined = (patient_in(record) for record, uids in patients if images.intersection(uids))
+        return OwnStudy(study_uid, records, tuple(examined)) if records else None
+
+    return await context.executor.read(read)

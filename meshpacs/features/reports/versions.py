@@ -1,0 +1,143 @@
+"""The life cycle of received reports: which versions a new one replaces or withdraws; no I/O.
+
+The sender's statuses and times decide, so the same report is valid in the end in whichever order
+the messages arrive. Stored reports never change: a version names those that it replaces.
+"""
+
+from collections.abc import Collection, Sequence
+
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import SECOND, Micros
+from meshpacs.common.structs import Frozen, replace
+from meshpacs.dataset.uids import uid_from
+from meshpacs.features.reports.views import ReportSource, ReportStatus, ReportView
+
+AHEAD_US = 24 * 3600 * SECOND
+"""A time that is further ahead is a mistake, and must not outdate all later versions."""
+
+_RANKS = {ReportStatus.PRELIMINARY: 0, ReportStatus.FINAL: 1, ReportStatus.CORRECTED: 2}
+
+
+class Lineage(Frozen):
+    """What a message says about the earlier versions of its report, besides their number."""
+
+    parent: str = ""
+    """The `document_uid` of another document that it replaces."""
+    is_revision: bool = False
+    """If no report has its number, it is a version of the study's only findings."""
+    beside: Collection[str] = ()
+    """The UIDs of the reports from the same message, none of which it replaces."""
+
+
+class Placement(Frozen):
+    """A report as it is to be stored, and the UIDs of the reports that it replaces or withdraws."""
+
+    report: ReportView
+    replaces: tuple[str, ...] = ()
+
+
+def place(
+    new: ReportView, stored: Sequence[ReportView], lineage: Lineage, now_us: Micros
+) -> Placement | None:
+    """The place of a received report among a study's reports; None if it is not to be stored.
+
+    A new addendum replaces only its preliminary version, as some senders give one number to all
+    documents of a study.
+
+    Raises:
+        LocalFault: it is a withdrawal, and it is not clear of which report.
+    """
+    received = [
+        each if each.signed_us < now_us + AHEAD_US else replace(each, signed_us=each.sent_us)
+        for each in stored
+        if each.source is ReportSource.RECEIVED and each.uid not in lineage.beside
+    ]
+    versions = _versions(received, new.document_uid) or _versions(received, lineage.parent)
+    if not versions:
+        versions = _without_number(received, new, lineage)
+    if new.status is ReportStatus.WITHDRAWN:
+        return _withdrawal(new, versions, received)
+    if notices := [each for each in versions if each.status is ReportStatus.WITHDRAWN]:
+        if any(precedes(new, each.signed_us, each.sent_us) for each in notices):
+            return None
+        new = replace(new, uid=uid_from(new.uid + notices[-1].uid))  # its first UID is erased
+    current = [*filter(_is_current, versions)]
+    if new.is_addendum:
+        current = [each for each in current if each.is_addendum]
+        current = [e for e in current if not (e.status.is_final and new.status.is_final)]
+    elif findings := [each for each in current if not each.is_addendum]:
+        current = findings
+    else:
+        new = replace(new, is_addendum=bool(current))
+    if any(_is_earlier(new, each) and _may_replace(each, new) for each in current):
+        return Placement(replace(new, status=ReportStatus.OUTDATED, is_addendum=False))
+    replaced = [e.uid for e in current if not _is_earlier(new, e) and _may_replace(new, e)]
+    if new.is_addendum and not replaced:
+        parents = _versions(received, new.document_uid) or received
+        added_to = [e.uid for e in parents if _is_current(e) and not e.is_addendum]
+        new = replace(new, predecessor="".join(added_to[-1:]))
+    return Placement(new, tuple(replaced))
+
+
+def precedes(report: ReportView, signed_us: Micros, sent_us: Micros) -> bool:
+    """Whether a report was signed or sent before the withdrawal that has these times."""
+    return report.signed_us < signed_us or report.sent_us < sent_us
+
+
+def _withdrawal(
+    notice: ReportView, versions: Sequence[ReportView], received: Sequence[ReportView]
+) -> Placement | None:
+    if not versions and any(map(_is_current, received)):
+        raise LocalFault(
+            "The study has no report with the numbers of this withdrawal, but it has another.",
+            "If that one is meant, choose the study for this message. Otherwise dismiss it.",
+        )
+    withdrawn = tuple(
+        each.uid
+        for each in versions
+        if each.status is not ReportStatus.WITHDRAWN and not each.is_withdrawn
+        if precedes(each, notice.signed_us, notice.sent_us + 1)
+    )
+    return Placement(notice, withdrawn) if withdrawn else None
+
+
+def _is_current(report: ReportView) -> bool:
+    return report.status in _RANKS and not report.is_replaced
+
+
+def _is_earlier(one: ReportView, other: ReportView) -> bool:
+    """Whether a version comes before another. Many senders repeat the first time in all of them."""
+    first, second = ((e.signed_us, _RANKS[e.status], e.sent_us) for e in (one, other))
+    return first < second
+
+
+def _may_replace(later: ReportView, earlier: ReportView) -> bool:
+    """A preliminary report never replaces a final one, nor a PDF document its own text."""
+    if earlier.status.is_final and not later.status.is_final:
+        return False
+    is_next = later.status is ReportStatus.CORRECTED and later.signed_us != earlier.signed_us
+    return later.is_pdf == earlier.is_pdf or later.status is not earlier.status or is_next
+
+
+def _versions(received: Sequence[ReportView], document_uid: str) -> list[ReportView]:
+    """The reports with a document number, and their earlier and later versions."""
+    by_uid, found = {each.uid: each for each in received}, {document_uid} - {""}
+    links = [{each.uid, each.document_uid} - {""} for each in received]
+    pairs = ((each, by_uid.get(each.predecessor)) for each in received)
+    links += ({a.uid, b.uid} for a, b in pairs if b and a.is_addendum == b.is_addendum)
+    while more := [each for each in links if each & found and each - found]:
+        found.update(*more)
+    return [each for each in received if each.uid in found]
+
+
+def _without_number(
+    received: Sequence[ReportView], new: ReportView, lineage: Lineage
+) -> list[ReportView]:
+    """The versions of a report whose number no stored one has. Those of 0.4.0 have no numbers."""
+    unnumbered = [each for each in received if not each.document_uid]
+    if new.is_addendum:
+        return []
+    numbers = {e.document_uid for e in received if _is_current(e) and not e.is_addendum}
+    if len(numbers) == 1 and "" not in numbers and (lineage.is_revision or not new.document_uid):
+        return _versions(received, numbers.pop())
+    return unnumbered if "" in numbers or not new.document_uid else []
