@@ -137,7 +137,7 @@ async def cancel_order(node: NodeService, mention: Mention) -> None:
         if not each.cancelled:
             file = home.scheduled / f"{each.name}.json"
             await trio.to_thread.run_sync(remove_entry, home, file, each.accession)
-            at_s = mention.received_s or store.now_s()
-            await store.save_order(
-                replace(each, cancelled=True, received_s=at_s, sent_s=mention.sent_s)
-            )
+        at_s = mention.received_s or store.now_s()  # an earlier message may still come
+        await store.save_order(
+            replace(each, cancelled=True, received_s=at_s, sent_s=mention.sent_s)
+        )

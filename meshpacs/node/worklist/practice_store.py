@@ -236,10 +236,9 @@ class PracticeStore(Component):
         return [each for each in await self._select(PlacedOrder, "orders") if not each.cancelled]
 
     async def orders_for(self, study_uid: str, accession: str = "") -> list[PlacedOrder]:
-        """The orders with either value that are not cancelled. They may be of any patient."""
+        """The orders of any patient with either value, including cancelled ones."""
         source = "orders WHERE study_uid = ? OR accession = ?"
-        found = await self._select(PlacedOrder, source, study_uid, accession)
-        return [each for each in found if not each.cancelled]
+        return await self._select(PlacedOrder, source, study_uid, accession)
 
     async def orders_with(self, numbers: OrderNumbers) -> list[PlacedOrder]:
         """The orders of any sender with these numbers, including cancelled ones."""

@@ -3,12 +3,14 @@
 A withdrawn report is erased like a rejected image, so that no viewer at any clinic shows it.
 """
 
+from collections.abc import Collection
+
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import PATIENT_ID
 from meshpacs.features.practice_software.hl7 import fields
 from meshpacs.features.practice_software.hl7.codec import Code, Message, Place, Refusal
-from meshpacs.features.practice_software.hl7.report_studies import NoStudy, study_of
+from meshpacs.features.practice_software.hl7.report_studies import NoStudy, patient_ids, study_of
 from meshpacs.features.practice_software.hl7.sent_reports import SentReport, read_reports
 from meshpacs.features.practice_software.studies import own_studies_with
 from meshpacs.features.reports.reports import Reports
@@ -38,16 +40,16 @@ async def apply_reports(
         raise Refusal(sent[-1].place, Code.UNKNOWN_KEY_IDENTIFIER, fault)
     outcomes, found = [], []
     for each in sent:
-        number, has_waited = each.patients[0].number, arrival.received_s is not None
+        ended = [e for number in patient_ids(node, each) for e in await store.ended(number)]
         if each.withdraws:  # its report may still come, or wait for its images
-            await store.note_ended(number, each.ending(each.document))
-        elif any(each.is_ended_by(e, has_waited=has_waited) for e in await store.ended(number)):
+            await store.note_ended(each.patients[0].number, each.ending(each.document))
+        elif any(each.is_ended_by(e, has_waited=arrival.received_s is not None) for e in ended):
             outcomes.append(ENDED)
             continue
         try:
             found.append((each, *await study_of(node, each, arrival.study_uid)))
         except NoStudy as fault:
-            if each.withdraws and await _is_filed(node, reports, each):
+            if each.withdraws and await _is_filed(node, reports, each, fault.named):
                 raise Refusal(each.place, fault.code, _filed_elsewhere()) from fault
             if each.contents and not (each.is_other or each.withdraws):
                 raise
@@ -118,10 +120,16 @@ def _finalized(
     return [(report.place, each.text) for each in drafts[-1:]]
 
 
-async def _is_filed(node: NodeService, reports: Reports, withdrawal: SentReport) -> bool:
-    """Whether any study of the patient has the report, as staff may have chosen one for it."""
-    studies = await own_studies_with(node, PATIENT_ID, withdrawal.patients[0].number)
-    for uid in map(study_uid_of, studies):
+async def _is_filed(
+    node: NodeService, reports: Reports, withdrawal: SentReport, named: Collection[str]
+) -> bool:
+    """Whether the report is in a study of the patient, or in one of the `named` ones.
+
+    Staff may have chosen a study for it, or may not have confirmed a merge yet.
+    """
+    numbers = patient_ids(node, withdrawal)
+    studies = [e for number in numbers for e in await own_studies_with(node, PATIENT_ID, number)]
+    for uid in sorted({*named, *map(study_uid_of, studies)}):
         stored = [e for e in await reports.stored(uid) if e.status is not ReportStatus.WITHDRAWN]
         if any(each.document_uid == withdrawal.document_uid(uid) for each in stored):
             return True
@@ -130,6 +138,6 @@ async def _is_filed(node: NodeService, reports: Reports, withdrawal: SentReport)
 
 def _filed_elsewhere() -> LocalFault:
     return LocalFault(
-        "Another study of the patient may have the withdrawn report.",
-        "Choose the study, or send its UID.",
+        "The withdrawn report may be in a study that this message does not fit.",
+        "Confirm any change of the patient, or choose the study.",
     )

@@ -1,9 +1,11 @@
 """Finds the study of a received report. The message must name both the study and its patient."""
 
+from collections.abc import Collection
+
 from meshpacs.common.errors import LocalFault
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, stripped_text
 from meshpacs.dataset.person_names import are_same_name, are_similar_names
-from meshpacs.features.practice_software.hl7.codec import Code, Refusal
+from meshpacs.features.practice_software.hl7.codec import Code, Place, Refusal
 from meshpacs.features.practice_software.hl7.sent_reports import SentReport
 from meshpacs.features.practice_software.model import examinations
 from meshpacs.features.practice_software.studies import former_patients, own_studies_with
@@ -18,6 +20,13 @@ from meshpacs.query.order import ACCESSION
 
 class NoStudy(Refusal):
     """No study of the patient that this clinic has fits a report."""
+
+    def __init__(
+        self, place: Place, code: Code, fault: LocalFault, named: Collection[str] = ()
+    ) -> None:
+        super().__init__(place, code, fault)
+        self.named = named
+        """The studies of any patient that have one of the report's numbers."""
 
 
 async def study_of(node: NodeService, report: SentReport, chosen: str) -> tuple[str, int]:
@@ -55,22 +64,27 @@ async def study_of(node: NodeService, report: SentReport, chosen: str) -> tuple[
     if fitting & studies.keys():
         fault = LocalFault("Several examinations fit.", "Choose the study, or send its UID.")
         raise Refusal(report.place, code, fault)
-    if found and (not studies or {sent.study_uid, *fitting} & {*map(study_uid_of, found)}):
+    named = {*map(study_uid_of, found)}
+    if named and (not studies or {sent.study_uid, *fitting} & named):
         fault = LocalFault(
             "The study has another Patient ID, name or birth date.",
             "If it is the same person, correct the study, and try again.",
         )
-        raise NoStudy(report.of_patient, code, fault)
+        raise NoStudy(report.of_patient, code, fault, named)
     fault = LocalFault("This clinic has no such study.", "The report waits for its images.")
-    raise NoStudy(report.place, code, fault)
+    raise NoStudy(report.place, code, fault, named)
+
+
+def patient_ids(node: NodeService, report: SentReport) -> list[str]:
+    """All Patient IDs of a report's patient."""
+    return sorted({e.number for each in report.patients for e in node.decisions.known_as(each)})
 
 
 async def _orders_for(node: NodeService, report: SentReport) -> list[PlacedOrder]:
     """The patient's orders that a report names, and those that share their accession numbers."""
     store, sent = node.practice_store, report.numbers
-    numbers = {each.number for known in report.patients for each in node.decisions.known_as(known)}
-    orders = [e for number in sorted(numbers) for e in await store.orders_of(number)]
-    return examinations.related(sent, [each for each in orders if not each.cancelled])
+    orders = [e for number in patient_ids(node, report) for e in await store.orders_of(number)]
+    return examinations.related(sent, orders)
 
 
 async def _is_of_patient(node: NodeService, report: SentReport, study: Match) -> bool:

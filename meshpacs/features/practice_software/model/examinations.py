@@ -104,6 +104,7 @@ def answered(study_uid: str, accession: str, orders: Collection[PlacedOrder]) ->
     if own := [each for each in orders if each.study_uid == study_uid]:
         return own
     shared = [each for each in orders if accession and each.accession == accession]
+    shared = [each for each in shared if not each.cancelled] or shared
     return shared if len({*map(_procedure, shared)}) == 1 else []
 
 
@@ -173,6 +174,7 @@ def studies_for(
         )
         fitting = ({uid for uid in studies if studies[uid] == key} for key in keys if key)
         return next(filter(None, fitting), set())
+    wanted = [each for each in wanted if not each.cancelled or each.study_uid in studies] or wanted
     return {
         uid
         for order in wanted

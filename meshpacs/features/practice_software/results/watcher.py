@@ -128,7 +128,8 @@ class ResultWatcher(Component):
             placed = await self._practice.orders_for(study_uid, accession)
             own = [each for each in placed if self._decisions.is_same(study.patient, each.patient)]
             for order in answered(study_uid, accession, own):
-                await self._outbox.keep_order(study.uid, order)
+                if not order.cancelled:
+                    await self._outbox.keep_order(study.uid, order)
 
     async def _is_new_examination(self, study: OwnStudy) -> bool:
         context = self._context
