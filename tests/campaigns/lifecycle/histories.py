@@ -6,12 +6,13 @@ import math
 import shutil
 import traceback
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Iterator
-from contextlib import contextmanager, nullcontext
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from random import Random
+from typing import NamedTuple
 
 import structlog
 import trio
@@ -27,6 +28,9 @@ from tests.campaigns.lifecycle import (  # noqa: F401 - steps
 )
 from tests.campaigns.lifecycle.hosts import Simulation
 from tests.campaigns.lifecycle.model import DAY_S
+from tests.campaigns.lifecycle.practice import steps as practice_steps
+from tests.campaigns.lifecycle.practice.rules import check_practice
+from tests.campaigns.lifecycle.practice.world import PracticeWorld
 from tests.campaigns.lifecycle.questions import check_questions
 from tests.campaigns.lifecycle.reports import check_reports, following_reports
 from tests.campaigns.lifecycle.rules import check_rules
@@ -68,8 +72,9 @@ def random_steps(seed: int, count: int, only: Collection[str], world: World) -> 
     Swarm Testing, 2012).
     """
     random = Random(seed)
-    kinds = [kind for kind in KINDS if kind in ALWAYS_DRAWN or random.random() < 0.6]
-    kinds = [kind for kind in KINDS if kind in (*only, "receive")] if only else kinds
+    known = [kind for kind in KINDS if KINDS[kind].subject == "images"]
+    kinds = [kind for kind in known if kind in ALWAYS_DRAWN or random.random() < 0.6]
+    kinds = [kind for kind in known if kind in (*only, "receive")] if only else kinds
     weights = [KINDS[kind].weight for kind in kinds]
     if "separate_practices" in kinds and random.random() < 0.5:
         yield Step("separate_practices")
@@ -82,17 +87,45 @@ def random_steps(seed: int, count: int, only: Collection[str], world: World) -> 
     yield Step("wait_eight_days")
 
 
+async def _check_images(world: World) -> None:
+    await check_rules(world)
+    await check_questions(world)
+    await check_reports(world)
+
+
+class Subject(NamedTuple):
+    """What histories are about."""
+
+    world: type[World]
+    sizes: tuple[int, ...]
+    steps: Callable[[int, int, Collection[str], World], Iterator[Step]]
+    following: Callable[[World], AbstractContextManager[object]]
+    check: Callable[[World], Awaitable[None]]
+
+
+SUBJECTS = {
+    "images": Subject(World, SIZES, random_steps, following_reports, _check_images),
+    "orders": Subject(
+        PracticeWorld, (2,), practice_steps.random_steps, lambda _: nullcontext(), check_practice
+    ),
+}
+
+
 class Runner:
     """Runs histories in a folder. The seed decides the number of clinics and all timing."""
 
     def __init__(
-        self, folder: Path, say: Callable[[str], None] = lambda _: None, s3: SeaweedFS | None = None
+        self,
+        folder: Path,
+        say: Callable[[str], None] = lambda _: None,
+        s3: SeaweedFS | None = None,
+        subject: str = "images",
     ) -> None:
         """With `s3` all clinics keep their images there."""
-        self._folder, self._say, self._s3 = folder, say, s3
+        self._folder, self._say, self._s3, self._subject = folder, say, s3, SUBJECTS[subject]
 
     def random(self, seed: int, count: int, only: Collection[str] = ()) -> History:
-        return self._run(seed, partial(random_steps, seed, count, only))
+        return self._run(seed, partial(self._subject.steps, seed, count, only))
 
     def replay(self, seed: int, steps: Iterable[Step]) -> History:
         return self._run(seed, lambda _: steps)
@@ -127,16 +160,17 @@ class Runner:
         return history
 
     def _run(self, seed: int, steps: Steps) -> History:
-        size, history = SIZES[seed % len(SIZES)], History(seed)
+        subject = self._subject
+        size, history = subject.sizes[seed % len(subject.sizes)], History(seed)
         template, folder = self._template(size), self._folder / "history"
         shutil.rmtree(folder, ignore_errors=True)
         simulation = Simulation(seed, FOUNDING_S)
 
         async def main() -> None:
             async with trio.open_nursery() as nursery:
-                world = World(folder, simulation, nursery, self._say, self._s3)
+                world = subject.world(folder, simulation, nursery, self._say, self._s3)
                 await world.start(template, size)
-                with following_reports(world):
+                with subject.following(world):
                     for step in steps(world):
                         await self._take(world, step, history)
                         if world.violations:
@@ -166,9 +200,7 @@ class Runner:
                     history.steps.pop()
                 return
             await world.end_step()
-            await check_rules(world)
-            await check_questions(world)
-            await check_reports(world)
+            await self._subject.check(world)
         for clinic in world.members.values():
             seen = world.seen[clinic]
             self._say(f"{clinic} shows {seen.shown}, and has files of {sorted(seen.stored)}")
@@ -212,6 +244,9 @@ def _logged_errors() -> Iterator[list[str]]:
 
 
 def add_options(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--subject", choices=SUBJECTS, default="images", help="`orders` has practice software"
+    )
     parser.add_argument("--histories", type=int, default=300, help="each has the next seed")
     parser.add_argument("--steps", type=int, default=40, help="of each history")
     parser.add_argument(
@@ -231,11 +266,11 @@ def run(options: argparse.Namespace, context: CampaignContext) -> Outcome:
 def _run(options: argparse.Namespace, context: CampaignContext, s3: SeaweedFS | None) -> Outcome:
     outcome, kinds = Outcome(), Counter[str]()
     if options.replay:
-        runner = Runner(context.folder, context.say, s3)
+        runner = Runner(context.folder, context.say, s3, options.subject)
         history = runner.replay(context.seed, read_steps(options.replay))
         outcome.check(history.violation is None, str(history))
         return outcome
-    runner = Runner(context.folder, s3=s3)
+    runner = Runner(context.folder, s3=s3, subject=options.subject)
     for seed in range(context.seed, context.seed + options.histories):
         history = runner.random(seed, options.steps, options.only)
         outcome.counts.update(histories=1, steps=len(history.steps))
@@ -243,7 +278,8 @@ def _run(options: argparse.Namespace, context: CampaignContext, s3: SeaweedFS | 
         if history.violation is not None:
             outcome.failures.append(str(runner.shrink(history)))
             context.say(outcome.failures[-1])
-    outcome.notes.append(", ".join(f"{kind} {kinds[kind]}" for kind in KINDS))
+    own = [kind for kind in KINDS if KINDS[kind].subject == options.subject]
+    outcome.notes.append(", ".join(f"{kind} {kinds[kind]}" for kind in own))
     return outcome
 
 

@@ -41,17 +41,18 @@ class Kind(NamedTuple):
     function: Function
     parameters: tuple[str, ...]
     weight: float
+    subject: str
 
 
 KINDS: dict[str, Kind] = {}
 
 
-def step(weight: float) -> Callable[[Function], Function]:
-    """Declare a kind of step, and how often it is drawn."""
+def step(weight: float, subject: str = "images") -> Callable[[Function], Function]:
+    """Declare a kind of step, and how often it is drawn in the histories of its subject."""
 
     def declare(function: Function) -> Function:
         parameters = tuple(inspect.signature(function).parameters)[1:]
-        KINDS[function.__name__] = Kind(function, parameters, weight)
+        KINDS[function.__name__] = Kind(function, parameters, weight, subject)
         return function
 
     return declare

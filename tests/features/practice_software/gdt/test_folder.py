@@ -180,3 +180,19 @@ async def test_each_mutated_file_is_applied_or_refused(practice):
         assert names(practice) == [], data
     assert await store.orders()
     assert len({*await refused(practice)}) > 10
+
+
+async def test_requests_for_two_tests_are_two_entries(tmp_path):
+    async with practice_at(tmp_path) as practice:
+        await practice.write(gdt_file(f8410="KNIE_LI"))
+        entries = await practice.write(gdt_file(f8410="KNIE_RE"))
+    assert {each.description for each in entries} == {"SONO01 KNIE_LI", "SONO01 KNIE_RE"}
+
+
+@pytest.mark.parametrize(
+    ("name", "charset"),
+    [("Šimek", "cp1252"), ("Miloš", "cp1252"), ("Übel", "cp437"), ("Lefèvre", "cp437")],
+)
+def test_the_case_of_a_letter_tells_its_character_set(name, charset):
+    (record,) = read_records(gdt_file(charset=charset, f3101=name))
+    assert record.fields["3101"] == name

@@ -11,6 +11,7 @@ from meshpacs.common.disk import DiskFull
 from meshpacs.features.practice_software import waiting
 from meshpacs.node.worklist.practice_store import KEPT_S
 from tests.features.practice_software.hl7.messages import ANNA, message, order, result
+from tests.features.practice_software.hl7.test_order_attributes import whole_order
 
 
 async def test_a_refusal_names_its_field_and_waits_once_without_a_patient_in_the_log(clinic):
@@ -167,6 +168,8 @@ async def test_any_input_is_applied_or_refused_for_a_named_field(clinic, seed):
     samples = (
         order("NW", "P1", "ZDS|1.2", "IPC|A|R|1.2|S|CT", control="1"),
         order("CA", control="2"),
+        whole_order(),
+        result("OBX|1|TX|||a", "ADD|b||||||W", obr={22: "20270101", 25: "C"}),
         result("OBX|1|NM|^Size||4|mm", "OBX|2|CE|||a^b", obr={22: "20270101"}),
         message("MDM^T02", ANNA, "TXA|1" + "|" * 13 + "A1", "OBX|1|ED|||^^PDF^Base64^JVBERi0="),
         message("ADT^A47", ANNA, "MRG|4711"),

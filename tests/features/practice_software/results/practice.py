@@ -92,9 +92,11 @@ class Practice:
             await worker.catch_up()
         return [each.state for each in await self.results.unsent()]
 
-    async def order(self, study, **details):
+    async def order(self, study, placer="", **details):
         entry = Entry("Müller^Eva", "7", "19700131", modality="CT", description="Thorax")
-        mention = Mention(Source("hl7", "RIS"), OrderNumbers(f"P{study}", study_uid=study), None)
+        mention = Mention(
+            Source("hl7", "RIS"), OrderNumbers(placer or f"P{study}", study_uid=study), None
+        )
         order = Order(mention, entry, details=details)
         return await place_order(self.node.service, order)
 

@@ -83,7 +83,7 @@ async def test_earlier_old_and_imported_studies_give_no_results(practice):
     await practice.store(TWO, StudyDate="20190101")
     await send(practice.node, image("1.2.5", StudyDate=today()), title="")
     assert (await practice.settle(), practice.messages) == ([], [])
-    await practice.node.service.reports.sign(TWO, "New.", signer="Dr. A")
+    await practice.node.service.reports.sign(TWO, "New.", signer="Dr. A")  # of an ordered patient
     await practice.settle()
     assert sent(practice, "OBX", 5) == ["New."]
 

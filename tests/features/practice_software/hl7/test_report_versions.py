@@ -1,0 +1,144 @@
+"""A report's versions follow its sender, and reach only the examination that they name."""
+
+from itertools import permutations
+
+import pytest
+
+from meshpacs.common import limits
+from meshpacs.features.practice_software import waiting
+from tests.features.practice_software.hl7.messages import ANNA, message, order, result, segment
+from tests.web.dicomweb.web_client import web_client
+from tests.web.page.test_patients import browser
+
+
+def version(status, minute, text=None, **more):
+    """A report that was signed and sent in this minute."""
+    at, obx = (
+        f"2026010112{minute:02}",
+        segment("OBX", {2: "TX", 5: text or f"{status}{minute}", 11: status}),
+    )
+    obr = {22: at, 25: "C" if status == "W" else status} | more.pop("obr", {})
+    return result(obx, obr=obr, **more).replace("20270101120000", f"{at}00")
+
+
+async def valid(clinic, uid="1.1"):
+    stored = await clinic.node.reports.stored(uid)
+    return [each.text for each in stored if not each.is_replaced and each.status != "withdrawn"]
+
+
+@pytest.mark.expensive
+@pytest.mark.parametrize(("states", "wanted"), [("PFC", ["C2"]), ("FCW", []), ("FWF", ["F2"])])
+async def test_the_same_version_is_valid_in_any_order_of_arrival(clinic, states, wanted):
+    for n, minutes in enumerate(permutations(range(3))):
+        await clinic.add_study(f"1.{n}", accession=f"A{n}")
+        await clinic.accept(*(version(states[e], e, obr={18: f"A{n}"}) for e in minutes))
+        assert await valid(clinic, f"1.{n}") == wanted, minutes
+
+
+@pytest.mark.parametrize("status", ["W", "X"])
+async def test_a_withdrawn_report_is_gone_from_the_printout_and_dicomweb(clinic, tmp_path, status):
+    await clinic.add_study()
+    await clinic.accept(version("F", 1, "Tumour."), version("C", 2, "Large tumour."))
+    async with web_client(clinic.node, tmp_path / "client") as web:
+        first, _ = await clinic.node.reports.stored("1.1")
+        path = f"/studies/1.1/series/{first.series_uid}/instances/{first.uid}/rendered"
+        assert (await web.get(path, "text/plain")).text.startswith("No longer valid")
+        await clinic.accept(version(status, 3))
+        assert (
+            "umour" not in (await web.get("/studies/1.1/metadata", "application/dicom+json")).text
+        )
+    page = (await (await browser(clinic.node, tmp_path)).get("/images/1.1/reports/print")).body
+    assert b"Report withdrawn" in page
+    assert b"umour" not in page
+
+
+async def test_a_withdrawal_ends_the_wait_of_its_report(clinic):
+    assert await clinic.send(version("F", 1)) == "AE OBR-18"
+    await clinic.accept(version("W", 2))
+    assert await clinic.store.refused() == []
+
+
+async def test_a_withdrawal_is_not_accepted_while_its_report_stays(clinic):
+    await clinic.add_study()
+    merged = ANNA.replace("4711", "9")
+    await clinic.accept(version("F", 1), message("ADT^A40", merged, "MRG|4711^^^PRAXIS"))
+    assert await clinic.send(version("W", 2, pid=merged)) == "AE OBR-18"
+    assert await clinic.send(version("W", 2, obr={2: "other"})) == "AE OBR-18"
+    await waiting.retry(clinic.node, [(await clinic.store.refused())[1].name], "1.1")
+    assert await valid(clinic) == []
+
+
+async def test_a_replacement_that_comes_first_ends_its_original(clinic):
+    await clinic.add_study()
+    for event, number, parent in ("T10", "2", "1"), ("T02", "1", ""):
+        txa = segment("TXA", {4: f"20260101120{number}", 12: number, 13: parent, 15: "A1"})
+        await clinic.accept(message(f"MDM^{event}", ANNA, txa, f"OBX|1|TX|||{event}"))
+    assert await valid(clinic) == ["T10"]
+
+
+async def test_a_change_of_status_and_a_cancellation_need_no_content(clinic):
+    await clinic.add_study()
+
+    async def after(event, state, *more):
+        txa = segment("TXA", {12: "1", 15: "A1", 17: state})
+        await clinic.accept(message(f"MDM^{event}", ANNA, txa, *more))
+        return [(e.status, e.is_replaced) for e in await clinic.node.reports.stored("1.1")]
+
+    await after("T02", "PA", "OBX|1|TX|||Text")
+    assert await after("T03", "AU") == [("preliminary", True), ("final", False)]
+    assert await after("T11", "AU") == [("withdrawn", False)]
+
+
+async def test_an_unfinished_message_never_becomes_a_final_report(clinic):
+    await clinic.add_study()
+    assert await clinic.send(result().replace("|P|2.5.1", "|T|2.5.1")) == "AR MSH-11"
+    assert await clinic.send(result() + "DSC|1\r") == "AE DSC-1"
+    await clinic.accept(
+        result("OBX|1|TX|||Right clear.||||||F", "OBX|2|TX|||Left", "ADD| not.||||||P")
+    )
+    (report,) = await clinic.node.reports.stored("1.1")
+    assert (report.status, report.text) == ("preliminary", "Right clear.\nLeft not.")
+
+
+async def test_a_report_that_fits_two_examinations_waits_until_staff_choose(clinic, tmp_path):
+    await clinic.accept(
+        *(order("NW", "P1", f"ZDS|1.{n}", obr={18: "A1", 19: f"R{n}"}) for n in (1, 2))
+    )
+    await clinic.add_study("1.1")
+    assert await clinic.send(result(obr={19: "R2"})) == await clinic.send(result()) == "AE OBR-18"
+    await clinic.accept(version("F", 1, obr={19: "R1"}))
+    await clinic.add_study("1.2")
+    assert (
+        await waiting.retry(clinic.node, [e.name for e in await clinic.store.refused()])
+    ).applied == 1
+    staff, (refused,) = await browser(clinic.node, tmp_path), await clinic.store.refused()
+    assert b'<option value="1.2">' in (await staff.get("/practice")).body
+    await clinic.add_study("1.3", "8", accession="A3")
+    assert (await waiting.retry(clinic.node, [refused.name], "1.3")).applied == 0
+    await staff.post("/practice", {"retry": refused.name, "study": "1.2"})
+    assert (await valid(clinic), await clinic.store.refused()) == (["F1"], [])
+
+
+async def test_the_reports_of_two_examinations_in_one_study_are_both_valid(clinic):
+    await clinic.add_study()
+    await clinic.accept(
+        *(version("F", n, obr={2: f"P{n}"}) for n in (1, 2)), version("C", 3, obr={2: "P1"})
+    )
+    assert await valid(clinic) == ["F2", "C3"]
+
+
+async def test_a_combined_report_reaches_each_of_its_studies_once(clinic):
+    await clinic.add_study()
+    await clinic.add_study("1.2", accession="A2")
+    parts = [
+        f"ORC|{code}|P{n}\r" + segment("OBR", {18: accession, 25: "Final"})
+        for n, (code, accession) in enumerate((("CN", "A1"), ("CN", "A1"), ("RE", "A2")))
+    ]
+    await clinic.accept(message("ORU^R01", ANNA, *parts, "OBX|1|TX|||Normal."))
+    assert await valid(clinic) == await valid(clinic, "1.2") == ["Normal."]
+
+
+async def test_a_report_that_cannot_wait_is_not_said_to_wait(clinic, monkeypatch):
+    monkeypatch.setattr(limits, "MAX_REFUSED_MESSAGES", 0)
+    msa = (await clinic.ack(result())).first("MSA")
+    assert (msa.text(1), "not kept" in msa.text(3)) == ("AR", True)

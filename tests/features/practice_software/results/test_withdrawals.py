@@ -1,0 +1,193 @@
+"""No chart keeps another person's result, and only staff send one whose patient is in doubt."""
+
+import json
+import sqlite3
+from contextlib import closing
+
+import pytest
+
+from meshpacs.common import workers
+from meshpacs.features.practice_software.hl7.result_messages import _accepts
+from meshpacs.features.practice_software.model import charts
+from meshpacs.features.practice_software.model.results import Channel
+from meshpacs.features.practice_software.patient_changes import (
+    PatientChange,
+    confirm,
+    propose,
+    update_worklist,
+)
+from meshpacs.features.practice_software.results.outbox import Outbox
+from meshpacs.node.corrections.findings import correction_findings
+from meshpacs.node.erasure.findings import RESULTS_WITHDRAWN, plan_findings
+from meshpacs.node.patients.views import StudyPatient
+from meshpacs.node.worklist.practice_store import Source
+from tests.dicom.scp.test_mpps import today
+from tests.features.practice_software.results.practice import (
+    correct,
+    gdt_file,
+    image,
+    practice_at,
+    send_first,
+    sent,
+)
+from tests.node.rejections.test_rejections import send
+from tests.web.page.test_patients import browser
+
+ONE = "1.2.3"
+
+
+@pytest.fixture
+async def practice(tmp_path, monkeypatch):
+    monkeypatch.setattr(workers, "LEAST_PAUSE_S", 0)
+    async with practice_at(tmp_path) as practice:
+        await practice.listen()
+        yield practice
+
+
+async def report(practice, **values):
+    """A study whose link and report were sent. Returns the report."""
+    await practice.examine(ONE, **values)
+    signed = await practice.node.service.reports.sign(ONE, "Tumour.", signer="Dr. A")
+    assert await practice.settle() == []
+    practice.messages.clear()
+    return signed
+
+
+def charted(practice):
+    return [
+        *zip(
+            *(sent(practice, *each) for each in (("PID", 3), ("OBR", 2), ("OBX", 11))), strict=True
+        )
+    ]
+
+
+@pytest.mark.parametrize("name", ["Meier, Anna", None])
+async def test_a_correction_withdraws_and_only_staff_send_to_the_new_patient(practice, name):
+    await report(practice, AccessionNumber="A1")
+    assert RESULTS_WITHDRAWN in correction_findings(await correct(practice, ONE, name))
+    await practice.settle()
+    assert (await practice.settle(), charted(practice)) == (
+        ["refused"] * 2,
+        [("7", f"P{ONE}", "W")],
+    )
+    assert await send_first(practice) == []
+    assert charted(practice)[1:] == [("8", "", "F")] * 2
+    assert sent(practice, "OBR", 18) == ["A1", "", ""]
+
+
+async def test_a_new_name_and_an_announced_id_withdraw_nothing(practice):
+    service = practice.node.service
+    await report(practice)
+    old = StudyPatient("7", "", "Müller^Eva", "19700131")
+    change = PatientChange(Source("hl7", "RIS"), old, {"patient_id": "9"}, is_merge=False)
+    await update_worklist(service, change)
+    await propose(service, change)
+    await confirm(service, (await service.practice_store.proposals())[0].name)
+    await correct(practice, ONE, "Neu, Eva", None)
+    assert (await practice.settle(), practice.messages) == ([], [])
+    await service.erasures.erase(ONE, "wrong-patient", confirmed=True)
+    assert (await practice.settle(), charted(practice)) == ([], [("9", f"P{ONE}", "W")])
+
+
+@pytest.mark.parametrize("reason", ["wrong-patient", "requested"])
+@pytest.mark.parametrize("is_whole", [True, False])
+async def test_only_an_erasure_as_the_wrong_patients_withdraws(practice, reason, is_whole):
+    series = [(await report(practice)).series_uid] * (not is_whole)
+    view = await practice.node.service.erasures.erase(ONE, reason, series=series, confirmed=True)
+    await practice.settle()
+    assert sent(practice, "OBX", 11) == ["W"] * (reason == "wrong-patient")
+    assert ("withdrawal" if practice.messages else "chart keeps") in [*plan_findings(view)][-1]
+    for file in practice.node.home.folder.glob("results.sqlite*") if is_whole else ():
+        assert b"ller^Eva" not in file.read_bytes()
+
+
+async def test_a_result_whose_acknowledgement_was_lost_is_withdrawn(practice):
+    practice.answer = lambda _: None
+    await practice.examine(ONE)
+    await correct(practice, ONE)
+    practice.answer = lambda _: "AA"
+    await practice.settle()
+    assert charted(practice) == [("7", f"P{ONE}", "W")]
+
+
+@pytest.mark.parametrize("is_read", [False, True])
+@pytest.mark.parametrize("reason", ["wrong-patient", "requested"])
+async def test_an_unread_gdt_file_is_removed_and_staff_are_told_of_a_read_one(
+    practice, tmp_path, is_read, reason
+):
+    await practice.set({"hl7.send_to": ""})
+    (entry,) = await practice.write(gdt_file())
+    await practice.store(ONE, AccessionNumber=entry.accession)
+    await practice.settle()
+    (file,) = practice.folder.iterdir()
+    if is_read:
+        file.unlink()
+    await practice.node.service.erasures.erase(ONE, reason, confirmed=True)
+    waits = is_read and reason == "wrong-patient"
+    assert (await practice.settle(), file.exists()) == (["refused"] * waits, False)
+    page = await (await browser(practice.node.service, tmp_path)).get("/practice")
+    assert ("Müller" in page.body.decode()) == waits
+    assert await practice.results.decide("all", send=False) == 0
+    for each in await practice.results.unsent():
+        await practice.results.decide(each.id, send=False)
+    assert await practice.settle() == []
+
+
+@pytest.mark.parametrize(
+    ("title", "values", "reason"),
+    [
+        ("", {}, charts.FROM_ELSEWHERE),
+        ("CT1", {"StudyDate": "20190101"}, charts.FROM_ELSEWHERE),
+        ("CT1", {"IssuerOfPatientID": "ELSEWHERE"}, charts.FROM_ELSEWHERE),
+        ("", {"PatientID": "7"}, charts.ID_OF_ANOTHER),
+    ],
+)
+async def test_a_study_from_elsewhere_is_not_sent_under_its_own_id(practice, title, values, reason):
+    await practice.order("1.9")
+    other = {"PatientID": "5", "PatientName": "Fremd^Otto", "PatientBirthDate": "19551103"}
+    await send(practice.node, image(ONE, **other | {"StudyDate": today()} | values), title=title)
+    await practice.node.service.reports.sign(ONE, "Metastases.", signer="Dr. A")
+    await practice.settle()
+    assert ({e.reason for e in await practice.results.unsent()}, practice.messages) == (
+        {reason},
+        [],
+    )
+    if reason == charts.ID_OF_ANOTHER:
+        assert await send_first(practice) == ["refused"]
+        await correct(practice, ONE, None, "5")
+    assert (await send_first(practice), sent(practice, "PID", 3)[-1]) == ([], "5")
+
+
+async def test_each_order_of_a_study_gets_its_own_result(practice):
+    await practice.order(ONE)
+    await practice.order(ONE, placer="second")
+    await practice.store(ONE)
+    await practice.settle()
+    assert sent(practice, "OBR", 2) == [f"P{ONE}", "second"]
+    assert len({*sent(practice, "MSH", 10)}) == 2
+
+
+async def test_a_result_that_0_4_0_has_sent_is_withdrawn_from_now_on(practice):
+    await report(practice)
+    outbox = practice.results.outbox
+    await outbox.execute("DELETE FROM filed")
+    await outbox.execute("PRAGMA user_version = 0")
+    await practice.results._filing.adopt_sent()
+    await correct(practice, ONE)
+    await practice.settle()
+    assert charted(practice) == [("7", f"P{ONE}", "W")]
+
+
+async def test_the_order_of_a_result_of_0_4_0_is_kept(tmp_path):
+    order = json.dumps({"numbers": {"placer": "P1", "filler": "", "step": ""}}).encode()
+    with closing(sqlite3.connect(tmp_path / "results.sqlite")) as con, con:
+        con.execute("CREATE TABLE orders (study_uid, channel, name, patient_id, document)")
+        con.execute("INSERT INTO orders VALUES ('1.1', 'HL7', 'n', '7', ?)", (order,))
+    for _ in range(2):
+        outbox = Outbox(tmp_path / "results.sqlite")
+        assert [e.numbers.placer for _, e in await outbox.orders("1.1", Channel.HL7)] == ["P1"]
+        await outbox.close()
+
+
+def test_an_acknowledgement_with_a_wrong_byte_counts():
+    assert _accepts(b"MSH|^~\\&|||||||ACK|1|P|2.5||||||UNICODE UTF-8\rMSA|AA|7|gepr\xfcft\r", "7")
