@@ -54,6 +54,9 @@ MAY_STAY = {
         "corrected North * GET */scheduled*",
         "corrected North * GET */practice",
     ),
+    "A withdrawal names the patient whose chart may have got the result.": (
+        "corrected North * withdrawal",
+    ),
     "A performed step and an export's review record what was done. A correction changes neither.": (
         "corrected North * file performed-steps.sqlite",
         "corrected North id file reviews/",
@@ -72,10 +75,13 @@ NOT_PLANTED = {
     "It needs a retention period, which would forbid the erasure.": ("GET /v1/expired",),
     "It has no column for a patient.": (
         "table channels of results.sqlite",
+        "table doubts of results.sqlite",
         "table position of results.sqlite",
         "table results of results.sqlite",
         "table ended of performed-steps.sqlite",
+        "table ended of practice.sqlite",
         "table handled of practice.sqlite",
+        "table updates of practice.sqlite",
         "table subscriptions of work-items.sqlite",
     ),
 }

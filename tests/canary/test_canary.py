@@ -152,9 +152,9 @@ class Canary:
             self.start()
             found.update(*map(self.shown, self.clinics))
             found |= self.stored()
-        found |= self.finds(
-            self.north, (("sent", e) for e in self.receiver.got if b"Kanarblocked" not in e)
-        )
+        got = (each for each in self.receiver.got if b"Kanarblocked" not in each)
+        sent = (("withdrawal" if b"||W\r" in each else "sent", each) for each in got)
+        found |= self.finds(self.north, sent)
         self.receiver.got.clear()
         for each in found:
             self.faults.setdefault(each, []).append(after)

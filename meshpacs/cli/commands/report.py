@@ -23,7 +23,7 @@ def report() -> None:
 def _heading(each: Json) -> str:
     words = labels("reports")
     kinds = ["addendum"] if each["is_addendum"] else []
-    if not kinds or each["status"] == "preliminary":
+    if not kinds or each["status"] in ("preliminary", "withdrawn"):
         kinds.append(each["status"])
     by = filter(None, (each["signer"], each["clinic"], clock(each["signed_us"])))
     line = f"{' · '.join(words[kind] for kind in kinds)}: {', '.join(by)}."

@@ -9,7 +9,7 @@ import json
 import re
 import secrets
 import uuid
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, date, datetime, timedelta
 from pathlib import Path
@@ -109,6 +109,20 @@ class Identifiers(Frozen):
     attributes: Mapping[str, object] = field(default_factory=dict)
     """Further attributes of the order, by their keywords. In a change, "" removes one."""
     step_attributes: Mapping[str, object] = field(default_factory=dict)
+    allergies: Sequence[str] = ()
+    """In a change, allergies that come on top of the known ones."""
+
+    def changed_by(self, other: "Identifiers") -> "Identifiers":
+        """These values after a change, in which an empty one stays as it was."""
+        attributes = {**self.attributes, **other.attributes}
+        if other.allergies:
+            known = attributes.get("Allergies")
+            attributes["Allergies"] = [
+                *dict.fromkeys((*(known if isinstance(known, list) else ()), *other.allergies))
+            ]
+        new = replace(self, **{name: value for name, value in asdict(other).items() if value})
+        step_attributes = {**self.step_attributes, **other.step_attributes}
+        return replace(new, attributes=attributes, step_attributes=step_attributes, allergies=())
 
 
 class InvalidValue(LocalFault):
@@ -222,14 +236,19 @@ def save_ordered(home: Home, name: str, sent: Entry, order: Identifiers) -> tupl
         return _save(home, name, entry, order)
 
 
-def update_entry(home: Home, file: Path, change: Callable[[Entry], Entry]) -> None:
-    """Update an entry with new, already checked data of the same person.
+def update_entry(
+    home: Home, file: Path, change: Callable[[Entry], Entry], warnings: Identifiers
+) -> None:
+    """Update an entry with new, already checked data and warnings of the same person.
 
     Its study stays the same.
     """
     with changing(home):
-        if (old := read_entry(file)) and (entry := change(entry_of(old))) != entry_of(old):
-            write_entry(file, json_entry(entry, _identifiers_of(old)))
+        if (old := read_entry(file)) is None:
+            return
+        entry, had = change(entry_of(old)), _identifiers_of(old)
+        if (entry, had.changed_by(warnings)) != (entry_of(old), had):
+            write_entry(file, json_entry(entry, had.changed_by(warnings)))
             record_change(home.folder, f"changed worklist entry {entry.accession}")
 
 
@@ -246,14 +265,13 @@ def _save(home: Home, name: str, entry: Entry, order: Identifiers | None) -> tup
             # Images may have been made already: another patient's must not join their study.
             # Performed steps refer to the step's ID.
             identifiers = replace(identifiers, step_id=had.step_id)
+            if (was.patient_name, was.birth_date) == (entry.patient_name, entry.birth_date):
+                kept = Identifiers(attributes=had.attributes, step_attributes=had.step_attributes)
+                identifiers = identifiers.changed_by(kept)  # the warnings are still this person's
     else:
         others = _without_old(others, now.date())
     if order:
-        identifiers = replace(
-            replace(identifiers, **{k: v for k, v in asdict(order).items() if v}),
-            attributes={**identifiers.attributes, **order.attributes},
-            step_attributes={**identifiers.step_attributes, **order.step_attributes},
-        )
+        identifiers = identifiers.changed_by(order)
     _check_unique(entry, identifiers, others)
     taken = {each.accession for each in others} if not entry.accession else set()
     while not entry.accession or entry.accession in taken:

@@ -24,8 +24,8 @@ class Warnings(Frozen):
 
 
 def warnings_of(step: Step) -> Warnings:
-    def text(keyword: str, record: Record = step.record) -> str:
-        return " ".join(
+    def text(keyword: str, record: Record = step.record, between: str = " ") -> str:
+        return between.join(
             e for e in record.get(tag_of(keyword) or 0, ()) if isinstance(e, str)
         ).strip()
 
@@ -35,6 +35,6 @@ def warnings_of(step: Step) -> Warnings:
         priority if priority in ("STAT", "HIGH") else "",
         {"2": "possibly_pregnant", "3": "pregnant"}.get(text("PregnancyStatus"), ""),
         "; ".join(filter(None, map(text, ("MedicalAlerts", "PatientState", "SpecialNeeds")))),
-        text("Allergies"),
+        text("Allergies", between="; "),
         tuple(dict.fromkeys(filter(None, notes))),
     )

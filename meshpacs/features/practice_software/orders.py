@@ -7,6 +7,7 @@ repeated after a crash writes the same entry again. Callers apply a sender's ord
 import trio
 
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Frozen, field, replace
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID
 from meshpacs.dicom.scp.worklist_entries import Entry, Identifiers, InvalidValue, save_ordered
@@ -19,6 +20,8 @@ from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.service import NodeService
 from meshpacs.node.worklist.entry_files import remove_entry
 from meshpacs.node.worklist.practice_store import OrderNumbers, PlacedOrder, Source, name_for
+
+NO_SUCH_ORDER = phrase("This sender has placed no order with this number.")
 
 
 class Mention(Frozen):
@@ -57,7 +60,8 @@ async def known_orders(node: NodeService, mention: Mention) -> list[PlacedOrder]
     ]
     if patient and not all(may_be(e.patient.patient_id, patient.patient_id) for e in related):
         fault = LocalFault(
-            "The order with this number is for another patient.", "Use a new order number."
+            "The order with this number is for another patient.",
+            "Check the patient and the number.",
         )
         raise InvalidValue("patient_id", fault)
     found = examinations.meant(numbers, related, mention.intent)
@@ -132,7 +136,7 @@ async def cancel_order(node: NodeService, mention: Mention) -> None:
     home, store = node.context.home, node.practice_store
     known = await known_orders(node, mention)
     if not known:
-        raise LocalFault("This sender has placed no order with this number.")
+        raise LocalFault(NO_SUCH_ORDER)
     for each in known:
         if not each.cancelled:
             file = home.scheduled / f"{each.name}.json"

@@ -4,19 +4,21 @@ Worklist entries follow at once. Studies never do: a wrong merge would show two 
 get a proposal, which becomes an ordinary correction or link when they confirm it.
 """
 
+from math import inf
+
 import trio
 
 from meshpacs.common.acting_user import acting_user
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.patient_id import PatientId
-from meshpacs.common.structs import Frozen, replace
+from meshpacs.common.structs import Frozen, field, replace
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
     PATIENT_ID,
     PATIENT_NAME,
     stripped_text,
 )
-from meshpacs.dicom.scp.worklist_entries import Entry, update_entry
+from meshpacs.dicom.scp.worklist_entries import Entry, Identifiers, update_entry
 from meshpacs.features.practice_software.studies import SEX, own_studies_with, studies_with
 from meshpacs.node.patients.patients import may_be
 from meshpacs.node.patients.person import (
@@ -39,6 +41,10 @@ class PatientChange(Frozen):
     values: dict[str, str]
     """The new, checked values, by the fields of `Entry`. Other fields are unchanged."""
     is_merge: bool
+    warnings: Identifiers = field(default_factory=Identifiers)
+    """A pregnancy, and further allergies."""
+    sent_s: float = inf
+    """When it was sent. It does not change the patient of a later order of its sender."""
 
     def entry(self, old: Entry) -> Entry:
         """An entry after the change. It keeps its issuer unless the sender changes that."""
@@ -65,6 +71,11 @@ async def update_worklist(node: NodeService, change: PatientChange) -> None:
     orders = await store.orders_of(change.old.number)
     of_sender = {each.name for each in orders if each.source == change.source}
 
+    is_update = change.patient(change.old).patient_id == change.old.patient_id
+    later = {
+        e.name for e in orders if is_update and e.name in of_sender and e.sent_s > change.sent_s
+    }
+
     def is_meant(name: str, patient: StudyPatient) -> bool:
         has_id = may_be(patient.patient_id, change.old.patient_id)
         return has_id and (name in of_sender or change.resembles(patient))
@@ -72,7 +83,8 @@ async def update_worklist(node: NodeService, change: PatientChange) -> None:
     def update_entries() -> None:
         for each in entry_files(home):
             if is_meant(each.file.stem, each.patient):
-                update_entry(home, each.file, change.entry)
+                entry = (lambda old: old) if each.file.stem in later else change.entry
+                update_entry(home, each.file, entry, change.warnings)
 
     def changed(patient: StudyPatient) -> StudyPatient:
         is_ordered = any(
@@ -85,7 +97,7 @@ async def update_worklist(node: NodeService, change: PatientChange) -> None:
     for kept in (node.performed_steps, node.work_items):
         await kept.change_patient(change.old.number, changed)
     for order in orders:
-        if is_meant(order.name, order.patient):
+        if is_meant(order.name, order.patient) and order.name not in later:
             await store.save_order(replace(order, patient=change.patient(order.patient)))
 
 
@@ -118,6 +130,10 @@ async def propose(node: NodeService, change: PatientChange) -> None:
     found = dict.fromkeys(
         map(_spelling, await own_studies_with(node, PATIENT_ID, change.old.number))
     )
+    await _follow_proposals(node, change)
+    if change.is_merge and not found:  # an earlier merge may have linked studies with this ID
+        named = replace(change.patient(change.old), number=change.old.number, issuer=own)
+        found = dict.fromkeys([(named, "")] if node.decisions.known_as(named)[1:] else [])
     # Many modalities drop the sender's issuer, so that their studies get this clinic's.
     meant = [(p, sex) for p, sex in found if p.issuer in (issuer, own) and change.resembles(p)]
     # An unknown patient of an emergency gets both another name and another birth date.
@@ -132,6 +148,17 @@ async def propose(node: NodeService, change: PatientChange) -> None:
             await store.propose(proposal)
         else:  # the sender may have taken a change back
             await store.remove([proposal.name])
+
+
+async def _follow_proposals(node: NodeService, change: PatientChange) -> None:
+    """Apply a change to the waiting proposals that have given studies the ID that it is about."""
+    for each in await node.practice_store.proposals():
+        if each.old.number != each.new.number == change.old.number and change.resembles(each.new):
+            new = replace(each, new=change.patient(each.new))
+            if new.new.number == new.old.number:  # the sender has taken it back
+                await node.practice_store.remove([each.name])
+            else:
+                await node.practice_store.propose(new)
 
 
 async def confirm(node: NodeService, name: str) -> Proposal:
@@ -149,7 +176,7 @@ async def confirm(node: NodeService, name: str) -> Proposal:
         for each in await own_studies_with(node, PATIENT_ID, old.number)
         if _spelling(each) == (old, proposal.old_sex)
     }
-    if not uids:
+    if not uids and not (proposal.kind == "link" and node.decisions.known_as(old)[1:]):
         raise LocalFault("No study still has this patient's former data.", "Dismiss this one.")
     if proposal.kind == "link":
         await node.patients.keep_decision(

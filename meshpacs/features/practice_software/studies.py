@@ -6,9 +6,10 @@ from meshpacs.node.patients.person import PERSON_TAGS, patient_in, study_uid_of
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.service import NodeService
 from meshpacs.query.merge import Match
+from meshpacs.query.order import ACCESSION
 from meshpacs.query.query import Query
 
-SEX = tag_of("PatientSex")
+SEX, REQUESTS = tag_of("PatientSex"), tag_of("RequestAttributesSequence")
 DESCRIBING = "AccessionNumber", "ModalitiesInStudy", "StudyDate", "StudyTime", "StudyDescription"
 
 
@@ -33,3 +34,19 @@ async def former_patients(context: NodeContext, study: Record) -> list[StudyPati
     uid = stripped_text(study, STUDY_INSTANCE_UID)
     rules = await context.executor.read(context.archive.correction, uid)
     return [patient_in({**study, **rule.old_values}) for rule in rules]
+
+
+async def requested_accessions(node: NodeService, tag: int, value: str) -> set[tuple[str, str]]:
+    """Study Instance UIDs, each with an accession number in its Request Attributes Sequence.
+
+    A study that a modality has made for several orders names them only there.
+    """
+    returns = tuple(sorted({STUDY_INSTANCE_UID, REQUESTS, tag}))
+    query = Query(Level.SERIES, ((tag, (value.replace("*", "?"),)),), returns=returns)
+    found = (await node.patients.search(query, local_only=True)).matches if value else ()
+    return {
+        (study_uid_of(each), stripped_text(item, ACCESSION))
+        for each in found
+        for item in each.record.get(REQUESTS, ())
+        if not isinstance(item, str) and stripped_text(item, ACCESSION)
+    }

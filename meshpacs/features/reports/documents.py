@@ -44,6 +44,7 @@ DESCRIPTIONS = {
     ReportStatus.OUTDATED: "Outdated report",
     ReportStatus.WITHDRAWN: "Withdrawal of a report",
 }
+WITHDRAWN_ADDENDUM = "Withdrawal of an addendum"
 
 _NO_TEXT = re.compile("[\0-\x09\x0b-\x1f\x7f-\x9f\ud800-\udfff]")
 
@@ -128,6 +129,8 @@ def report_file(
             ValueType="CONTAINER", ContinuityOfContent="SEPARATE", ContentSequence=content
         )
     title = ADDENDUM[2] if report.is_addendum else DESCRIPTIONS[report.status]
+    if report.is_addendum and report.status is ReportStatus.WITHDRAWN:
+        title = WITHDRAWN_ADDENDUM
     attachment = instances.Attachment(title, study, at, own)
     if pdf:
         return instances.pdf_file(attachment, pdf)
@@ -272,7 +275,7 @@ def _read(document: Json) -> ReportView:
     if source is ReportSource.OTHER:
         is_addendum = any(map(_is_addended, before[-1:]))
     else:  # it may lack a predecessor, and those of 0.4.0 lack the purpose
-        is_addendum = text_in(document, "SeriesDescription") == ADDENDUM[2]
+        is_addendum = text_in(document, "SeriesDescription") in (ADDENDUM[2], WITHDRAWN_ADDENDUM)
     created = text_in(document, "InstanceCreationDate") + text_in(document, "InstanceCreationTime")
     return ReportView(
         uid=text_in(document, "SOPInstanceUID"),
@@ -308,6 +311,8 @@ def _status(document: Json) -> ReportStatus:
         is_final = text_in(document, "CompletionFlag") == "COMPLETE"
     else:
         is_final = text_in(document, "VerificationFlag") != "UNVERIFIED"
+    if text_in(document, "SeriesDescription") == WITHDRAWN_ADDENDUM:
+        return ReportStatus.WITHDRAWN
     for status in (ReportStatus.CORRECTED, ReportStatus.OUTDATED, ReportStatus.WITHDRAWN):
         if text_in(document, "SeriesDescription") == DESCRIPTIONS[status]:
             return status

@@ -5,6 +5,7 @@ the messages arrive. Stored reports never change: a version names those that it 
 """
 
 from collections.abc import Collection, Sequence
+from datetime import UTC, datetime
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import SECOND, Micros
@@ -27,6 +28,12 @@ class Lineage(Frozen):
     """If no report has its number, it is a version of the study's only findings."""
     beside: Collection[str] = ()
     """The UIDs of the reports from the same message, none of which it replaces."""
+    has_number: bool = False
+    """Its sender has numbered it, so it is an addendum if the document with that number is one."""
+    is_outdated: bool = False
+    """The document that replaces it has arrived before it."""
+    quoted: str = ""
+    """The text that a withdrawal repeats."""
 
 
 class Placement(Frozen):
@@ -56,8 +63,9 @@ def place(
     if not versions:
         versions = _without_number(received, new, lineage)
     if new.status is ReportStatus.WITHDRAWN:
-        return _withdrawal(new, versions, received)
-    if notices := [each for each in versions if each.status is ReportStatus.WITHDRAWN]:
+        return _withdrawal(new, versions, received, lineage.quoted)
+    notices = [each for each in versions if each.status is ReportStatus.WITHDRAWN]
+    if notices := [each for each in notices if new.is_addendum or not each.is_addendum]:
         if any(precedes(new, each.signed_us, each.sent_us) for each in notices):
             return None
         new = replace(new, uid=uid_from(new.uid + notices[-1].uid))  # its first UID is erased
@@ -68,10 +76,12 @@ def place(
     elif findings := [each for each in current if not each.is_addendum]:
         current = findings
     else:
+        current = [each for each in current if lineage.has_number and not _is_earlier(new, each)]
         new = replace(new, is_addendum=bool(current))
-    if any(_is_earlier(new, each) and _may_replace(each, new) for each in current):
-        return Placement(replace(new, status=ReportStatus.OUTDATED, is_addendum=False))
     replaced = [e.uid for e in current if not _is_earlier(new, e) and _may_replace(new, e)]
+    if lineage.is_outdated or any(_is_earlier(new, e) and _may_replace(e, new) for e in current):
+        outdated = replace(new, status=ReportStatus.OUTDATED, is_addendum=False)
+        return Placement(outdated, tuple(replaced))
     if new.is_addendum and not replaced:
         parents = _versions(received, new.document_uid) or received
         added_to = [e.uid for e in parents if _is_current(e) and not e.is_addendum]
@@ -80,25 +90,46 @@ def place(
 
 
 def precedes(report: ReportView, signed_us: Micros, sent_us: Micros) -> bool:
-    """Whether a report was signed or sent before the withdrawal that has these times."""
-    return report.signed_us < signed_us or report.sent_us < sent_us
+    """Whether a report comes before the withdrawal that has these times."""
+    return (_compared(report.signed_us, signed_us), report.sent_us) < (0, sent_us)
+
+
+def _compared(one_us: Micros, other_us: Micros) -> int:
+    """-1, 0 or 1 for the order of two times. One may lack its seconds, or its time of day."""
+    first, last = sorted((one_us, other_us))
+    at = datetime.fromtimestamp(first / SECOND, UTC).astimezone()
+    span_s = 0 if at.second or at.microsecond else 60 if at.hour or at.minute else 24 * 3600
+    return 0 if last - first < span_s * SECOND else (one_us > other_us) - (one_us < other_us)
 
 
 def _withdrawal(
-    notice: ReportView, versions: Sequence[ReportView], received: Sequence[ReportView]
+    notice: ReportView, versions: Sequence[ReportView], received: Sequence[ReportView], quoted: str
 ) -> Placement | None:
+    """A withdrawal ends all versions up to its time; that of an addendum only this addendum."""
     if not versions and any(map(_is_current, received)):
         raise LocalFault(
             "The study has no report with the numbers of this withdrawal, but it has another.",
             "If that one is meant, choose the study for this message. Otherwise dismiss it.",
         )
-    withdrawn = tuple(
-        each.uid
-        for each in versions
-        if each.status is not ReportStatus.WITHDRAWN and not each.is_withdrawn
+    found = [e for e in versions if e.status is not ReportStatus.WITHDRAWN and not e.is_withdrawn]
+    addenda = [each for each in found if each.is_addendum]
+    if (named := [each for each in addenda if each.text == quoted != ""]) or notice.is_addendum:
+        if not named and sum(map(_is_current, addenda)) > 1:
+            raise LocalFault(
+                "The withdrawal does not say which addendum it means.", "Erase it by its series."
+            )
+        chosen = named or addenda
+        found = [e for e in addenda if e in chosen or e.uid in {a.predecessor for a in chosen}]
+    # Some senders repeat the time of the first version. Then only the message's time tells.
+    is_undated = any(each.signed_us == notice.signed_us for each in found)
+    found = [
+        each
+        for each in found
         if precedes(each, notice.signed_us, notice.sent_us + 1)
-    )
-    return Placement(notice, withdrawn) if withdrawn else None
+        or (is_undated and each.sent_us <= notice.sent_us)
+    ]
+    notice = replace(notice, is_addendum=all(each.is_addendum for each in found))
+    return Placement(notice, tuple(each.uid for each in found)) if found else None
 
 
 def _is_current(report: ReportView) -> bool:
@@ -107,8 +138,8 @@ def _is_current(report: ReportView) -> bool:
 
 def _is_earlier(one: ReportView, other: ReportView) -> bool:
     """Whether a version comes before another. Many senders repeat the first time in all of them."""
-    first, second = ((e.signed_us, _RANKS[e.status], e.sent_us) for e in (one, other))
-    return first < second
+    order = _compared(one.signed_us, other.signed_us)
+    return (order, _RANKS[one.status], one.sent_us) < (0, _RANKS[other.status], other.sent_us)
 
 
 def _may_replace(later: ReportView, earlier: ReportView) -> bool:
@@ -135,7 +166,7 @@ def _without_number(
 ) -> list[ReportView]:
     """The versions of a report whose number no stored one has. Those of 0.4.0 have no numbers."""
     unnumbered = [each for each in received if not each.document_uid]
-    if new.is_addendum:
+    if new.is_addendum and new.status is not ReportStatus.WITHDRAWN:
         return []
     numbers = {e.document_uid for e in received if _is_current(e) and not e.is_addendum}
     if len(numbers) == 1 and "" not in numbers and (lineage.is_revision or not new.document_uid):

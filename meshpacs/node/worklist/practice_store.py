@@ -51,6 +51,7 @@ CREATE TABLE IF NOT EXISTS refused (
 );
 CREATE TABLE IF NOT EXISTS proposals (name TEXT PRIMARY KEY, expires_s REAL, document BLOB);
 CREATE TABLE IF NOT EXISTS handled (digest BLOB PRIMARY KEY, expires_s REAL) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS updates (digest BLOB PRIMARY KEY, expires_s REAL, sent_s REAL);
 CREATE TABLE IF NOT EXISTS ended (digest BLOB, expires_s REAL, document BLOB);
 CREATE INDEX IF NOT EXISTS by_digest ON ended (digest);
 """
@@ -116,6 +117,7 @@ class EndedReport(Frozen):
     """Likewise for the values that tell the examinations of an order apart."""
     signed_us: Micros
     sent_us: Micros
+    is_withdrawn: bool
 
 
 class RefusedMessage(Frozen):
@@ -187,7 +189,7 @@ class PracticeStore(Component):
 
     async def _expire(self) -> None:
         if self.is_used:
-            for table in ("orders", "refused", "proposals", "handled", "ended"):
+            for table in ("orders", "refused", "proposals", "handled", "updates", "ended"):
                 await self._rows(f"DELETE FROM {table} WHERE expires_s < ?", self.now_s())
             await self._store.empty_log()
 
@@ -212,6 +214,15 @@ class PracticeStore(Component):
         """Remember a message. Call it after its effect, which a crash may therefore repeat."""
         rows = [(each, self.now_s() + KEPT_S) for each in digests]
         await self._store.execute_many("REPLACE INTO handled VALUES (?, ?)", rows)
+
+    async def note_update(self, source: Source, patient_id: str, sent_s: float) -> bool:
+        """Remember when a patient's data was sent. False if its sender has sent later data."""
+        statement = (
+            "INSERT INTO updates VALUES (?1, ?2, ?3) ON CONFLICT DO UPDATE"
+            " SET expires_s = ?2, sent_s = ?3 WHERE sent_s <= ?3 RETURNING 1"
+        )
+        row = name_for(source, patient_id), self.now_s() + KEPT_S, sent_s
+        return bool(await self._store.execute(statement, *row))
 
     async def note_ended(self, patient_id: str, report: EndedReport) -> None:
         row = name_for(patient_id), self.now_s() + KEPT_S, msgspec.json.encode(report)

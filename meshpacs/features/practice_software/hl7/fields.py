@@ -244,10 +244,24 @@ def step_ids(obr: Segment, ipc: Segment, accession_field: str) -> tuple[str, str
 
 def side_of(obr: Segment) -> str:
     """The side that is to be examined: by a code, or else by the description."""
+    return coded_side(obr) or described_side(obr)
+
+
+def coded_side(obr: Segment) -> str:
+    """A code's text wins, as local codes differ: `L^Lumbar` is no side."""
     found = [(obr.text(15, n, 1), obr.text(15, n, 2)) for n in (5, 4)]
     found += ((e.text(n), e.text(n, 2)) for n in (46, 47, 45) for e in obr.each_repetition(n))
-    coded = " ".join(_SIDES.get(code.upper(), f"{code} {text}") for code, text in found)
-    return side_in(coded) or side_in(f"{obr.text(4, 2) or obr.text(4)} {obr.text(44, 2)}")
+    return side_in(" ".join(side_code(code, text) or text or code for code, text in found))
+
+
+def side_code(code: str, text: str) -> str:
+    """The side that a code stands for; empty if it is none."""
+    is_local = len(code) < 3 and text and text.upper() not in _SIDES and not side_in(text)
+    return "" if is_local else _SIDES.get(code.upper(), "")
+
+
+def described_side(obr: Segment) -> str:
+    return side_in(f"{obr.text(4, 2) or obr.text(4)} {obr.text(44, 2)}")
 
 
 def study_in(group: Message, ipc: Segment | None = None) -> Found:
@@ -258,6 +272,21 @@ def study_in(group: Message, ipc: Segment | None = None) -> Found:
         fault = LocalFault("This is not a Study Instance UID.")
         raise Refusal(found.place, Code.DATA_TYPE_ERROR, fault)
     return found
+
+
+def observed_values(obx: Segment) -> list[str]:
+    """The values of an observation as text, with their codes, or their unit, range and flag."""
+    values = obx.repetitions(5) or [""]
+    if obx.text(2) in CODES:
+        coded = ((each.text(5), each.text(5, 2)) for each in obx.each_repetition(5))
+        return [
+            f"{text} ({code})" if code and text else text or code for code, text in coded
+        ] or values
+    if obx.text(2) not in ("NM", "SN"):
+        return values
+    remarks = ", ".join(filter(None, (at(obx, 8).text, at(obx, 7).text)))
+    rest = f" {at(obx, 6).text}".rstrip() + (remarks and f" ({remarks})")
+    return [each.replace("^", "") + rest for each in values]
 
 
 def is_study_uid(obx: Segment) -> bool:

@@ -4,10 +4,12 @@ An empty field gives no attribute, so that a change keeps the former value. `""`
 A text that is too long for its attribute goes into a comment, too.
 """
 
+import re
 import textwrap
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from itertools import takewhile
+from typing import Any
 
 from meshpacs.dicom.scp.worklist_values import LONGEST
 from meshpacs.features.practice_software.hl7 import codec, fields
@@ -35,6 +37,12 @@ MEASURES = {
 }
 """The names and LOINC codes in OBX-3, and the factor for each unit."""
 
+PREGNANCY_TESTS = "82810-3", "11449-6", "pregnancy status", "pregnant", "pregnant?"
+PREGNANT = "77386006", "la15173-0", "pregnant", "y", "yes", "ja"
+"""The codes and names in OBX-3, and those in OBX-5 that affirm a pregnancy."""
+
+PROTOCOLS = "ScheduledProtocolCodeSequence"
+
 Attributes = dict[str, object]
 
 
@@ -54,7 +62,7 @@ def order_attributes(message: Message, order: Message, part: Message) -> Attribu
     before_request = Message([*takewhile(lambda each: each.name != "OBR", order.segments)])
     notes = {each.sequence: each for each in (*before_request.all("NTE"), *part.all("NTE"))}
     found = patient_attributes(message) | {
-        "RequestedProcedurePriority": PRIORITIES.get(priority),
+        "RequestedProcedurePriority": PRIORITIES.get(re.sub(r"^T[SMHDWL]\d+$", "T", priority)),
         "MedicalAlerts": _lines([alerts], obr.at(13)),
         "PatientState": _plain(state),
         "ReasonForTheRequestedProcedure": _plain(reason),
@@ -79,9 +87,13 @@ def step_attributes(obr: Segment, ipc: Segment, described: str) -> Attributes:
     """The protocol of a step, and what its description has no room for."""
     site = obr.text(15, 4, 2) or obr.text(15, 4)
     further = [site, *(text for field in (45, 46, 47) for text in _texts(obr, field))]
-    further = [each for each in further if each.casefold() != side_in(each)]
+    further = [
+        each
+        for each in further
+        if each.casefold() != side_in(each) and not fields.side_code(each, "")
+    ]
     found = {
-        "ScheduledProtocolCodeSequence": _codes(ipc, 6) or _codes(obr, 4, start=4),
+        PROTOCOLS: _codes(ipc, 6) or _codes(obr, 4, start=4),
         "ScheduledStationName": _plain(ipc.text(7))[: LONGEST["SH"]],
         "CommentsOnTheScheduledProcedureStep": _comment(
             [described * (len(described) > LONGEST["LO"] - len(", bilateral")), *further], obr.at(4)
@@ -94,16 +106,12 @@ def patient_attributes(message: Message) -> Attributes:
     """The attributes that are the same for all orders or appointments of a message."""
     pv1, pid = message.first("PV1"), message.first("PID")
     states = [each.text(15).upper() for each in pv1.each_repetition(15) if each.text(15)]
-    allergies = [
-        ": ".join(filter(None, (", ".join(_texts(each, 3)), ", ".join(_texts(each, 5)))))
-        for each in (*message.all("AL1"), *message.all("IAM"))
-    ]
     after_pid = message.segments[message.segments.index(pid) + 1 :] if pid else ()
     notes = Message([*takewhile(lambda each: each.name in ("PD1", "NTE"), after_pid)]).all("NTE")
     found: Attributes = {
         "PregnancyStatus": 3 if "B6" in states else None,
         "SpecialNeeds": ", ".join(AMBULATORY[each] for each in states if each in AMBULATORY),
-        "Allergies": _lines([f"{e};" for e in allergies[:-1]] + allergies[-1:], Place("AL1", 3)),
+        "Allergies": allergies_in(message, "AL1"),
         "PatientComments": notes_in(notes),
         "AdmissionID": _plain(pv1.text(19) or pid.text(18))[: LONGEST["LO"]],
         "CurrentPatientLocation": _plain(" ".join(pv1.text(3, n) for n in (1, 2, 3)))[
@@ -118,6 +126,22 @@ def patient_attributes(message: Message) -> Attributes:
     )
 
 
+def allergies_in(message: Message, name: str) -> list[str]:
+    """The allergies in a message's AL1, which lists all, or in its IAM, which adds to them."""
+    listed = (e for e in message.all(name) if name == "AL1" or e.text(6).upper() != "D")
+    found = (filter(None, (", ".join(_texts(e, 3)), ", ".join(_texts(e, 5)))) for e in listed)
+    return _lines(map(": ".join, found), Place(name, 3))
+
+
+def with_protocols(step: Mapping[str, Any], other: Mapping[str, Any]) -> Attributes:
+    """The attributes of a step, with the protocols of a further request for it."""
+    codes = [
+        *step.get(PROTOCOLS, ()),
+        *(e for e in other.get(PROTOCOLS, ()) if e not in step.get(PROTOCOLS, ())),
+    ]
+    return {**other, **step} | ({PROTOCOLS: codes} if codes else {})
+
+
 def notes_in(notes: Iterable[Segment]) -> str:
     """The text of NTE segments."""
     return _comment((line for each in notes for line in each.repetitions(3)), Place("NTE", 3))
@@ -130,15 +154,20 @@ def _observations(observed: Iterable[Segment]) -> Attributes:
     for obx in observed:
         if fields.is_study_uid(obx) or obx.text(2) in ("ED", "RP"):
             continue
-        names, unit = {obx.text(3), obx.text(3, 2).casefold()}, obx.text(6)
+        names = {obx.text(3), obx.text(3, 2).casefold()}
+        unit = obx.text(6).lower().strip("[]").partition("_")[0]  # UCUM writes [lb_av]
         keyword = next((key for key, (known, _) in MEASURES.items() if names & {*known}), "")
         with suppress(KeyError, ValueError):
             found[keyword] = (
-                f"{MEASURES[keyword][1][unit.lower()] * float(obx.text(5).replace(',', '.')):.4g}"
+                f"{MEASURES[keyword][1][unit] * float(obx.text(5).replace(',', '.')):.4g}"
             )
             continue
-        values = _texts(obx, 5) if obx.text(2) in fields.CODES else obx.repetitions(5)
-        lines.append(f"{obx.text(3, 2) or obx.text(3)}: {', '.join(values)} {unit}".strip(": "))
+        if names & {*PREGNANCY_TESTS} and {obx.text(5).casefold(), obx.text(5, 2).casefold()} & {
+            *PREGNANT
+        }:
+            found["PregnancyStatus"] = 3
+        values = ", ".join(fields.observed_values(obx))
+        lines.append(f"{obx.text(3, 2) or obx.text(3)}: {values}".strip(": "))
     return found | {"AdditionalPatientHistory": _comment(lines, Place("OBX", 5))}
 
 

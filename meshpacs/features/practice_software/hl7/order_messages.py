@@ -38,17 +38,13 @@ from meshpacs.typed.modalities import codes_of
 
 NEW, CHANGES = ("NW", "SN", "CH", "RO", "PA"), ("XO", "XX", "XR")
 CANCELLING = ("CA", "OC", "CR", "DC", "OD", "DR", "RP", "RU", "RQ")
+HOLDING = ("HD", "OH", "HR")
 NEWS = ("SC", "OK", "NA", "RE", "SR", "RR", "RL", "OE", "OR")
 """Order control codes (HL7 table 0119). News has an effect only by the order's status."""
 
 STATES = {
-    "CANCELLED": "CA",
-    "CANCELED": "CA",
-    "DISCONTINUED": "DC",
-    "SCHEDULED": "SC",
-    "COMPLETED": "CM",
-    "COMPLETE": "CM",
-}
+    "CANCELLED": "CA", "CANCELED": "CA", "DISCONTINUED": "DC", "SCHEDULED": "SC", "COMPLETED": "CM",
+}  # fmt: skip
 """Words for the states of an order (HL7 table 0038)."""
 
 BOOKING, UNBOOKING = ("S12", "S13", "S14", "S18", "S19"), ("S15", "S16", "S17", "S26")
@@ -193,7 +189,7 @@ def _requests(message: Message, config: Config) -> _Requests:
     is_siu = message.first("MSH").text(9) == "SIU"
     read = [*(_appointments if is_siu else _orders)(message, config)]
     found = _Requests(others=[each for each in read if isinstance(each, OrderNumbers)])
-    requests = [each for each in read if isinstance(each, _Request)]
+    requests = _by_step([each for each in read if isinstance(each, _Request)])
     if len(requests) > limits.MAX_HL7_GROUPS:
         raise fields.too_many(requests[-1].place, limits.MAX_HL7_GROUPS)
     placing = [each for each in requests if not each.cancels]
@@ -211,6 +207,29 @@ def _requests(message: Message, config: Config) -> _Requests:
     return found
 
 
+def _by_step(requests: list[_Request]) -> list[_Request]:
+    """Join the requests for one step: IHE repeats a step's segments for each of its protocols."""
+    found: dict[object, _Request] = {}
+    for n, each in enumerate(requests):
+        key = (
+            (each.numbers, each.intent, each.values["modality"].text)
+            if each.details.get("step_id")
+            else n
+        )
+        if (first := found.setdefault(key, each)) is not each:
+            old, new = first.identifiers, each.identifiers
+            found[key] = replace(
+                first,
+                identifiers=replace(
+                    old,
+                    step_attributes=order_attributes.with_protocols(
+                        old.step_attributes, new.step_attributes
+                    ),
+                ),
+            )
+    return [*found.values()]
+
+
 def _orders(message: Message, config: Config) -> Iterator[_Request | OrderNumbers]:
     """The examinations of an order message, and the numbers of its other orders."""
     if not (groups := message.groups("ORC")):
@@ -222,23 +241,22 @@ def _orders(message: Message, config: Config) -> Iterator[_Request | OrderNumber
         cancels = control in CANCELLING or state in ("CA", "DC", "RP")
         # The progress of an examination comes from MPPS.
         is_due = state == "SC" or (control not in NEWS and state != "CM")
+        intent = Intent.CANCEL if cancels else Intent.NEW if control in NEW else Intent.CHANGE
+        only_changes = not cancels and control in CHANGES and state != "SC"
         for part in group.groups("OBR") or [group]:
             if services.is_other_order(part):
                 placer, filler = (first_of(at(orc, n), at(part.first("OBR"), n)) for n in (2, 3))
                 yield OrderNumbers(placer.text, filler.text)
+            elif not cancels and (state == "HD" or control in HOLDING):
+                fault = LocalFault(
+                    "The order is on hold.", "Cancel its entry, or tell the technician."
+                )
+                raise Refusal(orc.at(5 if state == "HD" else 1), Code.TABLE_VALUE_NOT_FOUND, fault)
             elif control not in (known := (*NEW, *CHANGES, *CANCELLING, *NEWS)):
                 raise fields.unsupported(at(orc, 1), ", ".join(known))
             elif cancels or (is_due and not (control == "PA" and has_children)):
                 for ipc in part.all("IPC") or [Segment("IPC")]:
                     request = _examination(message, group, part, ipc, config.hl7_accession_field)
-                    only_changes = not cancels and control in CHANGES and state != "SC"
-                    intent = (
-                        Intent.CANCEL
-                        if cancels
-                        else Intent.NEW
-                        if control in NEW
-                        else Intent.CHANGE
-                    )
                     yield replace(request, intent=intent, only_changes=only_changes)
 
 
@@ -248,6 +266,9 @@ def _examination(
     orc, obr, study = order.first("ORC"), part.first("OBR"), fields.study_in(part, ipc)
     numbers, of_accession = fields.numbers_in(orc, obr, ipc, accession_field)
     numbers = replace(numbers, study_uid=study.text)
+    if {fields.coded_side(obr), fields.described_side(obr)} == {"left", "right"}:
+        fault = LocalFault("The description and the code name different sides.")
+        raise Refusal(obr.at(4), Code.DATA_TYPE_ERROR, fault)
     if not (numbers.placer or numbers.filler):
         numbers = replace(numbers, filler=numbers.accession)
     timing = part.first("TQ1") or order.first("TQ1")
@@ -276,6 +297,7 @@ def _examination(
         step_id=step_id * (len(step_id) <= 16),
         attributes=order_attributes.order_attributes(message, order, part),
         step_attributes=order_attributes.step_attributes(obr, ipc, described),
+        allergies=order_attributes.allergies_in(message, "IAM"),
     )
     return _Request(
         Intent.NEW, numbers, orc.at(2), start, values, details, study.place, identifiers
@@ -298,6 +320,7 @@ def _appointments(message: Message, config: Config) -> Iterator[_Request | Order
     notes = order_attributes.notes_in(message.all("NTE"))
     identifiers = Identifiers(
         attributes=attributes,
+        allergies=order_attributes.allergies_in(message, "IAM"),
         step_attributes={"CommentsOnTheScheduledProcedureStep": notes} if notes else {},
     )
     for ais in (listed := message.all("AIS")) or [Segment("AIS")]:

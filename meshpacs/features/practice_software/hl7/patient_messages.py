@@ -4,14 +4,14 @@ from datetime import UTC, datetime
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.structs import replace
-from meshpacs.dicom.scp.worklist_entries import checked_value
+from meshpacs.dicom.scp.worklist_entries import Identifiers, checked_value
 from meshpacs.features.practice_software import patient_changes
-from meshpacs.features.practice_software.hl7 import fields
+from meshpacs.features.practice_software.hl7 import fields, order_attributes
 from meshpacs.features.practice_software.hl7.codec import Code, Message, Place, Refusal
 from meshpacs.features.practice_software.patient_changes import PatientChange
 from meshpacs.node.service import NodeService
 
-UPDATES = "A01", "A04", "A05", "A08", "A28", "A31"
+UPDATES = "A01", "A04", "A05", "A08", "A28", "A31", "A60"
 MERGES = "A18", "A30", "A34", "A36", "A39", "A40"
 NEW_IDS = "A46", "A47"
 MOVES = "A43", "A44", "A45"
@@ -20,8 +20,10 @@ MOVES = "A43", "A44", "A45"
 EVENTS = tuple(f"A{number:02}" for number in range(1, 63) if number != 19)
 """All trigger events but the query. The others, such as transfers, need no action."""
 
+OUTDATED = "A later message has changed this patient, whose data stays as it is."
 
-async def apply_patients(node: NodeService, message: Message, _arrival: fields.Arrival) -> str:
+
+async def apply_patients(node: NodeService, message: Message, arrival: fields.Arrival) -> str:
     """Apply the change of each patient in a message. Raises `Refusal`.
 
     Returns why the message needs no action; "" if it may have had an effect.
@@ -49,10 +51,18 @@ async def apply_patients(node: NodeService, message: Message, _arrival: fields.A
                 [await patient_changes.is_known(node, e.number) for e in patients]
             ):
                 raise
-    for change in changes:
+    store, is_applied = node.practice_store, False
+    sent_s = fields.sent_s(message.first("MSH"), arrival.received_s or store.now_s())
+    for change in (replace(each, sent_s=sent_s) for each in changes):
+        if event.text in UPDATES and not await store.note_update(
+            change.source, change.old.number, sent_s
+        ):
+            change = replace(change, values={})  # noqa: PLW2901 - only its warnings still count
         await patient_changes.update_worklist(node, change)
-        await patient_changes.propose(node, change)
-    return "" if changes else fields.ONLY_NEWS
+        if change.values:
+            await patient_changes.propose(node, change)
+            is_applied = True
+    return "" if is_applied else OUTDATED if changes else fields.ONLY_NEWS
 
 
 def _changes(message: Message, group: Message, own_issuer: str) -> list[PatientChange]:
@@ -68,8 +78,15 @@ def _changes(message: Message, group: Message, own_issuer: str) -> list[PatientC
     old, *former = fields.patients_of(pid if event in UPDATES else group.first("MRG"), own_issuer)
     if not old.number:
         raise fields.missing(group.first("MRG").at(1))
+    is_pregnant = order_attributes.patient_attributes(group).get("PregnancyStatus")
+    allergies = [
+        each for name in ("AL1", "IAM") for each in order_attributes.allergies_in(group, name)
+    ]
+    warnings = Identifiers(
+        attributes={"PregnancyStatus": 3} if is_pregnant else {}, allergies=allergies
+    )
     changes = [
-        PatientChange(source, each, values, is_merge=event in MERGES) for each in (old, *former)
+        PatientChange(source, each, values, event in MERGES, warnings) for each in (old, *former)
     ]
     if event in UPDATES and former:  # only a merge or a new ID changes the ID of an entry
         changes[1] = replace(

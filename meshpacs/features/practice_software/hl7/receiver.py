@@ -7,6 +7,7 @@ a repetition that comes after later messages, such as an order after its cancell
 
 import re
 import secrets
+import textwrap
 from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
@@ -27,6 +28,7 @@ from meshpacs.features.practice_software.hl7.patient_messages import EVENTS, app
 from meshpacs.features.practice_software.hl7.report_contents import DOCUMENTS
 from meshpacs.features.practice_software.hl7.report_messages import apply_reports
 from meshpacs.features.practice_software.hl7.report_studies import NoStudy
+from meshpacs.features.practice_software.orders import NO_SUCH_ORDER
 from meshpacs.features.reports.reports import Reports
 from meshpacs.node.service import NodeService
 from meshpacs.node.worklist.practice_store import RefusedMessage, name_for
@@ -101,16 +103,23 @@ class Receiver:
             if refusal:
                 log.warning("hl7_refused", host=host, field=str(refusal.place), code=refusal.code)
                 refusal = await self._keep(data, message, refusal)
-        if not refusal and message.first("MSH").text(9) in ("ORU", "MDM"):
-            with logged("hl7_reports_not_retried"):
-                await self._drop_ended(message)
+        if not refusal:
+            with logged("hl7_messages_not_retried"):
+                await self._retry_after(message)
         charset = self._node.context.config.config.hl7_charset
         return _acknowledgement(message.first("MSH"), refusal, unused, charset)
 
-    async def _drop_ended(self, message: Message) -> None:
-        """Try the patient's waiting reports again, as the message may have withdrawn one."""
+    async def _retry_after(self, message: Message) -> None:
+        """Retry the reports that a message may have withdrawn, or its order's cancellations."""
+        subject, _ = TYPES.get(message.first("MSH").text(9), ("", ()))
         number = fields.patient_of(message.first("PID"), self._node.patients.own_issuer).number
-        for each in await self.refused_reports() if await self._store.ended(number) else ():
+        if subject == "orders":
+            waiting = [each for each in await self._store.refused() if NO_SUCH_ORDER in each.reason]
+        elif subject == "reports" and await self._store.ended(number):
+            waiting = await self.refused_reports()
+        else:
+            return
+        for each in waiting:
             if any(patient.number == number for patient in each.patients):
                 with suppress(LocalFault):  # it goes on waiting
                     await self._store.retry(each.name)
@@ -233,11 +242,12 @@ def _acknowledgement(
         segments.append(("ERR", {3: ("0", "Message accepted", "HL70357"), 4: "I", 8: unused}))
     if refusal:
         place, code, text = refusal.place, refusal.code, str(refusal)
+        brief = textwrap.shorten(text[:250], 80, placeholder=" ...")
         location = place.segment, str(place.sequence), str(place.field or "")
         condition = str(code), code.name.replace("_", " ").capitalize(), "HL70357"
         error: dict[int, codec.Value] = {2: location, 3: condition, 4: "E", 8: text[:250]}
         segments = [
-            ("MSA", {1: mode + ("R" if code in REJECTED else "E"), 2: control_id, 3: text[:80]}),
+            ("MSA", {1: mode + ("R" if code in REJECTED else "E"), 2: control_id, 3: brief}),
             ("ERR", error if version >= "2.5" else {1: (*location, condition)}),
         ]
     names = {n: [at(header, n, part).text for part in (1, 2, 3)] for n in (3, 4, 5, 6)}

@@ -7,10 +7,13 @@ from meshpacs.common import limits
 from meshpacs.common.errors import LocalFault
 from meshpacs.features.practice_software.hl7 import fields
 from meshpacs.features.practice_software.hl7.codec import Code, Message, Place, Refusal, Segment
-from meshpacs.features.practice_software.hl7.fields import CODES, at, first_of
+from meshpacs.features.practice_software.hl7.fields import Found, at, first_of
 from meshpacs.features.reports.views import ReportStatus
 
 ADDENDA, EDITS, REPLACEMENTS = ("T05", "T06"), ("T07", "T08"), ("T09", "T10")
+OBSOLETE = "OB"
+"""The availability (HL7 table 0273) of a document that is replaced, or is going to be."""
+
 CANCELLATION = "T11"
 DOCUMENTS = "T01", "T02", "T03", "T04", *ADDENDA, *EDITS, *REPLACEMENTS, CANCELLATION
 """The trigger events of MDM. Those with an odd number have no content."""
@@ -62,16 +65,18 @@ def parts_of(patient: Message) -> Iterator[tuple[Message, Message]]:
 def status_of(part: Message, event: str) -> tuple[ReportStatus, bool]:
     """The status of a report, and whether it is an addendum. It is only as final as its lines."""
     txa, observed = part.first("TXA"), [*filter(_is_content, part.all("OBX"))]
+    orc = part.first("ORC")
     state = first_of(at(txa, 17), at(part.first("OBR"), 25), *(at(each, 11) for each in observed))
+    if not state.text:  # the order's state is the last hint
+        is_cancelled = {orc.text(1).upper(), orc.text(5).upper()} & {"CA", "OC"}
+        hint = "X" if is_cancelled else orc.text(5).upper()
+        state = Found(hint if hint in STATES else "", orc.at(5))
     # O only describes the order.
     lines = [STATES.get(each.text(11).upper()) for each in observed if each.text(11) != "O"]
     is_addendum = event in ADDENDA or state.text.upper() in ADDENDUM_STATES
-    if (
-        event == CANCELLATION
-        or txa.text(19).upper() == "CA"
-        or {*lines} == {ReportStatus.WITHDRAWN}
-    ):
-        return ReportStatus.WITHDRAWN, False
+    is_ended = event == CANCELLATION or txa.text(19).upper() in ("CA", OBSOLETE)
+    if is_ended or {*lines} == {ReportStatus.WITHDRAWN}:
+        return ReportStatus.WITHDRAWN, is_addendum
     if (status := STATES.get(state.text.upper() or "F")) is None:
         raise fields.unsupported(state, "AU, LA, PA" if txa else "F, C, P, X")
     if status is ReportStatus.WITHDRAWN and state.place.segment != "OBX":
@@ -88,6 +93,12 @@ def status_of(part: Message, event: str) -> tuple[ReportStatus, bool]:
     )
 
 
+def quoted_in(withdrawal: Message) -> str:
+    """The text that a withdrawal repeats."""
+    observed = (e for e in withdrawal.all("OBX") if _is_content(e) and e.text(2) in TEXTS)
+    return "\n".join(line for each in observed for line in each.repetitions(5)).strip()
+
+
 def contents_of(part: Message) -> list[tuple[Place, str | bytes]]:
     """The PDF documents of a report, and its text; none if the message has only its status."""
     lines: list[str] = []
@@ -100,11 +111,7 @@ def contents_of(part: Message) -> list[tuple[Place, str | bytes]]:
         if (has_sections or kind not in TEXTS) and heading != (heading := obx.text(3, 2)):
             lines += ["", heading and f"{heading}:"]
         values = obx.repetitions(5) or [""]
-        if kind in CODES:
-            values = [obx.text(5, 2, repetition=n) or v for n, v in enumerate(values, 1)]
-        elif kind in ("NM", "SN"):
-            values = [f"{each.replace('^', '')} {at(obx, 6).text}".strip() for each in values]
-        lines += values
+        lines += values if kind in TEXTS else fields.observed_values(obx)
     if text := "\n".join(lines).strip():
         after = part.segments[part.segments.index(part.first("OBR") or observed[0]) :]
         notes = (line for nte in Message(after).all("NTE") for line in nte.repetitions(3))

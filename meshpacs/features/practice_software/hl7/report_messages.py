@@ -21,7 +21,8 @@ from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.service import NodeService
 
 WITHDRAWAL = "The sender has withdrawn a report of this study."
-ENDED = "A later message has withdrawn or replaced this report."
+ENDED = "A later message has withdrawn this report."
+NOT_STORED = "No stored report is withdrawn. If it still arrives, it has no effect."
 
 
 async def apply_reports(
@@ -40,35 +41,51 @@ async def apply_reports(
         raise Refusal(sent[-1].place, Code.UNKNOWN_KEY_IDENTIFIER, fault)
     outcomes, found = [], []
     for each in sent:
-        ended = [e for number in patient_ids(node, each) for e in await store.ended(number)]
+        known = [e for number in patient_ids(node, each) for e in await store.ended(number)]
+        ends = [e for e in known if each.is_ended_by(e, has_waited=arrival.received_s is not None)]
         if each.withdraws:  # its report may still come, or wait for its images
             await store.note_ended(each.patients[0].number, each.ending(each.document))
-        elif any(each.is_ended_by(e, has_waited=arrival.received_s is not None) for e in ended):
+        elif any(end.is_withdrawn for end in ends):
             outcomes.append(ENDED)
             continue
         try:
-            found.append((each, *await study_of(node, each, arrival.study_uid)))
+            found.append((each, bool(ends), *await study_of(node, each, arrival.study_uid)))
         except NoStudy as fault:
-            if each.withdraws and await _is_filed(node, reports, each, fault.named):
-                raise Refusal(each.place, fault.code, _filed_elsewhere()) from fault
-            if each.contents and not (each.is_other or each.withdraws):
-                raise
-            outcomes.append(
-                fields.NOT_FOR_IMAGING
-                if each.is_other
-                else ""
-                if each.withdraws
-                else fields.ONLY_NEWS
-            )
+            outcomes.append(await _without_study(node, reports, each, fault))
     stored: dict[str, object] = {}
-    for each, study_uid, orders in found:
+    for each, is_outdated, study_uid, orders in found:
         if not each.withdraws and (study_uid, each.contents) in stored.values():
             continue  # one report about several examinations in this study
         is_corrected = each.version.status is ReportStatus.CORRECTED and orders < 2
-        is_revision = bool(arrival.study_uid) if each.withdraws else each.is_edit or is_corrected
-        lineage = Lineage(each.document_uid(study_uid, of_parent=True), is_revision, stored)
+        lineage = Lineage(
+            parent=each.document_uid(study_uid, of_parent=True),
+            is_revision=bool(arrival.study_uid) if each.withdraws else each.is_edit or is_corrected,
+            beside=stored,
+            has_number=bool(each.document),
+            is_outdated=is_outdated,
+            quoted=each.quoted,
+        )
         outcomes.append(await _store(node, reports, each, study_uid, lineage, stored))
     return "" if "" in outcomes else next(iter(outcomes), fields.ONLY_NEWS)
+
+
+async def _without_study(
+    node: NodeService, reports: Reports, report: SentReport, fault: NoStudy
+) -> str:
+    """Why a report without a study needs no action. Raises `Refusal` if it has to wait."""
+    if report.is_other:
+        return fields.NOT_FOR_IMAGING
+    if not report.withdraws:
+        if report.contents:
+            raise fault
+        return fields.ONLY_NEWS
+    if await _is_filed(node, reports, report, fault.named):
+        elsewhere = LocalFault(
+            "The withdrawn report may be in a study that this message does not fit.",
+            "Confirm any change of the patient, or choose the study.",
+        )
+        raise Refusal(report.place, fault.code, elsewhere) from fault
+    return NOT_STORED
 
 
 async def _store(
@@ -81,7 +98,11 @@ async def _store(
 ) -> str:
     """Store a report, and note its UIDs in `stored`. Returns why nothing was stored, or ""."""
     version = replace(report.version, document_uid=report.document_uid(study_uid))
-    contents = report.contents or _finalized(report, version, await reports.stored(study_uid))
+    before = await reports.stored(study_uid)
+    own = [each for each in before if each.document_uid == version.document_uid]
+    if report.is_obsolete and own and all(each.is_replaced for each in own):
+        return fields.ONLY_NEWS
+    contents = report.contents or _finalized(report, version, before)
     uids = []
     for place, content in [(report.place, WITHDRAWAL)] if report.withdraws else contents:
         with fields.located(place, Code.DATA_TYPE_ERROR):
@@ -98,7 +119,7 @@ async def _store(
         await node.erasures.erase(
             study_uid, reason, instances=withdrawn, rejected=True, confirmed=True
         )
-    return ""
+    return "" if any(uids) else NOT_STORED
 
 
 def _finalized(
@@ -134,10 +155,3 @@ async def _is_filed(
         if any(each.document_uid == withdrawal.document_uid(uid) for each in stored):
             return True
     return False
-
-
-def _filed_elsewhere() -> LocalFault:
-    return LocalFault(
-        "The withdrawn report may be in a study that this message does not fit.",
-        "Confirm any change of the patient, or choose the study.",
-    )

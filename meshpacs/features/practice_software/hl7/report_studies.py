@@ -3,12 +3,16 @@
 from collections.abc import Collection
 
 from meshpacs.common.errors import LocalFault
-from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, stripped_text
+from meshpacs.dataset.attributes import PATIENT_ID, STUDY_INSTANCE_UID, stripped_text
 from meshpacs.dataset.person_names import are_same_name, are_similar_names
 from meshpacs.features.practice_software.hl7.codec import Code, Place, Refusal
 from meshpacs.features.practice_software.hl7.sent_reports import SentReport
 from meshpacs.features.practice_software.model import examinations
-from meshpacs.features.practice_software.studies import former_patients, own_studies_with
+from meshpacs.features.practice_software.studies import (
+    former_patients,
+    own_studies_with,
+    requested_accessions,
+)
 from meshpacs.node.patients.person import patient_in, study_uid_of
 from meshpacs.node.patients.timeline import has_only_attachments
 from meshpacs.node.patients.views import StudyPatient
@@ -50,19 +54,29 @@ async def study_of(node: NodeService, report: SentReport, chosen: str) -> tuple[
     found = [
         m for each in sorted(accessions) for m in await own_studies_with(node, ACCESSION, each)
     ]
+    grouped = {
+        uid: accession
+        for number in patient_ids(node, report)
+        for uid, accession in sorted(await requested_accessions(node, PATIENT_ID, number))
+        if accession in accessions
+    }
     own: dict[str, Match] = {}
-    for uid in sorted(uids | {*map(study_uid_of, found)}):
+    for uid in sorted(uids | grouped.keys() | {*map(study_uid_of, found)}):
         people = await own_studies_with(node, STUDY_INSTANCE_UID, uid)  # there may be two
         found += people
         if people and all([await _is_of_patient(node, report, each) for each in people]):
             own[uid] = people[0]
     own = {uid: m for uid, m in own.items() if uid in uids or not has_only_attachments(m)} or own
-    studies = {uid: stripped_text(match.record, ACCESSION) for uid, match in own.items()}
+    studies = {
+        uid: grouped.get(uid) or stripped_text(m.record, ACCESSION) for uid, m in own.items()
+    }
     fitting = {chosen} if chosen else examinations.studies_for(sent, orders, studies)
     if len(fitting) == 1 and (uid := min(fitting)) in studies:
         return uid, len(examinations.answered(uid, studies[uid], orders))
     if fitting & studies.keys():
-        fault = LocalFault("Several examinations fit.", "Choose the study, or send its UID.")
+        fault = LocalFault(
+            "It is not certain which examination is meant.", "Choose the study, or send its UID."
+        )
         raise Refusal(report.place, code, fault)
     named = {*map(study_uid_of, found)}
     if named and (not studies or {sent.study_uid, *fitting} & named):

@@ -16,9 +16,11 @@ from meshpacs.features.practice_software.hl7.codec import (
 from meshpacs.features.practice_software.hl7.fields import at, first_of, name_in
 from meshpacs.features.practice_software.hl7.report_contents import (
     EDITS,
+    OBSOLETE,
     REPLACEMENTS,
     contents_of,
     parts_of,
+    quoted_in,
     status_of,
 )
 from meshpacs.features.reports.versions import precedes
@@ -43,6 +45,9 @@ class SentReport(Frozen):
     """The digest of TXA-12 and its sender; empty if there is none."""
     parent: str
     """Likewise for the document that it replaces."""
+    quoted: str
+    """The text that a withdrawal repeats."""
+    is_obsolete: bool
     is_edit: bool
     confirms: bool
     """Whether it only changes the status of a text that was sent before."""
@@ -64,13 +69,18 @@ class SentReport(Frozen):
         """The record that this message ends a numbered document, or its examination's report."""
         sent = OrderNumbers() if document else self.numbers
         names = document, sent.placer, sent.filler, sent.accession, sent.study_uid
-        digests = (
-            [e and name_for(e) for e in some]
-            for some in (names, (sent.step, sent.service, sent.side))
+        # The withdrawal of a report covers its addenda, but not the other way round.
+        kind = (
+            "addendum"
+            if self.version.is_addendum
+            else ""
+            if self.withdraws or document
+            else "report"
         )
-        return EndedReport(
-            next(digests), next(digests), self.version.signed_us, self.version.sent_us
-        )
+        details = sent.step, sent.service, sent.side, kind
+        digests = ([each and name_for(each) for each in some] for some in (names, details))
+        times = self.version.signed_us, self.version.sent_us
+        return EndedReport(next(digests), next(digests), *times, self.withdraws)
 
     def is_ended_by(self, ended: EndedReport, *, has_waited: bool) -> bool:
         """Whether a message has withdrawn or replaced it. At equal times, their arrival decides."""
@@ -100,8 +110,6 @@ def read_reports(
                 if is_other:
                     continue
                 raise
-            if txa.text(19).upper() == "OB" and not contents:  # its replacement says so, too
-                continue
             own, parent = (first_of(at(txa, n), at(txa, n, 3)).text for n in (12, 13))
             numbers, place = _numbers(part, accession_field)
             # A withdrawal may follow each of several versions that have one time.
@@ -121,6 +129,8 @@ def read_reports(
                 contents=contents,
                 document=own and name_for(source, own),
                 parent=name_for(source, parent) if replaces else "",
+                quoted=quoted_in(observed) if version.status is ReportStatus.WITHDRAWN else "",
+                is_obsolete=txa.text(19).upper() == OBSOLETE,
                 is_edit=event in (*EDITS, *REPLACEMENTS),
                 confirms=event == "T03" or any(e.text(11) == "U" for e in observed.all("OBX")),
                 is_other=is_other,

@@ -23,6 +23,9 @@ OTHER_SECTIONS = frozenset({
 OTHER_SEGMENTS = frozenset({"RXO", "RXE", "RXA", "ODS", "ODT", "RQD", "SPM", "SAC", "BPO"})
 """Segments of drugs, diets, supplies, specimens and blood products."""
 
+SPECIMENS = ("BLD", "BLDA", "BLDV", "BLOOD", "CSF", "PLAS", "SER", "SERUM", "STL", "UR", "URINE")
+"""The usual specimens of HL7 table 0070. Imaging orders have a body part or a side in OBR-15."""
+
 GUESSED = ("BMD", "CR", "CT", "DX", "ECG", "MG", "MR", "NM", "OCT", "US", "XA")
 """Modalities that are recognized in a description. Others, such as OP and PA, are also words."""
 
@@ -62,7 +65,7 @@ def is_other_order(part: Message) -> bool:
         return True
     if section or _names_imaging(described):
         return False
-    has_specimen = bool(obr.text(11) or obr.text(15)) and not obr.text(18)
+    has_specimen = obr.text(15).upper() in SPECIMENS and not obr.text(18)
     return bool(names & OTHER_SEGMENTS or has_specimen or _OTHER_SERVICE.match(described))
 
 

@@ -159,6 +159,9 @@ def studies_for(
     `orders` are the `related` ones, and `studies` has the accession numbers of the patient's
     studies. The report may be stored only if it fits exactly one.
     """
+    sides = {each.numbers.side for each in _reported(sent, orders)}
+    if {sent.side, *sides} == {"left", "right"} and sent.side not in sides:
+        return {*studies, ""}  # the other side was ordered
     if sent.study_uid in studies:
         is_other = studies[sent.study_uid] not in ("", sent.accession)
         others = (uid for uid, accession in studies.items() if accession == sent.accession != "")

@@ -9,19 +9,24 @@ from datetime import UTC, datetime
 from meshpacs.common.ids import SECOND
 from meshpacs.common.structs import Component, replace
 from meshpacs.common.workers import logged
-from meshpacs.dataset.attributes import PATIENT_ID
+from meshpacs.dataset.attributes import PATIENT_ID, STUDY_INSTANCE_UID
 from meshpacs.dataset.dates import parse_da
 from meshpacs.features.practice_software.model import charts
 from meshpacs.features.practice_software.model.charts import Fate, Filed, Provenance, StudyNow
 from meshpacs.features.practice_software.model.results import Channel, OrderReference
 from meshpacs.features.practice_software.results.outbox import Outbox
 from meshpacs.features.practice_software.results.own_study import NO_IMAGES, OwnStudy, own_study
-from meshpacs.features.practice_software.studies import former_patients, own_studies_with
+from meshpacs.features.practice_software.studies import (
+    former_patients,
+    own_studies_with,
+    requested_accessions,
+)
 from meshpacs.node.decisions.resolver import Resolver, is_another_person
 from meshpacs.node.patients.person import patient_in
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.service import NodeService
 from meshpacs.node.worklist.practice_store import OrderNumbers, name_for
+from meshpacs.query.order import ACCESSION
 
 RECENT_S = 7 * 24 * 3600
 """The age up to which a study without an order counts as an examination of this clinic."""
@@ -103,6 +108,13 @@ class Filing(Component):
 
     # ------------------------------------------------------------ before sending
 
+    async def requested(self, study: OwnStudy) -> set[str]:
+        """The accession numbers of the orders that a study's images name."""
+        return {
+            each
+            for _, each in await requested_accessions(self._node, STUDY_INSTANCE_UID, study.uid)
+        }
+
     async def references(
         self, study: OwnStudy, channel: Channel
     ) -> tuple[list[OrderReference], str]:
@@ -119,7 +131,7 @@ class Filing(Component):
         if own := [order for number, order in orders if number in numbers - stale]:
             return own, study.accession
         if not orders:
-            return [OrderReference()], "" if is_reassigned else study.accession
+            return await self._without_order(study, is_reassigned=is_reassigned)
         _, order = orders[0]
         details = {
             k: v
@@ -127,6 +139,32 @@ class Filing(Component):
             if k not in ("service", "procedure_id", "step_id")
         }
         return [replace(order, numbers=OrderNumbers(), issuer="", details=details)], ""
+
+    async def _without_order(
+        self, study: OwnStudy, *, is_reassigned: bool
+    ) -> tuple[list[OrderReference], str]:
+        """Like `references`. Another clinic's identifiers are left out, too."""
+        patient, store = study.patient, self._node.practice_store
+        if await self._is_from_elsewhere(study):
+            known = [
+                e.patient
+                for e in await store.orders_of(patient.number)
+                if self._decisions.is_same(patient, e.patient)
+            ]
+            return [
+                OrderReference(
+                    issuer=known[-1].issuer or self._node.patients.own_issuer if known else ""
+                )
+            ], ""
+        others = [each.patient for each in await store.orders_for("", study.accession)]
+        others += (
+            patient_in(m.record)
+            for m in await own_studies_with(self._node, ACCESSION, study.accession)
+        )
+        is_own = not is_reassigned and all(
+            self._decisions.is_same(patient, each) for each in others
+        )
+        return [OrderReference()], study.accession * is_own
 
     async def reason_to_wait(self, study: OwnStudy, orders: Sequence[OrderReference]) -> str:
         """Why only staff may send a study's results; empty if the node may."""

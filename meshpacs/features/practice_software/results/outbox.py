@@ -15,6 +15,7 @@ import msgspec
 from meshpacs.archive.index.reader import ChangePosition
 from meshpacs.common.ids import Micros
 from meshpacs.common.phrases import from_stored, to_stored
+from meshpacs.common.structs import replace
 from meshpacs.features.practice_software.model.charts import Filed
 from meshpacs.features.practice_software.model.results import (
     Channel,
@@ -93,7 +94,8 @@ class Outbox(SqliteStore):
 
     async def keep_order(self, study_uid: str, order: PlacedOrder) -> None:
         """Keep a study's order, as a report may come after the order's expiry or a correction."""
-        reference = OrderReference(order.source, order.numbers, order.details, order.patient.issuer)
+        numbers = replace(order.numbers, accession=order.accession)
+        reference = OrderReference(order.source, numbers, order.details, order.patient.issuer)
         document = msgspec.json.encode(reference)
         await self.execute(
             "INSERT INTO answered VALUES (?1, ?2, ?3, ?4, ?5) ON CONFLICT DO UPDATE"

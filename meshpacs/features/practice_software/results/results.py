@@ -261,11 +261,7 @@ class Results(Component):
         moment = moment_of(study.records[0])
         path = f"/IHEInvokeImageDisplay?requestType=STUDY&studyUID={quote(uid, safe='')}"
         # Receivers drop a message whose id they know, even if it was for another chart.
-        first = (
-            name_for(row.id, withdrawals, patient.number)[:20]
-            if withdrawals or accession != study.accession
-            else row.id
-        )
+        first = name_for(row.id, withdrawals, patient.number)[:20] if withdrawals else row.id
         result = Result(
             id=first,
             order=orders[0],
@@ -330,7 +326,7 @@ class Results(Component):
             ]
         elif not (rows := [each for each in unsent if each.id == name]):
             raise LocalFault("No such result is waiting.", "It may have been sent in the meantime.")
-        elif send and rows[0].reason in (WRONG_ENTRY, *DOUBTS):
+        elif send and await self._is_in_doubt(rows[0]):
             await self._filing.release(uid := rows[0].study_uid)
             rows = [
                 e for e in unsent if e.id == name or (e.study_uid == uid and e.reason in DOUBTS)
@@ -346,6 +342,10 @@ class Results(Component):
             if not send:
                 self._audit(row, "dismissed", failed=True)
         return len(rows)
+
+    async def _is_in_doubt(self, row: ResultView) -> bool:
+        withdrawals, _ = await self.outbox.doubt(row.study_uid)
+        return not row.is_withdrawal and (withdrawals > 0 or row.reason in (WRONG_ENTRY, *DOUBTS))
 
     async def problems(self) -> list[Problem]:
         """Report refused results, whose reasons may name patients, and those that wait long."""

@@ -116,15 +116,15 @@ class ResultWatcher(Component):
                     await outbox.add(channel, study.uid, report.uid, now_us)
 
     async def _note_orders(self, study: OwnStudy) -> None:
-        """Keep the orders that a study answers, including those that MPPS groups with it."""
-        grouped = {
-            ("", each.accession)
+        """Keep the orders that a study answers, including those that its modality has grouped."""
+        grouped = await self._filing.requested(study) | {
+            each.accession
             for step in await self._steps(study)
             if any(each.study_uid == study.uid for each in step.orders)
             for each in step.orders
-            if each.accession != study.accession
         }
-        for study_uid, accession in (study.uid, study.accession), *sorted(grouped):
+        others = (("", each) for each in sorted(grouped - {study.accession}))
+        for study_uid, accession in (study.uid, study.accession), *others:
             placed = await self._practice.orders_for(study_uid, accession)
             own = [each for each in placed if self._decisions.is_same(study.patient, each.patient)]
             for order in answered(study_uid, accession, own):

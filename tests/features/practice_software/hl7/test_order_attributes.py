@@ -41,10 +41,11 @@ async def test_warnings_notes_and_codes_reach_the_worklist_and_the_page(clinic, 
     wanted = {
         "RequestedProcedureDescription": "Knee, left", "RequestedProcedurePriority": "STAT",
         "PregnancyStatus": "3", "SpecialNeeds": "wheelchair or stretcher", "MedicalAlerts": ALERT,
-        "Allergies": "Iodine: Rash; Latex", "PatientState": "Tuberculosis", "AdmissionID": "V7",
+        "Allergies": "Iodine: Rash Latex", "PatientState": "Tuberculosis", "AdmissionID": "V7",
         "ReasonForTheRequestedProcedure": "Torn meniscus", "PatientComments": "Hard of hearing",
         "RequestedProcedureComments": "Call the ward", "PatientWeight": "71.5",
-        "AdditionalPatientHistory": "Metal in the eye?: No", "PatientTransportArrangements": "WHLC",
+        "AdditionalPatientHistory": "Metal in the eye?: No (N)",
+        "PatientTransportArrangements": "WHLC",
         "ImagingServiceRequestComments": "Gonarthrosis", "PatientSize": "1.68",
     }  # fmt: skip
     assert dict(zip(wanted, map(" ".join, values(clinic, *wanted)), strict=True)) == wanted
@@ -114,3 +115,51 @@ async def test_a_setting_names_the_field_of_the_accession_number(clinic):
     await clinic.add_study()
     await clinic.accept(result(obr={3: "A1", 18: "KNEE"}))
     assert clinic.entries()[0].accession == "A1"
+
+
+async def test_later_allergies_and_a_pregnancy_come_on_top(clinic):
+    await clinic.accept(order("NW", "P1", "AL1|1||Iodine"), order("XO", "P1", "IAM|1||Latex|||A"))
+    await clinic.accept(message("ADT^A60", ANNA, "IAM|1||Gadolinium"))
+    await clinic.accept(message("ADT^A08", ANNA, segment("PV1", {15: "B6"}), "AL1|1||Iodine"))
+    found = warnings_of(*read_entries(clinic.local.home))
+    assert (found.allergies, found.pregnancy) == ("Iodine; Latex; Gadolinium", "pregnant")
+    entry = clinic.entries()[0]
+    save_entry(clinic.local.home, replace(entry, patient_id="4712"), entry.accession)
+    assert warnings_of(*read_entries(clinic.local.home)) == found
+
+
+async def test_observations_keep_their_meaning(clinic):
+    observed = (
+        "OBX|1|CE|82810-3||77386006",
+        "OBX|2|NM|29463-7||154|[lb_av]",
+        "OBX|3|NM|^Creatinine||4|mg/dl|<1.2|HH",
+    )
+    await clinic.accept(order("NW", "P1", *observed, obr={5: "TS30"}))
+    pregnancy, weight, priority, (history,) = values(
+        clinic,
+        "PregnancyStatus",
+        "PatientWeight",
+        "RequestedProcedurePriority",
+        "AdditionalPatientHistory",
+    )
+    assert (*pregnancy, *weight, *priority) == ("3", "69.85", "MEDIUM")
+    assert history.endswith("Creatinine: 4 mg/dl (HH, <1.2)")
+
+
+async def test_a_doubtful_side_or_a_hold_is_refused(clinic):
+    assert await clinic.send(order(obr={4: "K^Knee left", 46: "R^Right"})) == "AE OBR-4"
+    await clinic.accept(order(obr={4: "S^Spine", 46: "L^Lumbar"}))
+    assert clinic.entries()[0].description == "Spine"
+    assert await clinic.send(message("ORM^O01", ANNA, "ORC|SC|P1|||HD")) == "AE ORC-5"
+
+
+async def test_a_step_with_two_protocols_is_one_entry(clinic):
+    steps = (f"IPC|A1|RP|1.2.3|S1|CT|{code}^Protocol^99P" for code in "12")
+    await clinic.accept(message("OMI^O23", ANNA, "ORC|NW|P1", "OBR||||^Body", *steps))
+    assert len(*values(clinic, "ScheduledProtocolCodeSequence")) == 2
+
+
+async def test_a_cancellation_that_overtakes_its_order_applies_when_that_arrives(clinic):
+    assert await clinic.send(order("CA", at="20260101120001")) == "AE ORC-2"
+    await clinic.accept(order(at="20260101120000"))
+    assert (clinic.entries(), await clinic.store.refused()) == ([], [])

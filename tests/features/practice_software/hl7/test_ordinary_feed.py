@@ -29,6 +29,7 @@ async def test_a_day_of_a_hospital_leaves_its_imaging_orders_and_no_work(clinic,
         ({4: "^Glucose PET", 24: ""}, True),
         ({4: "^CT for planning", 24: "RT"}, True),
         ({4: "^Knee", 24: "", 15: "^^^^L"}, True),
+        ({4: "^Thyroid", 24: "", 11: "O", 15: "Radiology^^^^R"}, True),
         ({4: "^Chest before surgery", 24: ""}, True),
     ],
 )

@@ -67,3 +67,24 @@ async def test_the_id_of_another_person_cannot_be_confirmed(clinic):
     await clinic.accept(message("ADT^A47", ANNA.replace("4711", "9"), "MRG|4711^^^PRAXIS"))
     with pytest.raises(LocalFault, match="belongs to"):
         await confirm(clinic.node, (await clinic.store.proposals())[0].name)
+
+
+async def test_an_earlier_update_undoes_neither_a_later_one_nor_a_later_order(clinic):
+    def update(name, second):
+        return message("ADT^A08", ANNA.replace("Muster", name), at=f"2026010112000{second}")
+
+    await clinic.accept(order(at="20260101120002"), update("Older", 1))
+    assert clinic.entries()[0].patient_name == "Muster^Anna"
+    await clinic.accept(update("Newer", 4), update("Older", 3))
+    assert clinic.entries()[0].patient_name == "Newer^Anna"
+
+
+@pytest.mark.parametrize("is_confirmed", [False, True])
+@pytest.mark.parametrize("survivor", ["4711", "10"])
+async def test_the_last_of_two_merges_names_the_survivor(clinic, is_confirmed, survivor):
+    await clinic.add_study()
+    for old, new, confirms in ("4711", "9", is_confirmed), ("9", survivor, True):
+        await clinic.accept(message("ADT^A40", ANNA.replace("4711", new), f"MRG|{old}^^^PRAXIS"))
+        for each in await clinic.store.proposals() if confirms else ():
+            await confirm(clinic.node, each.name)
+    assert clinic.node.decisions.known_as(await patient(clinic))[0].number == survivor

@@ -7,7 +7,10 @@ import pytest
 from meshpacs.common import limits
 from meshpacs.features.practice_software import waiting
 from tests.features.practice_software.hl7.messages import ANNA, message, order, result, segment
+from tests.features.practice_software.results.practice import image
+from tests.node.rejections.test_rejections import item, send
 from tests.web.dicomweb.web_client import web_client
+from tests.web.page.test_patients import ANNA as STORED
 from tests.web.page.test_patients import browser
 
 
@@ -48,7 +51,7 @@ async def test_a_withdrawn_report_is_gone_from_the_printout_and_dicomweb(clinic,
             "umour" not in (await web.get("/studies/1.1/metadata", "application/dicom+json")).text
         )
     page = (await (await browser(clinic.node, tmp_path)).get("/images/1.1/reports/print")).body
-    assert b"Report withdrawn" in page
+    assert b"has withdrawn a report" in page
     assert b"umour" not in page
 
 
@@ -142,3 +145,67 @@ async def test_a_report_that_cannot_wait_is_not_said_to_wait(clinic, monkeypatch
     monkeypatch.setattr(limits, "MAX_REFUSED_MESSAGES", 0)
     msa = (await clinic.ack(result())).first("MSA")
     assert (msa.text(1), "not kept" in msa.text(3)) == ("AR", True)
+
+
+def at(status, signed, text, of_obx=""):
+    """A report with this OBR-22, whose message is sent now."""
+    return result(f"OBX|1|TX|||{text}||||||{of_obx}", obr={22: f"20260101{signed}", 25: status})
+
+
+@pytest.mark.parametrize(
+    ("messages", "wanted"),
+    [
+        ("F,01,base Addendum,02,a Addendum,03,b Addendum,04,a,W", "base b"),
+        ("F,01,base Addendum,02,a C,03,a,W", "base"),
+        ("F,01,base Addendum,02,a X,03,", ""),
+        ("Addendum,03,a,W Addendum,02,a F,01,base", "base"),
+        ("Addendum,02,a F,01,base", "a base"),
+        ("F,01,one F,03,two X,02,", "two"),
+        ("F,01,one C,03,two X,01,", ""),
+        ("F,090030,wrong C,0900,right", "right"),
+        ("F,090030,wrong C,,right", "right"),
+    ],
+)
+async def test_the_senders_times_and_statuses_decide(clinic, messages, wanted):
+    await clinic.add_study()
+    await clinic.accept(*(at(*each.split(",")) for each in messages.split()))
+    assert await valid(clinic) == wanted.split()
+
+
+@pytest.mark.parametrize("arrival", ["312", "321", "231"])
+async def test_a_chain_of_replacements_has_one_valid_end(clinic, arrival):
+    await clinic.add_study()
+    for n in map(int, arrival):
+        txa = segment("TXA", {4: f"202601010{n}", 12: str(n), 13: str(n - 1), 15: "A1"})
+        await clinic.accept(
+            message("MDM^T10" if n > 1 else "MDM^T02", ANNA, txa, f"OBX|1|TX|||v{n}")
+        )
+    assert await valid(clinic) == ["v3"]
+    for number, wanted in ("2", ["v3"]), ("3", []):
+        await clinic.accept(
+            message("MDM^T03", ANNA, segment("TXA", {12: number, 15: "A1", 19: "OB"}))
+        )
+        assert await valid(clinic) == wanted
+
+
+async def test_without_another_status_that_of_the_order_counts(clinic):
+    await clinic.add_study()
+    for orc, status in ("RE|P1|||Prelim", "preliminary"), ("CA|P1", "withdrawn"):
+        parts = f"ORC|{orc}", segment("OBR", {18: "A1"}), "OBX|1|TX|||Text"
+        await clinic.accept(message("ORU^R01", ANNA, *parts))
+        assert [each.status for each in await clinic.node.reports.stored("1.1")] == [status]
+
+
+async def test_a_report_about_the_other_side_waits(clinic):
+    await clinic.accept(order(obr={18: "A1", 46: "L"}))
+    await clinic.add_study()
+    assert await clinic.send(result(obr={46: "R"})) == "AE OBR-18"
+
+
+async def test_a_report_finds_the_study_in_which_its_order_is_grouped(clinic):
+    requests = [item(AccessionNumber=each) for each in ("A1", "A2")]
+    await send(
+        clinic.local, image("1.1", PatientID="4711", RequestAttributesSequence=requests, **STORED)
+    )
+    await clinic.accept(result(obr={18: "A2"}))
+    assert await valid(clinic) == ["No fracture."]

@@ -30,7 +30,7 @@ from tests.features.practice_software.results.practice import (
     send_first,
     sent,
 )
-from tests.node.rejections.test_rejections import send
+from tests.node.rejections.test_rejections import item, send
 from tests.web.page.test_patients import browser
 
 ONE = "1.2.3"
@@ -64,6 +64,7 @@ def charted(practice):
 @pytest.mark.parametrize("name", ["Meier, Anna", None])
 async def test_a_correction_withdraws_and_only_staff_send_to_the_new_patient(practice, name):
     await report(practice, AccessionNumber="A1")
+    (order,) = await practice.node.service.practice_store.orders()
     assert RESULTS_WITHDRAWN in correction_findings(await correct(practice, ONE, name))
     await practice.settle()
     assert (await practice.settle(), charted(practice)) == (
@@ -72,7 +73,7 @@ async def test_a_correction_withdraws_and_only_staff_send_to_the_new_patient(pra
     )
     assert await send_first(practice) == []
     assert charted(practice)[1:] == [("8", "", "F")] * 2
-    assert sent(practice, "OBR", 18) == ["A1", "", ""]
+    assert sent(practice, "OBR", 18) == [order.accession, "", ""]
 
 
 async def test_a_new_name_and_an_announced_id_withdraw_nothing(practice):
@@ -191,3 +192,29 @@ async def test_the_order_of_a_result_of_0_4_0_is_kept(tmp_path):
 
 def test_an_acknowledgement_with_a_wrong_byte_counts():
     assert _accepts(b"MSH|^~\\&|||||||ACK|1|P|2.5||||||UNICODE UTF-8\rMSA|AA|7|gepr\xfcft\r", "7")
+
+
+async def test_staff_may_send_a_result_while_its_withdrawal_is_queued(practice):
+    await report(practice)
+    practice.answer = lambda _: None
+    await correct(practice, ONE)
+    await practice.results.decide((await practice.results.unsent())[0].id, send=True)
+    practice.answer = lambda _: "AA"
+    await practice.settle()
+    assert (await practice.settle(), sent(practice, "PID", 3)) == ([], ["7", "8", "8"])
+
+
+async def test_a_result_has_no_number_of_another_patient_or_clinic(practice):
+    accession = (await practice.order("1.9")).accession
+    await practice.store(ONE, AccessionNumber=accession, PatientID="8", StudyDate=today())
+    await send(practice.node, image("1.5", AccessionNumber="X", IssuerOfPatientID="CD"), title="")
+    await practice.node.service.reports.sign("1.5", "As before.", signer="Dr. A")
+    await practice.settle()
+    assert (sent(practice, "OBR", 18), sent(practice, "PID", 3, 4)) == (["", ""], ["", "NORD"])
+
+
+async def test_each_order_that_a_modality_has_grouped_gets_its_result(practice):
+    requests = [item(AccessionNumber=(await practice.order(e)).accession) for e in ("1.8", "1.9")]
+    await practice.store(ONE, RequestAttributesSequence=requests)
+    await practice.settle()
+    assert sorted(sent(practice, "OBR", 2)) == ["P1.8", "P1.9"]

@@ -7,7 +7,7 @@ const ADDENDED = "121361"; // Purpose of Reference (PS3.16 CID 7009)
 const EDITOR = "meshpacs editor"; // Model name. It writes only addenda, and those of 0.4.0 lack the purpose.
 
 const OUTDATED = "Outdated report"; // Series Descriptions, as in `documents.py`
-const WITHDRAWAL = "Withdrawal of a report";
+const WITHDRAWAL = "Withdrawal of ";
 
 /** A DICOM date with its time of day, as the page writes it. */
 function moment(written, texts) {
@@ -46,8 +46,9 @@ async function successors({ instance, person }, before, { study, source, texts }
     const isAddendum = text(items(reference, "0040A170")[0], "00080100") === ADDENDED || text(document, "00081090") === EDITOR;
     const when = moment(text(document, "00080023") + text(document, "00080033"), texts);
     const isPdf = text(document, "00080060") === "DOC";
-    const isWithdrawal = text(document, "0008103E") === WITHDRAWAL;
-    const staysValid = (isPdf && isEnclosure(document, before)) || (isPreliminary(document) && !isPreliminary(before));
+    const isWithdrawal = text(document, "0008103E").startsWith(WITHDRAWAL);
+    const isDraft = isPreliminary(document) && text(document, "0008103E") !== OUTDATED;
+    const staysValid = (isPdf && isEnclosure(document, before)) || (isDraft && !isPreliminary(before));
     const line = isWithdrawal ? texts.report_withdrawn : isAddendum ? texts.report_addended : !staysValid && texts.report_replaced;
     if (reference && line) lines.push([line, when].filter(Boolean).join(": "));
     if (!document) lines.push(texts.report_unchecked);
@@ -58,8 +59,8 @@ async function successors({ instance, person }, before, { study, source, texts }
 /** {lines, isFinal}; no lines if the document has no state, as a key object note. */
 export async function reportState(frame, document, context) {
   const { texts } = context;
-  const invalid = { [OUTDATED]: texts.report_replaced, [WITHDRAWAL]: texts.report_withdrawn };
-  if (Object.hasOwn(invalid, text(document, "0008103E"))) return { lines: [invalid[text(document, "0008103E")]], isFinal: false };
+  const title = text(document, "0008103E");
+  if (title === OUTDATED || title.startsWith(WITHDRAWAL)) return { lines: [title === OUTDATED ? texts.report_replaced : texts.report_withdrawn], isFinal: false };
   const [preliminary, completion, verification] = ["0040A496", "0040A491", "0040A493"].map((tag) => text(document, tag).toUpperCase());
   const flags = [preliminary, completion === "PARTIAL" && completion, verification].filter(Boolean);
   const state = flags.map((flag) => texts[`report_${flag.toLowerCase()}`] ?? flag).join(" · ");
