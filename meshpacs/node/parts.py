@@ -136,6 +136,7 @@ GUARDS = (
     "patients.not_asked_about",
     "naming.kept_inside",
     "decisions.apply_notes",
+    "decisions.wrong_entries",
     "_hidden.without_consent",
     "context.engine_driver.answering",
 )
@@ -448,6 +449,7 @@ class NodeParts:
         self.patients.not_asked_about = recipients.not_asked_about
         self.naming.kept_inside = recipients.secret_patients
         self.decisions.apply_notes = self.corrections.apply_notes
+        self.decisions.wrong_entries = self.performed_steps.wrong_entries
         self._hidden.without_consent = self.consents.lacking
         lost = LostStudies(context, notes, lambda: copies.lost, recipients.withholds)
         context.engine_driver.answering = QueryAnswers(

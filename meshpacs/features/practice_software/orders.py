@@ -104,6 +104,8 @@ async def place_order(node: NodeService, order: Order) -> PlacedOrder:
         entry = replace(entry, accession=entry.accession or old.accession)
         details = old.details | {key: text for key, text in details.items() if text}
     sent_uid = mention.numbers.study_uid
+    if any(each.numbers.study_uid == sent_uid for each in known):
+        sent_uid = study_uid  # it is another one if other images have taken the sender's
     if sent_uid != study_uid:  # the images must not join another patient's study
         for study in await studies_with(node, STUDY_INSTANCE_UID, sent_uid):
             if not node.decisions.is_same(patient_in(study.record), entry.patient):

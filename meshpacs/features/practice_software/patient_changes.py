@@ -153,7 +153,7 @@ async def propose(node: NodeService, change: PatientChange) -> None:
 async def _follow_proposals(node: NodeService, change: PatientChange) -> None:
     """Apply a change to the waiting proposals that have given studies the ID that it is about."""
     for each in await node.practice_store.proposals():
-        if each.old.number != each.new.number == change.old.number and change.resembles(each.new):
+        if each.old.number != each.new.number == change.old.number and each.source == change.source:
             new = replace(each, new=change.patient(each.new))
             if new.new.number == new.old.number:  # the sender has taken it back
                 await node.practice_store.remove([each.name])

@@ -1,6 +1,15 @@
 """Finds the studies that a message of practice software is about. No other clinic is asked."""
 
-from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, Record, stripped_text, tag_of
+from itertools import product
+
+from meshpacs.dataset.attributes import (
+    PATIENT_ID,
+    STUDY_INSTANCE_UID,
+    Level,
+    Record,
+    stripped_text,
+    tag_of,
+)
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.patients.person import PERSON_TAGS, patient_in, study_uid_of
 from meshpacs.node.patients.views import StudyPatient
@@ -36,17 +45,30 @@ async def former_patients(context: NodeContext, study: Record) -> list[StudyPati
     return [patient_in({**study, **rule.old_values}) for rule in rules]
 
 
-async def requested_accessions(node: NodeService, tag: int, value: str) -> set[tuple[str, str]]:
-    """Study Instance UIDs, each with an accession number in its Request Attributes Sequence.
+async def grouped_orders(node: NodeService, patient_id: str) -> set[tuple[str, str]]:
+    """The UIDs of a patient's studies, each with the accession number of an order that it answers.
 
-    A study that a modality has made for several orders names them only there.
+    A study that was made for several orders names them in its Request Attributes Sequence, or its
+    modality does by MPPS.
     """
-    returns = tuple(sorted({STUDY_INSTANCE_UID, REQUESTS, tag}))
-    query = Query(Level.SERIES, ((tag, (value.replace("*", "?"),)),), returns=returns)
-    found = (await node.patients.search(query, local_only=True)).matches if value else ()
-    return {
+    returns = tuple(sorted({STUDY_INSTANCE_UID, REQUESTS, PATIENT_ID}))
+    query = Query(Level.SERIES, ((PATIENT_ID, (patient_id.replace("*", "?"),)),), returns=returns)
+    found = (await node.patients.search(query, local_only=True)).matches if patient_id else ()
+    steps = await node.performed_steps.with_patient_id(patient_id)
+    performed = {
+        (one.study_uid, other.accession)
+        for step in steps
+        for one, other in product(step.orders, repeat=2)
+        if other.accession and step.orders[1:]
+    }
+    return performed | {
         (study_uid_of(each), stripped_text(item, ACCESSION))
         for each in found
         for item in each.record.get(REQUESTS, ())
         if not isinstance(item, str) and stripped_text(item, ACCESSION)
     }
+
+
+async def senders_of(context: NodeContext, study_uid: str) -> set[str]:
+    """The AE titles that have sent a study's images; none if it came in files."""
+    return {*(await context.executor.read(context.archive.senders, study_uid)).values()} - {""}

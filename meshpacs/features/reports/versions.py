@@ -16,6 +16,12 @@ from meshpacs.features.reports.views import ReportSource, ReportStatus, ReportVi
 AHEAD_US = 24 * 3600 * SECOND
 """A time that is further ahead is a mistake, and must not outdate all later versions."""
 
+NOTICES = {
+    False: "The sender has withdrawn a report of this study.",
+    True: "The sender has withdrawn an addendum. The report stays valid.",
+}
+"""The text of a withdrawal, by whether it is only of addenda."""
+
 _RANKS = {ReportStatus.PRELIMINARY: 0, ReportStatus.FINAL: 1, ReportStatus.CORRECTED: 2}
 
 
@@ -63,7 +69,7 @@ def place(
     if not versions:
         versions = _without_number(received, new, lineage)
     if new.status is ReportStatus.WITHDRAWN:
-        return _withdrawal(new, versions, received, lineage.quoted)
+        return _withdrawal(new, versions, received, lineage)
     notices = [each for each in versions if each.status is ReportStatus.WITHDRAWN]
     if notices := [each for each in notices if new.is_addendum or not each.is_addendum]:
         if any(precedes(new, each.signed_us, each.sent_us) for each in notices):
@@ -103,7 +109,10 @@ def _compared(one_us: Micros, other_us: Micros) -> int:
 
 
 def _withdrawal(
-    notice: ReportView, versions: Sequence[ReportView], received: Sequence[ReportView], quoted: str
+    notice: ReportView,
+    versions: Sequence[ReportView],
+    received: Sequence[ReportView],
+    lineage: Lineage,
 ) -> Placement | None:
     """A withdrawal ends all versions up to its time; that of an addendum only this addendum."""
     if not versions and any(map(_is_current, received)):
@@ -113,13 +122,15 @@ def _withdrawal(
         )
     found = [e for e in versions if e.status is not ReportStatus.WITHDRAWN and not e.is_withdrawn]
     addenda = [each for each in found if each.is_addendum]
-    if (named := [each for each in addenda if each.text == quoted != ""]) or notice.is_addendum:
+    if (
+        named := [each for each in addenda if each.text == lineage.quoted != ""]
+    ) or notice.is_addendum:
         if not named and sum(map(_is_current, addenda)) > 1:
-            raise LocalFault(
-                "The withdrawal does not say which addendum it means.", "Erase it by its series."
-            )
+            raise _unclear()
         chosen = named or addenda
         found = [e for e in addenda if e in chosen or e.uid in {a.predecessor for a in chosen}]
+    elif lineage.has_number and len({e.signed_us for e in found if not e.document_uid}) > 1:
+        raise _unclear()  # 0.4.0 has stored no numbers, and an addendum like a new version
     # Some senders repeat the time of the first version. Then only the message's time tells.
     is_undated = any(each.signed_us == notice.signed_us for each in found)
     found = [
@@ -128,8 +139,16 @@ def _withdrawal(
         if precedes(each, notice.signed_us, notice.sent_us + 1)
         or (is_undated and each.sent_us <= notice.sent_us)
     ]
-    notice = replace(notice, is_addendum=all(each.is_addendum for each in found))
+    is_addendum = all(each.is_addendum for each in found)
+    notice = replace(notice, is_addendum=is_addendum, text=NOTICES[is_addendum])
     return Placement(notice, tuple(each.uid for each in found)) if found else None
+
+
+def _unclear() -> LocalFault:
+    return LocalFault(
+        "It is not certain which of the study's reports is withdrawn.",
+        "Erase its series, and dismiss this message.",
+    )
 
 
 def _is_current(report: ReportView) -> bool:

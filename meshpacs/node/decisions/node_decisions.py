@@ -67,6 +67,8 @@ class NodeDecisions(Component):
         """The revision at the beginning of the last pass over all stores."""
         self.apply_notes: Callable[[], Awaitable[None]]
         """A guard without a default: applies the notes that the exchange only stores."""
+        self.wrong_entries: Callable[[], Awaitable[Collection[tuple[str, str]]]]
+        """A guard without a default; see `PerformedSteps.wrong_entries`."""
         self.sent_results: Callable[[Collection[str]], Awaitable[SentResults]] = _nothing_sent
         """Lets a decision tell staff what it means for the patients' charts."""
         restored = self._context.home.restored
@@ -181,16 +183,22 @@ class NodeDecisions(Component):
 
     async def _resolver(self, only: Collection[str] | None) -> Resolver:
         erased = await trio.to_thread.run_sync(self.erased_patients.all)
-        return self._new(Resolver, erased, only)
+        return self._new(Resolver, erased, only, await self.wrong_entries() if only is None else ())
 
     def _new(
-        self, kind: type[Kind], erased: Iterable[PatientErasure], only: Collection[str] | None
+        self,
+        kind: type[Kind],
+        erased: Iterable[PatientErasure],
+        only: Collection[str] | None,
+        wrong_entries: Collection[tuple[str, str]] = (),
     ) -> Kind:
         by_id: dict[str, list[PatientErasure]] = {}
         for each in sorted(erased, key=lambda each: each.at_s):
             by_id.setdefault(each.number, []).append(each)
         store, marks = self._exchange.store, self.erased_patients.marks
-        return kind(self._context, store, self._ownership, self.is_same, marks, by_id, only)
+        return kind(
+            self._context, store, self._ownership, self.is_same, marks, by_id, only, wrong_entries
+        )
 
     async def _run(self, resolver: Resolver, stores: Iterable[Reconcile]) -> None:
         faults = []

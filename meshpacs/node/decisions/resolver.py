@@ -52,7 +52,7 @@ class Outcome(Enum):
     ERASED = "erased"
     """The study or the patient was erased: the row must go."""
     REASSIGNED = "reassigned"
-    """The study was corrected to another person: the row must stop referring to it."""
+    """The study is another person's: the row must stop referring to it."""
 
 
 def detached_uid(study_uid: str, patient: StudyPatient) -> str:
@@ -82,18 +82,21 @@ class Resolver(Component):
     """The erased patients, by Patient ID."""
     _only: Collection[str] | None
     """The studies that a command has just decided about; None if the pass is about all."""
+    _wrong_entries: Collection[tuple[str, str]] = ()
+    """The studies and Patient IDs of the worklist entries that a modality has chosen by mistake."""
 
     # ------------------------------------------------------------ to find rows in a large store
 
     async def decided(self, candidates: Callable[[], Awaitable[Iterable[str]]]) -> Collection[str]:
-        """The studies that may have been erased, restricted or corrected.
+        """The studies that may have been erased, restricted, corrected or made from a wrong entry.
 
         `candidates` reads the studies that a store names. It is called only if that is necessary.
         """
+        wrong = {uid for uid, _ in self._wrong_entries}
         if self._only is not None or not self._store.table.count((*DECIDING, Act.BATCH)):
-            return self._only or ()
+            return self._only or wrong
         uids = await candidates()
-        return await self._context.executor.read(lambda: {*filter(self._is_decided, uids)})
+        return wrong | await self._context.executor.read(lambda: {*filter(self._is_decided, uids)})
 
     def erased_ids(self, after_s: float = 0) -> list[str]:
         """The Patient IDs of the patients who were erased after this time."""
@@ -142,11 +145,15 @@ class Resolver(Component):
     def _outcome(self, subject: Subject) -> Outcome | None:
         if any(self._erased_s(each.study_uid) for each in self._notes_about_patient(subject)):
             return Outcome.ERASED
-        if not (subject.study_uid and self._is_decided(subject.study_uid)):
-            return None
-        if subject.made_s < self._erased_s(subject.study_uid):
+        is_decided = subject.study_uid and self._is_decided(subject.study_uid)
+        if is_decided and subject.made_s < self._erased_s(subject.study_uid):
             return Outcome.ERASED
-        return Outcome.REASSIGNED if self._is_reassigned(subject) else None
+        is_wrong = (subject.study_uid, subject.patient.number) in self._wrong_entries
+        return (
+            Outcome.REASSIGNED
+            if is_wrong or (is_decided and self._is_reassigned(subject))
+            else None
+        )
 
     def _notes_about_patient(self, subject: Subject) -> list[PatientErasure]:
         """The erasures of a row's patient that cover the row."""

@@ -120,5 +120,5 @@ def _apply(home: Home, outcomes: Mapping[EntryFile, Outcome]) -> None:
             else:
                 study = {"StudyInstanceUID": detached_uid(entry.study_uid, entry.patient)}
                 write_entry(entry.file, json.loads(entry.file.read_bytes()) | study)
-                detail = f"worklist entry {entry.accession} detached from a corrected study"
+                detail = f"worklist entry {entry.accession} detached from another patient's study"
                 record_change(home.folder, detail)

@@ -20,7 +20,9 @@ from meshpacs.common.structs import Frozen
 from meshpacs.node.patients.person import are_same_at_one_issuer
 from meshpacs.node.patients.views import StudyPatient
 
-SCHEMA = """
+IS_WRONG_ENTRY = """instr(document, CAST('"wrong_entry":true' AS BLOB))"""
+
+SCHEMA = f"""
 PRAGMA secure_delete = ON;
 CREATE TABLE IF NOT EXISTS steps (
     uid TEXT PRIMARY KEY, patient_id TEXT NOT NULL, study_uid TEXT NOT NULL, day TEXT NOT NULL,
@@ -32,6 +34,7 @@ CREATE INDEX IF NOT EXISTS steps_patient ON steps (patient_id);
 CREATE INDEX IF NOT EXISTS steps_study ON steps (study_uid);
 CREATE INDEX IF NOT EXISTS steps_day ON steps (day);
 CREATE INDEX IF NOT EXISTS steps_changed ON steps (changed_s);
+CREATE INDEX IF NOT EXISTS steps_wrong ON steps (study_uid) WHERE {IS_WRONG_ENTRY};
 -- What is left of removed steps, so that entries which a RIS never removes do not come back.
 CREATE TABLE IF NOT EXISTS ended (key TEXT UNIQUE, state TEXT NOT NULL, at_s REAL NOT NULL) STRICT;
 """

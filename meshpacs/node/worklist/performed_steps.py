@@ -26,7 +26,13 @@ from meshpacs.node.decisions.resolver import Outcome, Resolver, Subject
 from meshpacs.node.patients.person import are_same_at_one_issuer, patient_in
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.signed_notes.store import NoteStore
-from meshpacs.node.worklist.mpps_status import SCHEMA, PerformedStep, State, decode_step
+from meshpacs.node.worklist.mpps_status import (
+    IS_WRONG_ENTRY,
+    SCHEMA,
+    PerformedStep,
+    State,
+    decode_step,
+)
 
 KEPT_S = 30 * 24 * 3600
 """Seconds after its last change until a step is removed."""
@@ -141,6 +147,8 @@ class PerformedSteps(Component):
         step = await self._store.do(work)
         if step.state.final:
             self._note(step)
+        if step.wrong_entry:
+            self._context.revision.advance()  # the entry must get another study
         if listed:
             with logged("performed_steps_not_updated"):
                 await self._count(step)
@@ -222,6 +230,22 @@ class PerformedSteps(Component):
 
     async def of_studies(self, uids: Collection[str]) -> list[PerformedStep]:
         return await self._select(f"study_uid {_AMONG}", json.dumps([*uids])) if uids else []
+
+    async def wrong_entries(self) -> set[tuple[str, str]]:
+        """The Study Instance UID and Patient ID of each entry that was chosen by mistake."""
+        steps = await self._select(f"study_uid > ? AND {IS_WRONG_ENTRY}", "")
+        return {(each.study_uid, step.patient.number) for step in steps for each in step.orders}
+
+    async def is_wrong_entry(self, study_uid: str, accession: str, patient_id: str) -> bool:
+        """Whether a study has images that were made from another patient's worklist entry."""
+        steps = await self.with_patient_id(patient_id)
+        if not (own := [e for e in steps if any(o.study_uid == study_uid for o in e.orders)]):
+            own = [
+                e for e in steps if accession and any(o.accession == accession for o in e.orders)
+            ]
+        views = [await self.view(each) for each in own if each.wrong_entry]
+        are_left = any(e.listed > e.missing + e.removed + e.other_patient for e in views)
+        return are_left or len(views) == len(own) > 0
 
     async def with_patient_id(self, number: str) -> list[PerformedStep]:
         return await self._select("patient_id = ?", number)

@@ -19,6 +19,9 @@ from meshpacs.web.users import UserRole
 SHOWN = 100
 """Refused messages that are shown, the oldest first, and as many proposals and results."""
 
+CHOICES = 6
+"""The newest studies of its patient that are offered for a report. The command takes any."""
+
 
 def senders(node: WholeNode) -> Mapping[str, object]:
     """The values of `practice_senders.html`: each recent sender, and whether it is listed now."""
@@ -50,7 +53,7 @@ class PracticeViews(Views):
 
     async def _choices(self, message: RefusedMessage) -> list[StudyRow]:
         found, names = await waiting.studies_to_choose(self._node, message), self._node.names()
-        return [study_row(self._node, each, names) for each in found[:SHOWN]]
+        return [study_row(self._node, each, names) for each in found[:CHOICES]]
 
     @post("/practice", UserRole.STAFF)
     async def decide(self, request: Request) -> Response:

@@ -13,7 +13,8 @@ from meshpacs.common.fetch_results import NoHolderFound
 from meshpacs.common.ids import SECOND, Micros
 from meshpacs.common.limits import MAX_REPORT_CHARACTERS
 from meshpacs.common.structs import Frozen, replace
-from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level
+from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, tag_of
+from meshpacs.features.reports.study_digest import NO_IMAGES
 from meshpacs.features.reports.views import DraftView, KeyImages, ReportView
 from meshpacs.json_xml.keywords import text_in
 from meshpacs.node.audit.messages import Event
@@ -28,6 +29,8 @@ from meshpacs.web.users import User, UserRole, signer_name
 
 BODY_BYTES = 8 * MAX_REPORT_CHARACTERS
 """Maximum size of an editor's request. JSON needs up to six bytes for a character."""
+
+MODALITIES = tag_of("ModalitiesInStudy")
 
 Token = Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{1,32}\Z")]
 
@@ -133,7 +136,15 @@ class ReportViews(Views):
         found = found or (await node.finder.find_quickly(query)).matches
         rows = [study_row(node, each, node.names()) for each in found]
         dated = partial(_dated, texts_of(request))
-        return {"study": study, "rows": rows, "reports": reports, "dated": dated}
+        modalities = {str(each) for match in found for each in match.record.get(MODALITIES, ())}
+        has_no_images = bool(modalities) and modalities <= NO_IMAGES
+        return {
+            "has_no_images": has_no_images,
+            "study": study,
+            "rows": rows,
+            "reports": reports,
+            "dated": dated,
+        }
 
     async def _key_images(self, study: str, reports: list[ReportView]) -> dict[str, list[str]]:
         """Series UID, series number and instance number of the available key images, by UID."""

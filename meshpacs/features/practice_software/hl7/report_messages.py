@@ -14,13 +14,12 @@ from meshpacs.features.practice_software.hl7.report_studies import NoStudy, pati
 from meshpacs.features.practice_software.hl7.sent_reports import SentReport, read_reports
 from meshpacs.features.practice_software.studies import own_studies_with
 from meshpacs.features.reports.reports import Reports
-from meshpacs.features.reports.versions import Lineage
+from meshpacs.features.reports.versions import NOTICES, Lineage
 from meshpacs.features.reports.views import ReportStatus, ReportView
 from meshpacs.node.erasure.reasons import EraseReason
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.service import NodeService
 
-WITHDRAWAL = "The sender has withdrawn a report of this study."
 ENDED = "A later message has withdrawn this report."
 NOT_STORED = "No stored report is withdrawn. If it still arrives, it has no effect."
 
@@ -104,7 +103,7 @@ async def _store(
         return fields.ONLY_NEWS
     contents = report.contents or _finalized(report, version, before)
     uids = []
-    for place, content in [(report.place, WITHDRAWAL)] if report.withdraws else contents:
+    for place, content in [(report.place, NOTICES[False])] if report.withdraws else contents:
         with fields.located(place, Code.DATA_TYPE_ERROR):
             uids.append(await reports.receive(study_uid, report.key, content, version, lineage))
         stored[uids[-1]] = study_uid, report.contents

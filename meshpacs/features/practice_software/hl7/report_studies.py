@@ -10,8 +10,9 @@ from meshpacs.features.practice_software.hl7.sent_reports import SentReport
 from meshpacs.features.practice_software.model import examinations
 from meshpacs.features.practice_software.studies import (
     former_patients,
+    grouped_orders,
     own_studies_with,
-    requested_accessions,
+    senders_of,
 )
 from meshpacs.node.patients.person import patient_in, study_uid_of
 from meshpacs.node.patients.timeline import has_only_attachments
@@ -19,7 +20,7 @@ from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.service import NodeService
 from meshpacs.node.worklist.practice_store import PlacedOrder
 from meshpacs.query.merge import Match
-from meshpacs.query.order import ACCESSION
+from meshpacs.query.order import ACCESSION, STUDY_DATE
 
 
 class NoStudy(Refusal):
@@ -57,7 +58,7 @@ async def study_of(node: NodeService, report: SentReport, chosen: str) -> tuple[
     grouped = {
         uid: accession
         for number in patient_ids(node, report)
-        for uid, accession in sorted(await requested_accessions(node, PATIENT_ID, number))
+        for uid, accession in sorted(await grouped_orders(node, number))
         if accession in accessions
     }
     own: dict[str, Match] = {}
@@ -66,6 +67,10 @@ async def study_of(node: NodeService, report: SentReport, chosen: str) -> tuple[
         found += people
         if people and all([await _is_of_patient(node, report, each) for each in people]):
             own[uid] = people[0]
+    for uid in own.keys() - {chosen} if not report.withdraws else ():
+        if await _is_by_chance(node, own[uid], orders, is_named=uid in uids):
+            found = [each for each in found if study_uid_of(each) != uid]
+            del own[uid]
     own = {uid: m for uid, m in own.items() if uid in uids or not has_only_attachments(m)} or own
     studies = {
         uid: grouped.get(uid) or stripped_text(m.record, ACCESSION) for uid, m in own.items()
@@ -87,6 +92,20 @@ async def study_of(node: NodeService, report: SentReport, chosen: str) -> tuple[
         raise NoStudy(report.of_patient, code, fault, named)
     fault = LocalFault("This clinic has no such study.", "The report waits for its images.")
     raise NoStudy(report.place, code, fault, named)
+
+
+async def _is_by_chance(
+    node: NodeService, study: Match, orders: Collection[PlacedOrder], *, is_named: bool
+) -> bool:
+    """Whether a study has an order's numbers only by a wrong worklist entry, or from elsewhere."""
+    day, accession, number = (
+        stripped_text(study.record, e) for e in (STUDY_DATE, ACCESSION, PATIENT_ID)
+    )
+    is_old = orders and not is_named and all(examinations.predates(day, each) for each in orders)
+    # A modality's clock may be wrong, so only the date of an imported study counts.
+    if is_old and not await senders_of(node.context, study_uid_of(study)):
+        return True
+    return await node.performed_steps.is_wrong_entry(study_uid_of(study), accession, number)
 
 
 def patient_ids(node: NodeService, report: SentReport) -> list[str]:

@@ -13,6 +13,7 @@ from meshpacs.query.naming import is_placeholder
 WRONG_PATIENT = "wrong-patient", "wrong-worklist-entry", "patient-safety"
 """The reasons of erasures and rejection notes which say that a study was not its patient's."""
 
+WRONG_ENTRY = phrase("The modality reports that the wrong worklist entry was chosen.")
 REASSIGNED = phrase(
     "The study was corrected to another patient, or its result was withdrawn. Check the patient, "
     "and that no other chart has the result. Then send it."
@@ -51,6 +52,8 @@ class StudyNow(Frozen):
     has_images: bool = True
     left: Collection[str] = ()
     """After an erasure, the UIDs of the instances that are left."""
+    is_wrong_entry: bool = False
+    """Its modality says that it is another patient's, and staff have not sent it all the same."""
 
 
 class Fate(Enum):
@@ -62,7 +65,7 @@ class Fate(Enum):
 
 def fate_of(filed: Filed, study: StudyNow) -> Fate:
     """Only a decision ends a result. Images that are deleted here or lost change nothing."""
-    if study.people and not has_chart(filed.patient, study.people):
+    if study.is_wrong_entry or (study.people and not has_chart(filed.patient, study.people)):
         return Fate.WITHDRAWN
     is_left = filed.report_uid in study.left if filed.report_uid else study.has_images
     if study.erased_as in WRONG_PATIENT and not (is_left and study.has_images):
@@ -92,6 +95,7 @@ class Provenance(Frozen):
     is_id_shared: bool
     is_from_elsewhere: bool
     is_reassigned: bool
+    is_wrong_entry: bool
     was_withdrawn: bool
     is_released: bool
     """Staff have sent a result of the study to this person since its last withdrawal."""
@@ -103,6 +107,8 @@ def reason_to_wait(study: Provenance) -> str:
         return ID_OF_ANOTHER
     if study.is_released:
         return ""
+    if study.is_wrong_entry:
+        return WRONG_ENTRY
     if study.was_withdrawn or (study.is_reassigned and not study.is_ordered):
         return REASSIGNED
     return (

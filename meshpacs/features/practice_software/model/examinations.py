@@ -6,9 +6,11 @@ both are given.
 
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from datetime import UTC, datetime, timedelta
 from enum import Enum, auto
 
 from meshpacs.common.structs import asdict, replace
+from meshpacs.dataset.dates import parse_da
 from meshpacs.node.worklist.practice_store import OrderNumbers, PlacedOrder
 
 IDENTIFIERS, DESCRIPTIONS = ("accession", "study_uid"), ("service", "side")
@@ -20,6 +22,9 @@ SIDES = {
 }
 
 MOST_CHARACTERS = 64
+
+LATE_ORDER_DAYS = 30
+"""Days by which an order may follow its examination, as after an emergency."""
 
 _MADE_UP = re.compile("[0-9]{11}")
 """An accession number that the node has generated."""
@@ -108,6 +113,13 @@ def answered(study_uid: str, accession: str, orders: Collection[PlacedOrder]) ->
     return shared if len({*map(_procedure, shared)}) == 1 else []
 
 
+def predates(study_date: str, order: PlacedOrder) -> bool:
+    """Whether a study is too old to answer an order, so that its accession number is chance."""
+    placed = datetime.fromtimestamp(order.received_s, UTC).replace(tzinfo=None)
+    earliest = min(placed, datetime.fromisoformat(order.date)) - timedelta(days=LATE_ORDER_DAYS)
+    return bool(parse_da(study_date)) and study_date.replace(".", "") < f"{earliest:%Y%m%d}"
+
+
 def _procedure(order: PlacedOrder) -> tuple[str, str, str]:
     """The values by which a sender says that examinations are studies of their own."""
     numbers = order.numbers
@@ -119,11 +131,16 @@ def related(sent: OrderNumbers, orders: Collection[PlacedOrder]) -> list[PlacedO
     named = [
         each
         for each in orders
-        if each.study_uid == sent.study_uid
+        if _has_uid(each, sent.study_uid)
         or each.accession == sent.accession
         or (not sent.accession and _has_number(each.numbers, sent))
     ]
     return [e for e in orders if any(e.accession == each.accession for each in named)]
+
+
+def _has_uid(order: PlacedOrder, study_uid: str) -> bool:
+    """An order gets a new UID if another patient's images have taken that of its sender."""
+    return bool(study_uid) and study_uid in (order.study_uid, order.numbers.study_uid)
 
 
 def _has_number(order: OrderNumbers, sent: OrderNumbers) -> bool:
@@ -138,7 +155,7 @@ def _reported(sent: OrderNumbers, orders: Collection[PlacedOrder]) -> list[Place
 
     Its sender may be another program with numbers of its own, so a value that fits none is ignored.
     """
-    found = [each for each in orders if sent.study_uid in ("", each.study_uid)]
+    found = [each for each in orders if not sent.study_uid or _has_uid(each, sent.study_uid)]
     found = [each for each in found if sent.study_uid or sent.accession in ("", each.accession)]
 
     def has(order: PlacedOrder, name: str) -> bool:

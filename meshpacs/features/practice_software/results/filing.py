@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 from meshpacs.common.ids import SECOND
 from meshpacs.common.structs import Component, replace
 from meshpacs.common.workers import logged
-from meshpacs.dataset.attributes import PATIENT_ID, STUDY_INSTANCE_UID
+from meshpacs.dataset.attributes import PATIENT_ID
 from meshpacs.dataset.dates import parse_da
 from meshpacs.features.practice_software.model import charts
 from meshpacs.features.practice_software.model.charts import Fate, Filed, Provenance, StudyNow
@@ -18,8 +18,9 @@ from meshpacs.features.practice_software.results.outbox import Outbox
 from meshpacs.features.practice_software.results.own_study import NO_IMAGES, OwnStudy, own_study
 from meshpacs.features.practice_software.studies import (
     former_patients,
+    grouped_orders,
     own_studies_with,
-    requested_accessions,
+    senders_of,
 )
 from meshpacs.node.decisions.resolver import Resolver, is_another_person
 from meshpacs.node.patients.person import patient_in
@@ -63,6 +64,9 @@ class Filing(Component):
             for patient in (study.examined if study else ())
             for each in self._decisions.known_as(patient)
         ]
+        if study and await self._is_wrong_entry(study):
+            _, released_for = await self.outbox.doubt(study_uid)
+            now = replace(now, is_wrong_entry=released_for != _digest_of(study.patient))
         fates: dict[Fate, list[Filed]] = {each: [] for each in Fate}
         for filed in await self.outbox.filed(study_uid):
             addressed = filed.patient
@@ -108,12 +112,10 @@ class Filing(Component):
 
     # ------------------------------------------------------------ before sending
 
-    async def requested(self, study: OwnStudy) -> set[str]:
-        """The accession numbers of the orders that a study's images name."""
-        return {
-            each
-            for _, each in await requested_accessions(self._node, STUDY_INSTANCE_UID, study.uid)
-        }
+    async def grouped(self, study: OwnStudy) -> set[str]:
+        """The accession numbers of the further orders that a study was made for."""
+        found = await grouped_orders(self._node, study.patient.number)
+        return {accession for uid, accession in found if uid == study.uid} - {study.accession}
 
     async def references(
         self, study: OwnStudy, channel: Channel
@@ -124,12 +126,13 @@ class Filing(Component):
         """
         orders = await self.outbox.orders(study.uid, channel)
         numbers = {each.number for each in self._decisions.known_as(study.patient)}
-        is_reassigned = await self._is_reassigned(study)
+        is_reassigned = await self.is_reassigned(study)
         former = {each.number for each in await former_patients(self._context, study.records[0])}
         # A correction may keep the Patient ID. Then the order is this person's only if it still is.
         stale = former if is_reassigned and not await self._is_known(study.patient) else set()
         if own := [order for number, order in orders if number in numbers - stale]:
-            return own, study.accession
+            issuer = study.patient.issuer and self._node.patients.own_issuer  # never a CD's
+            return [replace(each, issuer=each.issuer or issuer) for each in own], study.accession
         if not orders:
             return await self._without_order(study, is_reassigned=is_reassigned)
         _, order = orders[0]
@@ -186,7 +189,8 @@ class Filing(Component):
                 is_known=await self._is_known(patient),
                 is_id_shared=not all(self._decisions.is_same(patient, each) for each in others),
                 is_from_elsewhere=is_from_elsewhere,
-                is_reassigned=await self._is_reassigned(study),
+                is_reassigned=await self.is_reassigned(study),
+                is_wrong_entry=await self._is_wrong_entry(study),
                 was_withdrawn=withdrawals > 0,
                 is_released=released_for == _digest_of(patient),
             )
@@ -197,11 +201,15 @@ class Filing(Component):
         if study := await own_study(self._context, study_uid):
             await self.outbox.release(study_uid, _digest_of(study.patient))
 
+    async def _is_wrong_entry(self, study: OwnStudy) -> bool:
+        steps = self._node.performed_steps
+        return await steps.is_wrong_entry(study.uid, study.accession, study.patient.number)
+
     async def _is_known(self, patient: StudyPatient) -> bool:
         orders = await self._node.practice_store.orders_of(patient.number)
         return any(self._decisions.is_same(patient, each.patient) for each in orders)
 
-    async def _is_reassigned(self, study: OwnStudy) -> bool:
+    async def is_reassigned(self, study: OwnStudy) -> bool:
         return any(
             is_another_person(each, study.patient)
             and not self._decisions.is_same(each, study.patient)
@@ -219,9 +227,7 @@ class Filing(Component):
             issuers = await self._node.practice_store.issuers()
             if issuers and patient.issuer not in issuers:
                 return True
-        senders = {*(await context.executor.read(context.archive.senders, study.uid)).values()} - {
-            ""
-        }
+        senders = await senders_of(context, study.uid)
         if self.migration_source() in senders:
             return False
         if not senders or not parse_da(day := study.text("StudyDate")):

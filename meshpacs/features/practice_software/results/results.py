@@ -28,7 +28,7 @@ from meshpacs.features.practice_software.model.results import (
 )
 from meshpacs.features.practice_software.results.filing import Filing
 from meshpacs.features.practice_software.results.own_study import own_study
-from meshpacs.features.practice_software.results.watcher import WRONG_ENTRY, channels_on
+from meshpacs.features.practice_software.results.watcher import channels_on
 from meshpacs.features.reports.reports import Reports
 from meshpacs.features.reports.views import ReportSource, ReportView
 from meshpacs.node.audit.audit_log import AuditLog
@@ -51,7 +51,7 @@ RETRY_S = 1.0, 30.0
 
 UNSENT = ResultState.INCOMPLETE, ResultState.WAITING, ResultState.REFUSED
 
-DOUBTS = charts.REASSIGNED, charts.FROM_ELSEWHERE, charts.ID_OF_ANOTHER
+DOUBTS = charts.WRONG_ENTRY, charts.REASSIGNED, charts.FROM_ELSEWHERE, charts.ID_OF_ANOTHER
 
 _TURNED_OFF = phrase("No receiver is set.")
 _RESTORED = phrase("It comes from a backup, and waits for the decisions that other clinics know.")
@@ -235,7 +235,8 @@ class Results(Component):
             ):
                 raise ResultRefused("The report's file cannot be read.")
             return None
-        if study is None or not (row.report_uid or study.examined):
+        withdrawals, _ = await self.outbox.doubt(uid)
+        if study is None or not (study.examined or (row.report_uid and not withdrawals)):
             return None
         if (part := (await self._gate.open(LocalUser(), uid, None, or_part=True)).part) is not None:
             reports = [each for each in reports if any(each.uid == e.sop_uid for e in part)]
@@ -319,17 +320,16 @@ class Results(Component):
         unsent, name = await self.outbox.in_state(*UNSENT), result.strip().lower()
         if name == "all":
             rows = [each for each in unsent if each.state is not ResultState.INCOMPLETE]
-            rows = [
-                e
-                for e in rows
-                if not (e.reason in (WRONG_ENTRY, *DOUBTS) if send else e.is_withdrawal)
-            ]
+            rows = [e for e in rows if not (e.reason in DOUBTS if send else e.is_withdrawal)]
         elif not (rows := [each for each in unsent if each.id == name]):
             raise LocalFault("No such result is waiting.", "It may have been sent in the meantime.")
         elif send and await self._is_in_doubt(rows[0]):
             await self._filing.release(uid := rows[0].study_uid)
+            own = (each for each in unsent if each.study_uid == uid and not each.is_withdrawal)
             rows = [
-                e for e in unsent if e.id == name or (e.study_uid == uid and e.reason in DOUBTS)
+                e
+                for e in own
+                if e.id == name or e.reason in DOUBTS or e.state is ResultState.WAITING
             ]
         for row in rows:
             state = ResultState.WAITING if send else ResultState.DISMISSED
@@ -345,7 +345,9 @@ class Results(Component):
 
     async def _is_in_doubt(self, row: ResultView) -> bool:
         withdrawals, _ = await self.outbox.doubt(row.study_uid)
-        return not row.is_withdrawal and (withdrawals > 0 or row.reason in (WRONG_ENTRY, *DOUBTS))
+        study = await own_study(self._context, row.study_uid)
+        is_corrected = withdrawals > 0 or bool(study and await self._filing.is_reassigned(study))
+        return not row.is_withdrawal and (is_corrected or row.reason in DOUBTS)
 
     async def problems(self) -> list[Problem]:
         """Report refused results, whose reasons may name patients, and those that wait long."""

@@ -10,14 +10,14 @@ from datetime import UTC, datetime
 
 from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import SECOND, Micros
-from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Component
 from meshpacs.common.workers import Worker
-from meshpacs.features.practice_software.model.examinations import answered
+from meshpacs.features.practice_software.model.examinations import answered, predates
 from meshpacs.features.practice_software.model.results import Channel, ResultState, ResultView
 from meshpacs.features.practice_software.results.filing import RECENT_S, Filing
 from meshpacs.features.practice_software.results.outbox import Outbox
 from meshpacs.features.practice_software.results.own_study import NO_IMAGES, OwnStudy, own_study
+from meshpacs.features.practice_software.studies import senders_of
 from meshpacs.features.reports.reports import Reports
 from meshpacs.features.reports.views import ReportSource, ReportView
 from meshpacs.node.core.config import Config
@@ -34,8 +34,6 @@ BATCH = 100
 
 STEP_WAIT_US = 3600 * SECOND
 """How long after the last image a step may still end, or an image that it has listed arrive."""
-
-WRONG_ENTRY = phrase("The modality reports that the wrong worklist entry was chosen.")
 
 
 def channels_on(config: Config) -> set[Channel]:
@@ -117,16 +115,15 @@ class ResultWatcher(Component):
 
     async def _note_orders(self, study: OwnStudy) -> None:
         """Keep the orders that a study answers, including those that its modality has grouped."""
-        grouped = await self._filing.requested(study) | {
-            each.accession
-            for step in await self._steps(study)
-            if any(each.study_uid == study.uid for each in step.orders)
-            for each in step.orders
-        }
-        others = (("", each) for each in sorted(grouped - {study.accession}))
+        day = study.text("StudyDate")
+        others = (("", each) for each in sorted(await self._filing.grouped(study)))
         for study_uid, accession in (study.uid, study.accession), *others:
             placed = await self._practice.orders_for(study_uid, accession)
             own = [each for each in placed if self._decisions.is_same(study.patient, each.patient)]
+            old = [e for e in own if e.study_uid != study.uid and predates(day, e)]
+            # A modality's clock may be wrong, so only the date of an imported study counts.
+            if old and not await senders_of(self._context, study.uid):
+                own = [each for each in own if each not in old]
             for order in answered(study_uid, accession, own):
                 if not order.cancelled:
                     await self._outbox.keep_order(study.uid, order)
@@ -139,8 +136,7 @@ class ResultWatcher(Component):
         oldest = datetime.fromtimestamp(context.clock.wall() / SECOND - RECENT_S, UTC)
         if moment_of(study.records[0]) < f"{oldest:%Y%m%d}":
             return False
-        senders = await context.executor.read(context.archive.senders, study.uid)
-        return bool({*senders.values()} - {"", self._filing.migration_source()})
+        return bool(await senders_of(context, study.uid) - {self._filing.migration_source()})
 
     async def _check_complete(self, result: ResultView) -> None:
         """Release the images' result when MPPS, a pause or a report says that they are complete."""
@@ -151,9 +147,6 @@ class ResultWatcher(Component):
             return
         steps = await self._steps(study)
         views = [await self._performed.view(each) for each in steps]
-        if steps and all(each.wrong_entry for each in steps):
-            await outbox.set_state(result, ResultState.REFUSED, now_us, WRONG_ENTRY)
-            return
         wait_us = self._context.config.config.results_quiet_minutes * 60 * SECOND
         if any(each.report_uid for each in await outbox.of_study(study.uid)):
             wait_us = 0

@@ -51,8 +51,10 @@ async def _check_worklist(world):
             last_accepted(world, exam),
             [e for e in entries if e["description"] == own.description],
         )
-        if any(each.erased_as for each in world.studies.values()) and not found:
-            continue  # an erasure removes the entries of its study, and may remove its patient's
+        if any(
+            e.erased_as and own.person in (e.person, "AAB"[n - 1]) for n, e in world.studies.items()
+        ):
+            continue  # an erasure removes the orders of its study, and may remove its patient's
         shown = [(e["patient_id"][0], e["accession"], e["warnings"]["alerts"]) for e in found]
         wanted = (
             [(own.person, own.accession, f"alert {last.number}")]

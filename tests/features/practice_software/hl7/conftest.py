@@ -4,6 +4,7 @@ from meshpacs.dicom.scp.worklist_entries import entry_of, read_entries
 from meshpacs.features.practice_software.hl7.codec import parse
 from meshpacs.features.practice_software.hl7.mllp import FrameReader, framed
 from meshpacs.features.practice_software.hl7.receiver import Receiver
+from tests.dicom.scp.test_mpps import today
 from tests.node.whole_nodes import local_mesh
 from tests.web.page.test_patients import ANNA, file
 
@@ -34,7 +35,7 @@ class Clinic:
         return sorted(map(entry_of, read_entries(self.local.home)), key=lambda e: e.description)
 
     async def add_study(self, uid="1.1", number="4711", person=ANNA, accession="A1", at=None):
-        data = file(uid, number, person | {"PatientSex": "F"}, accession=accession)
+        data = file(uid, number, person | {"PatientSex": "F"}, today(), accession)
         await (at or self.local).take_in(self.mesh.folder / uid, {"1": data})
 
 

@@ -88,3 +88,10 @@ async def test_the_last_of_two_merges_names_the_survivor(clinic, is_confirmed, s
         for each in await clinic.store.proposals() if confirms else ():
             await confirm(clinic.node, each.name)
     assert clinic.node.decisions.known_as(await patient(clinic))[0].number == survivor
+
+
+async def test_a_merge_of_two_people_that_is_taken_back_leaves_no_proposal(clinic):
+    await clinic.add_study()
+    await clinic.accept(message("ADT^A40", "PID|||9^^^PRAXIS||Other^Otto||19770707", "MRG|4711"))
+    await clinic.accept(message("ADT^A40", ANNA, "MRG|9"))
+    assert await clinic.store.proposals() == []

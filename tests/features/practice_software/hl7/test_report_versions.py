@@ -115,7 +115,7 @@ async def test_a_report_that_fits_two_examinations_waits_until_staff_choose(clin
         await waiting.retry(clinic.node, [e.name for e in await clinic.store.refused()])
     ).applied == 1
     staff, (refused,) = await browser(clinic.node, tmp_path), await clinic.store.refused()
-    assert b'<option value="1.2">' in (await staff.get("/practice")).body
+    assert b'name="study" value="1.2"' in (await staff.get("/practice")).body
     await clinic.add_study("1.3", "8", accession="A3")
     assert (await waiting.retry(clinic.node, [refused.name], "1.3")).applied == 0
     await staff.post("/practice", {"retry": refused.name, "study": "1.2"})
@@ -209,3 +209,18 @@ async def test_a_report_finds_the_study_in_which_its_order_is_grouped(clinic):
     )
     await clinic.accept(result(obr={18: "A2"}))
     assert await valid(clinic) == ["No fracture."]
+
+
+async def test_a_document_of_0_4_0_is_withdrawn_only_if_it_is_the_only_one(clinic):
+    await clinic.add_study()
+    for text in "Findings.", "Addendum.":
+        await clinic.node.reports.receive("1.1", "key", text)
+    cancellation = message("MDM^T11", ANNA, segment("TXA", {12: "2", 15: "A1"}))
+    assert (await clinic.send(cancellation), await valid(clinic)) == ("AE TXA-14", ["Addendum."])
+
+
+async def test_an_old_study_with_the_accession_number_of_an_order_gets_no_report(clinic):
+    await clinic.accept(order(obr={18: "A1"}))
+    old = image("1.1", PatientID="4711", AccessionNumber="A1", StudyDate="20200101", **STORED)
+    await send(clinic.local, old, title="")
+    assert await clinic.send(result()) == "AE OBR-18"

@@ -7,6 +7,8 @@ from contextlib import closing
 import pytest
 
 from meshpacs.common import workers
+from meshpacs.features.practice_software.hl7.mllp import Frame
+from meshpacs.features.practice_software.hl7.receiver import Receiver
 from meshpacs.features.practice_software.hl7.result_messages import _accepts
 from meshpacs.features.practice_software.model import charts
 from meshpacs.features.practice_software.model.results import Channel
@@ -20,8 +22,10 @@ from meshpacs.features.practice_software.results.outbox import Outbox
 from meshpacs.node.corrections.findings import correction_findings
 from meshpacs.node.erasure.findings import RESULTS_WITHDRAWN, plan_findings
 from meshpacs.node.patients.views import StudyPatient
+from meshpacs.node.worklist.entry_files import entry_files
 from meshpacs.node.worklist.practice_store import Source
-from tests.dicom.scp.test_mpps import today
+from tests.dicom.scp.test_mpps import begun, ended, modality, today
+from tests.features.practice_software.hl7.messages import message
 from tests.features.practice_software.results.practice import (
     correct,
     gdt_file,
@@ -218,3 +222,37 @@ async def test_each_order_that_a_modality_has_grouped_gets_its_result(practice):
     await practice.store(ONE, RequestAttributesSequence=requests)
     await practice.settle()
     assert sorted(sent(practice, "OBR", 2)) == ["P1.8", "P1.9"]
+
+
+@pytest.mark.parametrize("signs_first", [False, True])
+async def test_a_wrong_worklist_entry_gets_a_new_study_and_no_result(practice, signs_first):
+    service = practice.node.service
+    async with modality(practice.node) as ct:
+        await ct.create(begun(study=ONE))
+        await practice.examine(ONE)
+        if signs_first:
+            await service.reports.sign(ONE, "Tumour.", signer="Dr. A")
+            await practice.settle()
+            practice.messages.clear()
+        await ct.set(ended(f"{ONE}.1.1", status="DISCONTINUED", reason="110514"))
+    await service.decisions.worker.catch_up()
+    await service.reports.sign(ONE, "Large.", signer="Dr. A")
+    await practice.settle()
+    assert {*await practice.settle()} == {"refused"}
+    assert sent(practice, "OBX", 11) == ["W"] * signs_first
+    (order,), (entry,) = await service.practice_store.orders(), entry_files(practice.node.home)
+    assert order.study_uid == entry.study_uid == (await practice.order(ONE)).study_uid != ONE
+    obr = f"OBR|1|P{ONE}{'|' * 23}F"
+    text = message("ORU^R01", "PID|||7||Müller^Eva", obr, "OBX|1|TX|||Text", f"ZDS|{ONE}")
+    assert b"waits for" in await Receiver(service, service.reports).answer(Frame(text.encode()), "")
+    assert await send_first(practice) == []
+
+
+async def test_a_report_whose_images_were_all_another_patients_says_so(practice, tmp_path):
+    await report(practice)
+    service = practice.node.service
+    await service.erasures.erase(ONE, "wrong-patient", series=[f"{ONE}.1"], confirmed=True)
+    await practice.settle()
+    assert (await practice.settle(), sent(practice, "OBX", 11)) == ([], ["W"])
+    page = await (await browser(service, tmp_path)).get(f"/images/{ONE}/reports/print")
+    assert b"No images of this study" in page.body
