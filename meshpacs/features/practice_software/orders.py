@@ -96,11 +96,8 @@ async def place_order(node: NodeService, order: Order) -> PlacedOrder:
             "Cancel the order, and place a new one.",
         )
     for old in known:
-        name, study_uid, numbers = (
-            old.name,
-            old.study_uid,
-            examinations.updated(old.numbers, numbers),
-        )
+        name, study_uid = old.name, old.study_uid
+        numbers = examinations.updated(old.numbers, numbers)
         entry = replace(entry, accession=entry.accession or old.accession)
         details = old.details | {key: text for key, text in details.items() if text}
     sent_uid = mention.numbers.study_uid

@@ -41,16 +41,16 @@ async def apply_patients(node: NodeService, message: Message, arrival: fields.Ar
         return fields.ONLY_NEWS
     if not (groups := message.groups("PID")):
         raise fields.missing(Place("PID"))
-    changes = []
+    changes, refusals = [], []
     for group in groups:
         try:
             changes += _changes(message, group, own_issuer)
-        except Refusal:  # an error in the data of a stranger needs no staff
-            patients = fields.patients_of(group.first("PID"), own_issuer)
-            if event.text not in UPDATES or any(
-                [await patient_changes.is_known(node, e.number) for e in patients]
-            ):
-                raise
+        except Refusal as refusal:
+            refusals.append((refusal, fields.patients_of(group.first("PID"), own_issuer)))
+    for refused, patients in refusals:  # an error in the data of a stranger needs no staff
+        is_known = any([await patient_changes.is_known(node, e.number) for e in patients])
+        if is_known or event.text not in UPDATES:
+            raise refused
     store, is_applied = node.practice_store, False
     sent_s = fields.sent_s(message.first("MSH"), arrival.received_s or store.now_s())
     for change in (replace(each, sent_s=sent_s) for each in changes):

@@ -149,7 +149,8 @@ class Receiver:
         the time counts only for a control ID that has come with different contents.
         """
         header, known = message.first("MSH"), self._store.was_handled
-        if other := OTHER_TYPES & {header.text(9), _kind_of(message)}:
+        other = OTHER_TYPES & {header.text(9), _kind_of(message)}
+        if other and not message.all("MSH")[1:]:
             self._store.ignored[min(other)] += 1
             return fields.NOT_FOR_IMAGING
         _check_structure(message)

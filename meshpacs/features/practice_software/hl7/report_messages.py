@@ -10,7 +10,12 @@ from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import PATIENT_ID
 from meshpacs.features.practice_software.hl7 import fields
 from meshpacs.features.practice_software.hl7.codec import Code, Message, Place, Refusal
-from meshpacs.features.practice_software.hl7.report_studies import NoStudy, patient_ids, study_of
+from meshpacs.features.practice_software.hl7.report_studies import (
+    NoStudy,
+    orders_for,
+    patient_ids,
+    study_of,
+)
 from meshpacs.features.practice_software.hl7.sent_reports import SentReport, read_reports
 from meshpacs.features.practice_software.studies import own_studies_with
 from meshpacs.features.reports.reports import Reports
@@ -72,7 +77,7 @@ async def _without_study(
     node: NodeService, reports: Reports, report: SentReport, fault: NoStudy
 ) -> str:
     """Why a report without a study needs no action. Raises `Refusal` if it has to wait."""
-    if report.is_other:
+    if report.is_other and not await orders_for(node, report):
         return fields.NOT_FOR_IMAGING
     if not report.withdraws:
         if report.contents:

@@ -3,7 +3,7 @@
 from collections.abc import Collection
 
 from meshpacs.common.errors import LocalFault
-from meshpacs.dataset.attributes import PATIENT_ID, STUDY_INSTANCE_UID, stripped_text
+from meshpacs.dataset.attributes import PATIENT_ID, STUDY_INSTANCE_UID, stripped_text, tag_of
 from meshpacs.dataset.person_names import are_same_name, are_similar_names
 from meshpacs.features.practice_software.hl7.codec import Code, Place, Refusal
 from meshpacs.features.practice_software.hl7.sent_reports import SentReport
@@ -48,7 +48,7 @@ async def study_of(node: NodeService, report: SentReport, chosen: str) -> tuple[
         raise NoStudy(
             place, Code.REQUIRED_FIELD_MISSING, LocalFault("It is required, but missing.")
         )
-    orders = await _orders_for(node, report)
+    orders = await orders_for(node, report)
     uids = {chosen, sent.study_uid, *(each.study_uid for each in orders)}
     accessions = {sent.accession, *(each.accession for each in orders)}
     accessions |= set() if sent.accession else {sent.placer, sent.filler}
@@ -68,7 +68,9 @@ async def study_of(node: NodeService, report: SentReport, chosen: str) -> tuple[
         if people and all([await _is_of_patient(node, report, each) for each in people]):
             own[uid] = people[0]
     for uid in own.keys() - {chosen} if not report.withdraws else ():
-        if await _is_by_chance(node, own[uid], orders, is_named=uid in uids):
+        side = examinations.side_in(stripped_text(own[uid].record, tag_of("StudyDescription")))
+        is_other_side = uid not in uids and examinations.are_opposite(side, sent.side)
+        if is_other_side or await _is_by_chance(node, own[uid], orders, is_named=uid in uids):
             found = [each for each in found if study_uid_of(each) != uid]
             del own[uid]
     own = {uid: m for uid, m in own.items() if uid in uids or not has_only_attachments(m)} or own
@@ -113,7 +115,7 @@ def patient_ids(node: NodeService, report: SentReport) -> list[str]:
     return sorted({e.number for each in report.patients for e in node.decisions.known_as(each)})
 
 
-async def _orders_for(node: NodeService, report: SentReport) -> list[PlacedOrder]:
+async def orders_for(node: NodeService, report: SentReport) -> list[PlacedOrder]:
     """The patient's orders that a report names, and those that share their accession numbers."""
     store, sent = node.practice_store, report.numbers
     orders = [e for number in patient_ids(node, report) for e in await store.orders_of(number)]

@@ -20,6 +20,9 @@ OTHER_SECTIONS = frozenset({
 })  # fmt: skip
 """The rest of that table, without AU, OT and PT: IHE has DICOM's modalities in the field."""
 
+OTHER_DOCUMENTS = "AR", "CD", "CN", "DS", "ED", "HP", "OP", "PC", "PH", "PN", "PR", "SP", "TS"
+"""The types of documents in HL7 table 0270, other than diagnostic imaging."""
+
 OTHER_SEGMENTS = frozenset({"RXO", "RXE", "RXA", "ODS", "ODT", "RQD", "SPM", "SAC", "BPO"})
 """Segments of drugs, diets, supplies, specimens and blood products."""
 
@@ -70,11 +73,9 @@ def is_other_order(part: Message) -> bool:
 
 
 def is_other_result(part: Message) -> bool:
-    """Like `is_other_order`, for a result or a document (HL7 table 0270)."""
+    """Like `is_other_order`, for a result or a document."""
     if kind := part.first("TXA").text(2).upper():
-        return kind not in ("DI", "RAD", "18748-4") and not _names_imaging(
-            part.first("TXA").text(2, 2)
-        )
+        return kind in OTHER_DOCUMENTS and not _names_imaging(part.first("TXA").text(2, 2))
     observed, obr = part.all("OBX"), part.first("OBR")
     is_measured = bool(observed) and all(each.text(2) in ("NM", "SN") for each in observed)
     return is_other_order(part) or (is_measured and not (obr.text(18) or obr.text(24)))

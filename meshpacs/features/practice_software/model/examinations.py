@@ -44,6 +44,10 @@ def side_in(text: str) -> str:
     return "bilateral" if len(sides) > 1 else "".join(sides)
 
 
+def are_opposite(*sides: str) -> bool:
+    return {*sides} == {"left", "right"}
+
+
 def fitted_description(text: str, side: str) -> str:
     """A description that fits its attribute, and names the side even if it had to be cut."""
     text = " ".join(text.replace("\\", "/").split())
@@ -63,10 +67,8 @@ def _agree(one: OrderNumbers, other: OrderNumbers, names: Iterable[str]) -> bool
 
 def _given(order: PlacedOrder) -> OrderNumbers:
     """The values that an order's sender has given. 0.4.0 has stored two of them elsewhere."""
-    numbers, accession = (
-        order.numbers,
-        "" if _MADE_UP.fullmatch(order.accession) else order.accession,
-    )
+    numbers = order.numbers
+    accession = "" if _MADE_UP.fullmatch(order.accession) else order.accession
     service = numbers.service or order.details.get("service", "")
     return replace(numbers, accession=numbers.accession or accession, service=service)
 
@@ -145,9 +147,7 @@ def _has_uid(order: PlacedOrder, study_uid: str) -> bool:
 
 def _has_number(order: OrderNumbers, sent: OrderNumbers) -> bool:
     pairs = (order.placer, sent.placer), (order.filler, sent.filler)
-    return any(one == other != "" for one, other in pairs) and _agree(
-        order, sent, ("placer", "filler")
-    )
+    return any(a == b != "" for a, b in pairs) and _agree(order, sent, ("placer", "filler"))
 
 
 def _reported(sent: OrderNumbers, orders: Collection[PlacedOrder]) -> list[PlacedOrder]:
@@ -177,21 +177,17 @@ def studies_for(
     studies. The report may be stored only if it fits exactly one.
     """
     sides = {each.numbers.side for each in _reported(sent, orders)}
-    if {sent.side, *sides} == {"left", "right"} and sent.side not in sides:
+    if are_opposite(sent.side, *sides) and sent.side not in sides:
         return {*studies, ""}  # the other side was ordered
     if sent.study_uid in studies:
         is_other = studies[sent.study_uid] not in ("", sent.accession)
         others = (uid for uid, accession in studies.items() if accession == sent.accession != "")
         return {sent.study_uid, *(others if is_other else ())}
     if not (wanted := _reported(sent, orders)):
+        if sent.study_uid:
+            return set()
         # Many systems use an order number as the accession number.
-        keys = (
-            []
-            if sent.study_uid
-            else [sent.accession]
-            if sent.accession
-            else [sent.filler, sent.placer]
-        )
+        keys = [sent.accession] if sent.accession else [sent.filler, sent.placer]
         fitting = ({uid for uid in studies if studies[uid] == key} for key in keys if key)
         return next(filter(None, fitting), set())
     wanted = [each for each in wanted if not each.cancelled or each.study_uid in studies] or wanted

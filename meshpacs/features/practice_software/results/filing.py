@@ -5,6 +5,7 @@ It gathers the facts for the rules in `model/charts.py`, and carries out their v
 
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from datetime import UTC, datetime
+from functools import partial
 
 from meshpacs.common.ids import SECOND
 from meshpacs.common.structs import Component, replace
@@ -31,6 +32,9 @@ from meshpacs.query.order import ACCESSION
 
 RECENT_S = 7 * 24 * 3600
 """The age up to which a study without an order counts as an examination of this clinic."""
+
+OF_EXAMINATION = "service", "procedure_id", "step_id"
+"""The details of an order that a receiver may file by."""
 
 
 class Filing(Component):
@@ -93,22 +97,19 @@ class Filing(Component):
 
     async def adopt_sent(self) -> None:
         """Note the results that 0.4.0 has sent, as being in the chart of the present patient."""
-        if rows := await self.outbox.sent_before_update():
-            for row in rows:
-                if study := await own_study(self._context, row.study_uid):
-                    (order, *_), accession = await self.references(study, row.channel)
-                    await self.outbox.file(
-                        Filed(
-                            row.id,
-                            row.channel,
-                            study.uid,
-                            row.report_uid,
-                            order,
-                            study.patient,
-                            accession,
-                        )
-                    )
-            await self.outbox.note_updated()
+        context, outbox = self._context, self.outbox
+        for row in await outbox.sent_before_update():
+            study, report = await own_study(context, row.study_uid), row.report_uid
+            if not (study and study.examined):
+                continue  # earlier decisions withdraw nothing
+            if report and not await context.executor.read(context.archive.studies_of, [report]):
+                continue
+            if await self._is_wrong_entry(study):
+                await self.release(study.uid)
+            (order, *_), accession = await self.references(study, row.channel)
+            filed = Filed(row.id, row.channel, study.uid, report, order, study.patient, accession)
+            await outbox.file(filed)
+        await outbox.note_updated()
 
     # ------------------------------------------------------------ before sending
 
@@ -129,64 +130,50 @@ class Filing(Component):
         is_reassigned = await self.is_reassigned(study)
         former = {each.number for each in await former_patients(self._context, study.records[0])}
         # A correction may keep the Patient ID. Then the order is this person's only if it still is.
-        stale = former if is_reassigned and not await self._is_known(study.patient) else set()
+        stale = former if is_reassigned and not await self._as_ordered(study.patient) else set()
         if own := [order for number, order in orders if number in numbers - stale]:
             issuer = study.patient.issuer and self._node.patients.own_issuer  # never a CD's
             return [replace(each, issuer=each.issuer or issuer) for each in own], study.accession
         if not orders:
             return await self._without_order(study, is_reassigned=is_reassigned)
         _, order = orders[0]
-        details = {
-            k: v
-            for k, v in order.details.items()
-            if k not in ("service", "procedure_id", "step_id")
-        }
+        details = {key: text for key, text in order.details.items() if key not in OF_EXAMINATION}
         return [replace(order, numbers=OrderNumbers(), issuer="", details=details)], ""
 
     async def _without_order(
         self, study: OwnStudy, *, is_reassigned: bool
     ) -> tuple[list[OrderReference], str]:
         """Like `references`. Another clinic's identifiers are left out, too."""
-        patient, store = study.patient, self._node.practice_store
+        patient, node = study.patient, self._node
         if await self._is_from_elsewhere(study):
-            known = [
-                e.patient
-                for e in await store.orders_of(patient.number)
-                if self._decisions.is_same(patient, e.patient)
-            ]
-            return [
-                OrderReference(
-                    issuer=known[-1].issuer or self._node.patients.own_issuer if known else ""
-                )
-            ], ""
-        others = [each.patient for each in await store.orders_for("", study.accession)]
-        others += (
-            patient_in(m.record)
-            for m in await own_studies_with(self._node, ACCESSION, study.accession)
-        )
-        is_own = not is_reassigned and all(
-            self._decisions.is_same(patient, each) for each in others
-        )
-        return [OrderReference()], study.accession * is_own
+            issuers = [each.issuer for each in await self._as_ordered(patient)]
+            is_foreign = issuers or await self._has_foreign_issuer(patient)
+            issuer = "".join(issuers[-1:]) or node.patients.own_issuer
+            return [OrderReference(issuer=issuer if is_foreign else "")], ""
+        others = [e.patient for e in await node.practice_store.orders_for("", study.accession)]
+        found = await own_studies_with(node, ACCESSION, study.accession)
+        others += (patient_in(each.record) for each in found)
+        is_own = all(self._decisions.is_same(patient, each) for each in others)
+        return [OrderReference()], study.accession if is_own and not is_reassigned else ""
 
     async def reason_to_wait(self, study: OwnStudy, orders: Sequence[OrderReference]) -> str:
         """Why only staff may send a study's results; empty if the node may."""
         patient, (withdrawals, released_for) = study.patient, await self.outbox.doubt(study.uid)
-        people = self._decisions.known_as(patient)
+        people, store = self._decisions.known_as(patient), self._node.practice_store
         is_ordered = orders[0].numbers != OrderNumbers() or any(
             charts.has_chart(each.patient, people) for each in await self.outbox.filed(study.uid)
         )
-        is_from_elsewhere = not is_ordered and await self._is_from_elsewhere(study)
-        others = [
-            each.patient for each in await self._node.practice_store.orders_of(patient.number)
-        ]
+        former = await former_patients(self._context, study.records[0])
+        has_own_id = is_ordered or any(each.number != patient.number for each in former)
+        is_from_elsewhere = not has_own_id and await self._is_from_elsewhere(study)
+        others = [each.patient for each in await store.orders_of(patient.number)]
         if is_from_elsewhere:
             found = await own_studies_with(self._node, PATIENT_ID, patient.number)
             others += (patient_in(each.record) for each in found)
         return charts.reason_to_wait(
             Provenance(
                 is_ordered=is_ordered,
-                is_known=await self._is_known(patient),
+                is_known=bool(await self._as_ordered(patient)),
                 is_id_shared=not all(self._decisions.is_same(patient, each) for each in others),
                 is_from_elsewhere=is_from_elsewhere,
                 is_reassigned=await self.is_reassigned(study),
@@ -205,38 +192,39 @@ class Filing(Component):
         steps = self._node.performed_steps
         return await steps.is_wrong_entry(study.uid, study.accession, study.patient.number)
 
-    async def _is_known(self, patient: StudyPatient) -> bool:
+    async def _as_ordered(self, patient: StudyPatient) -> list[StudyPatient]:
+        """A patient as the orders for this person have them."""
         orders = await self._node.practice_store.orders_of(patient.number)
-        return any(self._decisions.is_same(patient, each.patient) for each in orders)
+        return [each.patient for each in orders if self._decisions.is_same(patient, each.patient)]
 
     async def is_reassigned(self, study: OwnStudy) -> bool:
+        """Whether a correction has given a study to another person."""
         return any(
             is_another_person(each, study.patient)
             and not self._decisions.is_same(each, study.patient)
             for each in await former_patients(self._context, study.records[0])
         )
 
+    async def _has_foreign_issuer(self, patient: StudyPatient) -> bool:
+        """Without any order, the node cannot tell the practice software's issuer from another."""
+        if patient.issuer in ("", self._node.patients.own_issuer):
+            return False
+        issuers = await self._node.practice_store.issuers()
+        return bool(issuers) and patient.issuer not in issuers
+
     async def _is_from_elsewhere(self, study: OwnStudy) -> bool:
         """Whether a study has a foreign issuer, came in a file, or came long after it was made."""
-        context, patient = self._context, study.patient
-        if any(
-            e.number != patient.number for e in await former_patients(context, study.records[0])
-        ):
-            return False  # staff have given it its Patient ID
-        if patient.issuer not in ("", self._node.patients.own_issuer):
-            issuers = await self._node.practice_store.issuers()
-            if issuers and patient.issuer not in issuers:
-                return True
-        senders = await senders_of(context, study.uid)
+        if await self._has_foreign_issuer(study.patient):
+            return True
+        senders = await senders_of(self._context, study.uid)
         if self.migration_source() in senders:
             return False
         if not senders or not parse_da(day := study.text("StudyDate")):
             return not senders
         made_s = datetime.strptime(day.replace(".", ""), "%Y%m%d").replace(tzinfo=UTC).timestamp()
-        read, late_us = context.executor.read, round(max(1, made_s + RECENT_S) * SECOND)
-        return await read(context.archive.own_entries, study.uid, late_us) == await read(
-            context.archive.own_entries, study.uid
-        )
+        read = self._context.executor.read
+        since = partial(self._context.archive.own_entries, study.uid)
+        return await read(since, round(max(1, made_s + RECENT_S) * SECOND)) == await read(since, 0)
 
 
 def _digest_of(patient: StudyPatient) -> str:

@@ -2,6 +2,7 @@
 
 A row only names a study or a report. Its content is read from the archive at each attempt, so a
 result that waits follows corrections and erasures. Sent rows stay, so that nothing is sent twice.
+Only the record of a filed message names its patient, as its withdrawal must.
 """
 
 import json
@@ -196,12 +197,12 @@ class Outbox(SqliteStore):
         """The results that 0.4.0 has sent, the newest first, until `note_updated` is called."""
         if not self.exists or await self.execute("PRAGMA user_version") != [(0,)]:
             return []
-        return (
-            await self._select("state = ? AND id NOT IN (SELECT id FROM filed)", ResultState.SENT)
-        )[::-1]
+        unfiled = "state = ? AND id NOT IN (SELECT id FROM filed)"
+        return [*reversed(await self._select(unfiled, ResultState.SENT))]
 
     async def note_updated(self) -> None:
-        await self.execute("PRAGMA user_version = 1")
+        if self.exists:
+            await self.execute("PRAGMA user_version = 1")
 
     # ------------------------------------------------------------ results
 
@@ -256,6 +257,7 @@ class Outbox(SqliteStore):
     async def forget(self, study_uid: str) -> None:
         """Remove a study's orders and unsent results, but not its withdrawals."""
         await self.execute("DELETE FROM answered WHERE study_uid = ?", study_uid)
+        await self.execute("UPDATE doubts SET released_for = '' WHERE study_uid = ?", study_uid)
         unsent = "DELETE FROM results WHERE study_uid = ? AND state != 'sent' AND report_uid != ?"
         await self.execute(unsent, study_uid, WITHDRAWAL)
         await self.empty_log()

@@ -126,15 +126,12 @@ class Results(Component):
         self._tried_s[row.channel][row.study_uid] = trio.current_time()
         earlier = [each for each in rows[: rows.index(row)] if each.state in UNSENT]
         is_due = all(each.state is ResultState.REFUSED for each in earlier)
+        is_due &= not any(each.is_withdrawal for each in rows)
         try:
             if row.is_withdrawal:
                 await self._withdraw(row)
                 return
-            if (
-                not is_due
-                or any(each.is_withdrawal for each in rows)
-                or not await self._deliver(row)
-            ):
+            if not (is_due and await self._deliver(row)):
                 return
         except ResultRefused as refusal:
             self._audit(row, "refused", failed=True)
@@ -155,9 +152,8 @@ class Results(Component):
         refusals = []
         for result in results:
             try:
-                if not await outbox.is_confirmed(result.id) and not await self._file(
-                    row, result, revision
-                ):
+                is_filed = await outbox.is_confirmed(result.id)
+                if not (is_filed or await self._file(row, result, revision)):
                     return False
             except ResultRefused as refusal:
                 refusals.append(refusal)
@@ -168,15 +164,8 @@ class Results(Component):
 
     async def _file(self, row: ResultView, result: Result, revision: object) -> bool:
         """Send one message. It is noted first, since its acknowledgement may get lost."""
-        filed = Filed(
-            result.id,
-            row.channel,
-            row.study_uid,
-            row.report_uid,
-            result.order,
-            result.patient,
-            result.accession,
-        )
+        about = row.channel, row.study_uid, row.report_uid
+        filed = Filed(result.id, *about, result.order, result.patient, result.accession)
         new: list[Filed] = []
 
         async def begin(digest: str) -> bool:
@@ -187,7 +176,8 @@ class Results(Component):
         try:
             is_sent = await self._senders[row.channel](result, begin)
         except ResultRefused:
-            await self.outbox.unfile(new)
+            with trio.CancelScope(shield=True):  # or a withdrawal would follow a refused result
+                await self.outbox.unfile(new)
             raise
         await (self.outbox.confirm(result.id) if is_sent else self.outbox.unfile(new))
         return is_sent
@@ -200,9 +190,8 @@ class Results(Component):
 
         by_order: dict[str, list[Filed]] = {}
         for each in await self.outbox.filed(row.study_uid, row.id):
-            by_order.setdefault(
-                name_for(row.id, each.order.numbers, each.patient.number), []
-            ).append(each)
+            name = name_for(row.id, each.order.numbers, each.patient.number)
+            by_order.setdefault(name, []).append(each)
         for name, filed in by_order.items():
             last, digests = filed[-1], tuple(each.digest for each in filed)
             patient = await self._filing.addressee(last.patient)
@@ -247,18 +236,12 @@ class Results(Component):
         if not all(self._decisions.is_same(study.patient, patient_in(e)) for e in study.records):
             raise ResultRefused("The study has images of several patients.")
         await self._filing.follow(uid, study, StudyNow(()))
-        if any(
-            each.is_withdrawal and each.channel is row.channel
-            for each in await self.outbox.of_study(uid)
-        ):
+        if (await self.outbox.doubt(uid))[0] > withdrawals:
             return []
         orders, accession = await self._filing.references(study, row.channel)
         if reason := await self._filing.reason_to_wait(study, orders):
             raise ResultRefused(reason)
-        patient, (withdrawals, _) = (
-            self._decisions.known_as(study.patient)[0],
-            await self.outbox.doubt(uid),
-        )
+        patient = self._decisions.known_as(study.patient)[0]
         moment = moment_of(study.records[0])
         path = f"/IHEInvokeImageDisplay?requestType=STUDY&studyUID={quote(uid, safe='')}"
         # Receivers drop a message whose id they know, even if it was for another chart.
@@ -276,13 +259,8 @@ class Results(Component):
             link=self.page and self.page + path,
             reports=tuple(reports),
         )
-        return [
-            result,
-            *(
-                replace(result, id=name_for(first, each.numbers)[:20], order=each)
-                for each in orders[1:]
-            ),
-        ]
+        further = (replace(result, id=name_for(first, e.numbers)[:20], order=e) for e in orders[1:])
+        return [result, *further]
 
     # ------------------------------------------------------------ for users
 

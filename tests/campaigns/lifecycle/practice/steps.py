@@ -151,12 +151,12 @@ async def set_receiver(world, mode):
 # ---------------------------------------------------------------- images
 
 
-def _image(number, person, patient_id, accession):
+def _image(number, person, patient_id, accession, description=""):
     uid, (name, born) = study_uid(number), PEOPLE[person]
     return instance(
         f"{uid}.1.1", study=uid, series=f"{uid}.1", PatientID=patient_id, PatientName=name,
-        PatientBirthDate=born, AccessionNumber=accession, Modality="MR",
-        StudyDate=time.strftime("%Y%m%d", time.gmtime(time.time())),
+        PatientBirthDate=born, AccessionNumber=accession, StudyDescription=description,
+        Modality="MR", StudyDate=time.strftime("%Y%m%d", time.gmtime(time.time())),
     )  # fmt: skip
 
 
@@ -170,9 +170,12 @@ async def examine(world, study):
     own = {exam: each for exam, each in EXAMINATIONS.items() if each.study == study}
     ordered = {e for e in own if (last := last_accepted(world, e)) and last.kind != "CA"}
     needs(ordered and study not in world.studies)
-    person, accession = own[min(ordered)].person, own[min(ordered)].accession
+    person, _, _, accession, description, _ = own[min(ordered)]
+    entries = (await world.founder.api("/v1/scheduled"))["examinations"]
+    ids = [each["patient_id"] for each in entries if each["description"] == description]
     world.studies[study] = Study(person, ordered)
-    await world.founder.store(_image(study, person, world.ids[person], accession))
+    image = _image(study, person, ids[0] if ids else world.ids[person], accession, description)
+    await world.founder.store(image)
     world.founder.files(world.founder.home.archive)  # gives the files their time
 
 

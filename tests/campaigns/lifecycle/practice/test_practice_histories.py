@@ -15,6 +15,7 @@ from tests.campaigns.lifecycle.world import Rule
 pytestmark = [pytest.mark.timeout(300), pytest.mark.slow]
 
 EXAMINED = "place_order 1 now; place_order 2 now; examine 1"
+REPORTED = "place_order 1 now; send_report 1 P now"
 
 
 @pytest.fixture(scope="module")
@@ -33,6 +34,7 @@ def test_the_rules_hold_in_a_random_history(runner, seed):
     [
         "place_order 3 now; cancel_order 3 now; place_order 3 later; cancel_order 3 now; catch_up",
         f"{EXAMINED}; cancel_order 1 now; send_report 2 P now",
+        f"save snapshot; {REPORTED}; place_order 2 now; examine 2; restore snapshot",
     ],
 )
 def test_a_history_that_has_found_a_fault_holds(runner, steps):

@@ -4,7 +4,7 @@ import pytest
 
 from meshpacs.features.practice_software import waiting
 from tests.features.practice_software.hl7.hospital_feed import hospital_day
-from tests.features.practice_software.hl7.messages import ANNA, message, order
+from tests.features.practice_software.hl7.messages import ANNA, message, order, segment
 
 
 @pytest.mark.parametrize(
@@ -52,3 +52,18 @@ async def test_an_admission_updates_a_patient_and_only_a_known_one_needs_valid_d
 async def test_staff_see_it_if_a_visit_of_a_known_patient_is_moved(clinic):
     await clinic.accept(message("ADT^A45", ANNA, "MRG|4711"), order())
     assert await clinic.send(message("ADT^A45", ANNA, "MRG|4711")) == "AR MSH-9"
+
+
+@pytest.mark.parametrize(
+    ("kind", "number", "code"), [("DS", "X", "AA"), ("DS", "P1", "AE"), ("BEF", "X", "AE")]
+)
+async def test_a_document_that_may_be_about_imaging_waits_for_its_images(
+    clinic, kind, number, code
+):
+    await clinic.accept(order())
+    txa = segment("TXA", {2: kind, 14: number})
+    assert (await clinic.send(message("MDM^T02", ANNA, txa, "OBX|1|TX|||Text")))[:2] == code
+
+
+async def test_an_order_in_the_frame_of_another_message_is_not_acknowledged(clinic):
+    assert (await clinic.send(message("DFT^P03", ANNA) + order())).startswith("AR")

@@ -202,6 +202,16 @@ async def test_a_report_about_the_other_side_waits(clinic):
     assert await clinic.send(result(obr={46: "R"})) == "AE OBR-18"
 
 
+async def test_an_accession_number_does_not_lead_to_a_study_of_the_other_side(clinic):
+    knee = image(
+        "1.1", PatientID="4711", AccessionNumber="A1", StudyDescription="Knie rechts", **STORED
+    )
+    await send(clinic.local, knee)
+    assert await clinic.send(result(obr={4: "^Knee left"})) == "AE OBR-18"
+    await clinic.accept(result(obr={4: "^Knee right"}))
+    assert await valid(clinic) == ["No fracture."]
+
+
 async def test_a_report_finds_the_study_in_which_its_order_is_grouped(clinic):
     requests = [item(AccessionNumber=each) for each in ("A1", "A2")]
     await send(

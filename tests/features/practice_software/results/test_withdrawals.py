@@ -256,3 +256,13 @@ async def test_a_report_whose_images_were_all_another_patients_says_so(practice,
     assert (await practice.settle(), sent(practice, "OBX", 11)) == ([], ["W"])
     page = await (await browser(service, tmp_path)).get(f"/images/{ONE}/reports/print")
     assert b"No images of this study" in page.body
+
+
+async def test_an_erasure_from_before_the_update_withdraws_nothing(practice):
+    series, outbox = [(await report(practice)).series_uid], practice.results.outbox
+    await outbox.execute("DELETE FROM filed")
+    await outbox.execute("PRAGMA user_version = 0")
+    await practice.node.service.erasures.erase(ONE, "wrong-patient", series=series, confirmed=True)
+    await practice.results._filing.adopt_sent()
+    await practice.node.service.decisions.reconcile([ONE])
+    assert (await practice.settle(), practice.messages) == ([], [])
