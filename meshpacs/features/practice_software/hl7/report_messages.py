@@ -57,10 +57,10 @@ async def apply_reports(
         except NoStudy as fault:
             outcomes.append(await _without_study(node, reports, each, fault))
     stored: dict[str, object] = {}
-    for each, is_outdated, study_uid, orders in found:
+    for each, is_outdated, study_uid, is_alone in found:
         if not each.withdraws and (study_uid, each.contents) in stored.values():
             continue  # one report about several examinations in this study
-        is_corrected = each.version.status is ReportStatus.CORRECTED and orders < 2
+        is_corrected = each.version.status is ReportStatus.CORRECTED and is_alone
         lineage = Lineage(
             parent=each.document_uid(study_uid, of_parent=True),
             is_revision=bool(arrival.study_uid) if each.withdraws else each.is_edit or is_corrected,

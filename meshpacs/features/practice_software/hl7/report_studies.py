@@ -34,8 +34,8 @@ class NoStudy(Refusal):
         """The studies of any patient that have one of the report's numbers."""
 
 
-async def study_of(node: NodeService, report: SentReport, chosen: str) -> tuple[str, int]:
-    """The study of a report, and the number of orders that it answers. Staff may have `chosen` it.
+async def study_of(node: NodeService, report: SentReport, chosen: str) -> tuple[str, bool]:
+    """The study of a report, and whether it has no other examination. Staff may have `chosen` it.
 
     Raises:
         NoStudy: there is none.
@@ -79,7 +79,7 @@ async def study_of(node: NodeService, report: SentReport, chosen: str) -> tuple[
     }
     fitting = {chosen} if chosen else examinations.studies_for(sent, orders, studies)
     if len(fitting) == 1 and (uid := min(fitting)) in studies:
-        return uid, len(examinations.answered(uid, studies[uid], orders))
+        return uid, examinations.is_only_examination(sent, uid, studies[uid], orders)
     if fitting & studies.keys():
         fault = LocalFault(
             "It is not certain which examination is meant.", "Choose the study, or send its UID."

@@ -191,9 +191,21 @@ def studies_for(
         fitting = ({uid for uid in studies if studies[uid] == key} for key in keys if key)
         return next(filter(None, fitting), set())
     wanted = [each for each in wanted if not each.cancelled or each.study_uid in studies] or wanted
+    # A report shows that its examination took place, even if the order was cancelled afterwards.
+    done = [replace(each, cancelled=False) if each in wanted else each for each in orders]
     return {
         uid
-        for order in wanted
-        for uid in [e for e in studies if order in answered(e, studies[e], orders)]
+        for order in (replace(each, cancelled=False) for each in wanted)
+        for uid in [e for e in studies if order in answered(e, studies[e], done)]
         or [order.study_uid]
     }
+
+
+def is_only_examination(
+    sent: OrderNumbers, study_uid: str, accession: str, orders: Collection[PlacedOrder]
+) -> bool:
+    """Whether a report's study has no other examination, as far as the `related` orders tell."""
+    return len(answered(study_uid, accession, orders)) < 2 and all(
+        _agree(sent, each, ("placer",)) or _agree(sent, each, ("service",))
+        for each in map(_given, orders)
+    )

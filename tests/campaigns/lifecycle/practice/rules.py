@@ -45,16 +45,14 @@ def _check_charts(world, number, study):
 
 
 async def _check_worklist(world):
-    entries = (await world.founder.api("/v1/scheduled"))["examinations"]
+    entries = await world.worklist()
     for exam, own in EXAMINATIONS.items():
         last, found = (
             last_accepted(world, exam),
             [e for e in entries if e["description"] == own.description],
         )
-        if any(
-            e.erased_as and own.person in (e.person, "AAB"[n - 1]) for n, e in world.studies.items()
-        ):
-            continue  # an erasure removes the orders of its study, and may remove its patient's
+        if (study := world.studies.get(own.study)) and study.erased_as:
+            continue  # an erasure removes the orders of its study
         shown = [(e["patient_id"][0], e["accession"], e["warnings"]["alerts"]) for e in found]
         wanted = (
             [(own.person, own.accession, f"alert {last.number}")]
@@ -79,7 +77,7 @@ async def _check_reports(world, number, study, waiting):
         )
         for each in waiting.intersection(own) if is_calm and exam in study.ordered else ():
             world.require(Rule.NO_STAFF, each.kind == "W", f"{each} waits")
-        own = [each for each in own if each not in waiting]
+        own = [each for each in own if each not in waiting or each.kind == "W"]
         decided = [each for each in own if each.kind != "P"][-1:]
         wanted |= {
             f"text {exam}.{each.number}" for each in (*decided, *own[-1:]) if each.kind != "W"

@@ -171,7 +171,7 @@ async def examine(world, study):
     ordered = {e for e in own if (last := last_accepted(world, e)) and last.kind != "CA"}
     needs(ordered and study not in world.studies)
     person, _, _, accession, description, _ = own[min(ordered)]
-    entries = (await world.founder.api("/v1/scheduled"))["examinations"]
+    entries = await world.worklist()
     ids = [each["patient_id"] for each in entries if each["description"] == description]
     world.studies[study] = Study(person, ordered)
     image = _image(study, person, ids[0] if ids else world.ids[person], accession, description)
@@ -219,7 +219,9 @@ async def reassign(world, any_study):
     (name, born), uid = PEOPLE[person], study_uid(int(any_study))
     values = "--patient-id", world.ids[person], "--name", name, "--birth-date", born
     needs((await world.founder.command("correct", uid, *values, "--yes")).code == 0)
-    study.person, study.was_reassigned, study.is_released = person, True, False
+    study.person, study.was_reassigned = person, True
+    if any(each.study == int(any_study) for each in world.memory.filings):
+        study.released_to = ""
 
 
 @step(1)
@@ -244,7 +246,7 @@ async def release(world, study):
     needs(
         rows := [e for e in rows if (e["study_uid"], e["state"]) == (study_uid(study), "refused")]
     )
-    world.studies[study].is_released = True
+    world.studies[study].released_to = world.studies[study].person
     await world.founder.command("practice", "results", "--send", rows[0]["id"])
 
 

@@ -69,8 +69,8 @@ class Study:
     """The examinations that were in the worklist when its images came."""
     erased_as: str = ""
     was_reassigned: bool = False
-    is_released: bool = False
-    """Whether staff have sent a result since its last correction."""
+    released_to: str = ""
+    """The person to whom staff have sent a result, until a correction withdraws that."""
     is_signed: bool = False
 
     @property
@@ -138,7 +138,7 @@ class PracticeWorld(World):
         if kind == "A40":
             event, segments = "ADT^A40", [f"MRG|{own.person}1"]
         elif kind in ("NW", "XO", "CA"):
-            obr |= {13: f"alert {number}", 24: "MR"}
+            obr |= {7: now, 13: f"alert {number}", 24: "MR"}
             event, segments = "ORM^O01", [f"ORC|{kind}|{own.placer}", segment("OBR", obr), *more]
         else:
             obr |= {22: now, 25: "C" if kind == "W" else kind}
@@ -147,6 +147,11 @@ class PracticeWorld(World):
         text = message(event, pid, *segments, control=f"M{number}", at=now)
         self.written.append(Sent(number, exam, kind, self.ids[own.person], text))
         return self.written[-1]
+
+    async def worklist(self):
+        """The entries of the simulated day."""
+        day = datetime.fromtimestamp(self.simulation.wall_ns() / 1e9, UTC).astimezone().date()
+        return (await self.founder.api(f"/v1/scheduled?date={day}"))["examinations"]
 
     def pid(self, person):
         return "PID|||{}||{}||{}".format(self.ids[person], *PEOPLE[person])
@@ -172,7 +177,8 @@ class PracticeWorld(World):
     async def deliver(self, sent):
         if sent not in self.delivered:
             self.delivered.append(sent)
-        if is_accepted := await self.exchange(sent.text):
+        is_accepted = await self.exchange(sent.text)
+        if is_accepted or sent.kind == "CA":  # a cancellation waits for the order it has overtaken
             self.memory.accepted.add(sent)
         return is_accepted
 
@@ -233,7 +239,7 @@ class PracticeWorld(World):
         self.require(Rule.RIGHT_CHART, is_right, f"{filing} is sent, but the study is {study}")
         usual = next((e.person for e in EXAMINATIONS.values() if e.study == number), "C")
         self.require(
-            Rule.RIGHT_CHART, person == usual or study.is_released, f"no user sent {filing}"
+            Rule.RIGHT_CHART, person in (usual, study.released_to), f"no user sent {filing}"
         )
         self.memory.filings.add(filing)
         self.charts |= {filing} if is_new else set()
