@@ -4,6 +4,7 @@ The sender's statuses and times decide, so the same report is valid in the end i
 the messages arrive. Stored reports never change: a version names those that it replaces.
 """
 
+import zlib
 from collections.abc import Collection, Sequence
 from datetime import UTC, datetime
 
@@ -93,6 +94,21 @@ def place(
         added_to = [e.uid for e in parents if _is_current(e) and not e.is_addendum]
         new = replace(new, predecessor="".join(added_to[-1:]))
     return Placement(new, tuple(replaced))
+
+
+def examination_uid(name: str, order_number: str, service: str) -> str:
+    """The `document_uid` of a report that has no number of its own.
+
+    It ends with digests of the order number and the service, if both are given. A correction may
+    come with another one of them, but if both differ, it is about another examination.
+    """
+    digests = [zlib.crc32(each.encode()) % 10**8 for each in (order_number, service)]
+    return ".".join([uid_from(name), *map(str, digests if order_number and service else ())])
+
+
+def _are_other_examinations(*uids: str) -> bool:
+    one, other = (each.split(".")[3:] for each in uids)
+    return bool(one and other) and all(a != b for a, b in zip(one, other, strict=False))
 
 
 def precedes(report: ReportView, signed_us: Micros, sent_us: Micros) -> bool:
@@ -189,5 +205,7 @@ def _without_number(
         return []
     numbers = {e.document_uid for e in received if _is_current(e) and not e.is_addendum}
     if len(numbers) == 1 and "" not in numbers and (lineage.is_revision or not new.document_uid):
-        return _versions(received, numbers.pop())
+        is_other = _are_other_examinations(*numbers, new.document_uid)
+        is_chosen = new.status is ReportStatus.WITHDRAWN  # by staff
+        return [] if is_other and not is_chosen else _versions(received, *numbers)
     return unnumbered if "" in numbers or not new.document_uid else []

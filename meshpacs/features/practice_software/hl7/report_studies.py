@@ -79,7 +79,7 @@ async def study_of(node: NodeService, report: SentReport, chosen: str) -> tuple[
     }
     fitting = {chosen} if chosen else examinations.studies_for(sent, orders, studies)
     if len(fitting) == 1 and (uid := min(fitting)) in studies:
-        return uid, examinations.is_only_examination(sent, uid, studies[uid], orders)
+        return uid, len(examinations.answered(uid, studies[uid], orders)) < 2
     if fitting & studies.keys():
         fault = LocalFault(
             "It is not certain which examination is meant.", "Choose the study, or send its UID."

@@ -23,7 +23,7 @@ from meshpacs.features.practice_software.hl7.report_contents import (
     quoted_in,
     status_of,
 )
-from meshpacs.features.reports.versions import precedes
+from meshpacs.features.reports.versions import examination_uid, precedes
 from meshpacs.features.reports.views import ReportStatus, ReportView
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.worklist.practice_store import EndedReport, OrderNumbers, name_for
@@ -61,9 +61,11 @@ class SentReport(Frozen):
     def document_uid(self, study_uid: str, *, of_parent: bool = False) -> str:
         """Identifies the document in all its versions. Without a number, its examination does."""
         sent = self.numbers
-        examination = name_for(sent.placer, sent.filler, sent.step, sent.service, sent.side)
-        name = self.parent if of_parent else self.document or examination
-        return name and uid_from(ascii((study_uid, name)))
+        if of_parent or self.document:
+            name = self.parent if of_parent else self.document
+            return name and uid_from(ascii((study_uid, name)))
+        name = name_for(sent.placer, sent.filler, sent.step, sent.service, sent.side)
+        return examination_uid(ascii((study_uid, name)), sent.placer, sent.service)
 
     def ending(self, document: str) -> EndedReport:
         """The record that this message ends a numbered document, or its examination's report."""

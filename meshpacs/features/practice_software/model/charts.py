@@ -46,7 +46,7 @@ class StudyNow(Frozen):
     """What has become of a study since its results were sent."""
 
     people: Collection[StudyPatient]
-    """The patients of its images, under each of their IDs; none if the images are not here."""
+    """Its patients, under each of their IDs; none if nothing of it is here."""
     erased_as: str = ""
     """The reason of its last erasure; empty if nothing of it is erased."""
     has_images: bool = True

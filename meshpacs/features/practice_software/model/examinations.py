@@ -199,13 +199,3 @@ def studies_for(
         for uid in [e for e in studies if order in answered(e, studies[e], done)]
         or [order.study_uid]
     }
-
-
-def is_only_examination(
-    sent: OrderNumbers, study_uid: str, accession: str, orders: Collection[PlacedOrder]
-) -> bool:
-    """Whether a report's study has no other examination, as far as the `related` orders tell."""
-    return len(answered(study_uid, accession, orders)) < 2 and all(
-        _agree(sent, each, ("placer",)) or _agree(sent, each, ("service",))
-        for each in map(_given, orders)
-    )

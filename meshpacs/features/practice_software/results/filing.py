@@ -64,9 +64,7 @@ class Filing(Component):
     async def follow(self, study_uid: str, study: OwnStudy | None, now: StudyNow) -> None:
         """Apply the fate of each message about a study."""
         people = [
-            each
-            for patient in (study.examined if study else ())
-            for each in self._decisions.known_as(patient)
+            e for each in (study.patients if study else ()) for e in self._decisions.known_as(each)
         ]
         if study and await self._is_wrong_entry(study):
             _, released_for = await self.outbox.doubt(study_uid)

@@ -24,6 +24,11 @@ class OwnStudy(Frozen):
         return patient_in(self.records[0])
 
     @property
+    def patients(self) -> tuple[StudyPatient, ...]:
+        """Those of its images, or else of its reports. After a restore, images may be copies."""
+        return self.examined or tuple(map(patient_in, self.records))
+
+    @property
     def accession(self) -> str:
         return self.text("AccessionNumber")
 

@@ -226,12 +226,16 @@ async def reassign(world, any_study):
 
 @step(1)
 async def erase_study(world, study, reason):
-    own = _study(world, study)
+    own, waiting = _study(world, study), await world.waiting()
     result = await world.founder.command(
         "erase", study_uid(study), "--reason", reason, "--yes", "--all-patients"
     )
     needs(not result.refused)
     own.erased_as = reason
+    for each in waiting - await world.waiting():  # they go with their patient's last study
+        is_own = EXAMINATIONS[each.exam].person == own.person
+        if is_own and each not in world.memory.accepted:
+            world.delivered.remove(each)
     if reason != "wrong-patient" and any(
         e[:2] == (own.person, study) for e in world.memory.filings
     ):

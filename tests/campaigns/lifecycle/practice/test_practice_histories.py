@@ -35,6 +35,7 @@ def test_the_rules_hold_in_a_random_history(runner, seed):
     [
         "place_order 3 now; cancel_order 3 now; place_order 3 later; cancel_order 3 now; catch_up",
         f"{EXAMINED}; cancel_order 1 now; send_report 2 P now",
+        f"save backup; {EXAMINED}; restore backup; sign 1; reassign 1",
         f"{BOTH}; place_order 3 later; send_report 3 F later; send_report 3 C now",
         f"{BOTH}; place_order 3 now; send_report 3 F now; cancel_order 3 now; send_report 3 W now",
         f"save snapshot; {REPORTED}; place_order 2 now; examine 2; restore snapshot",
