@@ -139,6 +139,7 @@ class Clinics:
         practice = Practice(self.nord, self.folder)
         await practice.start()
         await practice.listen()
+        await practice.results._filing.release(STUDY)  # as staff must for an imported study
         await practice.results.outbox.add(Channel.HL7, STUDY, "", 0)
         await practice.settle()
         return practice.messages[0].first("PID").repetitions(5)[0]
