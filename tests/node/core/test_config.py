@@ -127,6 +127,7 @@ def test_every_key_of_the_file_takes_effect():
         hl7_hosts=("192.168.1.10",),
         hl7_charset="8859/2",
         hl7_modality="US",
+        hl7_accession_field="OBR-3",
         backup_folder="/media/disk",
         backup_days=("fri",),
         backup_time="18:30",
