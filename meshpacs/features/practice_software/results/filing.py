@@ -14,7 +14,7 @@ from meshpacs.dataset.attributes import PATIENT_ID
 from meshpacs.dataset.dates import parse_da
 from meshpacs.features.practice_software.model import charts
 from meshpacs.features.practice_software.model.charts import Fate, Filed, Provenance, StudyNow
-from meshpacs.features.practice_software.model.results import Channel, OrderReference
+from meshpacs.features.practice_software.model.results import Channel, OrderReference, ResultState
 from meshpacs.features.practice_software.results.outbox import Outbox
 from meshpacs.features.practice_software.results.own_study import NO_IMAGES, OwnStudy, own_study
 from meshpacs.features.practice_software.studies import (
@@ -94,8 +94,16 @@ class Filing(Component):
         return self._decisions.known_as(patient)[0]
 
     async def adopt_sent(self) -> None:
-        """Note the results that 0.4.0 has sent, as being in the chart of the present patient."""
+        """Note the results that 0.4.0 has sent, as being in the chart of the present patient.
+
+        Those that it has queued are still sent without staff, even for an imported study.
+        """
         context, outbox = self._context, self.outbox
+        if not await outbox.is_before_update():
+            return
+        for uid in {each.study_uid for each in await outbox.in_state(ResultState.WAITING)}:
+            if (study := await own_study(context, uid)) and not await self.is_reassigned(study):
+                await self.release(uid)
         for row in await outbox.sent_before_update():
             study, report = await own_study(context, row.study_uid), row.report_uid
             if not (study and study.examined):

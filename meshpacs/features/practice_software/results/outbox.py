@@ -193,10 +193,12 @@ class Outbox(SqliteStore):
         rows = await self.execute(select, uids, uids) if self.exists else [(0, 0)]
         return SentResults(*map(int, rows[0]))
 
+    async def is_before_update(self) -> bool:
+        """Whether 0.4.0 has written the file, and `note_updated` has not been called since."""
+        return self.exists and await self.execute("PRAGMA user_version") == [(0,)]
+
     async def sent_before_update(self) -> list[ResultView]:
-        """The results that 0.4.0 has sent, the newest first, until `note_updated` is called."""
-        if not self.exists or await self.execute("PRAGMA user_version") != [(0,)]:
-            return []
+        """The results that 0.4.0 has sent, the newest first."""
         unfiled = "state = ? AND id NOT IN (SELECT id FROM filed)"
         return [*reversed(await self._select(unfiled, ResultState.SENT))]
 

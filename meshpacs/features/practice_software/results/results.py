@@ -110,7 +110,8 @@ class Results(Component):
         if channel not in channels_on(self._context.config.config):
             return
         rows, tried_s = await self.outbox.in_state(ResultState.WAITING), self._tried_s[channel]
-        waiting = [each for each in rows if each.channel is channel]
+        if waiting := [each for each in rows if each.channel is channel]:
+            await self._filing.adopt_sent()  # the watcher may not have started yet
         for uid in tried_s.keys() - {each.study_uid for each in waiting}:
             del tried_s[uid]
         for row in sorted(waiting, key=lambda each: tried_s.get(each.study_uid, 0)):

@@ -67,14 +67,14 @@ class ResultWatcher(Component):
     async def _look(self) -> None:
         on, outbox = channels_on(self._context.config.config), self._outbox
         now_us = self._context.clock.wall()
-        if self._since is None:
-            await self._filing.adopt_sent()
         if self._since is None and on:
             self._changes.seek(self._context.archive.position_after_open(await outbox.position()))
         if self._since is None or on != self._since.keys():
             if on:
                 await outbox.set_position(self._changes.position)
-            self._since = await outbox.set_channels(on, self._looked_us)
+            since = await outbox.set_channels(on, self._looked_us)
+            await self._filing.adopt_sent()  # after the line above, which may make the file
+            self._since = since
         self._looked_us = now_us
         if on:
             await self._changes.poll()

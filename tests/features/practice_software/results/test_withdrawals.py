@@ -163,6 +163,15 @@ async def test_a_study_from_elsewhere_is_not_sent_under_its_own_id(practice, tit
     assert (await send_first(practice), sent(practice, "PID", 3)[-1]) == ([], "5")
 
 
+async def test_a_result_that_0_4_0_has_queued_needs_no_staff(practice):
+    outbox = practice.results.outbox
+    await send(practice.node, image(ONE, StudyDate="20010203"))
+    signed = await practice.node.service.reports.sign(ONE, "Normal.", signer="Dr. A")
+    await outbox.add(Channel.HL7, ONE, signed.uid, 0)
+    await outbox.execute("PRAGMA user_version = 0")
+    assert (await practice.settle(), sent(practice, "OBR", 25)) == ([], ["F"])
+
+
 async def test_each_order_of_a_study_gets_its_own_result(practice):
     await practice.order(ONE)
     await practice.order(ONE, placer="second")
