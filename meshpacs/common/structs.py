@@ -22,9 +22,10 @@ else:
         return (structs if isinstance(value, Struct) else dataclasses).replace(value, **changes)
 
 
-__all__ = ["Component", "Frozen", "Mutable", "Secret", "asdict", "field", "replace"]
+__all__ = ["Component", "Frozen", "Mutable", "Secret", "asdict", "field", "replace", "updated"]
 
 T = TypeVar("T")
+S = TypeVar("S", bound=Struct)
 
 SECRET = "secret"  # noqa: S105
 Secret = Annotated[T, SECRET]
@@ -70,6 +71,11 @@ class Component(Struct, eq=False, dict=True):
     """An object whose fields are its dependencies. `__post_init__` adds its own state."""
 
     __repr__ = object.__repr__
+
+
+def updated(old: S, change: S) -> S:
+    """Return a struct after a change, in which an empty field stays as it was."""
+    return structs.replace(old, **{name: value for name, value in asdict(change).items() if value})
 
 
 def field_values(value: object) -> dict[str, Any] | None:

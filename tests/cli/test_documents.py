@@ -12,6 +12,8 @@ from meshpacs.archive.file_import.views import ImportSummary
 from meshpacs.common.fetch_results import FetchDone
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.problems import Problem
+from meshpacs.features.practice_software.model.results import ResultView
+from meshpacs.features.practice_software.waiting import RetriedView, WaitingView
 from meshpacs.mesh.transport.metrics import CounterView
 from meshpacs.node.core.config_file import ConfigView
 from meshpacs.node.corrections.views import (
@@ -51,6 +53,7 @@ from meshpacs.node.study_state.views import (
     ReceiptView,
     StudyStateView,
 )
+from meshpacs.node.worklist.practice_store import Proposal, RefusedMessage
 from meshpacs.query.query import MemberAnswer, Status
 
 PAGE = "".join(
@@ -71,6 +74,7 @@ WORDS = set(re.findall(r"[a-z_0-9]+", " ".join(re.findall(r"`([^`]+)`", PAGE))))
         VersionsView, DifferenceView, TracesView,
         HealthView, PatientId, PatientLink, PatientView, LinkView,
         PatientCorrectionView, CorrectedStudyView, UncorrectableView,
+        WaitingView, RetriedView, RefusedMessage, Proposal, ResultView,
     ],
 )  # fmt: skip
 def test_every_key_is_documented(view: type) -> None:

@@ -88,7 +88,8 @@ def results(send: str | None, dismissed: str | None, home: Home) -> Output:
     document = client.get(path)
     yield Answer(document, incomplete=any(e["state"] != "incomplete" for e in document["results"]))
     for each in document["results"]:
-        yield f"{each['id']}: {each['channel']}, {each['state']}, {clock(each['changed_us'])}"
+        state = "held for staff" if each.get("is_held") else each["state"]
+        yield f"{each['id']}: {each['channel']}, {state}, {clock(each['changed_us'])}"
         what = f"{'report' if each['report_uid'] else 'images'} of the study {each['study_uid']}"
         if each.get("is_withdrawal"):
             charts = "; ".join(map(_patient, each["withdrawn_from"]))

@@ -19,7 +19,7 @@ from meshpacs.common.disk import remove_file
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import MAX_SCHEDULED_ENTRIES
 from meshpacs.common.phrases import phrase
-from meshpacs.common.structs import Frozen, asdict, field, replace
+from meshpacs.common.structs import Frozen, asdict, field, replace, updated
 from meshpacs.dataset.attributes import Record, first_text
 from meshpacs.dataset.uids import new_uid
 from meshpacs.dicom.ae_registry import read_ae_registry
@@ -120,7 +120,7 @@ class Identifiers(Frozen):
             attributes["Allergies"] = [
                 *dict.fromkeys((*(known if isinstance(known, list) else ()), *other.allergies))
             ]
-        new = replace(self, **{name: value for name, value in asdict(other).items() if value})
+        new = updated(self, other)
         step_attributes = {**self.step_attributes, **other.step_attributes}
         return replace(new, attributes=attributes, step_attributes=step_attributes, allergies=())
 

@@ -8,7 +8,7 @@ import trio
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.phrases import phrase
-from meshpacs.common.structs import Frozen, field, replace
+from meshpacs.common.structs import Frozen, field, replace, updated
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID
 from meshpacs.dicom.scp.worklist_entries import Entry, Identifiers, InvalidValue, save_ordered
 from meshpacs.features.practice_software.model import examinations
@@ -97,7 +97,7 @@ async def place_order(node: NodeService, order: Order) -> PlacedOrder:
         )
     for old in known:
         name, study_uid = old.name, old.study_uid
-        numbers = examinations.updated(old.numbers, numbers)
+        numbers = updated(old.numbers, numbers)
         entry = replace(entry, accession=entry.accession or old.accession)
         details = old.details | {key: text for key, text in details.items() if text}
     sent_uid = mention.numbers.study_uid

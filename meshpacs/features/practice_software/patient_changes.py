@@ -20,6 +20,7 @@ from meshpacs.dataset.attributes import (
 )
 from meshpacs.dicom.scp.worklist_entries import Entry, Identifiers, update_entry
 from meshpacs.features.practice_software.studies import SEX, own_studies_with, studies_with
+from meshpacs.node.decisions.resolver import is_another_person
 from meshpacs.node.patients.patients import may_be
 from meshpacs.node.patients.person import (
     BIRTH_DATE,
@@ -121,6 +122,20 @@ async def is_known(node: NodeService, patient_id: str) -> bool:
         or await node.practice_store.orders_of(patient_id)
         or await own_studies_with(node, PATIENT_ID, patient_id)
     )
+
+
+async def takes_used_id(node: NodeService, change: PatientChange) -> bool:
+    """Whether a change gives a patient an ID under which its sender has ordered for another."""
+    old, new = change.old, change.patient(change.old)
+
+    async def ordered_for(patient: StudyPatient) -> list[StudyPatient]:
+        orders = await node.practice_store.orders_of(patient.number)
+        people = (each.patient for each in orders if each.source == change.source)
+        return [each for each in people if may_be(each.patient_id, patient.patient_id)]
+
+    changed = new, *map(change.patient, await ordered_for(old))  # the message may have no name
+    others = await ordered_for(new) if new.number != old.number else ()
+    return any(is_another_person(other, each) for other in others for each in changed)
 
 
 async def propose(node: NodeService, change: PatientChange) -> None:

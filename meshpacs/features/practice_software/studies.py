@@ -1,5 +1,6 @@
 """Finds the studies that a message of practice software is about. No other clinic is asked."""
 
+from collections.abc import Iterable
 from itertools import product
 
 from meshpacs.dataset.attributes import (
@@ -10,12 +11,14 @@ from meshpacs.dataset.attributes import (
     stripped_text,
     tag_of,
 )
+from meshpacs.features.practice_software.model.examinations import predates
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.patients.person import PERSON_TAGS, patient_in, study_uid_of
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.service import NodeService
+from meshpacs.node.worklist.practice_store import PlacedOrder
 from meshpacs.query.merge import Match
-from meshpacs.query.order import ACCESSION
+from meshpacs.query.order import ACCESSION, STUDY_DATE
 from meshpacs.query.query import Query
 
 SEX, REQUESTS = tag_of("PatientSex"), tag_of("RequestAttributesSequence")
@@ -72,3 +75,14 @@ async def grouped_orders(node: NodeService, patient_id: str) -> set[tuple[str, s
 async def senders_of(context: NodeContext, study_uid: str) -> set[str]:
     """The AE titles that have sent a study's images; none if it came in files."""
     return {*(await context.executor.read(context.archive.senders, study_uid)).values()} - {""}
+
+
+async def is_imported_before(
+    context: NodeContext, study: Record, orders: Iterable[PlacedOrder]
+) -> bool:
+    """Whether a study came in files, and is too old to answer any of these orders.
+
+    A modality's clock may be wrong, so the date of a study that an AE has sent says nothing.
+    """
+    is_old = all(predates(stripped_text(study, STUDY_DATE), each) for each in orders)
+    return is_old and not await senders_of(context, stripped_text(study, STUDY_INSTANCE_UID))

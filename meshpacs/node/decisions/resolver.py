@@ -34,6 +34,9 @@ Key = TypeVar("Key")
 
 DECIDING = (*WITHDRAWALS, Act.CORRECT)
 
+WRONG_PATIENT = "wrong-patient", "wrong-worklist-entry", "patient-safety"
+"""The reasons of erasures and rejection notes which say that a study was not its patient's."""
+
 
 class Subject(NamedTuple):
     """The study and the patient that a row names. Either may be empty."""
@@ -46,6 +49,8 @@ class Subject(NamedTuple):
     """The date (DA) of an appointment. One that was still ahead outlasts its patient's erasure."""
     is_checked: bool = True
     """Whether the patient's data passed a check. If not, the Patient ID or the name is enough."""
+    is_waiting: bool = False
+    """Whether the row waits for staff. It outlasts a last study that was not its patient's."""
 
 
 class Outcome(Enum):
@@ -142,8 +147,16 @@ class Resolver(Component):
         notes = self._store.table.notes.erasures(self._store.digest(study_uid))
         return [each.note for each in notes if each.note.act in ERASURES]
 
+    def _was_misfiled(self, study_uid: str) -> bool:
+        """Whether the last erasure of an erased study says that it was not its patient's."""
+        return max(self._erasures(study_uid), key=lambda each: each.at_s).reason in WRONG_PATIENT
+
     def _outcome(self, subject: Subject) -> Outcome | None:
-        if any(self._erased_s(each.study_uid) for each in self._notes_about_patient(subject)):
+        last_studies = (each.study_uid for each in self._notes_about_patient(subject))
+        if any(
+            self._erased_s(uid) and not (subject.is_waiting and self._was_misfiled(uid))
+            for uid in last_studies
+        ):
             return Outcome.ERASED
         is_decided = subject.study_uid and self._is_decided(subject.study_uid)
         if is_decided and subject.made_s < self._erased_s(subject.study_uid):

@@ -36,7 +36,9 @@ KEPT_S = 90 * DAY_S
 REFUSED_S = 30 * DAY_S
 """Seconds for which a refused message waits."""
 
-SCHEMA = """
+_ISSUER = "json_extract(CAST(document AS TEXT), '$.patient.issuer')"
+
+SCHEMA = f"""
 CREATE TABLE IF NOT EXISTS orders (
     name TEXT PRIMARY KEY, expires_s REAL, document BLOB,
     placer TEXT, filler TEXT, accession TEXT, study_uid TEXT, patient_id TEXT
@@ -46,6 +48,7 @@ CREATE INDEX IF NOT EXISTS by_filler ON orders (filler);
 CREATE INDEX IF NOT EXISTS by_accession ON orders (accession);
 CREATE INDEX IF NOT EXISTS by_study ON orders (study_uid);
 CREATE INDEX IF NOT EXISTS by_patient ON orders (patient_id);
+CREATE INDEX IF NOT EXISTS by_issuer ON orders ({_ISSUER});
 CREATE TABLE IF NOT EXISTS refused (
     name TEXT PRIMARY KEY, expires_s REAL, document BLOB, data BLOB
 );
@@ -261,10 +264,11 @@ class PracticeStore(Component):
         """The orders with this Patient ID of any issuer, including cancelled ones."""
         return await self._select(PlacedOrder, "orders WHERE patient_id = ?", patient_id)
 
-    async def issuers(self) -> set[str]:
-        """The Issuers of Patient ID in the orders."""
-        issuer = "json_extract(CAST(document AS TEXT), '$.patient.issuer')"
-        return {each for (each,) in await self._rows(f"SELECT DISTINCT {issuer} FROM orders")}
+    async def has_only_other_issuers(self, issuer: str) -> bool:
+        """Whether there are orders, and none of them has this Issuer of Patient ID."""
+        orders = "EXISTS (SELECT 1 FROM orders"
+        select = f"SELECT {orders}) AND NOT {orders} WHERE {_ISSUER} = ?)"
+        return await self._rows(select, issuer) == [(1,)]
 
     # ------------------------------------------------------------ refused messages
 
@@ -352,7 +356,13 @@ class PracticeStore(Component):
             rows += ((proposal.name, Subject("", each, proposal.received_s)) for each in patients)
         for message in await self.refused():
             for patient in await self._patients_in(message, resolver):
-                subject = Subject(message.study_uid, patient, message.received_s, is_checked=False)
+                subject = Subject(
+                    message.study_uid,
+                    patient,
+                    message.received_s,
+                    is_checked=False,
+                    is_waiting=True,
+                )
                 rows.append((message.name, subject))
         found = await resolver.resolve(rows)
         await self.remove([name for name in found if found[name] is Outcome.ERASED])

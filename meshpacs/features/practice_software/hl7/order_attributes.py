@@ -15,7 +15,7 @@ from meshpacs.dicom.scp.worklist_values import LONGEST
 from meshpacs.features.practice_software.hl7 import codec, fields
 from meshpacs.features.practice_software.hl7.codec import Message, Place, Segment
 from meshpacs.features.practice_software.hl7.fields import at, first_of, name_in
-from meshpacs.features.practice_software.model.examinations import side_in
+from meshpacs.features.practice_software.model.examinations import plain_text, side_in
 
 PRIORITIES = {
     "S": "STAT", "STAT": "STAT", **dict.fromkeys(("A", "ASAP", "P", "C", "URGENT"), "HIGH"),
@@ -55,7 +55,7 @@ def order_attributes(message: Message, order: Message, part: Message) -> Attribu
     timing = part.first("TQ1") or order.first("TQ1")
     priority = first_of(at(timing, 9), at(orc, 7, 6), at(obr, 27, 6), at(obr, 5)).text.upper()
     reason, state = "; ".join(_texts(obr, 31) or _texts(orc, 16)), "; ".join(_texts(obr, 12))
-    alerts = _plain("; ".join(obr.repetitions(13)))
+    alerts = plain_text("; ".join(obr.repetitions(13)))
     if len(state) > LONGEST["LO"]:
         alerts = f"{alerts}; {state}".lstrip("; ")
     diagnoses = ("; ".join(_texts(each, 3) or _texts(each, 4)) for each in part.all("DG1"))
@@ -64,11 +64,11 @@ def order_attributes(message: Message, order: Message, part: Message) -> Attribu
     found = patient_attributes(message) | {
         "RequestedProcedurePriority": PRIORITIES.get(re.sub(r"^T[SMHDWL]\d+$", "T", priority)),
         "MedicalAlerts": _lines([alerts], obr.at(13)),
-        "PatientState": _plain(state),
-        "ReasonForTheRequestedProcedure": _plain(reason),
+        "PatientState": plain_text(state),
+        "ReasonForTheRequestedProcedure": plain_text(reason),
         "ReasonForRequestedProcedureCodeSequence": _codes(obr, 31),
         "RequestedProcedureCodeSequence": _codes(obr, 44) or _codes(obr, 4),
-        "PatientTransportArrangements": _plain(obr.text(30))[: LONGEST["LO"]],
+        "PatientTransportArrangements": plain_text(obr.text(30))[: LONGEST["LO"]],
         "RequestingPhysician": first_of(name_in(obr, 16), name_in(orc, 12)).text[: LONGEST["PN"]],
         "RequestedProcedureComments": notes_in(notes.values()),
         "ImagingServiceRequestComments": _comment(
@@ -94,7 +94,7 @@ def step_attributes(obr: Segment, ipc: Segment, described: str) -> Attributes:
     ]
     found = {
         PROTOCOLS: _codes(ipc, 6) or _codes(obr, 4, start=4),
-        "ScheduledStationName": _plain(ipc.text(7))[: LONGEST["SH"]],
+        "ScheduledStationName": plain_text(ipc.text(7))[: LONGEST["SH"]],
         "CommentsOnTheScheduledProcedureStep": _comment(
             [described * (len(described) > LONGEST["LO"] - len(", bilateral")), *further], obr.at(4)
         ),
@@ -113,8 +113,8 @@ def patient_attributes(message: Message) -> Attributes:
         "SpecialNeeds": ", ".join(AMBULATORY[each] for each in states if each in AMBULATORY),
         "Allergies": allergies_in(message, "AL1"),
         "PatientComments": notes_in(notes),
-        "AdmissionID": _plain(pv1.text(19) or pid.text(18))[: LONGEST["LO"]],
-        "CurrentPatientLocation": _plain(" ".join(pv1.text(3, n) for n in (1, 2, 3)))[
+        "AdmissionID": plain_text(pv1.text(19) or pid.text(18))[: LONGEST["LO"]],
+        "CurrentPatientLocation": plain_text(" ".join(pv1.text(3, n) for n in (1, 2, 3)))[
             : LONGEST["LO"]
         ],
     }
@@ -181,7 +181,7 @@ def _codes(segment: Segment, field: int, start: int = 1) -> list[dict[str, str]]
     """A code sequence. A code without a coding system is local; a text alone is no code."""
     found = []
     for each in segment.each_repetition(field):
-        code, text, system = (_plain(each.text(field, start + n)) for n in range(3))
+        code, text, system = (plain_text(each.text(field, start + n)) for n in range(3))
         if code and (text or system):
             keyword = "CodeValue" if len(code) <= LONGEST["SH"] else "LongCodeValue"
             scheme = system[: LONGEST["SH"]] or "L"
@@ -191,13 +191,9 @@ def _codes(segment: Segment, field: int, start: int = 1) -> list[dict[str, str]]
     return found
 
 
-def _plain(text: str) -> str:
-    return " ".join(text.replace("\\", "/").split())
-
-
 def _lines(texts: Iterable[str], place: Place) -> list[str]:
     """Texts as the values of an attribute that may have many, each within its limit."""
-    lines = _comment(map(_plain, texts), place).splitlines()
+    lines = _comment(map(plain_text, texts), place).splitlines()
     return [
         part
         for line in lines

@@ -51,6 +51,13 @@ async def apply_patients(node: NodeService, message: Message, arrival: fields.Ar
         is_known = any([await patient_changes.is_known(node, e.number) for e in patients])
         if is_known or event.text not in UPDATES:
             raise refused
+    for change in changes if event.text in NEW_IDS else ():
+        if await patient_changes.takes_used_id(node, change):
+            fault = LocalFault(
+                "An order for another patient has the new Patient ID.",
+                "If both are one person, merge them in the practice software.",
+            )
+            raise Refusal(groups[0].first("PID").at(3), Code.DUPLICATE_KEY_IDENTIFIER, fault)
     store, is_applied = node.practice_store, False
     sent_s = fields.sent_s(message.first("MSH"), arrival.received_s or store.now_s())
     for change in (replace(each, sent_s=sent_s) for each in changes):

@@ -7,17 +7,16 @@ from collections.abc import Collection
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.structs import replace
-from meshpacs.dataset.attributes import PATIENT_ID
 from meshpacs.features.practice_software.hl7 import fields
 from meshpacs.features.practice_software.hl7.codec import Code, Message, Place, Refusal
 from meshpacs.features.practice_software.hl7.report_studies import (
     NoStudy,
     orders_for,
     patient_ids,
+    studies_of_patient,
     study_of,
 )
 from meshpacs.features.practice_software.hl7.sent_reports import SentReport, read_reports
-from meshpacs.features.practice_software.studies import own_studies_with
 from meshpacs.features.reports.reports import Reports
 from meshpacs.features.reports.versions import NOTICES, Lineage
 from meshpacs.features.reports.views import ReportStatus, ReportView
@@ -152,8 +151,7 @@ async def _is_filed(
 
     Staff may have chosen a study for it, or may not have confirmed a merge yet.
     """
-    numbers = patient_ids(node, withdrawal)
-    studies = [e for number in numbers for e in await own_studies_with(node, PATIENT_ID, number)]
+    studies = await studies_of_patient(node, withdrawal)
     for uid in sorted({*named, *map(study_uid_of, studies)}):
         stored = [e for e in await reports.stored(uid) if e.status is not ReportStatus.WITHDRAWN]
         if any(each.document_uid == withdrawal.document_uid(uid) for each in stored):

@@ -1,6 +1,7 @@
 """Finds the study of a received report. The message must name both the study and its patient."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
+from itertools import product, starmap
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.dataset.attributes import PATIENT_ID, STUDY_INSTANCE_UID, stripped_text, tag_of
@@ -11,16 +12,16 @@ from meshpacs.features.practice_software.model import examinations
 from meshpacs.features.practice_software.studies import (
     former_patients,
     grouped_orders,
+    is_imported_before,
     own_studies_with,
-    senders_of,
 )
 from meshpacs.node.patients.person import patient_in, study_uid_of
 from meshpacs.node.patients.timeline import has_only_attachments
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.service import NodeService
-from meshpacs.node.worklist.practice_store import PlacedOrder
+from meshpacs.node.worklist.practice_store import PlacedOrder, name_for
 from meshpacs.query.merge import Match
-from meshpacs.query.order import ACCESSION, STUDY_DATE
+from meshpacs.query.order import ACCESSION
 
 
 class NoStudy(Refusal):
@@ -37,11 +38,18 @@ class NoStudy(Refusal):
 async def study_of(node: NodeService, report: SentReport, chosen: str) -> tuple[str, bool]:
     """The study of a report, and whether it has no other examination. Staff may have `chosen` it.
 
+    Their choice also holds for the later versions of a numbered document. Without such a number,
+    a later report may be about another examination, so their study is only one that it fits.
+
     Raises:
         NoStudy: there is none.
         Refusal: the report fits several.
     """
     sent, code = report.numbers, Code.UNKNOWN_KEY_IDENTIFIER
+    documents = [*filter(None, (report.document, report.parent))]
+    earlier = await _chosen_for(node, report, documents)
+    chosen = chosen or (min(earlier) if len(earlier) == 1 else "")
+    earlier |= await _chosen_for(node, report, [sent])
     is_named = chosen or sent.study_uid or sent.accession or sent.placer or sent.filler
     if not (report.patients[0].number and is_named):
         place = report.place if report.patients[0].number else report.of_patient
@@ -49,7 +57,7 @@ async def study_of(node: NodeService, report: SentReport, chosen: str) -> tuple[
             place, Code.REQUIRED_FIELD_MISSING, LocalFault("It is required, but missing.")
         )
     orders = await orders_for(node, report)
-    uids = {chosen, sent.study_uid, *(each.study_uid for each in orders)}
+    uids = {chosen, *earlier, sent.study_uid, *(each.study_uid for each in orders)}
     accessions = {sent.accession, *(each.accession for each in orders)}
     accessions |= set() if sent.accession else {sent.placer, sent.filler}
     found = [
@@ -77,8 +85,11 @@ async def study_of(node: NodeService, report: SentReport, chosen: str) -> tuple[
     studies = {
         uid: grouped.get(uid) or stripped_text(m.record, ACCESSION) for uid, m in own.items()
     }
-    fitting = {chosen} if chosen else examinations.studies_for(sent, orders, studies)
+    fitting = {chosen} if chosen else examinations.studies_for(sent, orders, studies) | earlier
     if len(fitting) == 1 and (uid := min(fitting)) in studies:
+        if chosen:
+            keys = product((sent, *documents), ("", uid))
+            await node.practice_store.note_handled(*starmap(_choice, keys))
         return uid, len(examinations.answered(uid, studies[uid], orders)) < 2
     if fitting & studies.keys():
         fault = LocalFault(
@@ -96,18 +107,37 @@ async def study_of(node: NodeService, report: SentReport, chosen: str) -> tuple[
     raise NoStudy(report.place, code, fault, named)
 
 
+def _choice(key: object, study_uid: str) -> bytes:
+    """The digest which says that staff have chosen this study for a report; with "", any study."""
+    return bytes.fromhex(name_for("chosen", key, study_uid))
+
+
+async def _chosen_for(node: NodeService, report: SentReport, keys: Iterable[object]) -> set[str]:
+    """The patient's studies that staff have chosen for reports with these numbers."""
+    is_noted = node.practice_store.was_handled
+    return {
+        study_uid_of(study)
+        for key in keys
+        if await is_noted(_choice(key, ""))
+        for study in await studies_of_patient(node, report)
+        if await is_noted(_choice(key, study_uid_of(study)))
+    }
+
+
 async def _is_by_chance(
     node: NodeService, study: Match, orders: Collection[PlacedOrder], *, is_named: bool
 ) -> bool:
     """Whether a study has an order's numbers only by a wrong worklist entry, or from elsewhere."""
-    day, accession, number = (
-        stripped_text(study.record, e) for e in (STUDY_DATE, ACCESSION, PATIENT_ID)
-    )
-    is_old = orders and not is_named and all(examinations.predates(day, each) for each in orders)
-    # A modality's clock may be wrong, so only the date of an imported study counts.
-    if is_old and not await senders_of(node.context, study_uid_of(study)):
+    if orders and not is_named and await is_imported_before(node.context, study.record, orders):
         return True
+    accession, number = (stripped_text(study.record, each) for each in (ACCESSION, PATIENT_ID))
     return await node.performed_steps.is_wrong_entry(study_uid_of(study), accession, number)
+
+
+async def studies_of_patient(node: NodeService, report: SentReport) -> list[Match]:
+    """This clinic's studies with any Patient ID of a report's patient."""
+    numbers = patient_ids(node, report)
+    return [e for number in numbers for e in await own_studies_with(node, PATIENT_ID, number)]
 
 
 def patient_ids(node: NodeService, report: SentReport) -> list[str]:

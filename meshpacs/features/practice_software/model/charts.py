@@ -6,12 +6,10 @@ from enum import Enum, auto
 from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Frozen
 from meshpacs.features.practice_software.model.results import Channel, OrderReference
+from meshpacs.node.decisions.resolver import WRONG_PATIENT
 from meshpacs.node.patients.person import are_same_at_one_issuer
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.query.naming import is_placeholder
-
-WRONG_PATIENT = "wrong-patient", "wrong-worklist-entry", "patient-safety"
-"""The reasons of erasures and rejection notes which say that a study was not its patient's."""
 
 WRONG_ENTRY = phrase("The modality reports that the wrong worklist entry was chosen.")
 REASSIGNED = phrase(

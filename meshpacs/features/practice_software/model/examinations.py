@@ -48,9 +48,14 @@ def are_opposite(*sides: str) -> bool:
     return {*sides} == {"left", "right"}
 
 
+def plain_text(text: str) -> str:
+    """A text in one line, without the backslash that separates DICOM's values."""
+    return " ".join(text.replace("\\", "/").split())
+
+
 def fitted_description(text: str, side: str) -> str:
     """A description that fits its attribute, and names the side even if it had to be cut."""
-    text = " ".join(text.replace("\\", "/").split())
+    text = plain_text(text)
     if not side or side_in(text[:MOST_CHARACTERS]) == side:
         return text[:MOST_CHARACTERS].rstrip()
     return f"{text[: MOST_CHARACTERS - len(side) - 2].rstrip(' ,')}, {side}"
@@ -71,11 +76,6 @@ def _given(order: PlacedOrder) -> OrderNumbers:
     accession = "" if _MADE_UP.fullmatch(order.accession) else order.accession
     service = numbers.service or order.details.get("service", "")
     return replace(numbers, accession=numbers.accession or accession, service=service)
-
-
-def updated(old: OrderNumbers, sent: OrderNumbers) -> OrderNumbers:
-    """An examination's values after a change, in which an empty one stays as it was."""
-    return replace(old, **{name: value for name, value in asdict(sent).items() if value})
 
 
 def meant(sent: OrderNumbers, orders: Sequence[PlacedOrder], intent: Intent) -> list[PlacedOrder]:

@@ -59,6 +59,8 @@ class ResultView(Frozen):
     """Whether the row withdraws the study's results that were sent before."""
     withdrawn_from: tuple[StudyPatient, ...] = ()
     """In a list for staff: the patients whose charts have those results."""
+    is_held: bool = False
+    """In a list for staff: the node itself has refused the result, as its patient is in doubt."""
 
 
 class Result(Frozen):

@@ -16,13 +16,14 @@ from meshpacs.features.practice_software.model import charts
 from meshpacs.features.practice_software.model.charts import Fate, Filed, Provenance, StudyNow
 from meshpacs.features.practice_software.model.results import Channel, OrderReference, ResultState
 from meshpacs.features.practice_software.results.outbox import Outbox
-from meshpacs.features.practice_software.results.own_study import NO_IMAGES, OwnStudy, own_study
+from meshpacs.features.practice_software.results.own_study import OwnStudy, own_study
 from meshpacs.features.practice_software.studies import (
     former_patients,
     grouped_orders,
     own_studies_with,
     senders_of,
 )
+from meshpacs.features.reports.study_digest import NO_IMAGES
 from meshpacs.node.decisions.resolver import Resolver, is_another_person
 from meshpacs.node.patients.person import patient_in
 from meshpacs.node.patients.views import StudyPatient
@@ -215,8 +216,7 @@ class Filing(Component):
         """Without any order, the node cannot tell the practice software's issuer from another."""
         if patient.issuer in ("", self._node.patients.own_issuer):
             return False
-        issuers = await self._node.practice_store.issuers()
-        return bool(issuers) and patient.issuer not in issuers
+        return await self._node.practice_store.has_only_other_issuers(patient.issuer)
 
     async def _is_from_elsewhere(self, study: OwnStudy) -> bool:
         """Whether a study has a foreign issuer, came in a file, or came long after it was made."""

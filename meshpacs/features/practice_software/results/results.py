@@ -202,7 +202,8 @@ class Results(Component):
             )  # fmt: skip
             await self._senders[row.channel](withdrawal, begin)
             await self.outbox.unfile(filed)
-        self._audit(row, "sent")
+        is_file = row.channel is Channel.GDT
+        self._audit(row, "done by removing the unread file" if is_file else "sent")
         await self.outbox.remove(row)
 
     def _audit(self, row: ResultView, outcome: str, *, failed: bool = False) -> None:
@@ -284,7 +285,8 @@ class Results(Component):
 
         async def view(row: ResultView) -> ResultView:
             filed = await self.outbox.filed(row.study_uid, row.id) if row.is_withdrawal else ()
-            row = replace(row, withdrawn_from=tuple(dict.fromkeys(each.patient for each in filed)))
+            patients = tuple(dict.fromkeys(each.patient for each in filed))
+            row = replace(row, withdrawn_from=patients, is_held=row.reason in DOUBTS)
             return replace(row, reason=reason(row)) if row.state is ResultState.WAITING else row
 
         return [await view(each) for each in rows]
@@ -332,7 +334,15 @@ class Results(Component):
         """Report refused results, whose reasons may name patients, and those that wait long."""
         rows, found = await self.unsent(), []
         remedy = phrase("See `meshpacs practice results`.")
-        if n := sum(each.state is ResultState.REFUSED for each in rows):
+        if n := sum(each.is_held for each in rows):
+            found.append(
+                Problem(
+                    Health.DEGRADED,
+                    "Results wait until staff have checked their patient: {n}.",
+                    remedy,
+                ).format(n=n)
+            )
+        if n := sum(each.state is ResultState.REFUSED and not each.is_held for each in rows):
             found.append(
                 Problem(
                     Health.DEGRADED, "Results for the practice software were refused: {n}.", remedy

@@ -12,13 +12,14 @@ from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import SECOND, Micros
 from meshpacs.common.structs import Component
 from meshpacs.common.workers import Worker
-from meshpacs.features.practice_software.model.examinations import answered, predates
+from meshpacs.features.practice_software.model.examinations import answered
 from meshpacs.features.practice_software.model.results import Channel, ResultState, ResultView
 from meshpacs.features.practice_software.results.filing import RECENT_S, Filing
 from meshpacs.features.practice_software.results.outbox import Outbox
-from meshpacs.features.practice_software.results.own_study import NO_IMAGES, OwnStudy, own_study
-from meshpacs.features.practice_software.studies import senders_of
+from meshpacs.features.practice_software.results.own_study import OwnStudy, own_study
+from meshpacs.features.practice_software.studies import is_imported_before, senders_of
 from meshpacs.features.reports.reports import Reports
+from meshpacs.features.reports.study_digest import NO_IMAGES
 from meshpacs.features.reports.views import ReportSource, ReportView
 from meshpacs.node.core.config import Config
 from meshpacs.node.core.context import NodeContext
@@ -115,15 +116,18 @@ class ResultWatcher(Component):
 
     async def _note_orders(self, study: OwnStudy) -> None:
         """Keep the orders that a study answers, including those that its modality has grouped."""
-        day = study.text("StudyDate")
         others = (("", each) for each in sorted(await self._filing.grouped(study)))
         for study_uid, accession in (study.uid, study.accession), *others:
             placed = await self._practice.orders_for(study_uid, accession)
-            own = [each for each in placed if self._decisions.is_same(study.patient, each.patient)]
-            old = [e for e in own if e.study_uid != study.uid and predates(day, e)]
-            # A modality's clock may be wrong, so only the date of an imported study counts.
-            if old and not await senders_of(self._context, study.uid):
-                own = [each for each in own if each not in old]
+            own = [
+                each
+                for each in placed
+                if self._decisions.is_same(study.patient, each.patient)
+                and (
+                    each.study_uid == study.uid
+                    or not await is_imported_before(self._context, study.records[0], [each])
+                )
+            ]
             for order in answered(study_uid, accession, own):
                 if not order.cancelled:
                     await self._outbox.keep_order(study.uid, order)

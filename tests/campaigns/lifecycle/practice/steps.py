@@ -233,7 +233,10 @@ async def erase_study(world, study, reason):
     needs(not result.refused)
     own.erased_as = reason
     for each in waiting - await world.waiting():  # they go with their patient's last study
-        is_own = EXAMINATIONS[each.exam].person == own.person
+        exam = EXAMINATIONS[each.exam]
+        is_own = exam.person == own.person and (
+            reason != "wrong-patient" or exam.study == int(study)
+        )
         if is_own and each not in world.memory.accepted:
             world.delivered.remove(each)
     if reason != "wrong-patient" and any(

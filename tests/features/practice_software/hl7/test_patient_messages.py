@@ -69,6 +69,13 @@ async def test_the_id_of_another_person_cannot_be_confirmed(clinic):
         await confirm(clinic.node, (await clinic.store.proposals())[0].name)
 
 
+@pytest.mark.parametrize("pid", [ANNA.replace("4711", "9"), "PID|||9^^^PRAXIS"])
+async def test_no_entry_gets_the_id_of_another_persons_order(clinic, pid):
+    await clinic.accept(order(), order("NW", "P2", pid="PID|||9^^^PRAXIS||Other^Otto||19770707"))
+    assert await clinic.send(message("ADT^A47", pid, "MRG|4711^^^PRAXIS")) == "AE PID-3"
+    assert {each.patient_id for each in clinic.entries()} == {"4711", "9"}
+
+
 async def test_an_earlier_update_undoes_neither_a_later_one_nor_a_later_order(clinic):
     def update(name, second):
         return message("ADT^A08", ANNA.replace("Muster", name), at=f"2026010112000{second}")

@@ -122,6 +122,45 @@ async def test_a_report_that_fits_two_examinations_waits_until_staff_choose(clin
     assert (await valid(clinic), await clinic.store.refused()) == (["F1"], [])
 
 
+async def choose(clinic, report, study_uid):
+    assert await clinic.send(report) != "AA"
+    (refused,) = await clinic.store.refused()
+    assert (await waiting.retry(clinic.node, [refused.name], study_uid)).applied == 1
+
+
+async def test_the_study_that_staff_have_chosen_gets_the_later_versions_of_a_document(clinic):
+    def document(event, number, parent=""):
+        txa = segment("TXA", {4: f"202601010{number}", 12: number, 13: parent, 15: "A1"})
+        return message(f"MDM^{event}", ANNA, txa, f"OBX|1|TX|||v{number}")
+
+    await clinic.add_study("1.1")
+    await clinic.add_study("1.2")
+    await choose(clinic, document("T02", "1"), "1.2")
+    await clinic.accept(document("T10", "2", "1"), document("T10", "3", "2"))
+    assert await clinic.send(document("T02", "4")) == "AE TXA-14"
+    assert (await valid(clinic), await valid(clinic, "1.2")) == ([], ["v3"])
+
+
+async def test_a_version_without_a_number_follows_the_choice_until_it_fits_another_study(clinic):
+    await clinic.add_study(accession="typo")
+    await choose(clinic, version("P", 1), "1.1")
+    await clinic.accept(version("F", 2))
+    assert await clinic.send(version("F", 3, obr={18: "A2"})) == "AE OBR-18"
+    await clinic.add_study("1.2")
+    assert await clinic.send(version("W", 4)) == "AE OBR-18"
+    assert (await valid(clinic), await valid(clinic, "1.2")) == (["F2"], [])
+
+
+@pytest.mark.parametrize(("reason", "left"), [("wrong-patient", 1), ("requested", 0)])
+async def test_a_report_goes_on_waiting_if_the_last_study_was_not_its_patients(
+    clinic, reason, left
+):
+    await clinic.add_study(accession="other")
+    assert await clinic.send(result()) == "AE OBR-18"
+    await clinic.node.erasures.erase("1.1", reason, confirmed=True)
+    assert len(await clinic.store.refused()) == left
+
+
 async def test_the_reports_of_two_examinations_in_one_study_are_both_valid(clinic):
     await clinic.add_study()
     await clinic.accept(

@@ -75,6 +75,8 @@ async def test_a_correction_withdraws_and_only_staff_send_to_the_new_patient(pra
         ["refused"] * 2,
         [("7", f"P{ONE}", "W")],
     )
+    (problem,) = await practice.results.problems()
+    assert problem.what == "Results wait until staff have checked their patient: 2."
     assert await send_first(practice) == []
     assert charted(practice)[1:] == [("8", "", "F")] * 2
     assert sent(practice, "OBR", 18) == [order.accession, "", ""]
