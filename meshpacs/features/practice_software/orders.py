@@ -58,7 +58,7 @@ async def known_orders(node: NodeService, mention: Mention) -> list[PlacedOrder]
         for each in await node.practice_store.orders_with(numbers)
         if (each.source, each.numbers.of_appointment) == (mention.source, numbers.of_appointment)
     ]
-    if patient and not all(may_be(e.patient.patient_id, patient.patient_id) for e in related):
+    if patient and not all([await _is_for(node, each, patient) for each in related]):
         fault = LocalFault(
             "The order with this number is for another patient.",
             "Check the patient and the number.",
@@ -73,6 +73,13 @@ async def known_orders(node: NodeService, mention: Mention) -> list[PlacedOrder]
         if is_outdated:
             raise LocalFault("A later message has changed this order.", "Dismiss this one.")
     return found
+
+
+async def _is_for(node: NodeService, order: PlacedOrder, patient: StudyPatient) -> bool:
+    """Whether an order has a patient's ID, or the former one because a merge has overtaken it."""
+    return may_be(order.patient.patient_id, patient.patient_id) or (
+        await node.practice_store.is_new_id(order.source, order.patient.number, patient.number)
+    )
 
 
 async def place_order(node: NodeService, order: Order) -> PlacedOrder:

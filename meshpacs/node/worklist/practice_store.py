@@ -227,6 +227,13 @@ class PracticeStore(Component):
         row = name_for(source, patient_id), self.now_s() + KEPT_S, sent_s
         return bool(await self._store.execute(statement, *row))
 
+    async def note_new_id(self, source: Source, old: str, new: str) -> None:
+        """Remember that a sender has replaced a Patient ID. Its messages may still have either."""
+        await self.note_handled(bytes.fromhex(name_for("new ID", source, old, new)))
+
+    async def is_new_id(self, source: Source, old: str, new: str) -> bool:
+        return await self.was_handled(bytes.fromhex(name_for("new ID", source, old, new)))
+
     async def note_ended(self, patient_id: str, report: EndedReport) -> None:
         row = name_for(patient_id), self.now_s() + KEPT_S, msgspec.json.encode(report)
         await self._store.execute("INSERT INTO ended VALUES (?, ?, ?)", *row)

@@ -104,10 +104,7 @@ async def apply_orders(node: NodeService, message: Message, arrival: Arrival) ->
         ):
             others.append(request.numbers)
             continue
-        # An order of 0.4.0 keeps its Patient ID, which its images may have by now.
-        patient = next(
-            (p for p in patients if any(p.number == e.patient.number for e in related)), patients[0]
-        )
+        patient = await _patient_of(node, source, patients, related)
         mention = orders.Mention(
             source, request.numbers, patient if patient.number else None,
             request.intent, sent_s, arrival.received_s,
@@ -134,6 +131,20 @@ async def apply_orders(node: NodeService, message: Message, arrival: Arrival) ->
     if others:
         await store.note_handled(*(digest for each in others for digest in _digests(source, each)))
     return "" if checked else fields.NOT_FOR_IMAGING if others else fields.ONLY_NEWS
+
+
+async def _patient_of(
+    node: NodeService, source: Source, sent: Sequence[StudyPatient], related: Sequence[PlacedOrder]
+) -> StudyPatient:
+    """The patient of a message about these orders.
+
+    An order of 0.4.0 keeps its Patient ID, which its images may have by now. So does an order
+    whose patient was merged while the message was on its way.
+    """
+    for order in related:
+        if await node.practice_store.is_new_id(source, sent[0].number, order.patient.number):
+            return order.patient
+    return next((p for p in sent if any(p.number == e.patient.number for e in related)), sent[0])
 
 
 def _digests(source: Source, numbers: OrderNumbers) -> list[bytes]:

@@ -65,6 +65,8 @@ async def apply_patients(node: NodeService, message: Message, arrival: fields.Ar
             change.source, change.old.number, sent_s
         ):
             change = replace(change, values={})  # noqa: PLW2901 - only its warnings still count
+        if (new_id := change.patient(change.old).number) != change.old.number:
+            await store.note_new_id(change.source, change.old.number, new_id)
         await patient_changes.update_worklist(node, change)
         if change.values:
             await patient_changes.propose(node, change)

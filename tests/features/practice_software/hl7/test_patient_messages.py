@@ -76,6 +76,17 @@ async def test_no_entry_gets_the_id_of_another_persons_order(clinic, pid):
     assert {each.patient_id for each in clinic.entries()} == {"4711", "9"}
 
 
+@pytest.mark.parametrize("is_order_late", [False, True])
+async def test_a_merge_that_overtakes_a_message_leaves_no_order_behind(clinic, is_order_late):
+    new = ANNA.replace("4711", "9")
+    first = order(), message("ADT^A40", new, "MRG|4711^^^PRAXIS")
+    pid = new if is_order_late else ANNA
+    await clinic.accept(*first[:: -1 if is_order_late else 1], order("XO", pid=pid))
+    assert [each.patient_id for each in clinic.entries()] == ["9"]
+    await clinic.accept(order("CA", pid=ANNA))
+    assert clinic.entries() == []
+
+
 async def test_an_earlier_update_undoes_neither_a_later_one_nor_a_later_order(clinic):
     def update(name, second):
         return message("ADT^A08", ANNA.replace("Muster", name), at=f"2026010112000{second}")
