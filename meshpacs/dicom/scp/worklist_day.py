@@ -36,6 +36,8 @@ class Examination(Frozen):
     step: worklist_files.Step
     progress: Progress
     has_entry: bool = True
+    shares_accession: bool = False
+    """Another study of the patient is scheduled with the same accession number."""
 
     def studies(
         self, node: NodeService, timeline: Timeline
@@ -52,10 +54,14 @@ class Examination(Frozen):
             # Some modalities keep only the accession number.
             accession = stripped_text(match.record, worklist_files.ACCESSION_NUMBER)
             is_ordered = node.node in match.holders and entry.accession == accession != ""
-            if study_uid_of(match) in uids or (is_ordered and not has_only_attachments(match)):
+            if study_uid_of(match) in uids:
+                own = own or study_uid_of(match)
+            elif is_ordered and has_only_attachments(match):
+                attached.append(match)
+            elif is_ordered and not self.shares_accession:
                 own = own or study_uid_of(match)
             else:
-                (attached if is_ordered else priors).append(match)
+                priors.append(match)
         return own, attached, priors
 
 
@@ -85,6 +91,11 @@ async def read_day(worklist: Worklist, performed: PerformedSteps, day: str) -> D
         dates = [_day_of(each.step) for each in entries]
         found = [each for each, its in zip(entries, dates, strict=True) if its in (day, "")]
         found.sort(key=lambda each: each.step.scheduled.start)
+        studies = {
+            (_order_of(e), first_text(e.record, worklist_files.STUDY_UID)) for e in listing.steps
+        }
+        orders = Counter(order for order, _ in studies)
+        found = [replace(e, shares_accession=orders[_order_of(e.step)] > 1) for e in found]
         return Day(found, Counter(dates), len({each.file for each in listing.unusable}))
 
     return await trio.to_thread.run_sync(work)
@@ -163,6 +174,10 @@ async def timelines_of(examinations: Sequence[Examination], node: NodeService) -
             withholding = await node.naming.withholding(timeline.person.described)
             found.append(replace(timeline, withholding=withholding))
     return found
+
+
+def _order_of(step: worklist_files.Step) -> tuple[object, str]:
+    return step.scheduled.patient, first_text(step.record, worklist_files.ACCESSION_NUMBER)
 
 
 def _day_of(step: worklist_files.Step) -> str:

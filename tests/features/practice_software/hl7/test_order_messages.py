@@ -10,12 +10,22 @@ from meshpacs.dicom.scp.modality_worklist import Worklist
 from meshpacs.dicom.scp.worklist_entries import Entry, read_entries, save_entry
 from meshpacs.features.prefetch import prefetcher
 from meshpacs.features.prefetch.worklist import day_json
+from tests.dicom.scp.test_mpps import today
 from tests.features.practice_software.hl7.messages import ANNA, message, order
 from tests.features.prefetch.test_prefetcher import Clinics
 from tests.node.whole_nodes import uids
 from tests.web.page.test_patients import ANNA as STORED
+from tests.web.page.test_patients import browser
 
 BELA = "PID|||8||Bartok^Bela||19810325|M"
+
+
+async def test_images_of_one_knee_are_not_shown_as_those_of_the_other(clinic, tmp_path):
+    obr = {18: "A1", 27: f"^^^{today()}0930"}
+    await clinic.accept(*(order("NW", "P1", f"ZDS|1.{n}", obr=obr | {19: f"R{n}"}) for n in (1, 2)))
+    await clinic.add_study("1.1")
+    page = await (await browser(clinic.node, tmp_path)).get("/scheduled")
+    assert page.body.count(b"Images received") == 1
 
 
 async def test_an_order_is_placed_changed_and_cancelled(clinic):
