@@ -56,6 +56,7 @@ MAY_STAY = {
     ),
     "A withdrawal names the patient whose chart may have got the result.": (
         "corrected North * withdrawal",
+        "corrected North * GET /v1/practice/results",
     ),
     "A performed step and an export's review record what was done. A correction changes neither.": (
         "corrected North * file performed-steps.sqlite",
@@ -81,6 +82,7 @@ NOT_PLANTED = {
         "table ended of performed-steps.sqlite",
         "table ended of practice.sqlite",
         "table handled of practice.sqlite",
+        "table reports of practice.sqlite",
         "table updates of practice.sqlite",
         "table subscriptions of work-items.sqlite",
     ),

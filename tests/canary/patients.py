@@ -115,6 +115,7 @@ def _order(patient, owner):
     obr = f"OBR|1|{accession}||X^Chest{'|' * 14}{accession}{'|' * 6}CT"
     order = _pid(patient), f"ORC|NW|{accession}", obr, f"ZDS|{patient.study}"
     assert owner.send_hl7("ORM^O01", *order) == "AA"
+    assert owner.send_hl7("ADT^A47", _pid(patient), f"MRG|former-{patient.fate}") == "AA"
     assert owner.send_hl7("ORM^O01", _pid(patient), "ORC|CA|unknown") != "AA"
 
 

@@ -27,7 +27,8 @@ def list_waiting(home: Home) -> Output:
     yield Answer(document, incomplete=is_waiting)
     for each in document["refused"]:
         yield f"{each['name']}: refused {each['kind'] or 'message'} {_origin(each)}"
-        yield from listed([*map(_patient, each["patients"]), each["reason"]])
+        report = [f"{each['status']}: {each['summary']}"] if each.get("status") else []
+        yield from listed([*map(_patient, each["patients"]), *report, each["reason"]])
     for each in document["proposals"]:
         yield f"{each['name']}: proposed {each['kind']} {_origin(each)}"
         yield from listed([f"{k}: {_patient(each[k], each[f'{k}_sex'])}" for k in ("old", "new")])

@@ -78,7 +78,7 @@ async def known_orders(node: NodeService, mention: Mention) -> list[PlacedOrder]
 async def _is_for(node: NodeService, order: PlacedOrder, patient: StudyPatient) -> bool:
     """Whether an order has a patient's ID, or the former one because a merge has overtaken it."""
     return may_be(order.patient.patient_id, patient.patient_id) or (
-        await node.practice_store.is_new_id(order.source, order.patient.number, patient.number)
+        patient.number in await node.practice_store.later_ids(order.source, order.patient.number)
     )
 
 

@@ -4,6 +4,7 @@ Worklist entries follow at once. Studies never do: a wrong merge would show two 
 get a proposal, which becomes an ordinary correction or link when they confirm it.
 """
 
+from contextlib import suppress
 from math import inf
 
 import trio
@@ -197,6 +198,11 @@ async def confirm(node: NodeService, name: str) -> Proposal:
         await node.patients.keep_decision(
             old, proposal.new, acting_user().name, same=True, is_merge=True
         )
+        for each in await node.practice_store.refused():  # a link changes no study
+            numbers = {patient.number for patient in each.patients}
+            if each.is_report and numbers & {old.number, proposal.new.number}:
+                with suppress(LocalFault):  # it goes on waiting
+                    await node.practice_store.retry(each.name)
     else:
         here = await studies_with(node, PATIENT_ID, old.number)
         with_id = {study_uid_of(m) for m in here if patient_in(m.record).issuer == old.issuer}

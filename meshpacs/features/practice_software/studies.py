@@ -16,7 +16,7 @@ from meshpacs.node.core.context import NodeContext
 from meshpacs.node.patients.person import PERSON_TAGS, patient_in, study_uid_of
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.service import NodeService
-from meshpacs.node.worklist.practice_store import PlacedOrder
+from meshpacs.node.worklist.practice_store import PlacedOrder, PracticeStore, RefusedMessage
 from meshpacs.query.merge import Match
 from meshpacs.query.order import ACCESSION, STUDY_DATE
 from meshpacs.query.query import Query
@@ -86,3 +86,9 @@ async def is_imported_before(
     """
     is_old = all(predates(stripped_text(study, STUDY_DATE), each) for each in orders)
     return is_old and not await senders_of(context, stripped_text(study, STUDY_INSTANCE_UID))
+
+
+async def patient_ids_in(store: PracticeStore, message: RefusedMessage) -> set[str]:
+    """The Patient IDs in a waiting message, and those by which its sender has replaced them."""
+    numbers = {each.number for each in message.patients}
+    return numbers | {e for each in numbers for e in await store.later_ids(message.source, each)}

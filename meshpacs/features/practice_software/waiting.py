@@ -7,7 +7,7 @@ from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset.attributes import PATIENT_ID
 from meshpacs.features.practice_software.hl7.server import is_listed
-from meshpacs.features.practice_software.studies import own_studies_with
+from meshpacs.features.practice_software.studies import own_studies_with, patient_ids_in
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.incoming.recent_callers import RecentCallers
 from meshpacs.node.service import NodeService
@@ -43,7 +43,8 @@ async def waiting(node: NodeService, hl7_senders: RecentCallers) -> WaitingView:
 async def studies_to_choose(node: NodeService, message: RefusedMessage) -> list[Match]:
     """The studies with the Patient ID of a refused report, the newest first."""
     is_one = message.is_report and len(message.patients) == 1
-    found = await own_studies_with(node, PATIENT_ID, message.patients[0].number) if is_one else []
+    numbers = await patient_ids_in(node.practice_store, message) if is_one else ()
+    found = [e for number in numbers for e in await own_studies_with(node, PATIENT_ID, number)]
     return sorted(found, key=lambda each: moment_of(each.record), reverse=True)
 
 

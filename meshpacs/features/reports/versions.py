@@ -76,7 +76,7 @@ def place(
         if any(precedes(new, each.signed_us, each.sent_us) for each in notices):
             return None
         new = replace(new, uid=uid_from(new.uid + notices[-1].uid))  # its first UID is erased
-    current = [*filter(_is_current, versions)]
+    current = [*filter(is_current, versions)]
     if new.is_addendum:
         current = [each for each in current if each.is_addendum]
         current = [e for e in current if not (e.status.is_final and new.status.is_final)]
@@ -91,7 +91,7 @@ def place(
         return Placement(outdated, tuple(replaced))
     if new.is_addendum and not replaced:
         parents = _versions(received, new.document_uid) or received
-        added_to = [e.uid for e in parents if _is_current(e) and not e.is_addendum]
+        added_to = [e.uid for e in parents if is_current(e) and not e.is_addendum]
         new = replace(new, predecessor="".join(added_to[-1:]))
     return Placement(new, tuple(replaced))
 
@@ -131,7 +131,7 @@ def _withdrawal(
     lineage: Lineage,
 ) -> Placement | None:
     """A withdrawal ends all versions up to its time; that of an addendum only this addendum."""
-    if not versions and any(map(_is_current, received)):
+    if not versions and any(map(is_current, received)):
         raise LocalFault(
             "The study has no report with the numbers of this withdrawal, but it has another.",
             "If that one is meant, choose the study for this message. Otherwise dismiss it.",
@@ -141,7 +141,7 @@ def _withdrawal(
     if (
         named := [each for each in addenda if each.text == lineage.quoted != ""]
     ) or notice.is_addendum:
-        if not named and sum(map(_is_current, addenda)) > 1:
+        if not named and sum(map(is_current, addenda)) > 1:
             raise _unclear()
         chosen = named or addenda
         found = [e for e in addenda if e in chosen or e.uid in {a.predecessor for a in chosen}]
@@ -167,7 +167,7 @@ def _unclear() -> LocalFault:
     )
 
 
-def _is_current(report: ReportView) -> bool:
+def is_current(report: ReportView) -> bool:
     return report.status in _RANKS and not report.is_replaced
 
 
@@ -203,7 +203,7 @@ def _without_number(
     unnumbered = [each for each in received if not each.document_uid]
     if new.is_addendum and new.status is not ReportStatus.WITHDRAWN:
         return []
-    numbers = {e.document_uid for e in received if _is_current(e) and not e.is_addendum}
+    numbers = {e.document_uid for e in received if is_current(e) and not e.is_addendum}
     if len(numbers) == 1 and "" not in numbers and (lineage.is_revision or not new.document_uid):
         is_other = _are_other_examinations(*numbers, new.document_uid)
         is_chosen = new.status is ReportStatus.WITHDRAWN  # by staff

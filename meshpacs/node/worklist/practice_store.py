@@ -57,7 +57,14 @@ CREATE TABLE IF NOT EXISTS handled (digest BLOB PRIMARY KEY, expires_s REAL) WIT
 CREATE TABLE IF NOT EXISTS updates (digest BLOB PRIMARY KEY, expires_s REAL, sent_s REAL);
 CREATE TABLE IF NOT EXISTS ended (digest BLOB, expires_s REAL, document BLOB);
 CREATE INDEX IF NOT EXISTS by_digest ON ended (digest);
+CREATE TABLE IF NOT EXISTS reports (name TEXT PRIMARY KEY, expires_s REAL, study_uid TEXT);
+CREATE TABLE IF NOT EXISTS new_ids (
+    name TEXT PRIMARY KEY, expires_s REAL, patient_id TEXT, sent_s REAL
+);
 """
+
+REMOVABLE = "orders", "refused", "proposals", "reports", "new_ids"
+"""The tables whose rows have names, and follow erasures."""
 
 
 class Source(Frozen):
@@ -121,6 +128,8 @@ class EndedReport(Frozen):
     signed_us: Micros
     sent_us: Micros
     is_withdrawn: bool
+    study: str = ""
+    """The digest of the study in which a report without a number was withdrawn, if it had one."""
 
 
 class RefusedMessage(Frozen):
@@ -134,6 +143,10 @@ class RefusedMessage(Frozen):
     patients: tuple[StudyPatient, ...]
     """The patients that the message names; empty if they could not be read."""
     study_uid: str
+    status: str = ""
+    """The status of a report."""
+    summary: str = ""
+    """A report's numbers and service, and the beginning of its text, to choose its study by."""
 
     @property
     def is_report(self) -> bool:
@@ -192,7 +205,7 @@ class PracticeStore(Component):
 
     async def _expire(self) -> None:
         if self.is_used:
-            for table in ("orders", "refused", "proposals", "handled", "updates", "ended"):
+            for table in (*REMOVABLE, "handled", "updates", "ended"):
                 await self._rows(f"DELETE FROM {table} WHERE expires_s < ?", self.now_s())
             await self._store.empty_log()
 
@@ -202,9 +215,9 @@ class PracticeStore(Component):
         return sum(count for (count,) in await self._rows(counts))
 
     async def remove(self, names: Collection[str]) -> None:
-        """Remove orders, refused messages and proposals, and overwrite their bytes."""
+        """Remove the rows with these names, and overwrite their bytes."""
         if names and self.is_used:
-            for table in ("orders", "refused", "proposals"):
+            for table in REMOVABLE:
                 await self._store.execute_many(f"DELETE FROM {table} WHERE name = ?", zip(names))
             await self._store.empty_log()
 
@@ -227,12 +240,38 @@ class PracticeStore(Component):
         row = name_for(source, patient_id), self.now_s() + KEPT_S, sent_s
         return bool(await self._store.execute(statement, *row))
 
-    async def note_new_id(self, source: Source, old: str, new: str) -> None:
+    async def note_new_id(self, source: Source, old: str, new: str, sent_s: float) -> None:
         """Remember that a sender has replaced a Patient ID. Its messages may still have either."""
-        await self.note_handled(bytes.fromhex(name_for("new ID", source, old, new)))
+        statement = (
+            "INSERT INTO new_ids VALUES (?1, ?2, ?3, ?4) ON CONFLICT DO UPDATE"
+            " SET expires_s = ?2, patient_id = ?3, sent_s = ?4 WHERE sent_s <= ?4"
+        )
+        row = name_for("new ID", source, old), self.now_s() + KEPT_S, new, sent_s
+        await self._store.execute(statement, *row)
 
-    async def is_new_id(self, source: Source, old: str, new: str) -> bool:
-        return await self.was_handled(bytes.fromhex(name_for("new ID", source, old, new)))
+    async def later_ids(self, source: Source, patient_id: str, after_s: float = 0) -> list[str]:
+        """The IDs that a sender has given a patient after this time, one after the other."""
+        select = "SELECT patient_id, sent_s FROM new_ids WHERE name = ? AND sent_s > ?"
+        found: list[str] = []
+        while patient_id not in found[:-1] and (
+            rows := await self._rows(select, name_for("new ID", source, patient_id), after_s)
+        ):
+            patient_id, sent_s = rows[0]
+            after_s = after_s and sent_s
+            found.append(patient_id)
+        return found
+
+    async def note_study(self, name: str, study_uid: str) -> None:
+        """Remember the study of a report, under a name that its later versions will have, too."""
+        row = name, self.now_s() + KEPT_S, study_uid
+        await self._store.execute("REPLACE INTO reports VALUES (?, ?, ?)", *row)
+
+    async def noted_study(self, *names: str) -> str:
+        """The study of the first of these reports that has one; empty if none has."""
+        for name in filter(None, names):
+            for (uid,) in await self._rows("SELECT study_uid FROM reports WHERE name = ?", name):
+                return str(uid)
+        return ""
 
     async def note_ended(self, patient_id: str, report: EndedReport) -> None:
         row = name_for(patient_id), self.now_s() + KEPT_S, msgspec.json.encode(report)
@@ -287,10 +326,14 @@ class PracticeStore(Component):
         fault: MeshError,
         patients: tuple[StudyPatient, ...] = (),
         study_uid: str = "",
+        status: str = "",
+        summary: str = "",
     ) -> bool:
         """Keep a message for staff, only once if it is repeated. False: too many are waiting."""
         name, now_s = name_for(data), self.now_s()
-        refused = RefusedMessage(name, source, kind, _reason(fault), now_s, patients, study_uid)
+        refused = RefusedMessage(
+            name, source, kind, _reason(fault), now_s, patients, study_uid, status, summary
+        )
 
         def work(con: Connection) -> bool:
             others = "SELECT count(*), total(length(data)) FROM refused WHERE name != ?"
@@ -315,7 +358,8 @@ class PracticeStore(Component):
         """Apply a refused message, and remove it. Staff may choose the study of a report.
 
         Raises:
-            LocalFault: it is not waiting, or is refused again, and then waits with this reason.
+            LocalFault: it is not waiting, or is refused again. Without a chosen study, it then
+                waits with this reason.
         """
         rows = await self._rows("SELECT document, data FROM refused WHERE name = ?", name)
         if not rows:
@@ -324,6 +368,8 @@ class PracticeStore(Component):
         try:
             await self.retries[refused.source.format](refused, rows[0][1], study_uid)
         except LocalFault as fault:
+            if study_uid:
+                raise
             document = msgspec.json.encode(replace(refused, reason=_reason(fault)))
             with trio.CancelScope(shield=True):
                 await self._rows("UPDATE refused SET document = ? WHERE name = ?", document, name)
@@ -346,18 +392,26 @@ class PracticeStore(Component):
         """Remove the rows of erased studies and patients; detach orders from reassigned studies."""
 
         async def studies() -> list[str]:
-            return [uid for (uid,) in await self._rows("SELECT DISTINCT study_uid FROM orders")]
+            select = "SELECT study_uid FROM orders UNION SELECT study_uid FROM reports"
+            return [uid for (uid,) in await self._rows(select)]
 
         if not self.is_used:
             return
         among = "IN (SELECT value FROM json_each(?))"
-        wanted = map(json.dumps, ([*await resolver.decided(studies)], resolver.erased_ids()))
+        uids, numbers = map(json.dumps, ([*await resolver.decided(studies)], resolver.erased_ids()))
         source = f"orders WHERE study_uid {among} OR patient_id {among}"
-        orders = await self._select(PlacedOrder, source, *wanted)
+        orders = await self._select(PlacedOrder, source, uids, numbers)
         rows = [
             (e.name, Subject(e.study_uid, e.patient, e.received_s, "" if e.cancelled else e.date))
             for e in orders
         ]
+        select = (
+            f"SELECT name, expires_s, study_uid, '' FROM reports WHERE study_uid {among} UNION ALL"
+            f" SELECT name, expires_s, '', patient_id FROM new_ids WHERE patient_id {among}"
+        )
+        for name, expires_s, uid, number in await self._rows(select, uids, numbers):
+            patient = StudyPatient(number, "", "", "")
+            rows.append((name, Subject(uid, patient, expires_s - KEPT_S, is_checked=not number)))
         for proposal in await self.proposals():
             patients = proposal.old, proposal.new
             rows += ((proposal.name, Subject("", each, proposal.received_s)) for each in patients)

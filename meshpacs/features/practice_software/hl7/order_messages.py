@@ -141,8 +141,9 @@ async def _patient_of(
     An order of 0.4.0 keeps its Patient ID, which its images may have by now. So does an order
     whose patient was merged while the message was on its way.
     """
+    later = await node.practice_store.later_ids(source, sent[0].number) if related else []
     for order in related:
-        if await node.practice_store.is_new_id(source, sent[0].number, order.patient.number):
+        if sent[0].number != order.patient.number in later:
             return order.patient
     return next((p for p in sent if any(p.number == e.patient.number for e in related)), sent[0])
 

@@ -66,7 +66,9 @@ async def apply_patients(node: NodeService, message: Message, arrival: fields.Ar
         ):
             change = replace(change, values={})  # noqa: PLW2901 - only its warnings still count
         if (new_id := change.patient(change.old).number) != change.old.number:
-            await store.note_new_id(change.source, change.old.number, new_id)
+            await store.note_new_id(change.source, change.old.number, new_id, sent_s)
+            for last in (await store.later_ids(change.source, new_id, sent_s))[-1:]:
+                change = replace(change, values=change.values | {"patient_id": last})  # noqa: PLW2901
         await patient_changes.update_worklist(node, change)
         if change.values:
             await patient_changes.propose(node, change)

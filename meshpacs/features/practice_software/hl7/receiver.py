@@ -28,6 +28,7 @@ from meshpacs.features.practice_software.hl7.patient_messages import EVENTS, app
 from meshpacs.features.practice_software.hl7.report_contents import DOCUMENTS
 from meshpacs.features.practice_software.hl7.report_messages import apply_reports
 from meshpacs.features.practice_software.hl7.report_studies import NoStudy
+from meshpacs.features.practice_software.hl7.sent_reports import read_reports
 from meshpacs.features.practice_software.orders import NO_SUCH_ORDER
 from meshpacs.features.reports.reports import Reports
 from meshpacs.node.service import NodeService
@@ -180,12 +181,24 @@ class Receiver:
             study_uid = fields.study_in(message).text
         with logged("hl7_refusal_not_kept"):
             source, kind = fields.source_of(header), _kind_of(message)
-            if await self._store.refuse(source, kind, data, refusal, patients, study_uid):
+            about = study_uid, *self._describe(message, refusal)
+            if await self._store.refuse(source, kind, data, refusal, patients, *about):
                 return refusal
         if not isinstance(refusal, NoStudy):
             return refusal
         fault = LocalFault("The report has no study, and was not kept.", "Send it again later.")
         return Refusal(refusal.place, Code.APPLICATION_INTERNAL_ERROR, fault)
+
+    def _describe(self, message: Message, refusal: Refusal) -> tuple[str, str]:
+        """The status and the summary of a report that lacks its study; empty for other messages."""
+        field, now_s = self._node.context.config.config.hl7_accession_field, self._store.now_s()
+        is_report = message.first("MSH").text(9) in ("ORU", "MDM")
+        if is_report and (
+            isinstance(refusal, NoStudy) or refusal.code is Code.UNKNOWN_KEY_IDENTIFIER
+        ):
+            for each in read_reports(message, "", field, now_s):
+                return each.version.status, each.summary
+        return "", ""
 
 
 def _kind_of(message: Message) -> str:

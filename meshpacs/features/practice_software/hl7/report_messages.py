@@ -11,6 +11,7 @@ from meshpacs.features.practice_software.hl7 import fields
 from meshpacs.features.practice_software.hl7.codec import Code, Message, Place, Refusal
 from meshpacs.features.practice_software.hl7.report_studies import (
     NoStudy,
+    SeveralStudies,
     orders_for,
     patient_ids,
     studies_of_patient,
@@ -18,11 +19,12 @@ from meshpacs.features.practice_software.hl7.report_studies import (
 )
 from meshpacs.features.practice_software.hl7.sent_reports import SentReport, read_reports
 from meshpacs.features.reports.reports import Reports
-from meshpacs.features.reports.versions import NOTICES, Lineage
+from meshpacs.features.reports.versions import NOTICES, Lineage, is_current
 from meshpacs.features.reports.views import ReportStatus, ReportView
 from meshpacs.node.erasure.reasons import EraseReason
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.service import NodeService
+from meshpacs.node.worklist.practice_store import name_for
 
 ENDED = "A later message has withdrawn this report."
 NOT_STORED = "No stored report is withdrawn. If it still arrives, it has no effect."
@@ -43,18 +45,15 @@ async def apply_reports(
         fault = LocalFault("The message has several reports.", "Have them sent one by one.")
         raise Refusal(sent[-1].place, Code.UNKNOWN_KEY_IDENTIFIER, fault)
     outcomes, found = [], []
+    source = fields.source_of(message.first("MSH"))
     for each in sent:
-        known = [e for number in patient_ids(node, each) for e in await store.ended(number)]
-        ends = [e for e in known if each.is_ended_by(e, has_waited=arrival.received_s is not None)]
-        if each.withdraws:  # its report may still come, or wait for its images
-            await store.note_ended(each.patients[0].number, each.ending(each.document))
-        elif any(end.is_withdrawn for end in ends):
-            outcomes.append(ENDED)
-            continue
-        try:
-            found.append((each, bool(ends), *await study_of(node, each, arrival.study_uid)))
-        except NoStudy as fault:
-            outcomes.append(await _without_study(node, reports, each, fault))
+        later = await store.later_ids(source, each.patients[0].number)
+        patients = *each.patients, *(replace(each.patients[0], number=e) for e in later)
+        placed = await _place(node, reports, replace(each, patients=patients), arrival)
+        if isinstance(placed, str):
+            outcomes.append(placed)
+        else:
+            found.append((each, *placed))
     stored: dict[str, object] = {}
     for each, is_outdated, study_uid, is_alone in found:
         if not each.withdraws and (study_uid, each.contents) in stored.values():
@@ -72,10 +71,56 @@ async def apply_reports(
     return "" if "" in outcomes else next(iter(outcomes), fields.ONLY_NEWS)
 
 
+async def _place(
+    node: NodeService, reports: Reports, report: SentReport, arrival: fields.Arrival
+) -> tuple[bool, str, bool] | str:
+    """Whether a report is outdated, and what `study_of` says; or why it needs no action.
+
+    A withdrawal is remembered, as its report may still come, or be waiting. Without a document
+    number it covers only its own study, since the other knee's report may have the same numbers.
+    """
+    store, number, chosen = node.practice_store, report.patients[0].number, arrival.study_uid
+    known = [e for each in patient_ids(node, report) for e in await store.ended(each)]
+    ends = [e for e in known if report.is_ended_by(e, has_waited=arrival.received_s is not None)]
+    try:
+        study_uid, is_alone = await study_of(node, report, chosen)
+    except NoStudy as fault:
+        if report.document or not isinstance(fault, SeveralStudies):
+            if report.withdraws:
+                await store.note_ended(number, report.ending(report.document))
+            elif any(each.is_withdrawn for each in ends):
+                return ENDED
+        return await _without_study(node, reports, report, fault)
+    study = name_for(study_uid)
+    ends = [e for e in ends if e.study == study or not (e.study or (chosen and not e.names[0]))]
+    if report.withdraws:
+        ending = replace(report.ending(report.document), study="" if report.document else study)
+        await store.note_ended(number, ending)
+    elif any(each.is_withdrawn for each in ends):
+        return ENDED
+    other = await store.noted_study(report.ended_document)
+    if other not in ("", study_uid) and not chosen and await _has_valid(reports, report, other):
+        elsewhere = LocalFault(
+            "The report that this message replaces or withdraws is in the study {uid}.",
+            "If it is wrong there, erase it, and try again. Or choose the study.",
+        ).format(uid=other)
+        raise Refusal(report.place, Code.UNKNOWN_KEY_IDENTIFIER, elsewhere)
+    return bool(ends), study_uid, is_alone
+
+
+async def _has_valid(reports: Reports, report: SentReport, study_uid: str) -> bool:
+    """Whether a study has a valid version of the document that a report replaces or withdraws."""
+    uid = report.document_uid(study_uid, of_parent=bool(report.parent))
+    stored = [e for e in await reports.stored(study_uid) if e.document_uid == uid]
+    return any(map(is_current, stored))
+
+
 async def _without_study(
     node: NodeService, reports: Reports, report: SentReport, fault: NoStudy
 ) -> str:
     """Why a report without a study needs no action. Raises `Refusal` if it has to wait."""
+    if isinstance(fault, SeveralStudies):
+        raise fault
     if report.is_other and not await orders_for(node, report):
         return fields.NOT_FOR_IMAGING
     if not report.withdraws:
@@ -111,6 +156,8 @@ async def _store(
         with fields.located(place, Code.DATA_TYPE_ERROR):
             uids.append(await reports.receive(study_uid, report.key, content, version, lineage))
         stored[uids[-1]] = study_uid, report.contents
+    if report.document and not report.withdraws and any(uids):
+        await node.practice_store.note_study(report.document, study_uid)
     if report.parent:
         await node.practice_store.note_ended(
             report.patients[0].number, report.ending(report.parent)
@@ -152,7 +199,8 @@ async def _is_filed(
     Staff may have chosen a study for it, or may not have confirmed a merge yet.
     """
     studies = await studies_of_patient(node, withdrawal)
-    for uid in sorted({*named, *map(study_uid_of, studies)}):
+    noted = await node.practice_store.noted_study(withdrawal.document)
+    for uid in sorted({*named, noted, *map(study_uid_of, studies)} - {""}):
         stored = [e for e in await reports.stored(uid) if e.status is not ReportStatus.WITHDRAWN]
         if any(each.document_uid == withdrawal.document_uid(uid) for each in stored):
             return True

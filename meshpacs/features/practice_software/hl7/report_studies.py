@@ -1,7 +1,6 @@
 """Finds the study of a received report. The message must name both the study and its patient."""
 
-from collections.abc import Collection, Iterable
-from itertools import product, starmap
+from collections.abc import Collection
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.dataset.attributes import PATIENT_ID, STUDY_INSTANCE_UID, stripped_text, tag_of
@@ -23,6 +22,8 @@ from meshpacs.node.worklist.practice_store import PlacedOrder, name_for
 from meshpacs.query.merge import Match
 from meshpacs.query.order import ACCESSION
 
+DESCRIPTION = tag_of("StudyDescription")
+
 
 class NoStudy(Refusal):
     """No study of the patient that this clinic has fits a report."""
@@ -35,29 +36,39 @@ class NoStudy(Refusal):
         """The studies of any patient that have one of the report's numbers."""
 
 
+class SeveralStudies(NoStudy):
+    """A report fits several examinations."""
+
+
 async def study_of(node: NodeService, report: SentReport, chosen: str) -> tuple[str, bool]:
     """The study of a report, and whether it has no other examination. Staff may have `chosen` it.
 
-    Their choice also holds for the later versions of a numbered document. Without such a number,
-    a later report may be about another examination, so their study is only one that it fits.
+    Their choice is kept. A later report with the same order numbers may be about another
+    examination, so it only fits that study, too. Among the studies that a report fits, a document
+    number decides.
 
     Raises:
-        NoStudy: there is none.
-        Refusal: the report fits several.
+        NoStudy: there is none, or there are several.
     """
-    sent, code = report.numbers, Code.UNKNOWN_KEY_IDENTIFIER
-    documents = [*filter(None, (report.document, report.parent))]
-    earlier = await _chosen_for(node, report, documents)
-    chosen = chosen or (min(earlier) if len(earlier) == 1 else "")
-    earlier |= await _chosen_for(node, report, [sent])
-    is_named = chosen or sent.study_uid or sent.accession or sent.placer or sent.filler
+    store, sent, code = node.practice_store, report.numbers, Code.UNKNOWN_KEY_IDENTIFIER
+    choice = name_for("chosen", report.patients[0].number, sent)
+    earlier = await store.noted_study(choice)
+    filed = await store.noted_study(report.document, report.parent, report.added_to)
+    has_numbers = bool(sent.study_uid or sent.accession or sent.placer or sent.filler)
+    is_named = chosen or has_numbers or filed
     if not (report.patients[0].number and is_named):
         place = report.place if report.patients[0].number else report.of_patient
         raise NoStudy(
             place, Code.REQUIRED_FIELD_MISSING, LocalFault("It is required, but missing.")
         )
     orders = await orders_for(node, report)
-    uids = {chosen, *earlier, sent.study_uid, *(each.study_uid for each in orders)}
+    uids = {
+        chosen,
+        earlier,
+        filed * (not has_numbers),
+        sent.study_uid,
+        *(each.study_uid for each in orders),
+    }
     accessions = {sent.accession, *(each.accession for each in orders)}
     accessions |= set() if sent.accession else {sent.placer, sent.filler}
     found = [
@@ -75,9 +86,9 @@ async def study_of(node: NodeService, report: SentReport, chosen: str) -> tuple[
         found += people
         if people and all([await _is_of_patient(node, report, each) for each in people]):
             own[uid] = people[0]
+    sides = {uid: examinations.side_in(stripped_text(own[uid].record, DESCRIPTION)) for uid in own}
     for uid in own.keys() - {chosen} if not report.withdraws else ():
-        side = examinations.side_in(stripped_text(own[uid].record, tag_of("StudyDescription")))
-        is_other_side = uid not in uids and examinations.are_opposite(side, sent.side)
+        is_other_side = uid not in uids and examinations.are_opposite(sides[uid], sent.side)
         if is_other_side or await _is_by_chance(node, own[uid], orders, is_named=uid in uids):
             found = [each for each in found if study_uid_of(each) != uid]
             del own[uid]
@@ -85,17 +96,19 @@ async def study_of(node: NodeService, report: SentReport, chosen: str) -> tuple[
     studies = {
         uid: grouped.get(uid) or stripped_text(m.record, ACCESSION) for uid, m in own.items()
     }
-    fitting = {chosen} if chosen else examinations.studies_for(sent, orders, studies) | earlier
+    fitting = examinations.studies_for(sent, orders, studies, sides) | {earlier} & studies.keys()
+    if chosen or (filed in studies and (filed in fitting or not has_numbers)):
+        fitting = {chosen or filed}
     if len(fitting) == 1 and (uid := min(fitting)) in studies:
-        if chosen:
-            keys = product((sent, *documents), ("", uid))
-            await node.practice_store.note_handled(*starmap(_choice, keys))
-        return uid, len(examinations.answered(uid, studies[uid], orders)) < 2
-    if fitting & studies.keys():
+        if chosen and has_numbers:
+            await store.note_study(choice, uid)
+        return uid, len(examinations.answered(uid, studies[uid], orders, sides[uid])) < 2
+    has_effect = not report.document if report.withdraws else report.contents
+    if fitting & studies.keys() or (len(fitting) > 1 and has_effect):
         fault = LocalFault(
             "It is not certain which examination is meant.", "Choose the study, or send its UID."
         )
-        raise Refusal(report.place, code, fault)
+        raise SeveralStudies(report.place, code, fault)
     named = {*map(study_uid_of, found)}
     if named and (not studies or {sent.study_uid, *fitting} & named):
         fault = LocalFault(
@@ -105,23 +118,6 @@ async def study_of(node: NodeService, report: SentReport, chosen: str) -> tuple[
         raise NoStudy(report.of_patient, code, fault, named)
     fault = LocalFault("This clinic has no such study.", "The report waits for its images.")
     raise NoStudy(report.place, code, fault, named)
-
-
-def _choice(key: object, study_uid: str) -> bytes:
-    """The digest which says that staff have chosen this study for a report; with "", any study."""
-    return bytes.fromhex(name_for("chosen", key, study_uid))
-
-
-async def _chosen_for(node: NodeService, report: SentReport, keys: Iterable[object]) -> set[str]:
-    """The patient's studies that staff have chosen for reports with these numbers."""
-    is_noted = node.practice_store.was_handled
-    return {
-        study_uid_of(study)
-        for key in keys
-        if await is_noted(_choice(key, ""))
-        for study in await studies_of_patient(node, report)
-        if await is_noted(_choice(key, study_uid_of(study)))
-    }
 
 
 async def _is_by_chance(

@@ -28,6 +28,8 @@ from meshpacs.features.reports.views import ReportStatus, ReportView
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.worklist.practice_store import EndedReport, OrderNumbers, name_for
 
+SUMMARY_CHARACTERS = 240
+
 
 class SentReport(Frozen):
     patients: Sequence[StudyPatient]
@@ -45,6 +47,8 @@ class SentReport(Frozen):
     """The digest of TXA-12 and its sender; empty if there is none."""
     parent: str
     """Likewise for the document that it replaces."""
+    added_to: str
+    """Likewise for the document that it is an addendum to."""
     quoted: str
     """The text that a withdrawal repeats."""
     is_obsolete: bool
@@ -57,6 +61,19 @@ class SentReport(Frozen):
     @property
     def withdraws(self) -> bool:
         return self.version.status is ReportStatus.WITHDRAWN
+
+    @property
+    def ended_document(self) -> str:
+        """The digest of the numbered document that it replaces or withdraws; empty if none."""
+        return self.parent or self.document * (self.withdraws or self.is_edit)
+
+    @property
+    def summary(self) -> str:
+        """Its numbers and service, and the beginning of its text."""
+        sent, texts = self.numbers, (each for _, each in self.contents if isinstance(each, str))
+        parts = sent.placer, sent.filler, sent.accession, sent.service, sent.side
+        text = " · ".join(filter(None, (*dict.fromkeys(parts), self.quoted or next(texts, ""))))
+        return " ".join(text[: 2 * SUMMARY_CHARACTERS].split())[:SUMMARY_CHARACTERS]
 
     def document_uid(self, study_uid: str, *, of_parent: bool = False) -> str:
         """Identifies the document in all its versions. Without a number, its examination does."""
@@ -131,6 +148,7 @@ def read_reports(
                 contents=contents,
                 document=own and name_for(source, own),
                 parent=name_for(source, parent) if replaces else "",
+                added_to=name_for(source, parent) if parent and version.is_addendum else "",
                 quoted=quoted_in(observed) if version.status is ReportStatus.WITHDRAWN else "",
                 is_obsolete=txa.text(19).upper() == OBSOLETE,
                 is_edit=event in (*EDITS, *REPLACEMENTS),

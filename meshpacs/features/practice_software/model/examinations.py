@@ -102,16 +102,20 @@ def meant(sent: OrderNumbers, orders: Sequence[PlacedOrder], intent: Intent) -> 
     return [each for each in found if in_common(each) == most]
 
 
-def answered(study_uid: str, accession: str, orders: Collection[PlacedOrder]) -> list[PlacedOrder]:
+def answered(
+    study_uid: str, accession: str, orders: Collection[PlacedOrder], side: str
+) -> list[PlacedOrder]:
     """Of a patient's orders, those that a study answers.
 
     Some modalities keep only the accession number. That is not enough if several procedures share
-    it, as IHE allows.
+    it, as IHE allows, unless the `side` in the study's description tells them apart.
     """
     if own := [each for each in orders if each.study_uid == study_uid]:
         return own
     shared = [each for each in orders if accession and each.accession == accession]
     shared = [each for each in shared if not each.cancelled] or shared
+    if any(side == each.numbers.side for each in shared):
+        shared = [each for each in shared if not are_opposite(side, each.numbers.side)]
     return shared if len({*map(_procedure, shared)}) == 1 else []
 
 
@@ -169,15 +173,18 @@ def _reported(sent: OrderNumbers, orders: Collection[PlacedOrder]) -> list[Place
 
 
 def studies_for(
-    sent: OrderNumbers, orders: Collection[PlacedOrder], studies: Mapping[str, str]
+    sent: OrderNumbers,
+    orders: Collection[PlacedOrder],
+    studies: Mapping[str, str],
+    sides: Mapping[str, str],
 ) -> set[str]:
     """The studies that a report fits, including ordered ones that have no images yet.
 
-    `orders` are the `related` ones, and `studies` has the accession numbers of the patient's
-    studies. The report may be stored only if it fits exactly one.
+    `orders` are the `related` ones. `studies` has the accession numbers of the patient's studies,
+    and `sides` the sides that they name. The report may be stored only if it fits exactly one.
     """
-    sides = {each.numbers.side for each in _reported(sent, orders)}
-    if are_opposite(sent.side, *sides) and sent.side not in sides:
+    ordered = {each.numbers.side for each in _reported(sent, orders)}
+    if are_opposite(sent.side, *ordered) and sent.side not in ordered:
         return {*studies, ""}  # the other side was ordered
     if sent.study_uid in studies:
         is_other = studies[sent.study_uid] not in ("", sent.accession)
@@ -196,6 +203,6 @@ def studies_for(
     return {
         uid
         for order in (replace(each, cancelled=False) for each in wanted)
-        for uid in [e for e in studies if order in answered(e, studies[e], done)]
+        for uid in [e for e in studies if order in answered(e, studies[e], done, sides[e])]
         or [order.study_uid]
     }

@@ -12,7 +12,7 @@ from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import SECOND, Micros
 from meshpacs.common.structs import Component
 from meshpacs.common.workers import Worker
-from meshpacs.features.practice_software.model.examinations import answered
+from meshpacs.features.practice_software.model.examinations import answered, side_in
 from meshpacs.features.practice_software.model.results import Channel, ResultState, ResultView
 from meshpacs.features.practice_software.results.filing import RECENT_S, Filing
 from meshpacs.features.practice_software.results.outbox import Outbox
@@ -128,7 +128,9 @@ class ResultWatcher(Component):
                     or not await is_imported_before(self._context, study.records[0], [each])
                 )
             ]
-            for order in answered(study_uid, accession, own):
+            for order in answered(
+                study_uid, accession, own, side_in(study.text("StudyDescription"))
+            ):
                 if not order.cancelled:
                     await self._outbox.keep_order(study.uid, order)
 

@@ -87,6 +87,16 @@ async def test_a_merge_that_overtakes_a_message_leaves_no_order_behind(clinic, i
     assert clinic.entries() == []
 
 
+@pytest.mark.parametrize("last", ["4711", "10"])
+async def test_the_later_of_two_new_ids_counts_although_it_arrives_first(clinic, last):
+    def new_id(old, new, second):
+        pid = ANNA.replace("4711", new)
+        return message("ADT^A47", pid, f"MRG|{old}^^^PRAXIS", at=f"2026010112000{second}")
+
+    await clinic.accept(order(at="20260101120000"), new_id("9", last, 2), new_id("4711", "9", 1))
+    assert [each.patient_id for each in clinic.entries()] == [last]
+
+
 async def test_an_earlier_update_undoes_neither_a_later_one_nor_a_later_order(clinic):
     def update(name, second):
         return message("ADT^A08", ANNA.replace("Muster", name), at=f"2026010112000{second}")

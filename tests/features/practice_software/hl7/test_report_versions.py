@@ -6,6 +6,9 @@ import pytest
 
 from meshpacs.common import limits
 from meshpacs.features.practice_software import waiting
+from meshpacs.features.practice_software.hl7.early_reports import EarlyReports
+from meshpacs.features.practice_software.patient_changes import confirm
+from meshpacs.node.worklist.practice_store import Source
 from tests.features.practice_software.hl7.messages import ANNA, message, order, result, segment
 from tests.features.practice_software.results.practice import image
 from tests.node.rejections.test_rejections import item, send
@@ -159,6 +162,80 @@ async def test_a_report_goes_on_waiting_if_the_last_study_was_not_its_patients(
     assert await clinic.send(result()) == "AE OBR-18"
     await clinic.node.erasures.erase("1.1", reason, confirmed=True)
     assert len(await clinic.store.refused()) == left
+
+
+@pytest.mark.parametrize("has_images", [False, True])
+async def test_the_withdrawal_of_one_knees_report_leaves_the_others(clinic, tmp_path, has_images):
+    await clinic.accept(
+        *(order("NW", "P1", f"ZDS|1.{n}", obr={18: "A1", 19: f"R{n}"}) for n in (1, 2))
+    )
+    for uid in ("1.1", "1.2") * has_images:
+        await clinic.add_study(uid)
+    for each in version("F", 1, "<b>Tear"), version("F", 2, "Normal"), version("W", 3, "<b>Tear"):
+        assert await clinic.send(each) == "AE OBR-18"
+    for uid in ("1.1", "1.2") * (not has_images):
+        await clinic.add_study(uid)
+    page = (await (await browser(clinic.node, tmp_path)).get("/practice")).body.decode()
+    assert "<b>Withdrawn</b> <bdi>A1 · &lt;b&gt;Tear" in page
+    left, right, withdrawal = await clinic.store.refused()
+    for each, uid in (withdrawal, "1.1"), (right, "1.2"), (left, "1.1"):
+        assert (await waiting.retry(clinic.node, [each.name], uid)).applied == 1
+    assert (await valid(clinic), await valid(clinic, "1.2")) == ([], ["Normal"])
+
+
+@pytest.mark.parametrize("number", ["4711", "8"])
+@pytest.mark.parametrize(("event", "txa"), [("T10", {12: "2", 13: "1"}), ("T11", {12: "1"})])
+async def test_a_message_waits_while_the_document_that_it_ends_is_in_another_study(
+    clinic, number, event, txa
+):
+    await clinic.add_study()
+    await clinic.add_study("1.2", number, accession="A2")
+    await clinic.accept(
+        message("MDM^T02", ANNA, segment("TXA", {12: "1", 15: "A1"}), "OBX|1|TX|||a")
+    )
+    pid, txa = ANNA.replace("4711", number), segment("TXA", txa | {15: "A2"})
+    assert await clinic.send(message(f"MDM^{event}", pid, txa, "OBX|1|TX|||b")) == "AE TXA-14"
+    (refused,), (old,) = await clinic.store.refused(), await clinic.node.reports.stored("1.1")
+    await clinic.node.erasures.erase("1.1", "faulty", series=[old.series_uid], confirmed=True)
+    assert (await waiting.retry(clinic.node, [refused.name])).applied == 1
+    assert (await valid(clinic), await valid(clinic, "1.2")) == ([], ["b"] * (event == "T10"))
+
+
+async def test_a_document_number_is_enough_to_find_a_stored_report(clinic):
+    await clinic.add_study()
+    for event, txa in ("T02", {12: "1", 15: "A1"}), ("T06", {12: "2", 13: "1"}), ("T11", {12: "1"}):
+        await clinic.accept(
+            message(f"MDM^{event}", ANNA, segment("TXA", txa), f"OBX|1|TX|||{event}")
+        )
+    assert await valid(clinic) == ["T06"]
+
+
+async def test_the_side_tells_apart_two_studies_that_have_only_the_accession_number(clinic):
+    for n, side in enumerate(("left", "right")):
+        await clinic.accept(order("NW", f"P{n}", obr={4: f"^Knee {side}", 18: "A1"}))
+        values = {"AccessionNumber": "A1", "StudyDescription": f"Knee {side}"}
+        await send(clinic.local, image(f"1.{n}", PatientID="4711", **values, **STORED))
+    await clinic.accept(result(obr={2: "P1"}))
+    assert (await valid(clinic, "1.0"), await valid(clinic)) == ([], ["No fracture."])
+
+
+async def test_a_waiting_report_follows_its_patients_new_id(clinic):
+    await clinic.accept(order(obr={18: "A1"}))
+    assert await clinic.send(result()) == "AE OBR-18"
+    await clinic.accept(message("ADT^A47", ANNA.replace("4711", "987654"), "MRG|4711^^^PRAXIS"))
+    await clinic.add_study(number="987654")
+    await EarlyReports(clinic.node, clinic.receiver)._retry_for({"1.1": (0, 0)})
+    assert await valid(clinic) == ["No fracture."]
+    await clinic.node.erasures.erase("1.1", "requested", confirmed=True)
+    assert await clinic.store.later_ids(Source("hl7", "PVS", "PRAXIS"), "4711") == []
+
+
+async def test_a_confirmed_merge_ends_the_wait_of_a_report(clinic):
+    await clinic.add_study()
+    await clinic.accept(message("ADT^A40", merged := ANNA.replace("4711", "9"), "MRG|4711"))
+    assert await clinic.send(result(pid=merged)) == "AE PID-3"
+    await confirm(clinic.node, (await clinic.store.proposals())[0].name)
+    assert (await valid(clinic), await clinic.store.count_waiting()) == (["No fracture."], 0)
 
 
 async def test_the_reports_of_two_examinations_in_one_study_are_both_valid(clinic):
