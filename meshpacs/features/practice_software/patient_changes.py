@@ -19,9 +19,9 @@ from meshpacs.dataset.attributes import (
     PATIENT_NAME,
     stripped_text,
 )
+from meshpacs.dataset.person_names import are_same_name
 from meshpacs.dicom.scp.worklist_entries import Entry, Identifiers, update_entry
 from meshpacs.features.practice_software.studies import SEX, own_studies_with, studies_with
-from meshpacs.node.decisions.resolver import is_another_person
 from meshpacs.node.patients.patients import may_be
 from meshpacs.node.patients.person import (
     BIRTH_DATE,
@@ -34,6 +34,7 @@ from meshpacs.node.service import NodeService
 from meshpacs.node.worklist.entry_files import entry_files
 from meshpacs.node.worklist.practice_store import Proposal, Source, name_for, not_waiting
 from meshpacs.query.merge import Match
+from meshpacs.query.naming import is_placeholder
 
 
 class PatientChange(Frozen):
@@ -136,7 +137,14 @@ async def takes_used_id(node: NodeService, change: PatientChange) -> bool:
 
     changed = new, *map(change.patient, await ordered_for(old))  # the message may have no name
     others = await ordered_for(new) if new.number != old.number else ()
-    return any(is_another_person(other, each) for other in others for each in changed)
+    return any(_contradicts(other, each) for other in others for each in changed)
+
+
+def _contradicts(one: StudyPatient, other: StudyPatient) -> bool:
+    """Whether the names or the birth dates differ. Twins have only one of them in common."""
+    names, days = (one.patient_name, other.patient_name), (one.birth_date, other.birth_date)
+    differ = (all(names) and not are_same_name(*names)) or (all(days) and days[0] != days[1])
+    return differ and not is_placeholder(one.patient_name)
 
 
 async def propose(node: NodeService, change: PatientChange) -> None:

@@ -61,6 +61,7 @@ CREATE TABLE IF NOT EXISTS reports (name TEXT PRIMARY KEY, expires_s REAL, study
 CREATE TABLE IF NOT EXISTS new_ids (
     name TEXT PRIMARY KEY, expires_s REAL, patient_id TEXT, sent_s REAL
 );
+CREATE INDEX IF NOT EXISTS by_new_id ON new_ids (patient_id);
 """
 
 REMOVABLE = "orders", "refused", "proposals", "reports", "new_ids"
@@ -260,6 +261,11 @@ class PracticeStore(Component):
             after_s = after_s and sent_s
             found.append(patient_id)
         return found
+
+    async def was_given(self, patient_id: str, after_s: float) -> bool:
+        """Whether a patient has got this ID by a message that was sent after this time."""
+        select = "SELECT 1 FROM new_ids WHERE patient_id = ? AND sent_s > ?"
+        return bool(await self._rows(select, patient_id, after_s))
 
     async def note_study(self, name: str, study_uid: str) -> None:
         """Remember the study of a report, under a name that its later versions will have, too."""

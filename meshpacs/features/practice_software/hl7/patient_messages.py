@@ -32,11 +32,11 @@ async def apply_patients(node: NodeService, message: Message, arrival: fields.Ar
     if event.text in MOVES:
         for mrg in message.all("MRG"):
             if await patient_changes.is_known(node, fields.patient_of(mrg, own_issuer).number):
-                fault = LocalFault(
+                moved = LocalFault(
                     "A visit or an ID of a patient of this clinic was moved to another patient.",
                     "Check the studies and worklist entries of both. Then dismiss this message.",
                 )
-                raise Refusal(event.place, Code.UNSUPPORTED_EVENT_CODE, fault)
+                raise Refusal(event.place, Code.UNSUPPORTED_EVENT_CODE, moved)
     if event.text not in (*UPDATES, *MERGES, *NEW_IDS):
         return fields.ONLY_NEWS
     if not (groups := message.groups("PID")):
@@ -51,16 +51,13 @@ async def apply_patients(node: NodeService, message: Message, arrival: fields.Ar
         is_known = any([await patient_changes.is_known(node, e.number) for e in patients])
         if is_known or event.text not in UPDATES:
             raise refused
-    for change in changes if event.text in NEW_IDS else ():
-        if await patient_changes.takes_used_id(node, change):
-            fault = LocalFault(
-                "An order for another patient has the new Patient ID.",
-                "If both are one person, merge them in the practice software.",
-            )
-            raise Refusal(groups[0].first("PID").at(3), Code.DUPLICATE_KEY_IDENTIFIER, fault)
     store, is_applied = node.practice_store, False
     sent_s = fields.sent_s(message.first("MSH"), arrival.received_s or store.now_s())
-    for change in (replace(each, sent_s=sent_s) for each in changes):
+    changes = [replace(each, sent_s=sent_s) for each in changes]
+    for change in changes if event.text not in UPDATES else ():
+        if fault := await _conflict(node, change):
+            raise Refusal(groups[0].first("PID").at(3), Code.DUPLICATE_KEY_IDENTIFIER, fault)
+    for change in changes:
         if event.text in UPDATES and not await store.note_update(
             change.source, change.old.number, sent_s
         ):
@@ -74,6 +71,26 @@ async def apply_patients(node: NodeService, message: Message, arrival: fields.Ar
             await patient_changes.propose(node, change)
             is_applied = True
     return "" if is_applied else OUTDATED if changes else fields.ONLY_NEWS
+
+
+async def _conflict(node: NodeService, change: PatientChange) -> LocalFault | None:
+    """Why a new Patient ID could give one person's entries to another; None if it cannot."""
+    store, old, new = node.practice_store, change.old.number, change.patient(change.old).number
+    if (
+        await store.was_given(old, change.sent_s)
+        and old not in await store.later_ids(change.source, new, change.sent_s)  # taken back
+        and await patient_changes.is_known(node, old)
+    ):
+        return LocalFault(
+            "A later message has given the former Patient ID to another patient.",
+            "Check the studies and worklist entries of both. Then dismiss this message.",
+        )
+    if not change.is_merge and await patient_changes.takes_used_id(node, change):
+        return LocalFault(
+            "An order for another patient has the new Patient ID.",
+            "If both are one person, merge them in the practice software.",
+        )
+    return None
 
 
 def _changes(message: Message, group: Message, own_issuer: str) -> list[PatientChange]:

@@ -99,10 +99,11 @@ async def _place(
     elif any(each.is_withdrawn for each in ends):
         return ENDED
     other = await store.noted_study(report.ended_document)
-    if other not in ("", study_uid) and not chosen and await _has_valid(reports, report, other):
+    is_elsewhere = other not in ("", study_uid) and await _has_valid(reports, report, other)
+    if is_elsewhere and not await _has_valid(reports, report, study_uid):
         elsewhere = LocalFault(
             "The report that this message replaces or withdraws is in the study {uid}.",
-            "If it is wrong there, erase it, and try again. Or choose the study.",
+            "If it is wrong there, erase it, and try again. Or choose that study.",
         ).format(uid=other)
         raise Refusal(report.place, Code.UNKNOWN_KEY_IDENTIFIER, elsewhere)
     return bool(ends), study_uid, is_alone

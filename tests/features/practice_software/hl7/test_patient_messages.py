@@ -70,8 +70,9 @@ async def test_the_id_of_another_person_cannot_be_confirmed(clinic):
 
 
 @pytest.mark.parametrize("pid", [ANNA.replace("4711", "9"), "PID|||9^^^PRAXIS"])
-async def test_no_entry_gets_the_id_of_another_persons_order(clinic, pid):
-    await clinic.accept(order(), order("NW", "P2", pid="PID|||9^^^PRAXIS||Other^Otto||19770707"))
+@pytest.mark.parametrize("other", ["Muster^Berta||19700101", "Muster^Anna||19850101"])
+async def test_no_entry_gets_the_id_of_another_persons_order(clinic, pid, other):
+    await clinic.accept(order(), order("NW", "P2", pid=f"PID|||9^^^PRAXIS||{other}"))
     assert await clinic.send(message("ADT^A47", pid, "MRG|4711^^^PRAXIS")) == "AE PID-3"
     assert {each.patient_id for each in clinic.entries()} == {"4711", "9"}
 
@@ -95,6 +96,14 @@ async def test_the_later_of_two_new_ids_counts_although_it_arrives_first(clinic,
 
     await clinic.accept(order(at="20260101120000"), new_id("9", last, 2), new_id("4711", "9", 1))
     assert [each.patient_id for each in clinic.entries()] == [last]
+
+
+async def test_a_late_new_id_does_not_move_the_patient_who_has_the_former_one_now(clinic):
+    later = message("ADT^A47", ANNA.replace("4711", "9"), "MRG|4711", at="20260101120002")
+    await clinic.accept(order(at="20260101120000"), later)
+    late = message("ADT^A47", "PID|||10||Other^Otto||19770707", "MRG|9", at="20260101120001")
+    assert await clinic.send(late) == "AE PID-3"
+    assert [(e.patient_id, e.patient_name) for e in clinic.entries()] == [("9", "Muster^Anna")]
 
 
 async def test_an_earlier_update_undoes_neither_a_later_one_nor_a_later_order(clinic):

@@ -196,6 +196,7 @@ async def test_a_message_waits_while_the_document_that_it_ends_is_in_another_stu
     pid, txa = ANNA.replace("4711", number), segment("TXA", txa | {15: "A2"})
     assert await clinic.send(message(f"MDM^{event}", pid, txa, "OBX|1|TX|||b")) == "AE TXA-14"
     (refused,), (old,) = await clinic.store.refused(), await clinic.node.reports.stored("1.1")
+    assert (await waiting.retry(clinic.node, [refused.name], "1.2")).applied == 0
     await clinic.node.erasures.erase("1.1", "faulty", series=[old.series_uid], confirmed=True)
     assert (await waiting.retry(clinic.node, [refused.name])).applied == 1
     assert (await valid(clinic), await valid(clinic, "1.2")) == ([], ["b"] * (event == "T10"))
