@@ -30,6 +30,7 @@ from meshpacs.features.practice_software.hl7.report_messages import apply_report
 from meshpacs.features.practice_software.hl7.report_studies import NoStudy
 from meshpacs.features.practice_software.hl7.sent_reports import read_reports
 from meshpacs.features.practice_software.orders import NO_SUCH_ORDER
+from meshpacs.features.practice_software.studies import patient_ids_in
 from meshpacs.features.reports.reports import Reports
 from meshpacs.node.service import NodeService
 from meshpacs.node.worklist.practice_store import RefusedMessage, name_for
@@ -120,8 +121,10 @@ class Receiver:
             waiting = await self.refused_reports()
         else:
             return
+        source = fields.source_of(message.first("MSH"))
+        numbers = {number, *await self._store.later_ids(source, number)} if waiting else set()
         for each in waiting:
-            if any(patient.number == number for patient in each.patients):
+            if numbers & await patient_ids_in(self._store, each):
                 with suppress(LocalFault):  # it goes on waiting
                     await self._store.retry(each.name)
 

@@ -106,6 +106,14 @@ async def test_a_late_new_id_does_not_move_the_patient_who_has_the_former_one_no
     assert [(e.patient_id, e.patient_name) for e in clinic.entries()] == [("9", "Muster^Anna")]
 
 
+async def test_a_cancellation_waits_for_an_order_under_the_former_id(clinic):
+    new = ANNA.replace("4711", "9")
+    await clinic.accept(message("ADT^A40", new, "MRG|4711^^^PRAXIS"))
+    assert await clinic.send(order("CA", pid=new, at="20260101120002")) == "AE ORC-2"
+    await clinic.accept(order(at="20260101120001"))
+    assert (clinic.entries(), await clinic.store.refused()) == ([], [])
+
+
 async def test_an_earlier_update_undoes_neither_a_later_one_nor_a_later_order(clinic):
     def update(name, second):
         return message("ADT^A08", ANNA.replace("Muster", name), at=f"2026010112000{second}")
