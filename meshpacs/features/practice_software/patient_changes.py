@@ -21,7 +21,12 @@ from meshpacs.dataset.attributes import (
 )
 from meshpacs.dataset.person_names import are_same_name
 from meshpacs.dicom.scp.worklist_entries import Entry, Identifiers, update_entry
-from meshpacs.features.practice_software.studies import SEX, own_studies_with, studies_with
+from meshpacs.features.practice_software.studies import (
+    SEX,
+    messages_about,
+    own_studies_with,
+    studies_with,
+)
 from meshpacs.node.patients.patients import may_be
 from meshpacs.node.patients.person import (
     BIRTH_DATE,
@@ -206,11 +211,11 @@ async def confirm(node: NodeService, name: str) -> Proposal:
         await node.patients.keep_decision(
             old, proposal.new, acting_user().name, same=True, is_merge=True
         )
-        for each in await node.practice_store.refused():  # a link changes no study
-            numbers = {patient.number for patient in each.patients}
-            if each.is_report and numbers & {old.number, proposal.new.number}:
-                with suppress(LocalFault):  # it goes on waiting
-                    await node.practice_store.retry(each.name)
+        store, numbers = node.practice_store, {old.number, proposal.new.number}
+        reports = (each for each in await store.refused() if each.is_report)
+        for each in await messages_about(store, reports, numbers):  # a link changes no study
+            with suppress(LocalFault):  # it goes on waiting
+                await store.retry(each.name)
     else:
         here = await studies_with(node, PATIENT_ID, old.number)
         with_id = {study_uid_of(m) for m in here if patient_in(m.record).issuer == old.issuer}

@@ -92,3 +92,10 @@ async def patient_ids_in(store: PracticeStore, message: RefusedMessage) -> set[s
     """The Patient IDs in a waiting message, and those by which its sender has replaced them."""
     numbers = {each.number for each in message.patients}
     return numbers | {e for each in numbers for e in await store.later_ids(message.source, each)}
+
+
+async def messages_about(
+    store: PracticeStore, messages: Iterable[RefusedMessage], numbers: set[str]
+) -> list[RefusedMessage]:
+    """The waiting messages whose patient has, or has since got, one of these Patient IDs."""
+    return [each for each in messages if numbers & await patient_ids_in(store, each)]

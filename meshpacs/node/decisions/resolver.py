@@ -50,7 +50,7 @@ class Subject(NamedTuple):
     is_checked: bool = True
     """Whether the patient's data passed a check. If not, the Patient ID or the name is enough."""
     is_waiting: bool = False
-    """Whether the row waits for staff. It outlasts a last study that was not its patient's."""
+    """Whether the row waits for staff or a message. It outlasts a last study that was misfiled."""
 
 
 class Outcome(Enum):

@@ -407,10 +407,7 @@ class PracticeStore(Component):
         uids, numbers = map(json.dumps, ([*await resolver.decided(studies)], resolver.erased_ids()))
         source = f"orders WHERE study_uid {among} OR patient_id {among}"
         orders = await self._select(PlacedOrder, source, uids, numbers)
-        rows = [
-            (e.name, Subject(e.study_uid, e.patient, e.received_s, "" if e.cancelled else e.date))
-            for e in orders
-        ]
+        rows = [(each.name, _subject_of(each)) for each in orders]
         select = (
             f"SELECT name, expires_s, study_uid, '' FROM reports WHERE study_uid {among} UNION ALL"
             f" SELECT name, expires_s, '', patient_id FROM new_ids WHERE patient_id {among}"
@@ -459,6 +456,14 @@ class PracticeStore(Component):
                 con.execute(update, (new.study_uid, msgspec.json.encode(new), order.name))
 
         await self._store.do(work)
+
+
+def _subject_of(order: PlacedOrder) -> Subject:
+    """A cancelled order is no appointment. It waits for the messages that it may have overtaken."""
+    subject = Subject(order.study_uid, order.patient, order.received_s)
+    return (
+        subject._replace(is_waiting=True) if order.cancelled else subject._replace(day=order.date)
+    )
 
 
 def not_waiting() -> LocalFault:

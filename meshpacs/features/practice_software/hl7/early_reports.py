@@ -7,7 +7,7 @@ from meshpacs.common.acting_user import ActingUser, act_for
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.workers import Worker
 from meshpacs.features.practice_software.hl7.receiver import Receiver
-from meshpacs.features.practice_software.studies import patient_ids_in
+from meshpacs.features.practice_software.studies import messages_about
 from meshpacs.node.core.study_changes import LOOK_S, Changed, StudyChanges
 from meshpacs.node.patients.person import patient_in
 from meshpacs.node.service import NodeService
@@ -33,8 +33,7 @@ class EarlyReports:
             context = self._node.context
             studies = await context.executor.read(context.archive.study_patients, [*changed])
             numbers = {patient_in(r).number for each in studies.values() for r in each.records}
-            store = self._node.practice_store
-            await self._retry([e for e in waiting if numbers & await patient_ids_in(store, e)])
+            await self._retry(await messages_about(self._node.practice_store, waiting, numbers))
 
     async def _retry(self, messages: Iterable[RefusedMessage]) -> None:
         for each in messages:

@@ -30,7 +30,7 @@ from meshpacs.features.practice_software.hl7.report_messages import apply_report
 from meshpacs.features.practice_software.hl7.report_studies import NoStudy
 from meshpacs.features.practice_software.hl7.sent_reports import read_reports
 from meshpacs.features.practice_software.orders import NO_SUCH_ORDER
-from meshpacs.features.practice_software.studies import patient_ids_in
+from meshpacs.features.practice_software.studies import messages_about
 from meshpacs.features.reports.reports import Reports
 from meshpacs.node.service import NodeService
 from meshpacs.node.worklist.practice_store import RefusedMessage, name_for
@@ -123,10 +123,9 @@ class Receiver:
             return
         source = fields.source_of(message.first("MSH"))
         numbers = {number, *await self._store.later_ids(source, number)} if waiting else set()
-        for each in waiting:
-            if numbers & await patient_ids_in(self._store, each):
-                with suppress(LocalFault):  # it goes on waiting
-                    await self._store.retry(each.name)
+        for each in await messages_about(self._store, waiting, numbers):
+            with suppress(LocalFault):  # it goes on waiting
+                await self._store.retry(each.name)
 
     async def refused_reports(self) -> list[RefusedMessage]:
         """The waiting ORU and MDM messages, with one that is just being refused."""

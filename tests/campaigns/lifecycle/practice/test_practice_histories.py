@@ -16,6 +16,7 @@ pytestmark = [pytest.mark.timeout(300), pytest.mark.slow]
 
 EXAMINED = "place_order 1 now; place_order 2 now; examine 1"
 BOTH = "place_order 4 now; examine 3; send_report 4 F now"
+OVERTAKEN = "place_order 3 later; cancel_order 3 now; place_order 3 now; cancel_order 3 now"
 REPORTED = "place_order 1 now; send_report 1 P now"
 
 
@@ -39,6 +40,7 @@ def test_the_rules_hold_in_a_random_history(runner, seed):
         f"{BOTH}; place_order 3 later; send_report 3 F later; send_report 3 C now",
         f"{BOTH}; place_order 3 now; send_report 3 F now; cancel_order 3 now; send_report 3 W now",
         f"save snapshot; {REPORTED}; place_order 2 now; examine 2; restore snapshot",
+        f"{OVERTAKEN}; {EXAMINED}; reassign 1; erase_study 1 wrong-patient; catch_up",
     ],
 )
 def test_a_history_that_has_found_a_fault_holds(runner, steps):
