@@ -363,6 +363,8 @@ MAX_KEY_IMAGES = 50
 """Key images of one report."""
 MAX_REPORTS_PER_STUDY = 100
 """Reports and addenda of one study."""
+MAX_KEPT_MEASUREMENTS = 20_000
+"""Measurements of all users that are not stored with their studies."""
 MAX_OPEN_REPORTS = MAX_VALUES_PER_KEY
 """Drafts of a clinic, and likewise its undelivered reports. One query lists their studies."""
 MAX_ATTACHMENT_BYTES = 64 * MIB

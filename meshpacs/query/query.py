@@ -75,7 +75,7 @@ class Query(Frozen):
     They are not used for matching.
     """
     reported: OmittedIfNone[bool] = None
-    """With `order`: only the studies with, or only those without, a final report (5.10)."""
+    """With `order`: only the studies with, or only those without, `Row.reported` (5.10)."""
 
 
 NO_STUDY = STUDY_INSTANCE_UID, ("2.25.0.0",)
@@ -168,7 +168,14 @@ class Row(Frozen):
     """The study's owner, if the Patient ID has no issuer (5.6)."""
     snippet: OmittedIfNone[Snippet] = None
     reported: OmittedIfNone[bool] = None
-    """Whether the holder has a final report of the study. It is set only in a sorted list."""
+    """Whether a final report covers the holder's images of the study.
+
+    This field and the following ones are set only in a sorted list.
+    """
+    additions: OmittedIfNone[int] = None
+    """The number of instances that are not images, such as reports."""
+    covered: OmittedIfNone[int] = None
+    """The number of images that the study's report covers, if that says so."""
 
 
 class Status(StrEnum):

@@ -37,10 +37,11 @@ class Session(Mutable):
     ends_s: float
     _kept: OrderedDict[str, object] = field(default_factory=OrderedDict)
 
-    def keep(self, value: object) -> str:
-        """Remember a value, such as a search, and return a random name that URLs can refer to."""
-        name = secrets.token_urlsafe(9)
+    def keep(self, value: object, name: str = "") -> str:
+        """Remember a value, such as a search, for URLs. Returns its name, by default a new one."""
+        name = name or secrets.token_urlsafe(9)
         self._kept[name] = value
+        self._kept.move_to_end(name)
         while len(self._kept) > MAX_KEPT_VALUES:
             self._kept.popitem(last=False)
         return name

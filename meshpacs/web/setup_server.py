@@ -1,8 +1,7 @@
 """Serves the views of `meshpacs setup` on loopback, until the home has a node and a user."""
 
-import socket
 from collections.abc import Callable
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from functools import partial
 
 import trio
@@ -14,13 +13,11 @@ from meshpacs.node.core.config_file import load_config
 from meshpacs.node.core.home import Home
 from meshpacs.web.listeners import THIS_HOST
 from meshpacs.web.page.setup import KEY_S, Setup
+from meshpacs.web.page.setup_ports import reserved_port
 from meshpacs.web.server import serve_http
 from meshpacs.web.sessions import Sessions
 
 DEFAULTS = {"web": WEB_LISTEN, "mesh": MESH_LISTEN, "http": HTTP_LISTEN, "dicom": DICOM_LISTEN}
-
-PORTS_TRIED = 20
-"""Consecutive ports to try, starting at the default, before the system may choose any port."""
 
 
 async def serve_setup(home: Home, show: Callable[[str], None]) -> tuple[Sessions, int]:
@@ -34,7 +31,7 @@ async def serve_setup(home: Home, show: Callable[[str], None]) -> tuple[Sessions
     with ExitStack() as stack:
         # They stay in use until the node starts, so that another set-up on this host takes others.
         reserved = {
-            server: stack.enter_context(_reserved(parse_address(address)[1]))
+            server: stack.enter_context(reserved_port(parse_address(address)[1]))
             for server, address in DEFAULTS.items()
             if server == "web" or not home.has_node
         }
@@ -65,11 +62,3 @@ async def serve_setup(home: Home, show: Callable[[str], None]) -> tuple[Sessions
                     "`meshpacs setup` continues it, with a new address.",
                 ).format(n=KEY_S / 60)
     return setup.sessions, ports["web"]
-
-
-def _reserved(first: int) -> socket.socket:
-    """A socket that listens on the first free port."""
-    for port in range(first, first + PORTS_TRIED):
-        with suppress(OSError):
-            return socket.create_server((THIS_HOST, port))
-    return socket.create_server((THIS_HOST, 0))

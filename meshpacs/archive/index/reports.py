@@ -4,13 +4,13 @@ Dose reports, measurements and attached letters have other titles, or none.
 """
 
 import sqlite3
+from collections.abc import Iterable
 
 from meshpacs.archive.index.instance_header import pack
 from meshpacs.dataset.attributes import tag_of
+from meshpacs.query.coverage import COVERS, KEY_CHARACTERS, NO_IMAGES, NOT_READ, REPORT_MODALITIES
 
 CODE_VALUE = 0x0008_0100
-
-REPORT_MODALITIES = "SR", "DOC"
 
 REPORT_TITLES = (
     "18748-4", "11528-7", "18747-6", "18755-9", "18757-5", "18758-3", "18760-9", "18782-3",
@@ -18,9 +18,9 @@ REPORT_TITLES = (
 """LOINC: diagnostic imaging, radiology, CT, MR, nuclear medicine, PET, ultrasound, narrative."""
 
 
-def _has(tag: int, value: str) -> str:
-    """An SQL condition: an instance's record has this attribute with this value, at any depth."""
-    return f"instr(record, x'{pack({tag: (value,)})[1:].hex()}')"
+def _has(tag: int, value: str, table: str = "") -> str:
+    """An SQL condition: a record has this attribute with this value, at any depth."""
+    return f"instr({table and table + '.'}record, x'{pack({tag: (value,)})[1:].hex()}')"
 
 
 _HAS_TITLE = " OR ".join(_has(CODE_VALUE, each) for each in REPORT_TITLES)
@@ -38,16 +38,54 @@ REPORT_INDEX = f"CREATE INDEX IF NOT EXISTS final_reports ON instances (series) 
 If its condition changes, the index needs a new name.
 """
 
-IS_REPORTED = (
-    "EXISTS (SELECT 1 FROM series r WHERE r.study = t.study AND EXISTS (SELECT 1"  # noqa: S608
-    f" FROM instances INDEXED BY final_reports WHERE series = r.series AND {_IS_FINAL}))"
+
+def _may_have(modalities: Iterable[str]) -> str:
+    """An SQL condition that spares most studies a look at their series."""
+    return " OR ".join(f"instr(modalities, '{each}')" for each in sorted(modalities))
+
+
+def _is_series_of(modalities: Iterable[str]) -> str:
+    return " OR ".join(_has(tag_of("Modality"), each, "s") for each in sorted(modalities))
+
+
+def _number_after(text: str) -> str:
+    """SQL: the number that follows a text in the record of the report `i`; NULL without it."""
+    at = f"nullif(instr(i.record, CAST({text} AS BLOB)), 0) + length({text})"
+    return f"CAST(substr(i.record, {at}, 9) AS INTEGER)"
+
+
+_REPORTS = (
+    "FROM series r CROSS JOIN instances i INDEXED BY final_reports WHERE r.study = t.study"
+    f" AND i.series = r.series AND {_IS_FINAL.replace('(record', '(i.record')}"
 )
-"""SQL: the study `t` has a final report."""
+_IMAGES = f"FROM series s WHERE s.study = t.study AND NOT ({_is_series_of(NOT_READ)})"
+_COVERED = _number_after(f"'{COVERS}'")
+_KEY = f"substr(s.series_uid, -{KEY_CHARACTERS})"
+_IN_SERIES = _number_after(f"' ' || {_KEY} || '='")
+_IS_WHOLE = (
+    f"{_COVERED} >= (SELECT total(s.instance_count) {_IMAGES})"
+    f" AND NOT (instr(i.record, CAST(' images. ' AS BLOB)) AND EXISTS (SELECT 1 {_IMAGES}"
+    f" GROUP BY {_KEY} HAVING sum(s.instance_count) > coalesce({_IN_SERIES}, 0)))"
+)
+
+IS_REPORTED = (
+    f"CASE WHEN {_may_have(REPORT_MODALITIES)} THEN (SELECT coalesce("
+    f"max(CASE WHEN {_COVERED} IS NOT NULL THEN {_IS_WHOLE} END), count(*) > 0) {_REPORTS})"
+    " ELSE 0 END"
+)
+"""SQL: a final report covers all images of the study `t`, by the rule of `query/coverage.py`."""
+
+READING = (
+    f"{IS_REPORTED}, CASE WHEN {_may_have(NO_IMAGES)} THEN (SELECT sum(s.instance_count)"  # noqa: S608
+    f" FROM series s WHERE s.study = t.study AND ({_is_series_of(NO_IMAGES)})) END,"
+    f" CASE WHEN {_may_have(REPORT_MODALITIES)} THEN (SELECT max({_COVERED}) {_REPORTS}) END"
+)
+"""SQL: `Row.reported`, `Row.additions` and `Row.covered` of the study `t`."""
 
 
 def report_uids(con: sqlite3.Connection, study_uid: str) -> list[str]:
     """The SOP Instance UIDs of a study's reports, including preliminary ones."""
-    may_have = " OR ".join(f"instr(modalities, '{each}')" for each in REPORT_MODALITIES)
+    may_have = _may_have(REPORT_MODALITIES)
     rows = con.execute(
         f"SELECT sop_uid FROM instances WHERE {_IS_REPORT} AND series IN (SELECT series"  # noqa: S608
         f" FROM studies JOIN series USING (study) WHERE study_uid = ? AND ({may_have}))",

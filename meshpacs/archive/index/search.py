@@ -23,7 +23,7 @@ from meshpacs.archive.index.conditions import (
 from meshpacs.archive.index.instance_header import unpack
 from meshpacs.archive.index.reader import StudyStateCache
 from meshpacs.archive.index.reader_filter import ReadablePart, ReaderFilter
-from meshpacs.archive.index.reports import IS_REPORTED
+from meshpacs.archive.index.reports import IS_REPORTED, READING
 from meshpacs.archive.index.sort_keys import sorted_studies
 from meshpacs.archive.index.substrings import FEW, few_candidates, listed
 from meshpacs.archive.index.writer import NOT_COMPARABLE, SEPARATOR
@@ -248,8 +248,8 @@ class Search:
         matches = self._matcher.matches if order.column == AGE else folding_matcher(self._query)
         rows: list[Row] = []
         last = "", ""
-        is_reported = "0" if order.column == AGE else IS_REPORTED  # QIDO-RS does not show it
-        reading = f"SELECT {STUDY_COLUMNS}, {is_reported} FROM studies t WHERE study = ?"  # noqa: S608
+        state_columns = "0, NULL, NULL" if order.column == AGE else READING  # not for QIDO-RS
+        reading = f"SELECT {STUDY_COLUMNS}, {state_columns} FROM studies t WHERE study = ?"  # noqa: S608
         for key, uid, study in sorted_studies(self._con, order, conditions, selective=selective):
             if self._text is not None and study not in self._text.studies:
                 continue
@@ -261,7 +261,12 @@ class Search:
                 return SearchResult(tuple(rows), truncated=True)
             last = key, uid
             found = self._row(study, state, record)
-            rows.append(replace(found, reported=True) if row[-1] else found)
+            reported, additions, covered = row[-3:]
+            if (reported or additions) and self._readable_part(uid) is None:
+                found = replace(
+                    found, reported=bool(reported) or None, additions=additions, covered=covered
+                )
+            rows.append(found)
         return SearchResult(tuple(rows), truncated=False)
 
     def _sorted_conditions(self, order: Order) -> tuple[list[Condition], bool]:

@@ -104,8 +104,12 @@ class Questions(Component):
         urgent: bool = False,
         consent: bool = False,
         key: str = "",
+        doctor: str = "",
     ) -> views.QuestionView:
-        """Store a question durably, and deliver it. A repetition with its `key` adds none."""
+        """Store a question durably, and deliver it. A repetition with its `key` adds none.
+
+        `doctor` is the name by which the user signs reports.
+        """
         context, peer, uids = self._context, self._find_member(to), tuple(dict.fromkeys(studies))
         if unable := self._unable(peer):
             raise LocalFault(unable, "Choose another clinic.")
@@ -123,7 +127,7 @@ class Questions(Component):
             )
         unique = context.node, peer, uids, content, urgent, key or secrets.token_hex()
         question_id = hashlib.sha256(repr(unique).encode()).digest()[:ID_BYTES]
-        now_s, user = context.clock.wall_s(), _user()
+        now_s, user = context.clock.wall_s(), _user(doctor)
 
         def make() -> StoredQuestion:
             asked = tuple(self.rules.check_grant(peer, uid) for uid in uids)
@@ -181,7 +185,7 @@ class Questions(Component):
         ]
 
     async def answer(
-        self, question: str, text: str = "", *, report: bool = False
+        self, question: str, text: str = "", *, report: bool = False, doctor: str = ""
     ) -> views.QuestionView:
         """Answer with a text, with the reports that this clinic has signed, or with both."""
         uids = tuple(each.uid for each in await self.reports(question)) if report else ()
@@ -192,17 +196,19 @@ class Questions(Component):
         if not (uids or _checked(text)):
             raise LocalFault("The answer is empty.", "Write a text, or sign a report.")
         newest = uids[-limits.MAX_QUESTION_STUDIES :]
-        return await self._reply(question, QuestionState.ANSWERED, text, newest)
+        return await self._reply(question, QuestionState.ANSWERED, text, newest, doctor)
 
-    async def decline(self, question: str, text: str = "") -> views.QuestionView:
+    async def decline(
+        self, question: str, text: str = "", *, doctor: str = ""
+    ) -> views.QuestionView:
         """Decline a question, which ends its grant. `text` may say why."""
-        return await self._reply(question, QuestionState.DECLINED, text, ())
+        return await self._reply(question, QuestionState.DECLINED, text, (), doctor)
 
     async def _reply(
-        self, question: str, state: QuestionState, text: str, reports: tuple[str, ...]
+        self, question: str, state: QuestionState, text: str, reports: tuple[str, ...], doctor: str
     ) -> views.QuestionView:
         now_s = self._context.clock.wall_s()
-        answer = QuestionAnswer(_checked(text), _user(), now_s, reports)
+        answer = QuestionAnswer(_checked(text), _user(doctor), now_s, reports)
 
         def replied(old: StoredQuestion) -> StoredQuestion:
             if old.is_sent:
@@ -241,6 +247,16 @@ class Questions(Component):
         some = kept[max(offset, 0) :][:PAGE]
         shown = [await self._view(each) for each in await self._reviewed(some)]
         return views.QuestionList(tuple(shown), len(kept) - len(some) + len(shown))
+
+    def _about(self, study_uid: str) -> list[StoredQuestion]:
+        return [each for each in self._store if each.is_open and study_uid in each.study_uids]
+
+    def has_about(self, study_uid: str) -> bool:
+        return bool(self._about(study_uid))
+
+    async def about(self, study_uid: str) -> list[views.QuestionView]:
+        """The open questions about a study, without opening them."""
+        return [await self._view(each) for each in await self._reviewed(self._about(study_uid))]
 
     async def view(self, question: str) -> views.QuestionView:
         """A question, without opening it."""
@@ -325,8 +341,9 @@ def _answer_view(answer: QuestionAnswer) -> views.AnswerView:
     return views.AnswerView(text, _plain(answer.user), answer.at_s * SECOND, answer.reports)
 
 
-def _user() -> str:
-    return acting_user().name[: limits.MAX_NAME_CHARACTERS]
+def _user(doctor: str) -> str:
+    """The acting user, as the other clinic sees them."""
+    return (doctor or acting_user().name)[: limits.MAX_NAME_CHARACTERS]
 
 
 def _plain(text: str) -> str:

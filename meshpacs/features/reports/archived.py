@@ -2,7 +2,6 @@
 
 import trio
 
-from meshpacs.archive.index.reports import REPORT_MODALITIES
 from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import MAX_REPORTS_PER_STUDY
@@ -14,6 +13,7 @@ from meshpacs.features.reports.views import ReportStatus, ReportView
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.outgoing.gate import Gate, LocalUser, OpenStudy
 from meshpacs.node.ownership.ownership import Ownership
+from meshpacs.query.coverage import REPORT_MODALITIES
 
 
 class ArchivedReports(Component):

@@ -5,6 +5,7 @@ import unicodedata
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta, timezone
+from itertools import zip_longest
 from typing import Any
 
 import msgspec
@@ -19,9 +20,11 @@ from meshpacs.dataset.dates import DAY_US, parse_dt
 from meshpacs.dataset.person_names import person_name
 from meshpacs.dataset.uids import ENCAPSULATED_PDF, uid_from
 from meshpacs.features.attachments import instances
+from meshpacs.features.reports.marks import KeyView, KeyViews
 from meshpacs.features.reports.views import KeyImages, ReportSource, ReportStatus, ReportView
 from meshpacs.json_xml.json_reader import Json
 from meshpacs.json_xml.keywords import attributes, items_in, text_in
+from meshpacs.query.coverage import is_coverage
 
 BASIC_TEXT_SR = "1.2.840.10008.5.1.4.1.1.88.11"
 
@@ -46,17 +49,27 @@ DESCRIPTIONS = {
 }
 WITHDRAWN_ADDENDUM = "Withdrawal of an addendum"
 
+CREATOR_TAG, VIEW_TAG, CREATOR = "00290010", "00291001", "meshpacs"
+"""The private attribute in a key image's content item that has its `KeyView` as JSON."""
+
+MOST_VIEW_BYTES = 256 * 1024
+"""The size of all views of a report's key images."""
+
 _NO_TEXT = re.compile("[\0-\x09\x0b-\x1f\x7f-\x9f\ud800-\udfff]")
 
 
-def check_size(text: str, key_images: KeyImages) -> None:
+def check_size(text: str, key_images: KeyImages, views: KeyViews = ()) -> None:
     """Raise `LocalFault` if a report or draft is beyond the limits."""
     if len(text) > MAX_REPORT_CHARACTERS or len(key_images) > MAX_KEY_IMAGES:
         raise LocalFault(
             "A report can have {characters} characters and {n} key images.",
             "Shorten it, and put the rest in an addendum.",
         ).format(characters=MAX_REPORT_CHARACTERS, n=MAX_KEY_IMAGES)
-    if not all(len(uid) <= 64 and 0 <= frame < 2**31 for uid, frame in key_images):
+    if len(msgspec.json.encode(views)) > MOST_VIEW_BYTES:
+        raise LocalFault("The key images have too many annotations.", "Remove some key images.")
+    if len(views) > len(key_images) or not all(
+        len(uid) <= 64 and 0 <= frame < 2**31 for uid, frame in key_images
+    ):
         raise unknown_key_image()
 
 
@@ -104,6 +117,8 @@ def report_file(
     )
     if report.document_uid:
         own |= attributes(ObservationUID=report.document_uid)
+    if report.coverage:
+        own |= attributes(ImageComments=report.coverage)
     if report.sent_us:
         sent = datetime.fromtimestamp(report.sent_us / SECOND, UTC).astimezone()
         own |= attributes(
@@ -119,10 +134,12 @@ def report_file(
         text = _item("TEXT", FINDING, TextValue=report.text.replace("\n", "\r\n"))
         content.append(_section(ADDENDUM if report.is_addendum else FINDINGS, [text]))
         own |= _document_state(report, moment, is_final=is_final)
-    if images := [(entries[uid], frame) for uid, frame in report.key_images if uid in entries]:
-        marked = [_item("IMAGE", ILLUSTRATION, ReferencedSOPSequence=_sop(*e)) for e in images]
-        content.append(_section(KEY_IMAGES, marked))
-        evidence = _references(report.study_uid, {entry for entry, _ in images}, {})
+    key_images = zip_longest(report.key_images, report.key_views)
+    if images := [
+        (entries[uid], frame, view) for (uid, frame), view in key_images if uid in entries
+    ]:
+        content.append(_section(KEY_IMAGES, [_key_image(*each) for each in images]))
+        evidence = _references(report.study_uid, {entry for entry, *_ in images}, {})
         own |= attributes(CurrentRequestedProcedureEvidenceSequence=evidence)
     if content:
         own |= attributes(
@@ -175,6 +192,14 @@ def _item(kind: str, name: tuple[str, str, str], to: str = "CONTAINS", **values:
 
 def _section(name: tuple[str, str, str], items: list[Json]) -> Json:
     return _item("CONTAINER", name, ContinuityOfContent="SEPARATE", ContentSequence=items)
+
+
+def _key_image(entry: InstanceEntry, frame: int, view: KeyView | None) -> Json:
+    item = _item("IMAGE", ILLUSTRATION, ReferencedSOPSequence=_sop(entry, frame))
+    if view is None:
+        return item
+    creator, text = {"vr": "LO", "Value": [CREATOR]}, msgspec.json.encode(view).decode()
+    return {CREATOR_TAG: creator, VIEW_TAG: {"vr": "UT", "Value": [text]}, **item}
 
 
 def _sop(entry: InstanceEntry, frame: int = 0) -> Json:
@@ -277,6 +302,13 @@ def _read(document: Json) -> ReportView:
     else:  # it may lack a predecessor, and those of 0.4.0 lack the purpose
         is_addendum = text_in(document, "SeriesDescription") in (ADDENDUM[2], WITHDRAWN_ADDENDUM)
     created = text_in(document, "InstanceCreationDate") + text_in(document, "InstanceCreationTime")
+    images = [
+        (each, sop)
+        for each in content
+        if text_in(each, "ValueType") == "IMAGE"
+        for sop in items_in(each, "ReferencedSOPSequence")
+    ]
+    views, comments = tuple(_view_in(e) for e, _ in images), text_in(document, "ImageComments")
     return ReportView(
         uid=text_in(document, "SOPInstanceUID"),
         study_uid=text_in(document, "StudyInstanceUID"),
@@ -290,10 +322,10 @@ def _read(document: Json) -> ReportView:
         ),
         key_images=tuple(
             (text_in(sop, "ReferencedSOPInstanceUID"), _number(sop, "ReferencedFrameNumber"))
-            for each in content
-            if text_in(each, "ValueType") == "IMAGE"
-            for sop in items_in(each, "ReferencedSOPSequence")
+            for _, sop in images
         ),
+        key_views=views if any(views) else (),
+        coverage=comments if is_coverage(comments) else "",
         predecessor=text_in(before[-1], "ReferencedSOPInstanceUID") if before else "",
         status=_status(document),
         source=source,
@@ -304,6 +336,13 @@ def _read(document: Json) -> ReportView:
         sent_us=_time_us(created) if source is ReportSource.RECEIVED else 0,
         number=0 if source is ReportSource.OTHER else _number(document, "InstanceNumber"),
     )
+
+
+def _view_in(item: Json) -> KeyView | None:
+    with suppress(LookupError, TypeError, msgspec.DecodeError):
+        if item[CREATOR_TAG]["Value"] == [CREATOR]:
+            return msgspec.json.decode(item[VIEW_TAG]["Value"][0], type=KeyView)
+    return None
 
 
 def _status(document: Json) -> ReportStatus:

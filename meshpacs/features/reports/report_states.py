@@ -1,40 +1,89 @@
 """`ReportStates`: whether listed studies are unread, drafted or reported, and the filter for it.
 
-Holders say in their rows whether a study has a final report. Drafts and undelivered reports are
-known only here.
+Holders say in their rows whether a final report covers a study's images. Drafts and undelivered
+reports are known only here.
 """
 
-from collections.abc import Container
+from collections.abc import Container, Iterable
+from datetime import UTC, datetime, timedelta
+from itertools import filterfalse
 from typing import Self
 
 from meshpacs.common.structs import Frozen, replace
-from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level
+from meshpacs.dataset.attributes import (
+    ISSUER_OF_PATIENT_ID,
+    STUDY_INSTANCE_UID,
+    Level,
+    stripped_text,
+    tag_of,
+)
 from meshpacs.features.reports.store import ReportStore
 from meshpacs.features.reports.views import ReportState
 from meshpacs.node.patients.person import study_uid_of
-from meshpacs.node.search.finder import Finder
 from meshpacs.node.search.sorted_page import FoundStudies
+from meshpacs.node.service import NodeService
+from meshpacs.query.coverage import NOT_READ
 from meshpacs.query.merge import Match
-from meshpacs.query.order import NEWEST_FIRST
+from meshpacs.query.order import NEWEST_FIRST, moment_of
 from meshpacs.query.query import NO_STUDY, Query
 from meshpacs.query.typed_search import TypedSearch
 
+PRIOR_DAYS = 30
+"""The age from which another clinic's study is a prior, and waits for no report here."""
+
+MODALITIES = tag_of("ModalitiesInStudy")
+
+FILTERS = ReportState.UNREAD, ReportState.DRAFT, ReportState.REPORTED
+
 
 class ReportStates(Frozen):
+    _node: NodeService
     _wanted: str
-    """The filter: a `ReportState`, or empty."""
+    """One of `FILTERS`, or empty."""
     _drafted: set[str]
     _signed: set[str]
 
     @classmethod
-    async def read(cls, store: ReportStore, wanted: str) -> Self:
-        return cls(wanted, await store.studies(signed=False), await store.studies(signed=True))
+    async def read(cls, node: NodeService, store: ReportStore, wanted: str = "") -> Self:
+        drafted, signed = await store.studies(signed=False), await store.studies(signed=True)
+        return cls(node, wanted, drafted, signed)
 
-    def of(self, match: Match) -> ReportState:
-        """The state of a study. A draft takes precedence, so that no addendum is forgotten."""
-        if (uid := study_uid_of(match)) in self._drafted:
-            return ReportState.DRAFT
-        return ReportState.REPORTED if match.reported or uid in self._signed else ReportState.UNREAD
+    async def of(self, matches: Iterable[Match]) -> dict[str, ReportState]:
+        """The states of the matches of a sorted query, by UID.
+
+        A study that has no report and waits for none is left out. A draft takes precedence, so
+        that no addendum is forgotten.
+        """
+        states: dict[str, ReportState] = {}
+        oldest = f"{datetime.now(UTC).astimezone() - timedelta(days=PRIOR_DAYS):%Y%m%d}"
+        old = []
+        for match in matches:
+            uid, modalities = study_uid_of(match), {*match.record.get(MODALITIES, ())}
+            if uid in self._drafted:
+                states[uid] = ReportState.DRAFT
+            elif match.reported or uid in self._signed:
+                states[uid] = ReportState.REPORTED
+            elif match.has_late_images:
+                states[uid] = ReportState.INCOMPLETE
+            elif not (modalities and modalities <= NOT_READ):
+                states[uid] = ReportState.UNREAD
+                old += [match] if "00000001" < moment_of(match.record) < oldest else []
+        for uid in await self._from_elsewhere(old):
+            states.pop(uid, None)
+        return states
+
+    async def _from_elsewhere(self, matches: Iterable[Match]) -> list[str]:
+        """The UIDs of those studies that another clinic owns, or has issued on a CD."""
+        node, context = self._node, self._node.context
+        issuers = {study_uid_of(e): stripped_text(e.record, ISSUER_OF_PATIENT_ID) for e in matches}
+        foreign = {uid for uid in issuers if issuers[uid] not in ("", node.patients.own_issuer)}
+
+        def is_own(uid: str) -> bool:
+            is_sent = uid not in foreign or any(context.archive.senders(uid).values())
+            return is_sent and node.ownership.owns(uid)
+
+        uids = issuers if context.other_archives() else foreign
+        return await context.executor.read(lambda: [*filterfalse(is_own, uids)]) if uids else []
 
     def narrowed(self, search: TypedSearch) -> TypedSearch:
         """A search that lets the holders apply the filter."""
@@ -53,20 +102,25 @@ class ReportStates(Frozen):
             queries += (among(self._signed, query) for query in search.queries)
         return replace(search, queries=tuple(queries))
 
-    def filtered(self, found: FoundStudies) -> FoundStudies:
-        matches = (each for each in found.matches if self._wanted in ("", self.of(each)))
-        return replace(found, matches=tuple(matches))
+    async def filtered(self, found: FoundStudies) -> tuple[FoundStudies, dict[str, ReportState]]:
+        """The studies of a page that pass the filter, and their states."""
+        states = await self.of(found.matches)
+        wanted = {self._wanted, ReportState.INCOMPLETE * (self._wanted == ReportState.UNREAD)}
+        matches = (e for e in found.matches if states.get(study_uid_of(e)) in wanted)
+        return replace(found, matches=tuple(matches)) if self._wanted else found, states
 
-    async def confirmed(
-        self, found: FoundStudies, finder: Finder, restricted: Container[str]
-    ) -> FoundStudies:
-        """Leave out the studies that seem unread because a copy is older than their report."""
-        if self._wanted != ReportState.UNREAD or not found.ended or found.asked == 1:
+    async def confirmed(self, found: FoundStudies, restricted: Container[str]) -> FoundStudies:
+        """A filtered page with the states that all holders give. A copy's may be out of date."""
+        if self._wanted in ("", ReportState.DRAFT) or not found.ended or found.asked == 1:
             return found
         if not (uids := tuple(u for u in map(study_uid_of, found.matches) if u not in restricted)):
             return found
-        keys, order = ((STUDY_INSTANCE_UID, uids),), replace(NEWEST_FIRST, count=len(uids))
-        result = await finder.find_quickly(Query(Level.STUDY, keys, order=order, reported=True))
-        reported = {study_uid_of(each) for each in result.matches if each.reported}
-        unread = (each for each in found.matches if study_uid_of(each) not in reported)
-        return replace(found, matches=tuple(unread))
+        keys, order = ((STUDY_INSTANCE_UID, uids),), replace(NEWEST_FIRST, count=2 * len(uids))
+        result = await self._node.finder.find_quickly(Query(Level.STUDY, keys, order=order))
+        known = {study_uid_of(e): e for e in result.matches if e.reported or e.has_late_images}
+
+        def renewed(match: Match) -> Match:
+            new = known.get(study_uid_of(match), match)
+            return replace(match, reported=new.reported, has_late_images=new.has_late_images)
+
+        return replace(found, matches=tuple(map(renewed, found.matches)))

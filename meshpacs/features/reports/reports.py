@@ -2,10 +2,10 @@
 
 from collections.abc import Sequence
 from hashlib import sha256
+from itertools import zip_longest
 
 import trio
 
-from meshpacs.archive.index.reports import REPORT_MODALITIES
 from meshpacs.common.acting_user import acting_user
 from meshpacs.common.clock import wall_us
 from meshpacs.common.errors import LocalFault, Unavailable
@@ -25,13 +25,14 @@ from meshpacs.features.reports.documents import (
     report_text,
     unknown_key_image,
 )
+from meshpacs.features.reports.marks import KeyViews
+from meshpacs.features.reports.measurements import Measurements
 from meshpacs.features.reports.store import StudyOrigin
 from meshpacs.features.reports.study_digest import (
     MODALITY,
-    NO_IMAGES,
-    NOTES,
     STUDY_TAGS,
     check_unchanged,
+    series_and_modalities,
 )
 from meshpacs.features.reports.submissions import SIGNED, Submissions
 from meshpacs.features.reports.versions import Lineage
@@ -49,7 +50,9 @@ from meshpacs.node.outgoing.retrievals import Retrievals
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.search.finder import PATIENT_WAIT_S, Finder
 from meshpacs.node.search.match_pages import all_matches
+from meshpacs.query.coverage import NO_IMAGES, NOT_READ, NOTES, REPORT_MODALITIES, coverage_of
 from meshpacs.query.delivery import is_uid
+from meshpacs.query.merge import Match
 from meshpacs.query.query import Query
 
 DELIVERY_S = 3.0
@@ -69,6 +72,7 @@ class Reports(Component):
     def __post_init__(self) -> None:
         self._context = self._finder.context
         self.store, self._archived = self.submissions.store, self.submissions.archived
+        self.measurements = Measurements(self.store, self._origin)
         self._signing = trio.Lock()
 
     # ------------------------------------------------------------ reading
@@ -111,7 +115,7 @@ class Reports(Component):
 
     async def save_draft(self, draft: DraftView) -> DraftView:
         """Store a draft durably; see `ReportStore.save`. Only a first draft needs the study."""
-        check_size(draft.text, draft.key_images)
+        check_size(draft.text, draft.key_images, draft.key_views)
         known = await self.store.origins(draft.study_uid)
         origin = known[0] if known else await self._origin(draft.study_uid)
         return await self.store.save(draft, origin)
@@ -132,6 +136,7 @@ class Reports(Component):
         signer: str,
         key: str = "",
         key_images: KeyImages = (),
+        key_views: KeyViews = (),
         seen: Sequence[str] | None = None,
         digest: str = "",
     ) -> ReportView:
@@ -143,9 +148,12 @@ class Reports(Component):
         Raises:
             MeshError: nothing was signed.
         """
-        context, text, key_images = self._context, report_text(text), (*dict.fromkeys(key_images),)
-        check_size(text, key_images)
-        uid = uid_from(ascii((context.node, study_uid, key, signer, text, key_images)))
+        context, text = self._context, report_text(text)
+        shown = dict.fromkeys(zip_longest(key_images, key_views[: len(key_images)]))
+        key_images = tuple(image for image, _ in shown)
+        key_views = tuple(view for _, view in shown) if any(key_views) else ()
+        check_size(text, key_images, key_views)
+        uid = uid_from(ascii((context.node, study_uid, key, signer, text, key_images, *key_views)))
         async with self._signing:
             earlier = {each.uid: each for each in await self.of_study(study_uid)}
             if uid in earlier:
@@ -159,13 +167,15 @@ class Reports(Component):
             entries = await context.executor.read(self._archived.entries, study_uid)
             if any(e not in entries or entries[e].modality in NO_IMAGES for e, _ in key_images):
                 raise unknown_key_image()
+            had = [(each.series_uid, each.modality) for each in entries.values()]
             if digest:  # a copy here may lack a correction that its owner has just made
                 await self._decisions.hear_from(self._ownership.owner_of(origin.origin))
-                await self._check_unchanged(study_uid, digest)
+                had = series_and_modalities(await self._unchanged(study_uid, digest))
             final = [e.uid for e in earlier.values() if e.status.is_final and not e.is_withdrawn]
             report = ReportView(
                 uid, study_uid, text, signer, context.config.config.name, wall_us(), key_images,
-                final[-1] if final else "", is_addendum=bool(final),
+                final[-1] if final else "", is_addendum=bool(final), key_views=key_views,
+                coverage=coverage_of(had),
             )  # fmt: skip
             if is_ours := self._ownership.is_ours(origin.origin):
                 await self._archived.add(report)
@@ -179,12 +189,14 @@ class Reports(Component):
         self._audit.note(Event.IMPORTED, study_uid, detail=SIGNED)
         return await (self._archived.get(study_uid, uid) if is_ours else self._submitted(report))
 
-    async def _check_unchanged(self, study_uid: str, digest: str) -> None:
+    async def _unchanged(self, study_uid: str, digest: str) -> Sequence[Match]:
+        """A study's instances. Raises `LocalFault` unless they are those of the digest."""
         query = Query(Level.IMAGE, ((STUDY_INSTANCE_UID, (study_uid,)),), STUDY_TAGS)
         async with self._finder.find_pages(query, None, budget_us=PATIENT_WAIT_S * SECOND) as pages:
             instances = await all_matches(pages.next)
         here = await self._finder.list_here(study_uid, STUDY_TAGS)
         check_unchanged(digest, instances, here.matches)
+        return instances.matches
 
     async def _submitted(self, report: ReportView) -> ReportView:
         with trio.move_on_after(DELIVERY_S):
@@ -206,7 +218,8 @@ class Reports(Component):
 
         `version` has its status, signer, times and `document_uid`; by default it is final and new.
         The same `key`, content and status give the same report again. Returns the report's UID, or
-        "" if it changes nothing: it was withdrawn before it came, or it withdraws nothing.
+        "" if it changes nothing: it was withdrawn before it came, or it withdraws nothing. It
+        covers the images that are here, or all if it has waited for the first of them.
 
         Raises:
             LocalFault: the content cannot be used, or the study is not this clinic's.
@@ -222,6 +235,10 @@ class Reports(Component):
             study_uid=study_uid, text=text, clinic=self._context.config.config.name,
             source=ReportSource.RECEIVED, is_pdf=bool(pdf),
         )  # fmt: skip
+        if version.status.is_final and not (lineage and lineage.has_waited):
+            entries = await self._context.executor.read(self._archived.entries, study_uid)
+            had = ((each.series_uid, each.modality) for each in entries.values())
+            report = replace(report, coverage=coverage_of(had))
         uid, is_new = await self._archived.add(report, pdf, lineage or Lineage())
         if is_new:
             self._audit.note(Event.IMPORTED, study_uid, detail="received a report")
@@ -236,7 +253,7 @@ class Reports(Component):
             raise Unavailable("No clinic that has the study answers.", "Try again later.")
 
         def rank(node: NodeId) -> tuple[int, bool, NodeId]:
-            images = sum(each.modality not in {*NO_IMAGES, "XC"} for each in origins[node])
+            images = sum(each.modality not in NOT_READ for each in origins[node])
             return images, self._ownership.is_ours(node), node
 
         origin = max(origins, key=rank)

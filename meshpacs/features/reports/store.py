@@ -1,4 +1,4 @@
-"""`ReportStore`: drafts, and signed reports that the study's owner has not stored yet."""
+"""`ReportStore`: drafts, measurements, and signed reports that their owner has not stored yet."""
 
 import sqlite3
 from hashlib import sha256
@@ -25,6 +25,15 @@ CREATE TABLE IF NOT EXISTS texts (
     erased    INTEGER NOT NULL,
     content   BLOB    NOT NULL,  -- DraftView or ReportView, as JSON
     UNIQUE (study_uid, signed, user, id)
+);
+CREATE TABLE IF NOT EXISTS measurements (
+    id        TEXT    NOT NULL,
+    user      TEXT    NOT NULL,
+    study_uid TEXT    NOT NULL,
+    origin    BLOB    NOT NULL,
+    erased    INTEGER NOT NULL,
+    content   BLOB    NOT NULL,  -- Measurement, as JSON
+    UNIQUE (study_uid, user, id)
 );
 """
 
@@ -61,6 +70,12 @@ class ReportStore(SqliteStore):
     async def origins(self, study_uid: str = "") -> list[StudyOrigin]:
         rows = await self._select("DISTINCT study_uid, origin, erased", study_uid)
         return [*map(StudyOrigin._make, rows)]
+
+    async def measured(self, study_uid: str = "") -> list[StudyOrigin]:
+        """Like `origins`, for the studies with measurements."""
+        select = "SELECT DISTINCT study_uid, origin, erased FROM measurements"
+        among = (f"{select} WHERE study_uid = ?", study_uid) if study_uid else (select,)
+        return [*map(StudyOrigin._make, await self.execute(*among) if self.exists else ())]
 
     async def studies(self, *, signed: bool) -> set[str]:
         """The studies with a signed report, or those with a draft."""
@@ -105,12 +120,14 @@ class ReportStore(SqliteStore):
         await self.execute(update, json.encode(report), report.uid)
 
     async def remove(self, study_uid: str, name: str = "") -> int:
-        """Remove one draft or report, or all of a study's; returns their number.
+        """Remove one draft or report, and return 1; or all of a study's, and its measurements.
 
         They are also removed from SQLite's write-ahead log.
         """
         delete = "DELETE FROM texts WHERE study_uid = ? AND ? IN ('', id) RETURNING 1"
         removed = await self.execute(delete, study_uid, name)
+        if not name:
+            await self.execute("DELETE FROM measurements WHERE study_uid = ?", study_uid)
         await self.empty_log()
         return len(removed)
 

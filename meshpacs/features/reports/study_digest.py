@@ -3,23 +3,18 @@
 from collections.abc import Collection, Iterable
 from hashlib import sha256
 
-from meshpacs.archive.index.reports import REPORT_MODALITIES
 from meshpacs.common.errors import LocalFault
-from meshpacs.dataset.attributes import SOP_INSTANCE_UID, stripped_text, tag_of
+from meshpacs.dataset.attributes import SERIES_INSTANCE_UID, SOP_INSTANCE_UID, stripped_text, tag_of
+from meshpacs.query.coverage import NO_IMAGES
 from meshpacs.query.merge import Match, QueryResult
 
 MODALITY = tag_of("Modality")
 
-NOTES = frozenset({"PR", "KO"})
-"""Modalities of instances that only refer to others."""
-
-NO_IMAGES = NOTES.union(REPORT_MODALITIES)
-
 PATIENT_TAGS = tuple(map(tag_of, ("PatientName", "PatientID", "PatientBirthDate", "PatientSex")))
 """The issuer is left out, since it can depend on which holder answers."""
 
-STUDY_TAGS = tuple(sorted((*PATIENT_TAGS, SOP_INSTANCE_UID, MODALITY)))
-"""The attributes that `study_digest` reads."""
+STUDY_TAGS = tuple(sorted((*PATIENT_TAGS, SOP_INSTANCE_UID, SERIES_INSTANCE_UID, MODALITY)))
+"""The attributes that this module reads."""
 
 
 def patient_digest(matches: Iterable[Match]) -> str:
@@ -39,6 +34,12 @@ def study_digest(instances: Collection[Match]) -> str:
         if stripped_text(each.record, MODALITY) not in NO_IMAGES
     }
     return f"{patient_digest(instances)}-{len(images)}-{_digest(images)}"
+
+
+def series_and_modalities(instances: Iterable[Match]) -> list[tuple[str, str]]:
+    """Matches of instances, as `query/coverage.py` takes them."""
+    records = (each.record for each in instances)
+    return [(stripped_text(e, SERIES_INSTANCE_UID), stripped_text(e, MODALITY)) for e in records]
 
 
 def check_unchanged(seen: str, instances: QueryResult, here: Iterable[Match]) -> None:

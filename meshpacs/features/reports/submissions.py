@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from functools import partial
 
+import msgspec
 import trio
 
 from meshpacs.common.acting_user import ActingUser
@@ -20,6 +21,7 @@ from meshpacs.common.structs import Component, replace
 from meshpacs.common.workers import RETRY, Worker
 from meshpacs.features.reports.archived import ArchivedReports
 from meshpacs.features.reports.documents import check_size, report_text
+from meshpacs.features.reports.marks import KeyView, KeyViews
 from meshpacs.features.reports.store import ReportStore, SignedReport
 from meshpacs.features.reports.views import ReportView
 from meshpacs.mesh.protocol.messages import ReportAnswer, SubmitReport
@@ -34,6 +36,7 @@ from meshpacs.node.outgoing.retrievals import Retrievals
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.readers.access import ReadAccess
 from meshpacs.node.signed_notes.exchange import NoteExchange
+from meshpacs.query.coverage import is_coverage
 from meshpacs.query.delivery import is_uid
 
 ANSWER_S = 30.0
@@ -67,8 +70,8 @@ class Submissions(Component):
         return 0 if erasure is None else erasure.version + erasure.whole
 
     async def reconcile(self, _resolver: Resolver) -> None:
-        """Remove the drafts and undelivered reports of the studies that their origin has erased."""
-        for study_uid, origin, erased in await self.store.origins():
+        """Remove what users have written about the studies that their origin has erased."""
+        for study_uid, origin, erased in await self.store.origins() + await self.store.measured():
             if self.erased_version(study_uid, origin) > erased:
                 await self.store.remove(study_uid)
 
@@ -123,7 +126,8 @@ class Submissions(Component):
         report, context = signed.report, self._context
         message = SubmitReport(
             report.study_uid, report.uid, report.text.encode(), report.signer, signed.user,
-            report.signed_us, report.key_images, report.predecessor,
+            report.signed_us, report.key_images, report.predecessor, report.coverage or None,
+            msgspec.json.encode(report.key_views) if report.key_views else None,
         )  # fmt: skip
         if owner == context.node:  # it has taken the study over
             return await self._answer(owner, message)
@@ -152,11 +156,13 @@ class Submissions(Component):
             if await self._access.unreadable(peer, [study_uid], also_absent=True):
                 return ReportAnswer(refused=True)
             text = report_text(sent.text.decode(errors="replace"))
-            check_size(text, sent.key_images)
+            views = _views_in(sent.key_views)
+            check_size(text, sent.key_images, views)
             report = ReportView(
                 sent.uid, study_uid, text, sent.signer, clinic,
                 min(max(sent.signed_us, 0), wall_us()), sent.key_images, sent.predecessor,
-                is_addendum=bool(sent.predecessor),
+                is_addendum=bool(sent.predecessor), key_views=views,
+                coverage=sent.coverage if sent.coverage and is_coverage(sent.coverage) else "",
             )  # fmt: skip
             _, is_new = await self.archived.add(report)
             if is_new:
@@ -165,3 +171,10 @@ class Submissions(Component):
         except MeshError as fault:
             return ReportAnswer(refused=isinstance(fault, Withheld | LocalFault))
         return ReportAnswer(stored=True)
+
+
+def _views_in(sent: bytes | None) -> KeyViews:
+    """The views of a submitted report's key images. The report is stored even without them."""
+    with suppress(msgspec.DecodeError, UnicodeDecodeError):
+        return msgspec.json.decode(sent or b"[]", type=tuple[KeyView | None, ...])
+    return ()

@@ -41,6 +41,8 @@ class Lineage(Frozen):
     """The document that replaces it has arrived before it."""
     quoted: str = ""
     """The text that a withdrawal repeats."""
+    has_waited: bool = False
+    """It has waited, perhaps for its first image. So its signer may have had further ones."""
 
 
 class Placement(Frozen):

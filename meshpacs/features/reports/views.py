@@ -4,15 +4,18 @@ from enum import StrEnum
 
 from meshpacs.common.ids import Micros
 from meshpacs.common.structs import Frozen
+from meshpacs.features.reports.marks import KeyViews
 
 KeyImages = tuple[tuple[str, int], ...]
 """SOP Instance UIDs, each with a frame number; 0 stands for the whole instance."""
 
 
 class ReportState(StrEnum):
-    """The state of a study in the list."""
+    """The state of a study in all lists."""
 
     UNREAD = "unread"
+    INCOMPLETE = "incomplete"
+    """The study has images that its report does not cover. It counts as unread."""
     DRAFT = "draft"
     REPORTED = "reported"
 
@@ -73,6 +76,9 @@ class ReportView(Frozen):
     """When practice software has sent the report, by its own clock."""
     number: int = 0
     """Counts the reports of a study in the order in which they were stored."""
+    key_views: KeyViews = ()
+    coverage: str = ""
+    """The images that the report covers, as `query/coverage.py` writes them."""
 
 
 class DraftView(Frozen):
@@ -87,3 +93,4 @@ class DraftView(Frozen):
     editor: str = ""
     """Identifies the browser tab that has saved this revision."""
     saved_us: Micros = 0
+    key_views: KeyViews = ()

@@ -525,6 +525,10 @@ class SubmitReport(Message, tag=52):
     signed_us: Micros
     key_images: tuple[tuple[str, int], ...] = ()
     predecessor: str = ""
+    coverage: OmittedIfNone[str] = None
+    """The images that the signer had, as the report's Image Comments."""
+    key_views: OmittedIfNone[bytes] = None
+    """How the signer saw each key image, as JSON."""
 
 
 class ReportAnswer(Message, tag=184):

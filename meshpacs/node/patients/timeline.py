@@ -18,7 +18,7 @@ from meshpacs.node.patients.person import BIRTH_DATE, Person, patient_in, study_
 from meshpacs.node.patients.views import NotAsked, PriorView, Relation, StudyPatient, Unsought
 from meshpacs.query.merge import Match, QueryResult
 from meshpacs.query.naming import is_distinct
-from meshpacs.query.order import moment_of
+from meshpacs.query.order import NEWEST_FIRST, moment_of
 from meshpacs.query.query import Absence, NamedPatient, Query, Status
 from meshpacs.query.typed_search import name_key
 
@@ -135,7 +135,8 @@ async def _find_timelines(
     try:
         async with trio.open_nursery() as nursery:
             for query in _queries(people):
-                nursery.start_soon(search, replace(query, named=names))
+                order = replace(NEWEST_FIRST, count=query.limit)  # its rows say what is reported
+                nursery.start_soon(search, replace(query, named=names, order=order))
     except ExceptionGroup as group:
         raise fault_within(group) or group from None
     found = {(study_uid_of(m), patient_in(m.record)): m for each in results for m in each.matches}

@@ -73,7 +73,8 @@ def read_states(documents: Iterable[bytes], is_shown: Callable[[str, str], bool]
     """The annotations and display settings of presentation states, the newest first.
 
     `documents` are their metadata. `is_shown` takes the SOP Instance UIDs of a state and an image,
-    and returns whether the image is available and of the same patient.
+    and returns whether the image is available and of the same patient. A state that a user of
+    meshpacs has saved has its `series`, by which it can be removed.
     """
     states, size = [], 0
     parsed = [msgspec.json.decode(document) for document in documents]
@@ -87,7 +88,9 @@ def read_states(documents: Iterable[bytes], is_shown: Callable[[str, str], bool]
                     break
                 found[name].append(part)
         if any(found.values()):
-            states.append(describe_state(state) | found)
+            is_own = _text(state, "Manufacturer") == MANUFACTURER
+            saved = {"series": _text(state, "SeriesInstanceUID")} if is_own else {}
+            states.append(describe_state(state) | found | saved)
     return {"states": states, "complete": size <= MOST_BYTES}
 
 

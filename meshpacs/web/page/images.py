@@ -16,13 +16,19 @@ from meshpacs.common.logger import log
 from meshpacs.dataset import attributes
 from meshpacs.dataset.attributes import Level, first_text, tag_of
 from meshpacs.dataset.person_names import readable_names
-from meshpacs.features.reports.study_digest import PATIENT_TAGS, patient_digest, study_digest
+from meshpacs.features.reports.study_digest import (
+    PATIENT_TAGS,
+    patient_digest,
+    series_and_modalities,
+    study_digest,
+)
 from meshpacs.features.research.datasets.studies import CollectionStudies
 from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.core.routes import SendEvents
 from meshpacs.node.core.view_json import Json
 from meshpacs.node.patients.person import patient_id_in
 from meshpacs.node.search.match_pages import all_matches
+from meshpacs.query.coverage import REPORT_MODALITIES, late_images
 from meshpacs.query.delivery import is_uid
 from meshpacs.query.merge import Match, QueryResult, reading_order
 from meshpacs.query.query import Query
@@ -43,6 +49,7 @@ RETURNED = tuple(
             "SeriesDescription", "FrameOfReferenceUID", "SOPClassUID", "SOPInstanceUID",
             "InstanceNumber", "Rows", "NumberOfFrames", "ImagePositionPatient",
             "ImageOrientationPatient", "ContentLabel", "DocumentTitle", "ImageType", "StudyTime",
+            "ImageComments",
         )
     )
 )  # fmt: skip
@@ -81,7 +88,11 @@ class Images(Views):
             await self._prepare(uid)
             self._early.note_opened(uid)
         return self._writer.page(
-            request, "images.html", studies=studies, revision=self._node.revision.now()
+            request,
+            "images.html",
+            studies=studies,
+            revision=self._node.revision.now(),
+            has_question=self._node.questions.has_about(studies[0]),
         )
 
     @post("/images/{study}/prepare")
@@ -120,8 +131,14 @@ class Images(Views):
             "missing": self._missing(found),
             "withdrawn": node.erasures.is_erased(study) or bool(limits and limits.blocked_by),
             "revision": revision,
+            "awaited": await self._awaited(study),
         }
         return JSONResponse(document, headers=HEADERS)
+
+    async def _awaited(self, study: str) -> int:
+        """The number of instances that a modality has announced by MPPS, and not sent."""
+        steps = self._node.performed_steps
+        return sum([(await steps.view(each)).missing for each in await steps.of_studies([study])])
 
     async def count_here(self, study: str) -> int:
         """The number of instances of a study in this archive."""
@@ -174,10 +191,9 @@ class Images(Views):
                 else:
                     result, is_own = await self.find(study, {"budget_us": budget_us}), False
                     await send_contents()
-            members = () if result.report is None else result.report.members
-            lost = {"lost": True} if any(member.lost for member in members) else {}
-            limited = {"limited": True} if result.withholding else {}
-            await send({"event": "end", "missing": self._missing(result), **lost, **limited})
+            awaited = await self._awaited(study)
+            more = self._absence(study, result) | ({"awaited": awaited} if awaited else {})
+            await send({"event": "end", "missing": self._missing(result), **more})
             # The states at other clinics come last, as the answer may take long.
             if any(_is_state(each) and not self._is_here(each) for each in result.matches):
                 await send_annotations()
@@ -195,6 +211,20 @@ class Images(Views):
         query = Query(Level.IMAGE, ((attributes.STUDY_INSTANCE_UID, (study,)),), RETURNED)
         async with self._served.finder.find_pages(query, None, **options) as pages:
             return await all_matches(pages.next)
+
+    def _absence(self, study: str, result: QueryResult) -> Json:
+        """Those reasons for which instances of a study may be missing that apply."""
+        report = result.report
+        blocking = (
+            report.limits.blocked_by if report and report.limits and not result.matches else ()
+        )
+        reasons = {
+            "lost": any(member.lost for member in (report.members if report else ())),
+            "limited": bool(result.withholding),
+            "erased": not result.matches and self._node.erasures.is_erased(study),
+            "blocked_by": sorted(map(self._node.context.name_of, blocking)),
+        }
+        return {name: value for name, value in reasons.items() if value}
 
     def _missing(self, result: QueryResult) -> list[str]:
         """The clinics that may have more of the study."""
@@ -225,6 +255,9 @@ class Images(Views):
         # The annotations of presentation states are on the images; alone, the states are listed.
         shown = [match for match in result.matches if not _is_state(match)] or result.matches
         stacks = arrange(match.record for match in shown)
+        reports = (e.record for e in shown if text(e.record, "Modality") in REPORT_MODALITIES)
+        comments = [text(each, "ImageComments") for each in reports]
+        late = late_images(series_and_modalities(shown), comments) if comments else {}
         for stack in stacks:
             uids = [first_text(each.record, attributes.SOP_INSTANCE_UID) for each in stack.entries]
             entries = [
@@ -262,7 +295,7 @@ class Images(Views):
             "first": _first_image(stacks[main]),
             "people": people,
             "series": series,
-        }
+        } | ({"late": late} if late else {})
 
     async def annotations(
         self, texts: Texts, study: str, result: QueryResult, *, here: bool = False

@@ -106,7 +106,7 @@ class PatientViews(Views):
                 (issuer, names.get(each, "")) for each, issuer in self._patients.issuers().items()
             ],
             address=_path(request),
-            **timeline_values(self._writer, request, timeline),
+            **await timeline_values(self._writer, request, timeline),
         )
 
     def _decided(self, person: Person) -> list[_Decided]:

@@ -22,17 +22,13 @@ from pydicom.valuerep import DSfloat
 
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset.uids import IMPLEMENTATION_CLASS, uid_from
+from meshpacs.features.reports.marks import Frame, Point, Uid, Window
 from meshpacs.web.page.srgb_profile import srgb_profile
 
 MOST_ANNOTATIONS = 100
 """Maximum annotations of one study. All of them fit into one message."""
 
 Name = Annotated[str, Meta(max_length=40)]
-Uid = Annotated[str, Meta(min_length=1, max_length=64)]
-Frame = Annotated[int, Meta(ge=1)]
-Coordinate = Annotated[float, Meta(ge=-1e6, le=1e6)]
-Point = tuple[Coordinate, Coordinate]
-"""Column and row in an image, as in PS3.3 C.10.5.1.2: 0, 0 is its upper left corner."""
 
 
 class Annotation(Frozen):
@@ -45,12 +41,6 @@ class Annotation(Frozen):
     points: Annotated[tuple[Point, ...], Meta(min_length=1, max_length=2)]
     """Both ends (an arrow's tip last); a circle's centre and a point on it; or a text's place."""
     text: Annotated[str, Meta(max_length=64)] = ""
-
-
-class Window(Frozen):
-    center: Annotated[float, Meta(ge=-1e12, le=1e12)]
-    width: Annotated[float, Meta(gt=0, le=1e12)]
-    shape: Literal["LINEAR", "LINEAR_EXACT", "SIGMOID"] = "LINEAR"
 
 
 class Mark(Frozen):

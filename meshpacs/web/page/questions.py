@@ -41,6 +41,12 @@ class QuestionViews(Views):
         """The count of questions that the navigation bar shows."""
         return HTMLResponse(str(self._node.questions.count() or ""), headers=HEADERS)
 
+    @get("/images/{study}/questions", UserRole.STAFF)
+    async def beside_images(self, request: Request) -> Response:
+        """The open questions about a study, a part of the viewer that refreshes itself."""
+        found = await self._node.questions.about(request.path_params["study"])
+        return self._writer.page(request, "study_questions.html", questions=found)
+
     @get("/questions/new/{study}", UserRole.STAFF)
     async def form(
         self,
@@ -81,6 +87,7 @@ class QuestionViews(Views):
                 urgent=form.get("urgency") == "urgent",
                 consent="consent" in form,
                 key=form.get("key", ""),
+                doctor=self._doctor(request),
             )
         except LocalFault as error:
             return await self.form(request, form, error)
@@ -112,13 +119,19 @@ class QuestionViews(Views):
     async def reply(self, request: Request) -> Response:
         questions, name = self._node.questions, request.path_params["question"]
         text = (form := await read_form(request)).get("text", "")
+        doctor = self._doctor(request)
         try:
             if "withdraw" in form:
                 view = await questions.withdraw(name)
             elif "decline" in form:
-                view = await questions.decline(name, text)
+                view = await questions.decline(name, text, doctor=doctor)
             else:
-                view = await questions.answer(name, text, report="report" in form)
+                view = await questions.answer(name, text, report="report" in form, doctor=doctor)
         except LocalFault as error:
             return await self.show(request, text, error)
         return redirect(request, f"/questions/{view.id}")
+
+    def _doctor(self, request: Request) -> str:
+        """The name by which the user signs reports; empty without that right."""
+        user = self._user(request)
+        return user.signs_as if user and user.may_report else ""

@@ -2,37 +2,37 @@
 
 from datetime import UTC, datetime
 from functools import partial
-from typing import Annotated, Any
+from typing import Any
 
 import msgspec
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
-from meshpacs.common.errors import LocalFault
 from meshpacs.common.fetch_results import NoHolderFound
 from meshpacs.common.ids import SECOND, Micros
-from meshpacs.common.limits import MAX_REPORT_CHARACTERS
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, tag_of
-from meshpacs.features.reports.study_digest import NO_IMAGES
+from meshpacs.features.reports.marks import KeyViews, Token
 from meshpacs.features.reports.views import DraftView, KeyImages, ReportView
 from meshpacs.json_xml.keywords import text_in
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.view_json import to_json
+from meshpacs.query.coverage import NO_IMAGES
 from meshpacs.query.query import Query
-from meshpacs.web.admin_authentication import read_body
 from meshpacs.web.page.images import check_uid
 from meshpacs.web.page.study_rows import study_row
 from meshpacs.web.page.texts import Texts
-from meshpacs.web.page.view_base import HEADERS, Views, caller_of, get, post, texts_of
-from meshpacs.web.users import User, UserRole, signer_name
-
-BODY_BYTES = 8 * MAX_REPORT_CHARACTERS
-"""Maximum size of an editor's request. JSON needs up to six bytes for a character."""
+from meshpacs.web.page.view_base import (
+    HEADERS,
+    Views,
+    get,
+    post,
+    read_own_json,
+    texts_of,
+)
+from meshpacs.web.users import UserRole, signer_name
 
 MODALITIES = tag_of("ModalitiesInStudy")
-
-Token = Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{1,32}\Z")]
 
 
 class EditorBody(Frozen):
@@ -43,6 +43,7 @@ class EditorBody(Frozen):
     user: str
     text: str
     key_images: KeyImages = ()
+    key_views: KeyViews = ()
     revision: int = 0
     seen: tuple[str, ...] = ()
     """The signed reports that the editor's panel shows."""
@@ -86,10 +87,11 @@ class ReportViews(Views):
             signer=signer_name(self._user(request)),
             key=draft.id,
             key_images=draft.key_images,
+            key_views=draft.key_views,
             seen=body.seen,
             digest=body.digest,
         )
-        await self._node.reports.save_draft(replace(draft, text="", key_images=()))
+        await self._node.reports.save_draft(replace(draft, text="", key_images=(), key_views=()))
         return JSONResponse({"uid": report.uid}, headers=HEADERS)
 
     @get("/images/{study}/reports/print", UserRole.STAFF)
@@ -103,30 +105,16 @@ class ReportViews(Views):
             request, "report_letter.html", letterhead=lines, images=images, **values
         )
 
-    def _user(self, request: Request) -> User | None:
-        caller = caller_of(request)
-        return self._writer.callers.users.find(caller.name) if caller.session else None
-
     async def _read(self, request: Request) -> tuple[DraftView, EditorBody]:
         """Read the draft in a request, and the whole body.
 
         A user without the right to report is refused.
         """
         signer_name(self._user(request))
-        try:
-            body = msgspec.json.decode(
-                await read_body(request.receive, BODY_BYTES), type=EditorBody
-            )
-        except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            raise LocalFault(
-                "The submitted form is incomplete or invalid.",
-                "Reload the page, and send it from there.",
-            ) from error
-        if body.user != caller_of(request).name:  # another user signed in from another tab
-            raise LocalFault("You are not signed in.", "Sign in, and try again.")
+        body = await read_own_json(request, EditorBody)
         study = check_uid(request.path_params["study"])
         content = body.text, body.key_images, body.revision, body.editor
-        return DraftView(body.id, study, body.user, *content), body
+        return DraftView(body.id, study, body.user, *content, key_views=body.key_views), body
 
     async def _values(self, request: Request) -> dict[str, Any]:
         node, study = self._node, check_uid(request.path_params["study"])
@@ -144,6 +132,7 @@ class ReportViews(Views):
             "rows": rows,
             "reports": reports,
             "dated": dated,
+            "view_of": _view_of,
         }
 
     async def _key_images(self, study: str, reports: list[ReportView]) -> dict[str, list[str]]:
@@ -165,3 +154,10 @@ def _dated(texts: Texts, at_us: Micros) -> str:
     """Format a time with its date, even if that is today."""
     at = datetime.fromtimestamp(at_us / SECOND, UTC)
     return texts.day_time(*f"{at.astimezone():%Y%m%d %H%M}".split()) if at_us else ""
+
+
+def _view_of(report: ReportView, index: int) -> str:
+    """The view of one of a report's key images, as JSON; `null` if it has none."""
+    return msgspec.json.encode(
+        report.key_views[index] if report.key_views[index:] else None
+    ).decode()

@@ -29,6 +29,7 @@ from meshpacs.dicom.scp.worklist_warnings import Warnings, warnings_of
 from meshpacs.features.practice_software.model.results import ResultState
 from meshpacs.features.prefetch.views import PriorsView
 from meshpacs.features.prefetch.worklist import prefetched_priors
+from meshpacs.features.reports.report_states import ReportStates
 from meshpacs.node.patients.patients import InUse
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.patients.timeline import Timeline
@@ -99,11 +100,13 @@ class ScheduledViews(Views):
         shown = of_day[start : start + PAGE_ROWS]
         await self._node.prefetch.catch_up()
         timelines = await timelines_of(shown, self._node)
+        states = await ReportStates.read(self._node, self._node.reports.store)
         offered = {today, day, *sorted(each for each in counts if each > today)[: DAYS_SHOWN - 1]}
         return self._writer.page(
             request,
             "scheduled.html",
             today=today,
+            states=await states.of(match for each in timelines for match, _ in each.studies),
             day=day,
             days=[(each, counts[each] + counts[""]) for each in sorted(offered)],
             rows=[await self._row(*each) for each in zip(shown, timelines, strict=True)],

@@ -43,6 +43,7 @@ class SettingViews(Views):
             users=await trio.to_thread.run_sync(read_users, self._users),
             tokens=await trio.to_thread.run_sync(read_tokens, self._tokens),
             new_token=token,
+            is_own_open="signer" in request.query_params,
             factor_state=self._writer.callers.factor_state,
         )
 

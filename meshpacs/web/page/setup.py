@@ -8,7 +8,7 @@ import hmac
 import re
 import secrets
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from enum import IntEnum
 from functools import partial
 
@@ -31,6 +31,7 @@ from meshpacs.node.core.home import Home
 from meshpacs.web.admin_authentication import ON_TOKEN
 from meshpacs.web.callers import cookie_name, is_from_other_site
 from meshpacs.web.listeners import EVERY_NETWORK, THIS_HOST, ensure_certificate, page_addresses
+from meshpacs.web.page.setup_ports import taken_ports
 from meshpacs.web.page.setup_restore import RESTORE_PATH, SetupRestore
 from meshpacs.web.page.sign_in import choose_language
 from meshpacs.web.page.view_base import HEADERS, STATIC, KeptFiles, read_form, redirect, render
@@ -152,8 +153,12 @@ class Setup:
             values["recovery_key"] = founder and founder.paper()
         else:
             values["mesh_name"] = home.facts().get("mesh_name", "")
+            values["ports_error"] = _ports_error(self._taken_ports()[0])
             values["separate"] = init_join.is_separate_practice(home)
         return HTMLResponse(render(request, template, **values), 400 if error else 200, HEADERS)
+
+    def _taken_ports(self) -> tuple[list[int], dict[str, Value]]:
+        return taken_ports(load_config(self._home.config), self._ports.values())
 
     async def _restore(self, request: Request) -> Response:
         """Begin a restore, or start the restored node, whose users sign in as before."""
@@ -232,6 +237,11 @@ class Setup:
         home, password = self._home, form.get("password", "")
         if password != form.get("repeated"):
             raise LocalFault("The two passwords differ.", "Type them again.")
+        taken, changes = self._taken_ports()
+        if taken and "free_ports" not in form:
+            return await self._show(request, form)
+        if changes:
+            await trio.to_thread.run_sync(change_settings, home.config, changes)
         user = await trio.to_thread.run_sync(
             add_user,
             home.users_file,
@@ -253,3 +263,11 @@ class Setup:
         )
         self.finished.set()
         return response
+
+
+def _ports_error(taken: Sequence[int]) -> LocalFault | None:
+    fault = LocalFault(
+        "The node cannot start, because another program has this port in use: {ports}.",
+        "Stop that program, or let the node use another port.",
+    )
+    return fault.format(ports=", ".join(map(str, taken))) if taken else None

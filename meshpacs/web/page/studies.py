@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from functools import cached_property
 from typing import Any
+from urllib.parse import quote
 
 import msgspec
 import trio
@@ -15,17 +16,20 @@ from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.limits import MAX_VALUE_CHARACTERS
 from meshpacs.common.structs import replace
+from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level
 from meshpacs.dicom.scp.study_sender import Destination, read_destinations
 from meshpacs.features.prefetch.kept_searches import can_be_kept
 from meshpacs.features.reports.report_states import ReportStates
+from meshpacs.features.reports.views import ReportState
 from meshpacs.node.core.routes import SendEvents
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.search.sorted_page import FoundStudies
 from meshpacs.node.search.study_search import search_all_clinics, search_own_archive
-from meshpacs.query.order import COLUMNS
-from meshpacs.query.query import MemberAnswer, Position, ReaderLimits, Status
+from meshpacs.query.order import COLUMNS, position_of
+from meshpacs.query.query import MemberAnswer, Position, Query, ReaderLimits, Status
 from meshpacs.typed.modalities import MODALITIES
 from meshpacs.web.admin_json import EventStream
+from meshpacs.web.page.images import check_uid
 from meshpacs.web.page.study_filters import (
     PERIODS,
     X_RAY,
@@ -55,6 +59,12 @@ REFRESH_S = 10
 A large mesh waits one second for every two members.
 """
 
+NEXT_PAGES = 5
+"""Pages of a list in which the next unread study is sought. Old priors may fill whole pages."""
+
+LAST_LIST = "last"
+"""The name under which a session keeps its last search. `base.html` links to it."""
+
 
 class Studies(Views):
     @cached_property
@@ -64,6 +74,17 @@ class Studies(Views):
         This includes the modalities of studies at other clinics.
         """
         return set()
+
+    @cached_property
+    def _last_filters(self) -> dict[str, Filters]:
+        """Each user's last filters. Unlike the search text, they outlast the user's session."""
+        return {}
+
+    def _search(self, request: Request, name: str = "") -> Search:
+        """The search with this name, or that the address names; else what is left of it."""
+        name = name or request.query_params.get("search", "")
+        last = self._last_filters.get(caller_of(request).name) if name == LAST_LIST else None
+        return _kept_search(request, name) or Search(filters=last or Filters())
 
     @post("/studies")
     async def search(self, request: Request) -> Response:
@@ -135,13 +156,16 @@ class Studies(Views):
     @get("/studies")
     async def show(self, request: Request) -> Response:
         """The search field, and the studies of this clinic. The others follow by `found`."""
-        search, node, caller = _kept_search(request) or Search(), self._node, caller_of(request)
+        search, node, caller = self._search(request), self._node, caller_of(request)
         found, fault = FoundStudies(()), search.fault
-        states = await ReportStates.read(node.reports.store, search.filters.report)
+        states = await ReportStates.read(node, node.reports.store, search.filters.report)
         if fault is None:
             found = await search_own_archive(
                 node.finder, states.narrowed(search.read()), search.order
             )
+        if caller.session:
+            caller.session.keep(search, LAST_LIST)
+            self._last_filters[caller.name] = search.filters
         usual = sorted(await node.finder.modalities() | self._listed_modalities)
         others = {*MODALITIES, search.filters.modality} - {*usual, X_RAY, ""}
         return self._writer.page(
@@ -159,7 +183,9 @@ class Studies(Views):
             refresh_s=max(REFRESH_S, node.member_count() // 2),
             needs_names=node.naming.is_needed,
             has_issuer=bool(node.patients.own_issuer),
-            **self._listed(texts_of(request), search, found, states, over=search.filters.here),
+            **await self._listed(
+                texts_of(request), search, found, states, over=search.filters.here
+            ),
         )
 
     @get("/studies/found")
@@ -168,12 +194,16 @@ class Studies(Views):
         search, finder = _kept_search(request) or Search(), self._node.finder
 
         async def work(send: SendEvents) -> None:
-            states = await ReportStates.read(self._node.reports.store, search.filters.report)
+            states = await ReportStates.read(
+                self._node, self._node.reports.store, search.filters.report
+            )
             typed, restricted = states.narrowed(search.read()), await finder.restricted()
 
             async def show(found: FoundStudies) -> None:
-                found = await states.confirmed(found, finder, restricted)
-                listed = self._listed(texts_of(request), search, found, states, over=found.ended)
+                found = await states.confirmed(found, restricted)
+                listed = await self._listed(
+                    texts_of(request), search, found, states, over=found.ended
+                )
                 parts = {
                     part: self._writer.write(request, f"study_{part}.html", **listed)
                     for part in ("rows", "state", "pager")
@@ -186,6 +216,42 @@ class Studies(Views):
                 await search_all_clinics(finder, typed, show, search.order, restricted)
 
         return EventStream(work)
+
+    @get("/images/{study}/next")
+    async def next_unread(self, request: Request) -> Response:
+        """Open the unread study that follows a study in the user's last list, or else its first."""
+        study, node = check_uid(request.path_params["study"]), self._node
+        search = self._search(request, LAST_LIST)
+        search = replace(
+            search, filters=replace(search.filters, report=ReportState.UNREAD), pages=()
+        )
+        query = Query(Level.STUDY, ((STUDY_INSTANCE_UID, (study,)),))
+        here = (await node.finder.find_quickly(query, local_only=True)).matches
+        for after in (*(position_of(each.record, search.order) for each in here[:1]), None):
+            if uid := await self._first_unread(search, after):
+                return redirect(request, f"/images/{quote(uid, safe='')}#report")
+        return _show(request, search)
+
+    async def _first_unread(self, search: Search, after: Position | None) -> str:
+        """The UID of a search's first unread study after a position; empty if there is none."""
+        node, found = self._node, FoundStudies((), after)
+        states = await ReportStates.read(node, node.reports.store, ReportState.UNREAD)
+        typed, restricted = states.narrowed(search.read()), await node.finder.restricted()
+
+        async def keep(page: FoundStudies) -> None:
+            nonlocal found
+            found = page
+
+        for _ in range(NEXT_PAGES):
+            order = replace(search.order, after=found.next)
+            if search.filters.here:
+                found = await search_own_archive(node.finder, typed, order)
+            else:
+                await search_all_clinics(node.finder, typed, keep, order, restricted)
+            found, _states = await states.filtered(await states.confirmed(found, restricted))
+            if found.matches or not found.next:
+                break
+        return study_uid_of(found.matches[0]) if found.matches else ""
 
     async def _kept_filters(self, request: Request) -> dict[str, Filters]:
         file = self._node.context.home.filters_file
@@ -203,10 +269,10 @@ class Studies(Views):
         except LocalFault:  # the view "Mesh" lists the error in the file
             return ()
 
-    def _listed(
+    async def _listed(
         self, texts: Texts, search: Search, found: FoundStudies, states: ReportStates, *, over: bool
     ) -> dict[str, Any]:
-        names, found = self._node.names(), states.filtered(found)
+        names, (found, listed) = self._node.names(), await states.filtered(found)
         limits = found.limits or ReaderLimits((), (), is_named=False)
         rows = [study_row(self._node, match, names) for match in found.matches]
         self._listed_modalities.update({m for row in rows for m in row.modalities} & {*MODALITIES})
@@ -214,7 +280,7 @@ class Studies(Views):
             "named_only": sorted(names.get(node) or short(node) for node in limits.named_only),
             "blocked_by": sorted(names.get(node) or short(node) for node in limits.blocked_by),
             "rows": rows,
-            "states": {study_uid_of(each): states.of(each) for each in found.matches},
+            "states": listed,
             "found": found,
             "over": over,
             "search": search,
@@ -238,10 +304,10 @@ def _show(request: Request, search: Search) -> Response:
     return redirect(request, f"/studies?search={session_of(caller_of(request)).keep(search)}")
 
 
-def _kept_search(request: Request) -> Search | None:
-    """The search that the address names; None if there is none, or it is forgotten."""
+def _kept_search(request: Request, name: str = "") -> Search | None:
+    """The search with this name, or that the address names; None if it is forgotten."""
     session = caller_of(request).session
-    kept = session.kept(request.query_params.get("search", "")) if session else None
+    kept = session.kept(name or request.query_params.get("search", "")) if session else None
     return kept if isinstance(kept, Search) else None
 
 

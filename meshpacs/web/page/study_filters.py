@@ -11,7 +11,7 @@ from meshpacs.common.json_file import JsonFile
 from meshpacs.common.limits import MAX_KEPT_FILTERS
 from meshpacs.common.structs import Frozen, field, replace
 from meshpacs.dataset.attributes import Value, tag_of
-from meshpacs.features.reports.views import ReportState
+from meshpacs.features.reports.report_states import FILTERS
 from meshpacs.query.order import COLUMNS
 from meshpacs.query.query import Order, Position
 from meshpacs.query.typed_search import TypedSearch, read_search
@@ -45,7 +45,7 @@ class Filters(Frozen):
     sort: str = "-date"
     """The column to sort by, with a leading minus for descending order."""
     report: str = ""
-    """A `ReportState`, or empty for any."""
+    """One of `FILTERS`, or empty for any."""
 
     def keys(self, today: date) -> Iterator[tuple[int, Value]]:
         days = PERIODS.get(self.period)
@@ -124,7 +124,7 @@ def search_in(form: Mapping[str, str]) -> Search:
         description=form.get("description", "").strip(),
         referrer=form.get("referrer", "").strip(),
     )
-    if form.get("report") in [*ReportState]:
+    if form.get("report") in FILTERS:
         filters = replace(filters, report=form["report"])
     if sort.removeprefix("-") in COLUMNS:
         filters = replace(filters, sort=sort)
@@ -142,7 +142,7 @@ def filters_in(pairs: Iterable[str]) -> Filters:
     """
     sorts = [*COLUMNS, *(f"-{column}" for column in COLUMNS)]
     choices = {"where": ["here", "mesh"], "period": [*PERIODS, "any"], "sort": sorts}
-    choices["report"] = [*ReportState]
+    choices["report"] = [*FILTERS]
     keys = [*choices, "since", "until", "modality", "description", "referrer"]
     form = {}
     for key, _, value in (pair.partition("=") for pair in pairs):

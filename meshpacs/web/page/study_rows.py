@@ -9,6 +9,7 @@ from meshpacs.dataset.attributes import PATIENT_NAME, stripped_text, tag_of
 from meshpacs.dataset.person_names import person_name, readable_names
 from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.patients.person import study_uid_of
+from meshpacs.query.coverage import NO_IMAGES
 from meshpacs.query.merge import Match
 from meshpacs.query.query import Snippet
 
@@ -42,6 +43,8 @@ class StudyRow(Frozen):
     accession: str
     referrer: str
     images: int
+    additions: int
+    """The number of its reports, letters and measurements."""
     at_least: bool
     """Whether the study may have more images than counted, as clinics hold different ones."""
     clinics: tuple[Clinic, ...]
@@ -50,7 +53,8 @@ class StudyRow(Frozen):
     @property
     def title(self) -> str:
         """The study's description, preceded by those modalities that it does not start with."""
-        unnamed = [each for each in self.modalities if not self.description.startswith(each)]
+        modalities = [each for each in self.modalities if each not in NO_IMAGES] or self.modalities
+        unnamed = [each for each in modalities if not self.description.startswith(each)]
         return " ".join([*unnamed, self.description]).strip()
 
 
@@ -77,7 +81,8 @@ def study_row(node: WholeNode, match: Match, names: Mapping[NodeId, str]) -> Stu
         time=text("StudyTime"),
         accession=text("AccessionNumber"),
         referrer=person_name(text("ReferringPhysicianName")),
-        images=int(images) if images.isdecimal() else 0,
+        images=max(0, int(images) - match.additions) if images.isdecimal() else 0,
+        additions=match.additions,
         at_least=match.unresolved,
         clinics=tuple(
             Clinic(names.get(each) or short(each), each == node.node, each in match.partial)

@@ -9,6 +9,7 @@ from starlette.responses import JSONResponse, Response
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import short
 from meshpacs.features.prefetch.kept_searches import can_be_kept
+from meshpacs.features.reports.report_states import ReportStates
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.patients.timeline import Timeline, find_timeline
 from meshpacs.node.patients.views import Relation, StudyPatient
@@ -36,7 +37,7 @@ class TimelineViews(Views):
         """The certain priors as JSON, as release 0.2.0 offered them."""
         study, texts = request.path_params["study"], texts_of(request)
         timeline = await find_timeline(self._node.patients, study)
-        values = timeline_values(self._writer, request, timeline)
+        values = await timeline_values(self._writer, request, timeline)
         listed = [
             {
                 "uid": r.uid,
@@ -67,7 +68,7 @@ class TimelineViews(Views):
             study=study,
             priors=priors,
             relations=relations,
-            **timeline_values(self._writer, request, timeline),
+            **await timeline_values(self._writer, request, timeline),
         )
 
     @post("/timeline/{study}", UserRole.STAFF)
@@ -88,11 +89,15 @@ class TimelineViews(Views):
         return redirect(request, f"/images/{quote(study)}{query}")
 
 
-def timeline_values(writer: PageWriter, request: Request, timeline: Timeline) -> dict[str, Any]:
+async def timeline_values(
+    writer: PageWriter, request: Request, timeline: Timeline
+) -> dict[str, Any]:
     """The values with which templates show a timeline."""
     node = writer.node
     names, staff = node.names(), caller_of(request).role.includes(UserRole.STAFF)
+    states = await ReportStates.read(node, node.reports.store)
     return {
+        "states": await states.of(match for match, _ in timeline.studies),
         "certain": [study_row(node, match, names) for match in timeline.of(Relation.SAME)],
         "possible": [[study_row(node, m, names) for m in each] for each in timeline.possible()],
         "missing": [names.get(member) or short(member) for member in timeline.uncovered],

@@ -4,9 +4,10 @@ import hashlib
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
 from functools import cache, partial
 from pathlib import Path
-from typing import TypeVar
+from typing import Protocol, TypeVar
 from urllib.parse import parse_qsl, quote
 
+import msgspec
 import trio
 from jinja2 import Environment, PackageLoader, StrictUndefined
 from starlette.datastructures import ImmutableMultiDict
@@ -17,6 +18,7 @@ from starlette.staticfiles import StaticFiles
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from meshpacs.common.errors import LocalFault, MeshError, only_fault
+from meshpacs.common.limits import MAX_REPORT_CHARACTERS
 from meshpacs.common.logger import log
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset.person_names import person_name
@@ -35,7 +37,7 @@ from meshpacs.web.error_responses import error_response
 from meshpacs.web.page.advice import advice_html, advice_text
 from meshpacs.web.page.texts import Texts, languages, preferred_language, texts_in
 from meshpacs.web.sessions import Session
-from meshpacs.web.users import UserRole
+from meshpacs.web.users import User, UserRole
 from meshpacs.web.viewer_package import ViewerFiles
 
 STATIC = Path(__file__).parent / "static"
@@ -93,6 +95,16 @@ KEEP_STATIC = "private, max-age=31536000, immutable"
 """Static files are cached for a year, as their addresses contain `static_digest`."""
 
 
+JSON_BYTES = 12 * MAX_REPORT_CHARACTERS
+"""Maximum size of a script's request: a report, at up to six bytes a character, and its views."""
+
+
+class OfUser(Protocol):
+    @property
+    def user(self) -> str: ...
+
+
+Own = TypeVar("Own", bound=OfUser)
 Choice = TypeVar("Choice")
 Endpoint = TypeVar("Endpoint", bound=Callable[..., Awaitable[ASGIApp]])
 
@@ -165,6 +177,11 @@ class Views:
     def __init__(self, writer: PageWriter) -> None:
         self._writer = writer
         self._node = writer.node
+
+    def _user(self, request: Request) -> User | None:
+        """The signed-in user; None for an API client."""
+        caller = caller_of(request)
+        return self._writer.callers.users.find(caller.name) if caller.session else None
 
     def views(self) -> Iterator[View]:
         """The routes, in the order of the methods."""
@@ -285,6 +302,24 @@ async def read_form(request: Request) -> ImmutableMultiDict[str, str]:
             "The submitted form is incomplete or invalid.",
             "Reload the page, and send it from there.",
         ) from error
+
+
+async def read_own_json(request: Request, kind: type[Own]) -> Own:
+    """Read what a script has sent for a user. Another one may have signed in from another tab.
+
+    Raises:
+        LocalFault: the body is too large, invalid, or another user's.
+    """
+    try:
+        body = msgspec.json.decode(await read_body(request.receive, JSON_BYTES), type=kind)
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise LocalFault(
+            "The submitted form is incomplete or invalid.",
+            "Reload the page, and send it from there.",
+        ) from error
+    if body.user != caller_of(request).name:
+        raise LocalFault("You are not signed in.", "Sign in, and try again.")
+    return body
 
 
 def filled(form: ImmutableMultiDict[str, str], name: str) -> tuple[str, ...]:

@@ -1,4 +1,4 @@
-"""Serves the viewer's tools: names of attributes, saved measurements, entries in the audit log."""
+"""Serves the viewer's tools: names of attributes, measurements, removals, audit entries."""
 
 from functools import cache
 from hashlib import sha256
@@ -9,21 +9,43 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.structs import Frozen
+from meshpacs.dataset.attributes import (
+    SERIES_INSTANCE_UID,
+    STUDY_INSTANCE_UID,
+    Level,
+    stripped_text,
+    tag_of,
+)
+from meshpacs.features.reports.marks import Measurement, Token
 from meshpacs.features.whole_node import WholeNode
 from meshpacs.json_xml.keywords import text_in
 from meshpacs.node.audit.messages import Event
+from meshpacs.node.erasure.reasons import EraseReason
 from meshpacs.node.outgoing.gate import LocalUser, Recipient, noted_as
 from meshpacs.query.delivery import is_uid
+from meshpacs.query.query import Query
 from meshpacs.web.admin_authentication import read_body
 from meshpacs.web.page.images import check_uid
-from meshpacs.web.page.presentation_states import Author
+from meshpacs.web.page.presentation_states import MANUFACTURER, Author
 from meshpacs.web.page.stored_annotations import read_marks, store_states
-from meshpacs.web.page.view_base import HEADERS, Views, caller_of, get, post
+from meshpacs.web.page.view_base import HEADERS, Views, caller_of, get, post, read_own_json
 from meshpacs.web.users import UserRole
 
 NAMES = "/attribute-names"
 
 PICTURE_USES = {"save": "saved a picture", "print": "printed a picture"}
+
+MAKER = "Modality", "Manufacturer", "ManufacturerModelName"
+
+ADDED = {(modality, MANUFACTURER, "") for modality in ("DOC", "XC", "PR")}
+"""The `MAKER` of attachments and saved measurements. Reports have a model name."""
+
+
+class MeasurementsBody(Frozen):
+    user: str
+    made: tuple[Measurement, ...] = ()
+    removed: tuple[Token, ...] = ()
 
 
 class ViewerTools(Views):
@@ -58,6 +80,39 @@ class ViewerTools(Views):
             came_from=f"measured by {name}",
         )
         return JSONResponse({}, headers=HEADERS)
+
+    @get("/images/{study}/measurements", UserRole.STAFF)
+    async def measurements(self, request: Request) -> Response:
+        """The user's measurements that are not stored with the study."""
+        study_uid, name = check_uid(request.path_params["study"]), caller_of(request).name
+        found = await self._node.reports.measurements.of(study_uid, name)
+        return JSONResponse(msgspec.to_builtins(found), headers=HEADERS)
+
+    @post("/images/{study}/measurements", UserRole.STAFF)
+    async def keep_measurements(self, request: Request) -> Response:
+        study_uid = check_uid(request.path_params["study"])
+        body = await read_own_json(request, MeasurementsBody)
+        await self._node.reports.measurements.change(study_uid, body.user, body.made, body.removed)
+        return JSONResponse({}, headers=HEADERS)
+
+    @post("/images/{study}/series/{series}/remove", UserRole.STAFF)
+    async def remove(self, request: Request) -> Response:
+        """Erase an attachment or saved measurements. Other series need an administrator."""
+        node, study_uid = self._node, check_uid(request.path_params["study"])
+        series = check_uid(request.path_params["series"])
+        keys = (STUDY_INSTANCE_UID, (study_uid,)), (SERIES_INSTANCE_UID, (series,))
+        query = Query(Level.SERIES, keys, tuple(sorted(map(tag_of, MAKER))))
+        found = (await node.finder.find_quickly(query, local_only=True)).matches
+        makers = {tuple(stripped_text(e.record, tag_of(name)) for name in MAKER) for e in found}
+        if not makers or not makers <= ADDED:
+            raise LocalFault(
+                "This is neither an attachment nor a saved measurement of this clinic.",
+                "An administrator of the clinic that owns it can erase it.",
+            )
+        view = await node.erasures.erase(
+            study_uid, EraseReason.FAULTY, series=[series], confirmed=True
+        )
+        return JSONResponse({"waiting": view.waiting}, headers=HEADERS)
 
 
 async def note_picture(node: WholeNode, to: Recipient, study_uid: str, use: str) -> Response:

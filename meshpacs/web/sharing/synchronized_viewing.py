@@ -18,6 +18,7 @@ from msgspec import Meta
 
 from meshpacs.common.errors import PeerFault
 from meshpacs.common.structs import Frozen, Mutable, field
+from meshpacs.features.reports.marks import Frame, Point, Uid
 from meshpacs.web.page import presentation_states
 from meshpacs.web.sharing.http_tunnel import Json, SendMessage, pack_event
 from meshpacs.web.sharing.shared_study import Viewing
@@ -47,19 +48,19 @@ class Window(Frozen):
 class View(Frozen):
     """The leader's view."""
 
-    image: presentation_states.Uid
+    image: Uid
     """SOP Instance UID."""
-    frame: presentation_states.Frame = 1
+    frame: Frame = 1
     window: Window | None = None
     """The window; None for the image's default."""
     inverted: bool = False
     zoom: Annotated[float, Meta(ge=0.1, le=100)] = 1
-    pan: presentation_states.Point = (0, 0)
+    pan: Point = (0, 0)
     """How far the image is moved, in heights of the whole image."""
     mirrored: bool = False
     turns: Annotated[int, Meta(ge=0, le=3)] = 0
     """Quarter turns clockwise, applied after the horizontal flip if the image is `mirrored`."""
-    pointer: presentation_states.Point | None = None
+    pointer: Point | None = None
 
 
 class _Event(Frozen):

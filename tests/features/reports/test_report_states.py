@@ -7,11 +7,14 @@ import re
 import pydicom
 import pytest
 
+from meshpacs.features.reports.versions import Lineage
 from meshpacs.features.reports.views import DraftView, ReportStatus, ReportView
+from meshpacs.query.coverage import coverage_of, late_images
+from tests.dataset.small_files import instance
+from tests.dicom.scp.test_mpps import today
 from tests.features.reports.test_reports import PDF
 from tests.node.whole_nodes import local_mesh
-from tests.web.page.browser import Browser
-from tests.web.page.test_patients import ANNA, file
+from tests.web.page.test_patients import ANNA, browser, file
 from tests.web.page.viewer_studies import code
 
 
@@ -28,7 +31,7 @@ async def test_only_a_final_report_counts_also_beside_an_older_copy(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder(issuer="NORD")
         sued = await mesh.member("Sued", nord)
-        files = {str(n): file(f"1.{n}", "4711", ANNA) for n in range(1, 6)}
+        files = {str(n): file(f"1.{n}", "4711", ANNA, today()) for n in range(1, 6)}
         files |= {"dose": document("1.6", "113701"), "other": document("1.7", "11528-7")}
         await nord.take_in(tmp_path / "in", files)
         await sued.fetch("1.1")
@@ -47,12 +50,95 @@ async def test_only_a_final_report_counts_also_beside_an_older_copy(tmp_path):
         await sued.service.reports.save_draft(DraftView("d", "1.5", "eva", "Begun"))
         assert await sued.service.reports.of_study("1.1") == [signed]
 
-        browser = Browser(sued.service, tmp_path / "web")
-        await browser.sign_in()
-        states = {"reported": "127", "unread": "346", "draft": "5"}
+        person = await browser(sued.service, tmp_path / "web")
+        states = {"reported": "127", "unread": "34", "draft": "5"}
         for wanted in ("", *states):
-            address = (await browser.post("/studies", {"report": wanted})).headers["location"]
-            events = (await browser.get(address.replace("?", "/found?"))).body
-            rows = json.loads(events.splitlines()[-1])["rows"]
-            listed = {*re.findall(r'class="reading (\w+)" id="reading-1\.(\d)', rows)}
-            assert listed == {(s, n) for s in states if wanted in ("", s) for n in states[s]}
+            found = await listed(person, wanted)
+            assert found == {f"1.{n}": s for s in states if wanted in ("", s) for n in states[s]}
+
+
+async def listed(person, wanted=""):
+    """The states in a list, by UID."""
+    address = (await person.post("/studies", {"report": wanted})).headers["location"]
+    events = (await person.get(address.replace("?", "/found?"))).body
+    rows = json.loads(events.splitlines()[-1])["rows"]
+    return {u: s for s, u in re.findall(r'class="reading (\w+)" id="reading-([\d.]+)', rows)}
+
+
+def image(series, number=1, study="1.1", day=""):
+    return instance(
+        f"{study}.{series}.{number}", study=study, series=f"{study}.{series}", PatientID="4711",
+        StudyDate=day or today(), Modality="CT", IssuerOfPatientID="NORD", **ANNA,
+    )  # fmt: skip
+
+
+@pytest.fixture
+async def two(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        nord = await mesh.founder(issuer="NORD")
+        await nord.take_in(tmp_path / "in", {"1": image(1), "2": image(1, 2), "3": image(2)})
+        yield nord, await mesh.member("Sued", nord, issuer="SUED")
+
+
+@pytest.mark.parametrize(("series", "number", "at"), [(3, 1, 0), (1, 3, 0), (3, 1, 1)])
+async def test_later_images_make_a_study_unread_everywhere_until_an_addendum(
+    two, tmp_path, series, number, at
+):
+    nord, sued = two
+    await sued.service.reports.sign("1.1", "Normal", signer="Eva")
+    if not at:  # otherwise neither clinic has all images
+        await sued.fetch("1.1")
+    people = [await browser(e.service, tmp_path / str(n)) for n, e in enumerate(two)]
+    await two[at].take_in(tmp_path / "late", {"1": image(series, number)})
+    for each in people:
+        assert await listed(each) == await listed(each, "unread") == {"1.1": "incomplete"}
+        assert await listed(each, "reported") == {}
+    for path in "/patients/1.1", "/timeline/1.1":
+        assert b'class="reading incomplete"' in (await people[0].get(path)).body
+    contents = [e for e in (await people[0].get("/images/1.1/contents")).lines if "series" in e]
+    assert contents[-1]["late"] == {f"1.1.{series}": 1}
+    await nord.service.reports.sign("1.1", "No change", signer="Eva", digest=contents[-1]["digest"])
+    assert [await listed(each) for each in people] == [{"1.1": "reported"}] * 2
+
+
+async def test_an_erased_series_makes_no_room_for_a_later_one(two, tmp_path):
+    nord, person = two[0], await browser(two[0].service, tmp_path / "web")
+    await nord.service.reports.receive("1.1", "key", "Normal")
+    await nord.service.attachments.attach("1.1", PDF, "Letter")
+    await nord.service.erasures.erase("1.1", "faulty", series=["1.1.1"], confirmed=True)
+    assert await listed(person) == {"1.1": "reported"}
+    assert b"<span>1 image</span>" in (await person.get("/studies")).body
+    await nord.take_in(tmp_path / "late", {"1": image(3)})
+    assert await listed(person) == {"1.1": "incomplete"}
+
+
+async def test_a_report_that_has_waited_for_the_first_image_covers_the_others(two, tmp_path):
+    await two[0].service.reports.receive("1.1", "key", "Normal", lineage=Lineage(has_waited=True))
+    await two[0].take_in(tmp_path / "late", {"1": image(3)})
+    assert await listed(await browser(two[0].service, tmp_path / "web")) == {"1.1": "reported"}
+
+
+def test_the_total_counts_if_a_study_has_too_many_series_to_name():
+    had = [(f"1.2.{10**12 + n}", "US") for n in range(200)]
+    assert late_images([*had, ("1.3", "US"), ("1.4", "PR")], [coverage_of(had)]) == {"": 1}
+    assert not late_images(had[1:], [coverage_of(had), "Covers nothing"])
+
+
+async def test_neither_a_referral_nor_another_clinics_old_study_waits_for_a_report(two, tmp_path):
+    nord, sued = two
+    await nord.take_in(tmp_path / "old", {"1": image(1, study="1.2", day="20200101")})
+    await sued.take_in(tmp_path / "cd", {"1": image(1, study="1.3", day="20200101")})
+    await nord.service.attachments.attach("1.1", PDF, "Referral", as_new_study=True)
+    people = [await browser(e.service, tmp_path / str(n)) for n, e in enumerate(two)]
+    assert [[*await listed(each, "unread")] for each in people] == [["1.1", "1.2"], ["1.1"]]
+
+
+async def test_the_next_study_is_the_following_unread_one_of_the_last_list(two, tmp_path):
+    nord, person = two[0], await browser(two[0].service, tmp_path / "web")
+    days = {f"1.{n}": image(1, study=f"1.{n}", day=f"2020010{n}") for n in range(2, 6)}
+    await nord.take_in(tmp_path / "more", days)
+    await person.get((await person.post("/studies", {"until": "2020-12-31"})).headers["location"])
+    for signed, following in ("1.4", "1.3"), ("1.3", "1.2"), ("1.2", "1.5"), ("1.5", ""):
+        await nord.service.reports.sign(signed, "Normal", signer="Eva")
+        address = (await person.get(f"/images/{signed}/next")).headers["location"]
+        assert address.startswith(f"/images/{following}#" if following else "/studies?")

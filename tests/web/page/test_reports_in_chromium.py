@@ -61,7 +61,7 @@ def test_a_report_is_written_signed_and_printed(clinics, open_page, study):
     expect(page.locator("h1")).to_have_text("Radiology <North>")
     expect(page.locator(".report-subject")).to_contain_text("CT thorax")
     assert page.locator(".report-words").all_text_contents() == [TEXT, "No change."]
-    assert page.locator("figure img").first.evaluate("image => image.naturalWidth")
+    expect(page.locator("figure .edge")).to_have_text(["R", "L", "A", "P"])
 
     owner = open_page(clinics[1], "/studies", role="staff")
     owner.locator(f"a.reported[href^='{study}']").click()

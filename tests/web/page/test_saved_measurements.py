@@ -6,6 +6,7 @@ import pytest
 
 from meshpacs.node.patients.person import patient_id_in
 from meshpacs.web.users import UserRole
+from tests.features.reports.test_reports import PDF
 from tests.node.readers.practices import practices
 from tests.node.whole_nodes import local_mesh
 from tests.web.page.test_patients import browser
@@ -16,10 +17,13 @@ pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")
 ELLIPSE = {"image": IMAGE, "frame": 1, "shape": "ellipse", "points": [[1, 2], [9, 6]]}
 
 
-async def save(person, mark=ELLIPSE):
+async def post(person, path, **body):
     headers = {"sec-fetch-site": "same-origin", "accept": "application/json"}
-    body = json.dumps({"marks": [mark], "name": "somebody else"}).encode()
-    return await person._ask("POST", f"/images/{STUDY}/marks", body, headers)
+    return await person._ask("POST", f"/images/{STUDY}/{path}", json.dumps(body).encode(), headers)
+
+
+async def save(person, mark=ELLIPSE):
+    return await post(person, "marks", marks=[mark], name="somebody else")
 
 
 async def count(person):
@@ -73,3 +77,32 @@ async def test_a_practice_cannot_count_or_measure_for_a_patient_that_it_has_not_
         person = await browser(three.nord.service, tmp_path / "web")
         assert await count(person) == 0
         assert (await save(person)).status >= 400
+
+
+async def test_a_users_measurements_are_kept_until_the_study_is_erased(clinics, tmp_path):
+    north = clinics[0].service
+    person = await browser(north, tmp_path / "n")
+    one = {"id": "a", "image": IMAGE, "frame": 1, "kind": "value", "points": [[1, 2]], "text": "7"}
+    assert (await post(person, "measurements", user="max", made=[one])).status == 400
+    await post(person, "measurements", user="eva", made=[one, one | {"id": "b"}])
+    await post(person, "measurements", user="eva", made=[one | {"text": "8"}], removed=["b"])
+    assert [e["text"] for e in (await person.get(f"/images/{STUDY}/measurements")).json] == ["8"]
+    assert await north.reports.measurements.of(STUDY, "max") == []
+    assert b"reading unread" in (await person.get("/studies")).body
+    await north.erasures.erase(STUDY, "requested", confirmed=True)
+    assert await north.reports.measurements.of(STUDY, "eva") == []
+    assert (await person.get(f"/images/{STUDY}/contents")).lines[-1]["erased"]
+
+
+async def test_staff_remove_attachments_and_measurements_but_no_image_or_report(clinics, tmp_path):
+    north = clinics[0].service
+    person = await browser(north, tmp_path / "n")
+    await save(person)
+    await north.attachments.attach(STUDY, PDF, "Letter")
+    await north.reports.receive(STUDY, "key", PDF)
+    await north.reports.sign(STUDY, "Normal", signer="Eva")
+    for each in north.context.archive.study_entries(STUDY):
+        await post(person, f"series/{each.series_uid}/remove")
+    left = north.context.archive.study_entries(STUDY)
+    assert sorted(each.modality for each in left) == ["CT", "DOC", "SR"]
+    assert len(await north.reports.stored(STUDY)) == 2

@@ -1,11 +1,13 @@
 """`meshpacs setup` lets one browser create the node, and can be continued."""
 
 import re
+import socket
 
 import pytest
 
 from meshpacs.dicom import x509_certificates
 from meshpacs.dicom.tls_key_store import read_credentials
+from meshpacs.node.core.config_change import change_settings
 from meshpacs.node.core.config_file import load_config
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.init_join import read_stored_identity
@@ -165,3 +167,17 @@ async def test_an_invite_carries_the_default_and_the_joiner_is_told_what_applies
         await technician.post("/setup", CLINIC | form)
     assert load_config(home.config).readers_browse == browse
     assert ("One organisation" if browse else "Separate practices") in await technician.shown()
+
+
+async def test_a_port_that_is_taken_is_named_and_can_be_replaced(home):
+    technician = await opened(home)
+    await technician.post("/setup", CLINIC)
+    await technician.post("/setup", {"step": "2", "written": "on"})
+    with socket.create_server(("127.0.0.1", 0)) as other:
+        port = other.getsockname()[1]
+        change_settings(home.config, {"dicom.listen": (f"127.0.0.1:{port}",)})
+        assert f"port in use: {port}" in (await technician.post("/setup", USER)).body.decode()
+        assert next_step(home) is Step.USER
+        await technician.post("/setup", USER | {"free_ports": "on"})
+    assert next_step(home) is Step.DONE
+    assert load_config(home.config).dicom_listen != (f"127.0.0.1:{port}",)

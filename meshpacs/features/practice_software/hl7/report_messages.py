@@ -66,6 +66,7 @@ async def apply_reports(
             has_number=bool(each.document),
             is_outdated=is_outdated,
             quoted=each.quoted,
+            has_waited=arrival.received_s is not None,
         )
         outcomes.append(await _store(node, reports, each, study_uid, lineage, stored))
     return "" if "" in outcomes else next(iter(outcomes), fields.ONLY_NEWS)

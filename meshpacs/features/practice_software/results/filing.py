@@ -23,12 +23,12 @@ from meshpacs.features.practice_software.studies import (
     own_studies_with,
     senders_of,
 )
-from meshpacs.features.reports.study_digest import NO_IMAGES
 from meshpacs.node.decisions.resolver import Resolver, is_another_person
 from meshpacs.node.patients.person import patient_in
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.service import NodeService
 from meshpacs.node.worklist.practice_store import OrderNumbers, name_for
+from meshpacs.query.coverage import NO_IMAGES
 from meshpacs.query.order import ACCESSION
 
 RECENT_S = 7 * 24 * 3600

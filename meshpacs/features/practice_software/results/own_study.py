@@ -2,10 +2,10 @@
 
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset.attributes import Record, stripped_text, tag_of
-from meshpacs.features.reports.study_digest import NO_IMAGES
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.patients.person import patient_in
 from meshpacs.node.patients.views import StudyPatient
+from meshpacs.query.coverage import NO_IMAGES
 
 
 class OwnStudy(Frozen):

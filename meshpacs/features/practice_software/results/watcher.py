@@ -19,7 +19,6 @@ from meshpacs.features.practice_software.results.outbox import Outbox
 from meshpacs.features.practice_software.results.own_study import OwnStudy, own_study
 from meshpacs.features.practice_software.studies import is_imported_before, senders_of
 from meshpacs.features.reports.reports import Reports
-from meshpacs.features.reports.study_digest import NO_IMAGES
 from meshpacs.features.reports.views import ReportSource, ReportView
 from meshpacs.node.core.config import Config
 from meshpacs.node.core.context import NodeContext
@@ -28,6 +27,7 @@ from meshpacs.node.decisions.node_decisions import NodeDecisions
 from meshpacs.node.worklist.mpps_status import PerformedStep
 from meshpacs.node.worklist.performed_steps import PerformedSteps
 from meshpacs.node.worklist.practice_store import PracticeStore
+from meshpacs.query.coverage import NO_IMAGES
 from meshpacs.query.order import moment_of
 
 BATCH = 100

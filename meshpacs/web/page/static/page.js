@@ -32,6 +32,7 @@ for (const count of document.querySelectorAll("[data-troubles]")) {
 }
 for (const part of document.querySelectorAll("[data-refresh]")) {
   setInterval(() => refresh(part).catch(ignoreLostConnection), REFRESH_MS);
+  if ("atOnce" in part.dataset) refresh(part).catch(ignoreLostConnection);
 }
 
 // The node connects to the clinics that have a study while the button is still down.

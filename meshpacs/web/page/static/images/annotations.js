@@ -55,6 +55,14 @@ export const draw = (picture, { shape, points, text }) =>
     text,
   );
 
+/** A mark as `draw` takes it. The ellipse of a measurement has two corners of its box instead of its axes. */
+export function drawingOf({ shape, points, text = "" }) {
+  if (shape !== "ellipse" || points.length > 2) return { shape, points, text };
+  const [[left, top], [right, bottom]] = points;
+  const [x, y] = [(left + right) / 2, (top + bottom) / 2];
+  return { shape, points: [[left, y], [right, y], [x, top], [x, bottom]], text };
+}
+
 /** A presentation state's window in the units of an image, as the state has its own modality LUT. */
 function windowOf(state, image) {
   const [window] = suggestedWindows(state);
@@ -70,10 +78,12 @@ export class PresentationStates {
 
   constructor({ states = [], complete = true } = {}) {
     this.isComplete = complete;
+    /** Those that users of meshpacs have saved. */
+    this.saved = states.filter(({ series }) => series);
     const add = (image, part) => this.#ofImages.set(image, [...(this.#ofImages.get(image) ?? []), part]);
-    for (const { label, creator, day, marks, looks = [] } of states) {
+    for (const { label, creator, day, series, marks, looks = [] } of states) {
       const maker = [isolate(label), isolate(creator), day].filter(Boolean).join(" · ");
-      for (const mark of marks) add(mark.image, { ...mark, maker });
+      for (const mark of marks) add(mark.image, { ...mark, maker, isSaved: Boolean(series) });
       for (const { images, ...look } of looks) for (const [image, frames] of images) add(image, { ...look, frames, maker });
     }
   }

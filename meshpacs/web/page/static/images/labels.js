@@ -4,6 +4,7 @@ import { bValue, edgeLetters, number, sideAndView, turnedEdges } from "./attribu
 import { sliceLocation } from "./planes.js";
 
 const short = (number) => String(Math.round(number * 10) / 10);
+const ofWindow = (number, { width }) => (width < 1 ? String(Number(number.toPrecision(3))) : short(number));
 const joined = (separator, ...parts) => parts.filter(Boolean).join(separator);
 
 /** A text from images, between others: written from the right, it leaves their order as it is. */
@@ -96,7 +97,7 @@ export class Labels {
     const title = place && joined(" · ", series.title, series.part, this.#volume(picture));
     this.#set("place", place && joined("\n", ...makers, title, place));
     const window = drawnFrame && picture.shownWindow;
-    const values = window?.width ? `W ${short(window.width)}  L ${short(window.center)}` : window?.name;
+    const values = window?.width ? `W ${ofWindow(window.width, window)}  L ${ofWindow(window.center, window)}` : window?.name;
     const turned = joined(
       " · ",
       document && orientation.mirrored && texts.flipped,

@@ -16,6 +16,8 @@ const JSON_TYPE = "application/json";
 const BACKGROUND = { "X-Background": "1" }; // it does not prolong the session
 const addressOf = (study, path) => `${view.dataset.address}/${study.uid}/${path}`;
 
+const measurementList = firstPicture.then(async () => new (await import("./measurement_list.js")).MeasurementList(viewer));
+
 const patientOf = (contents) => contents?.digest.split("-")[0];
 
 /** Show what a study consists of, and then its presentation states. */
@@ -37,10 +39,12 @@ async function load(study, response, { isAgain = false, isWithdrawn = false } = 
       // Images stay listed while their clinic is silent.
       if (newest && (isCorrected || isWithdrawn || !(event.missing.length && newest.count < before?.count))) {
         source.renew();
+        study.noteArrivals(newest);
         study.update(newest);
       }
       if (isCorrected) announce(texts.corrected.replace("{patient}", () => patientsIn(newest)));
       showMissing(study, event);
+      showUnread(study, event);
     }
   }
 }
@@ -67,19 +71,33 @@ async function update(study, now, known) {
   const isOutOfReach = ({ here, clinics }) => !here && clinics.every((name) => now.missing.includes(name));
   if (!study.contents || (!now.withdrawn && study.contents.series.every(isOutOfReach))) return false;
   study.withdraw(texts.withdrawn);
+  showUnread(study, {});
   announce("");
   return true;
 }
 
-/** Say which clinics may have more of a study, or that it is lost. */
-function showMissing(study, { missing, lost, limited }) {
+/** Say which clinics may have more of a study, or why none shows it. */
+function showMissing(study, { missing, lost, limited, erased, blocked_by: blocking }) {
   const clinics = missing.join(", ");
   if (!study.contents) {
     const elsewhere = texts.maybe_elsewhere.replace("{clinics}", clinics);
     const absent = limited ? texts.not_named : clinics ? elsewhere : texts.nowhere;
-    study.fail(lost ? texts.lost : absent);
+    const blocked = blocking && texts.blocked.replace("{clinics}", () => blocking.join(", "));
+    study.fail(erased ? texts.erased : (blocked ?? (lost ? texts.lost : absent)));
   }
   study.note(clinics && (study.contents || limited) ? texts.maybe_more.replace("{clinics}", clinics) : "");
+}
+
+/** Say which images of the opened study a report would not cover, or does not. */
+function showUnread(study, { awaited = 0 }) {
+  study.awaited = awaited;
+  if (study !== viewer.studies[0]) return;
+  const sum = (counts) => [...counts].reduce((total, each) => total + each, 0);
+  const late = sum(Object.values(study.contents?.late ?? {}));
+  const counts = study.contents ? { late, arrived: late ? 0 : sum(study.arrived.values()), awaited } : {};
+  const text = Object.entries(counts).flatMap(([name, n]) => (n ? [texts[name].replace("{n}", n)] : [])).join(" ");
+  const notice = view.querySelector("[data-part=unread]");
+  if (notice && notice.textContent !== text) Object.assign(notice, { hidden: !text, textContent: text });
 }
 
 /** Load a study, and keep it up to date. The page's head has begun the request for those that it names. */
@@ -93,6 +111,7 @@ export async function follow(study, query = "") {
     const now = await (await request(fetch, addressOf(study, "count"), JSON_TYPE, null, BACKGROUND)).json();
     const hasChanged = await update(study, now, known);
     known = now;
+    showUnread(study, now);
     if (study === viewer.studies[0] && view.dataset.revision !== String(now.revision)) {
       view.dataset.revision = now.revision;
       view.dispatchEvent(new Event("revision-changed"));
@@ -100,6 +119,7 @@ export async function follow(study, query = "") {
     return hasChanged;
   };
   await firstPicture;
+  measurementList.then((list) => list.follow(study));
   const { watch } = await import("./study_watch.js");
   watch(check, () => viewer.studies.includes(study));
 }
@@ -121,6 +141,15 @@ viewer.saveMarks = async (study, marks) => {
   await request(post(JSON.stringify(marks)), addressOf(study, "marks"), JSON_TYPE);
   await loadAgain(study).catch(() => {}); // they are saved, and the next count finds them
 };
+viewer.removeSeries = async (study, series, question) => {
+  if (!confirm(question)) return "";
+  const { waiting } = await (await request(post(), addressOf(study, `series/${series}/remove`), JSON_TYPE)).json();
+  if (waiting) return texts.removal_waits;
+  study.setStates();
+  if (study.contents.series.every(({ uid }) => uid === series) && study.contents.count === 1) study.withdraw(texts.erased);
+  else await loadAgain(study, true).catch(() => {}); // it is erased, and the next count finds that
+  return texts.removed;
+};
 for (const study of viewer.studies) follow(study);
 
 // The report's code is loaded on demand, so that it never delays the first image.
@@ -128,7 +157,7 @@ const reportButton = view.querySelector("#report-toggle");
 let reportPanel = null;
 reportButton?.addEventListener("click", async () => {
   const { ReportPanel } = await import("./report_panel.js");
-  (reportPanel ??= new ReportPanel(viewer, () => loadAgain(viewer.studies[0]))).toggle();
+  (reportPanel ??= new ReportPanel(viewer, () => loadAgain(viewer.studies[0]), measurementList)).toggle();
 });
 reportButton?.removeAttribute("disabled");
 if (location.hash === "#report") firstPicture.then(() => reportPanel || reportButton?.click());

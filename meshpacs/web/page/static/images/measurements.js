@@ -1,7 +1,6 @@
 /** Lets a user measure distances, angles, ellipses and pixel values on a picture. */
 
 import { element } from "./annotations.js";
-import { keyOf } from "./frames.js";
 import { angle, distance, ellipse, pixelValue } from "./geometry.js";
 
 /** The kinds of measurements, and how many points each has. */
@@ -20,18 +19,49 @@ const digits = (value) => (Math.abs(value) < 10 ? written(value, { maximumSignif
 const pairs = (points) => points.slice(1).map((point, i) => [points[i], point]);
 const labelPoint = (kind, points) => (kind === "angle" ? points[1] : points.at(-1));
 
+/** A random name. */
+export const token = () => [...crypto.getRandomValues(new Uint32Array(3))].map((each) => each.toString(16)).join("");
+
+/** A measurement in the parts of which a presentation state consists. */
+export function marksOf({ image, frame, kind, points, text, window }) {
+  const [shape, corners] = kind === "value" ? ["point", [points]] : [kind === "ellipse" ? kind : "line", pairs(points)];
+  const parts = [...corners.map((some) => ({ shape, points: some })), { shape: "text", points: [labelPoint(kind, points)], text }];
+  return parts.map((part) => ({ ...part, image, frame, window }));
+}
+
+/** The measurements of all panes: {id, study, image, frame, kind, points}, and `text` and `window` as they were drawn last. */
+export class Measured extends EventTarget {
+  all = [];
+
+  /** The complete ones of a study. */
+  of({ uid }) {
+    return this.all.filter(({ study, isBegun }) => study === uid && !isBegun);
+  }
+
+  on({ instance, number }) {
+    return this.all.filter(({ image, frame }) => image === instance.uid && frame === number);
+  }
+
+  /** Add some and remove others. Without either, say that one was moved or completed. */
+  change({ added = [], removed = [] } = {}) {
+    this.all = [...this.all.filter((each) => !removed.includes(each)), ...added];
+    this.dispatchEvent(new Event("change"));
+  }
+}
+
 export class Measurements {
   #picture;
   #element;
   #texts;
-  #all = []; // {frame, key, kind, points}, and `result` and `window` as they were drawn last
+  #measured;
   #begun = null; // the measurement that lacks points; its last one follows the pointer
   #held = null; // {measurement, index}: the point that is being moved
   #cursor = null; // where the keyboard points, as column and row
   #near = NEAR.mouse;
 
   /** `parent` comes from the template. */
-  constructor(picture, parent, texts) {
+  constructor(picture, parent, { texts, measured }) {
+    this.#measured = measured;
     this.#picture = picture;
     this.#element = parent;
     this.#texts = texts;
@@ -49,7 +79,7 @@ export class Measurements {
   /** Those of the frame that is on the page. */
   get #shown() {
     const frame = this.#picture.drawnFrame;
-    return this.#all.filter(({ key }) => frame && key === keyOf(frame));
+    return frame ? this.#measured.on(frame) : [];
   }
 
   /** The point of the image that is nearest to one of the picture. */
@@ -83,10 +113,10 @@ export class Measurements {
   #begin(point) {
     const kind = this.#picture.mode;
     const points = kind === "value" ? [point] : [point, point];
-    const frame = this.#picture.drawnFrame;
-    this.#begun = { frame, key: keyOf(frame), kind, points };
+    const { instance, number } = this.#picture.drawnFrame;
+    this.#begun = { id: token(), study: instance.study, image: instance.uid, frame: number, kind, points, isBegun: true };
     this.#held = { measurement: this.#begun, index: points.length - 1 };
-    this.#all.push(this.#begun);
+    this.#measured.change({ added: [this.#begun] });
   }
 
   moveTo(at) {
@@ -105,9 +135,9 @@ export class Measurements {
         this.#held.index = points.push(points.at(-1)) - 1;
         return;
       }
+      this.#begun.isBegun = false;
     }
-    this.#begun = this.#held = null;
-    this.paint();
+    this.#remove([]);
   }
 
   get #cursorAt() {
@@ -131,41 +161,21 @@ export class Measurements {
 
   /** Drop the measurement that lacks points. */
   cancel() {
-    this.#keep((each) => each !== this.#begun);
+    this.#remove([this.#begun]);
   }
 
   removeLast() {
-    const last = this.#shown.at(-1);
-    this.#keep((each) => each !== last);
+    this.#remove([this.#begun, this.#shown.at(-1)]);
   }
 
   clear() {
-    this.#keep(() => false);
+    this.#remove(this.#shown);
   }
 
-  /** The complete measurements, in the parts of which a presentation state consists. */
-  get marks() {
-    return this.#all.flatMap((measurement) => {
-      const { frame, kind, points, result, window } = measurement;
-      if (measurement === this.#begun || !result) return [];
-      const [shape, corners] = kind === "value" ? ["point", [points]] : [kind === "ellipse" ? kind : "line", pairs(points)];
-      const text = [result.label, this.#caveat(result)].filter(Boolean).join(" · ");
-      const parts = [...corners.map((some) => ({ shape, points: some })), { shape: "text", points: [labelPoint(kind, points)], text }];
-      const { study, uid } = frame.instance;
-      return parts.map((part) => ({ ...part, study, image: uid, frame: frame.number, window }));
-    });
-  }
-
-  /** Remove the measurements of these `marks`. */
-  remove(marks) {
-    const isSaved = ({ frame, kind, points }) =>
-      marks.some((mark) => mark.image === frame.instance.uid && String(mark.points) === String(labelPoint(kind, points)));
-    this.#keep((each) => !isSaved(each));
-  }
-
-  #keep(isKept) {
-    this.#all = this.#all.filter(isKept);
+  #remove(removed) {
     this.#begun = this.#held = null;
+    for (const each of this.#shown) this.#update(each);
+    this.#measured.change({ removed });
     this.paint();
   }
 
@@ -215,6 +225,7 @@ export class Measurements {
     measurement.window = isChosen ? { center, width, shape } : null;
     const place = String(measurement.points);
     if (measurement.place !== place) Object.assign(measurement, { place, result: this.#result(measurement) });
+    measurement.text = [measurement.result.label, this.#caveat(measurement.result)].filter(Boolean).join(" · ");
     return measurement.result;
   }
 

@@ -105,8 +105,8 @@ export async function printedPart(picture, texts) {
   return part;
 }
 
-/** Print the images of `printedPart`, up to six on a page, and then the documents. */
-export function printParts(parts) {
+/** Print the images of `printedPart`, up to six on a page, and then the documents. `note` says what is left out. */
+export function printParts(parts, note) {
   const images = parts.filter((part) => part instanceof Image);
   const sheet = Object.assign(document.createElement("div"), { className: "printed" });
   const grid = Object.assign(document.createElement("div"), { className: "films" });
@@ -114,6 +114,7 @@ export function printParts(parts) {
   grid.style.setProperty("--rows", images.length > 4 ? 3 : Math.min(images.length, 2));
   grid.append(...images);
   sheet.append(...(images.length ? [grid] : []), ...parts.filter((part) => !images.includes(part)));
+  if (note) sheet.firstChild.prepend(Object.assign(document.createElement("p"), { className: "left-out", textContent: note }));
   document.querySelector(".printed")?.remove();
   document.body.append(sheet);
   const remove = () => {

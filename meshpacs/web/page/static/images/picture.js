@@ -1,13 +1,13 @@
 /** The picture in one pane: a stack of images that a user scrolls, or a document. */
 
-import { draw, element, makersText } from "./annotations.js";
+import { draw, drawingOf, element, makersText } from "./annotations.js";
 import * as attributes from "./attributes.js";
 import { Cine } from "./cine.js";
 import { fullWindow, render } from "./drawing.js";
 import { keyOf } from "./frames.js";
 import { Input } from "./input.js";
 import { Labels } from "./labels.js";
-import { Measurements } from "./measurements.js";
+import { marksOf, Measurements } from "./measurements.js";
 import { referenceLine } from "./planes.js";
 import { ScrollBar } from "./scroll_bar.js";
 import { middleOf } from "./thumbnail.js";
@@ -51,6 +51,7 @@ export class Picture {
   #progress = 0;
   #videos = new Set(); // UIDs of instances whose frames are one stream
   #openedWith = "";
+  #keyImage = null; // {key, view, marks}: a frame as a report has it; `view` until that is used
   #documents = ""; // what the shown documents depend on
 
   /** The `Study` that it shows or waits for, and one of its series; null if there is none. */
@@ -74,7 +75,7 @@ export class Picture {
     this.#texts = viewer.texts;
     this.#labels = new Labels(element, viewer.texts);
     this.#scrollBar = new ScrollBar(this);
-    this.measurements = new Measurements(this, element, viewer.texts);
+    this.measurements = new Measurements(this, element, viewer);
     this.cine = new Cine(this, viewer.frames);
     this.#canvas = element.querySelector("canvas");
     this.wait(null);
@@ -94,7 +95,7 @@ export class Picture {
 
   #clear(study, series) {
     Object.assign(this, { study, series, stack: [], index: 0, presented: null });
-    [this.#drawn, this.#documents] = [null, ""];
+    [this.#drawn, this.#documents, this.#keyImage] = [null, "", null];
     this.cine.stop();
     this.use(PLAIN);
     this.element.classList.toggle("with-document", Boolean(series) && series.kind !== "image");
@@ -376,19 +377,64 @@ export class Picture {
     return { mirrored: this.mirrored !== mirrored, turns: (this.turns + (this.mirrored ? -turns : turns)) & 3 };
   }
 
+  get #isInverted() {
+    return this.inverted !== (this.presented?.inverted ?? this.#drawn.loaded.format.photometric === "MONOCHROME1");
+  }
+
+  /** The drawn frame as it is seen, for a report: a `KeyView` of the node, without the user's measurements. */
+  get keyView() {
+    const { columns, rows } = this.#drawn.loaded.format;
+    const corners = [[0, 0], this.#size].map((corner) => this.toImage(corner));
+    const area = corners.map((corner) => corner.map((part, axis) => Math.min(Math.max(part, 0), axis ? rows : columns)));
+    const { center, width, shape } = this.shownWindow ?? {};
+    const marks = this.areStatesShown ? this.study.states.marksOn(this.#drawn.frame) : [];
+    return { area, window: width ? { center, width, shape } : null, inverted: this.#isInverted, ...this.orientation, marks };
+  }
+
+  /** Show the wanted frame as a report has it, as soon as it is drawn. */
+  showKeyImage(view) {
+    this.#keyImage = { key: keyOf(this.frame), view, marks: view.marks };
+    this.paint();
+  }
+
+  #useKeyView({ area, window, inverted, mirrored, turns }) {
+    this.use(PLAIN);
+    const usual = this.orientation;
+    const flips = mirrored !== usual.mirrored;
+    this.use({ window, inverted: inverted !== this.#isInverted, mirrored: flips, turns: (turns + (flips ? usual.turns : -usual.turns)) & 3 });
+    const { columns, rows } = this.#drawn.loaded.format;
+    const sizeOf = (corners) => [0, 1].map((axis) => Math.abs(this.toPicture(corners[0])[axis] - this.toPicture(corners[1])[axis]));
+    const [part, whole] = [area, [[0, 0], [columns, rows]]].map(sizeOf);
+    if (part.every((side, axis) => side > whole[axis] - 1)) return;
+    this.zoomBy(Math.min(...part.map((side, axis) => this.#size[axis] / side)));
+    const [x, y] = this.toPicture([0, 1].map((axis) => (area[0][axis] + area[1][axis]) / 2));
+    this.move(this.#size[0] / 2 - x, this.#size[1] / 2 - y);
+  }
+
+  /** The marks of the key image that is drawn, unless they are there anyway. */
+  #keyMarks(shown) {
+    const { key, view, marks } = this.#keyImage ?? {};
+    if (!this.#drawn || key !== keyOf(this.#drawn.frame)) return [];
+    if (view) this.#useKeyView(view);
+    this.#keyImage.view = null;
+    const own = this.#viewer.measured.on(this.#drawn.frame).flatMap(marksOf).map(drawingOf);
+    const known = [...shown, ...own].map(({ points }) => String(points));
+    return marks.filter(({ points }) => !known.includes(String(points)));
+  }
+
   // ------------------------------------------------------------ drawing
 
   /** Draw the frame in its own size. */
   #render() {
     const { frame, loaded } = this.#drawn;
-    const { rows, columns, photometric } = loaded.format;
+    const { rows, columns } = loaded.format;
     if (!rows || !columns) return;
     this.presented = this.areStatesShown ? this.study.states.lookOf(frame, loaded.document) : null;
     // The state already turns a mammogram into its usual orientation.
     if (this.isUsual && (this.presented?.mirrored || this.presented?.turns)) Object.assign(this, { mirrored: false, turns: 0, isUsual: false });
     const isGrey = loaded.samples === 1 && !loaded.look.palette;
     this.shownWindow = isGrey ? this.#usedWindow : null;
-    const inverted = this.inverted !== (this.presented?.inverted ?? photometric === "MONOCHROME1");
+    const inverted = this.#isInverted;
     const shutter = this.presented?.shutter ?? loaded.look.shutter;
     render(loaded, { window: this.shownWindow, inverted, shutter }, this.#image);
   }
@@ -461,10 +507,11 @@ export class Picture {
     context.resetTransform();
     context.clearRect(0, 0, width, height);
     context.scale(pixels, pixels);
-    if (this.#drawn) this.drawOn(context);
     const states = this.areStatesShown && this.study?.states;
     const marks = states && this.#drawn ? states.marksOn(this.#drawn.frame) : [];
-    this.element.querySelector(".annotations svg").replaceChildren(...marks.map((mark) => draw(this, mark)));
+    const drawn = [...marks, ...this.#keyMarks(marks)];
+    if (this.#drawn) this.drawOn(context);
+    this.element.querySelector(".annotations svg").replaceChildren(...drawn.map((mark) => draw(this, mark)));
     this.element.querySelector(".reference-lines").replaceChildren(...this.#referenceLines());
     this.measurements.paint();
     const makers = makersText(marks, this.#drawn && this.presented, this.#texts);
@@ -493,10 +540,11 @@ export class Picture {
     const gaps = this.series?.gaps ?? [];
     const failed = this.stack.flatMap((frame, i) => (this.#frames.get(frame)?.error ? [i + 1] : []));
     const missing = new Set([...failed, ...gaps.map(({ after }) => after + 1)]);
+    const measured = new Set(this.#viewer.measured.all.map(({ image, frame }) => `${image}/${frame}`));
     this.#labels.writeMissing(gaps, this.stack.length > 1 ? failed : []);
     this.#scrollBar.paint(this, (frame, i) => {
       if (missing.has(i + 1)) return "missing";
-      return this.study.notesOn(frame).length ? "key" : this.#frames.hasArrived(frame) ? "arrived" : "waiting";
+      return this.study.notesOn(frame).length || measured.has(keyOf(frame)) ? "key" : this.#frames.hasArrived(frame) ? "arrived" : "waiting";
     });
   }
 }

@@ -1,6 +1,8 @@
 /** The panel beside the viewer: a study's reports, and the editor that saves a draft as it is typed. */
 
+import { drawingOf } from "./annotations.js";
 import { patientsIn } from "./labels.js";
+import { marksOf, token } from "./measurements.js";
 import { request } from "./source.js";
 
 const SAVE_MS = 500;
@@ -12,13 +14,14 @@ const part = (name) => document.getElementById(`report-${name}`);
 const element = (name, properties) => Object.assign(document.createElement(name), properties);
 const button = (textContent, onclick, more) => element("button", { type: "button", textContent, onclick, ...more });
 const notice = (textContent) => element("p", { className: "notice", textContent });
-const token = () => [...crypto.getRandomValues(new Uint32Array(3))].map((each) => each.toString(16)).join("");
-const newDraft = () => ({ id: token(), revision: 0, text: "", key_images: [] });
-const contentOf = ({ text, key_images }) => JSON.stringify([text, key_images]);
+const EMPTY = { text: "", key_images: [], key_views: [] };
+const newDraft = () => ({ id: token(), revision: 0, ...EMPTY });
+const contentOf = ({ text, key_images, key_views }) => JSON.stringify([text, key_images, key_views]);
 
 export class ReportPanel {
   #viewer;
   #reloadStudy;
+  #measurementList; // a promise
   #texts = JSON.parse(part("panel").dataset.texts);
   #editor = token();
   #draft = newDraft();
@@ -29,17 +32,18 @@ export class ReportPanel {
   #loads = 0;
   #styled;
 
-  constructor(viewer, reloadStudy) {
-    [this.#viewer, this.#reloadStudy] = [viewer, reloadStudy];
+  constructor(viewer, reloadStudy, measurementList) {
+    [this.#viewer, this.#reloadStudy, this.#measurementList] = [viewer, reloadStudy, measurementList];
     const sheet = element("link", { rel: "stylesheet", href: new URL("../reports.css", import.meta.url) });
     this.#styled = new Promise((resolve) => (sheet.onload = sheet.onerror = resolve));
     document.head.append(sheet);
     part("text").oninput = ({ target }) => this.#change({ text: target.value });
     part("mark").onclick = () => this.#mark();
     part("sign").onclick = () => this.#sign();
-    part("discard").onclick = () => confirm(this.#texts.discard_sure) && this.#change({ text: "", key_images: [] });
+    part("next").onclick = () => this.#sign(part("next").dataset.address);
+    part("discard").onclick = () => confirm(this.#texts.discard_sure) && this.#change(EMPTY);
     part("list").onclick = ({ target: { dataset } }) => {
-      if (dataset.image) this.#showImage(dataset.image, Number(dataset.frame));
+      if (dataset.image) this.#showImage(dataset.image, Number(dataset.frame), JSON.parse(dataset.view));
       if (dataset.document) this.#showDocument(dataset.document);
     };
     document.addEventListener("visibilitychange", () => (document.hidden ? this.#save() : this.#refresh()));
@@ -126,24 +130,25 @@ export class ReportPanel {
   }
 
   #showDraft() {
-    const { text, key_images: images } = this.#draft;
+    const { text, key_images: images, key_views: views } = this.#draft;
     const isEmpty = !text && !images.length;
     if (part("text").value !== text) part("text").value = text;
-    part("sign").disabled = !text.trim();
+    part("sign").disabled = part("next").disabled = !text.trim();
     part("discard").disabled = isEmpty;
     part("saved").textContent = !this.#isSaved ? this.#texts.unsaved : isEmpty ? "" : this.#texts.saved;
-    if (part("images").dataset.shown === String(images)) return;
-    part("images").dataset.shown = images;
+    if (part("images").dataset.shown === JSON.stringify([images, views])) return;
+    part("images").dataset.shown = JSON.stringify([images, views]);
     part("images").replaceChildren(...images.map((image, i) => {
       const [pair, name] = [element("span", { className: "modes" }), this.#texts.key_image.replace("{n}", i + 1)];
-      const remove = () => this.#change({ key_images: images.filter((each) => each !== image) });
-      pair.append(button(name, () => this.#showImage(...image)), button("×", remove, { ariaLabel: `${this.#texts.remove}: ${name}` }));
+      const remove = () => this.#change({ key_images: images.toSpliced(i, 1), key_views: views.toSpliced(i, 1) });
+      pair.append(button(name, () => this.#showImage(...image, views[i])), button("×", remove, { ariaLabel: `${this.#texts.remove}: ${name}` }));
       return pair;
     }));
   }
 
-  #showImage(uid, frame) {
-    this.#choose(this.#viewer.studies[0].find(uid, frame));
+  #showImage(uid, frame, view) {
+    const picture = this.#choose(this.#viewer.studies[0].find(uid, frame));
+    if (view) picture?.showKeyImage(view);
   }
 
   #showDocument(uid) {
@@ -153,17 +158,20 @@ export class ReportPanel {
 
   #choose(wanted) {
     this.#say(wanted ? "" : this.#texts.absent);
-    if (wanted) this.#viewer.choose(wanted);
+    return wanted && this.#viewer.choose(wanted);
   }
 
   // ------------------------------------------------------------ writing
 
   #mark() {
-    const { frame, study, hasImages } = this.#viewer.active;
+    const { active } = this.#viewer;
+    const { drawnFrame: frame, study, hasImages } = active;
     if (!hasImages || !frame || study !== this.#viewer.studies[0]) return this.#say(this.#texts.other_study);
     const image = [frame.instance.uid, frame.isSingle ? 0 : frame.number];
-    const marked = this.#draft.key_images;
-    if (!marked.some((each) => String(each) === String(image))) this.#change({ key_images: [...marked, image] });
+    const view = { ...active.keyView, marks: active.keyView.marks.map(drawingOf) };
+    const { key_images: images, key_views: views } = this.#draft;
+    const isSame = (each, i) => JSON.stringify([each, views[i]]) === JSON.stringify([image, view]);
+    if (!images.some(isSame)) this.#change({ key_images: [...images, image], key_views: [...images.map((_, i) => views[i] ?? null), view] });
     part("text").focus();
   }
 
@@ -194,23 +202,46 @@ export class ReportPanel {
     });
   }
 
-  #sign() {
+  /** The views of the key images, with the measurements that are on them now. */
+  #withMeasurements() {
+    const { measured, studies } = this.#viewer;
+    return this.#draft.key_views.map((view, i) => {
+      const [uid, number] = this.#draft.key_images[i];
+      const frame = { instance: { uid }, number: number || 1 };
+      const stored = studies[0].states.marksOn(frame).filter(({ isSaved }) => isSaved);
+      const all = [...(view?.marks ?? []), ...stored, ...measured.on(frame).filter(({ isBegun }) => !isBegun).flatMap(marksOf)].map(drawingOf);
+      return view && { ...view, marks: [...new Map(all.map((mark) => [JSON.stringify(mark), mark])).values()] };
+    });
+  }
+
+  /** Sign, and then go to the address `next` if there is one. */
+  #sign(next) {
     const { signer, seen } = this.#state;
-    const { contents, problem } = this.#viewer.studies[0];
+    const [study] = this.#viewer.studies;
+    const { contents, problem } = study;
     if (!contents) return this.#say(problem || this.#viewer.texts.loading);
+    const unseen = study.series.find(({ uid }) => study.unseen.has(uid));
+    if (unseen) {
+      this.#viewer.choose({ series: unseen });
+      return this.#say(this.#texts.unseen);
+    }
     const values = { name: signer, patient: patientsIn(contents) };
-    if (!confirm(this.#texts.sign_sure.replace(/\{(\w+)\}/g, (_, key) => values[key]))) return;
+    const warning = this.#viewer.view.querySelector("[data-part=unread]").textContent;
+    const question = this.#texts.sign_sure.replace(/\{(\w+)\}/g, (_, key) => values[key]);
+    if (!confirm([warning, question].filter(Boolean).join("\n\n"))) return;
     part("editor").disabled = true;
     this.#save();
     this.#inTurn(async () => {
       try {
-        await this.#post("/sign", { seen, digest: contents.digest });
+        await this.#post("/sign", { seen, digest: contents.digest, key_views: this.#withMeasurements() });
         this.#edit(newDraft());
         this.#say("");
+        study.arrived.clear();
+        if (next) return await this.#measurementList.then((list) => list.save()).then(() => location.assign(next));
       } catch (error) {
         this.#say(error);
-        await this.#reloadStudy().catch(() => {}); // it may have changed
       }
+      await this.#reloadStudy().catch(() => {}); // it has the report now, or it may have changed
       await this.#load().catch((error) => this.#say(error));
       part("editor").disabled = false;
       part("list").querySelector("article:last-of-type")?.scrollIntoView({ block: "nearest" });

@@ -27,6 +27,12 @@ export class Study {
   states = new PresentationStates();
   /** Why there is nothing to show. */
   problem = "";
+  /** For each series, by its UID, how many images have arrived since the study was opened or signed. */
+  arrived = new Map();
+  /** The UIDs of those series if no pane has shown them since. */
+  unseen = new Set();
+  /** How many images a modality has announced, and not sent. */
+  awaited = 0;
   #viewer;
   #list;
   #thumbnails = [];
@@ -53,6 +59,17 @@ export class Study {
     this.contents = contents;
     this.#list.firstChild.replaceChildren(...titleAndDay(contents));
     this.#arrange();
+  }
+
+  /** Note the images that a newer description has, too. */
+  noteArrivals(contents) {
+    const known = new Set(this.contents?.series.flatMap(({ instances }) => instances.map(({ uid }) => uid)));
+    for (const { uid, kind, modality, instances } of known.size ? contents.series : []) {
+      const count = instances.filter((each) => !known.has(each.uid)).length;
+      if (!count || !["image", "video", "ecg"].includes(kind) || modality === "XC") continue;
+      this.arrived.set(uid, count + (this.arrived.get(uid) ?? 0));
+      this.unseen.add(uid);
+    }
   }
 
   /** Say why there is no picture. */
@@ -115,6 +132,7 @@ export class Study {
     const focused = this.#thumbnails.find(({ button }) => button === document.activeElement);
     this.#thumbnails = this.series.map((series) => {
       const thumbnail = new Thumbnail(series, frames, texts);
+      thumbnail.markNew(this.contents.late?.[series.uid] ?? this.arrived.get(series.uid));
       thumbnail.button.addEventListener("click", ({ detail: clicks }) => {
         const picture = this.#viewer.choose({ series });
         if (clicks) picture.element.focus(); // after the mouse, keys are meant for the image
@@ -161,6 +179,7 @@ export class Study {
   /** Mark the series that the panes show. */
   showChosen(shown) {
     for (const { button, series } of this.#thumbnails) button.setAttribute("aria-pressed", shown.includes(series));
+    for (const { uid } of shown) this.unseen.delete(uid);
   }
 
   showLoaded(key) {

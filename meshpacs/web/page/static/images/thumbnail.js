@@ -38,6 +38,13 @@ export class Thumbnail {
     this.show();
   }
 
+  /** Say that so many of the series' images are new, if any. */
+  markNew(count) {
+    const isPart = count < this.series.instances.length;
+    const textContent = isPart ? `${this.#texts.new}: ${count}` : this.#texts.new;
+    if (count) this.button.append(" ", Object.assign(document.createElement("mark"), { textContent }));
+  }
+
   #symbol(kind) {
     const symbol = document.createElement("i");
     symbol.textContent = this.#texts[`kind_${kind}`];

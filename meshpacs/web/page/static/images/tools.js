@@ -1,9 +1,10 @@
 /** The toolbar of the viewer. Its tools work on the active picture. */
 
-import { POINTS } from "./measurements.js";
+import { marksOf, POINTS } from "./measurements.js";
 import { request } from "./source.js";
 
 const MOST_COLLECTED = 24;
+const MOST_SAVED = 30; // measurements in one request, which takes 100 marks
 
 /** Modules that the first picture does not need. */
 const output = () => import("./output.js");
@@ -12,6 +13,18 @@ const attributeList = () => import("./attribute_list.js");
 /** Load them while the server can be reached. */
 export function loadModules() {
   for (const load of [output, attributeList, () => import("./documents.js")]) load().catch(() => {});
+}
+
+/** Do some work, and say its result, or the text `failure` and why. */
+export async function attempt({ view, texts }, failure, work) {
+  const [problem, done] = ["problem", "done"].map((name) => view.querySelector(`[data-part=${name}]`));
+  [problem.hidden, done.textContent] = [true, ""];
+  try {
+    done.textContent = (await work()) ?? "";
+  } catch (error) {
+    problem.textContent = `${texts[failure]} ${error.message}`;
+    problem.hidden = false;
+  }
 }
 
 export class Tools {
@@ -51,13 +64,15 @@ export class Tools {
       images: active.hasImages,
       anything: active.series,
       printable: this.#collected.length || pictures.some((picture) => picture.isPrintable),
-      measurements: this.#viewer.studies.some((study) => this.#marksOn(study).length),
+      measurements: this.#viewer.studies.some((study) => this.#viewer.measured.of(study).length),
+      attachment: ["DOC", "XC"].includes(active.series?.modality),
     };
     for (const tool of this.#view.querySelectorAll("[data-needs]")) tool.disabled = !has[tool.dataset.needs];
     const isMeasuring = active.mode in POINTS;
     this.#tool("measure").textContent = this.#texts[isMeasuring ? `mode_${active.mode}` : "measure"];
     this.#tool("measure").classList.toggle("chosen", isMeasuring);
     this.#press("invert", active.inverted);
+    this.#press("labels", this.#view.classList.contains("without-labels"));
     this.#tool("annotations").hidden = this.#viewer.studies.every(({ states }) => states.isEmpty);
     this.#press("annotations", active.areStatesShown);
     this.#tool("play").disabled = !active.hasImages || active.stack.length < 2;
@@ -85,16 +100,8 @@ export class Tools {
     select.disabled = !windows.length;
   }
 
-  /** Do a tool's work, and say its result or why it has failed. */
   async #attempt(failure, work) {
-    const [problem, done] = ["problem", "done"].map((name) => this.#view.querySelector(`[data-part=${name}]`));
-    [problem.hidden, done.textContent] = [true, ""];
-    try {
-      done.textContent = (await work()) ?? "";
-    } catch (error) {
-      problem.textContent = `${this.#texts[failure]} ${error.message}`;
-      problem.hidden = false;
-    }
+    await attempt(this.#viewer, failure, work);
     this.show();
   }
 
@@ -118,20 +125,26 @@ export class Tools {
     const { printedPart, printParts } = await output();
     const shown = this.#collected.length ? this.#collected : this.#viewer.pictures.filter((each) => each.isPrintable);
     await this.#audit("print", shown);
-    printParts(await Promise.all(shown.map((each) => each.part ?? printedPart(each, this.#texts))));
+    const others = this.#collected.length ? [] : this.#viewer.pictures.filter((each) => each.series && !each.isPrintable);
+    const titles = others.map(({ series }) => series.title || series.modality).join(", ");
+    const leftOut = titles && this.#texts.left_out.replace("{titles}", () => titles);
+    printParts(await Promise.all(shown.map((each) => each.part ?? printedPart(each, this.#texts))), leftOut);
     this.#collected = [];
+    return leftOut;
   }
 
-  #marksOn({ uid }) {
-    return this.#viewer.panes.flatMap(({ measurements }) => measurements.marks).filter(({ study }) => study === uid);
+  #remove({ study, series }) {
+    return this.#viewer.removeSeries(study, series.uid, this.#texts.remove_attachment_sure.replace("{title}", () => series.title));
   }
 
   async #saveMeasurements() {
-    for (const study of this.#viewer.studies) {
-      const marks = this.#marksOn(study);
-      if (!marks.length) continue;
-      await this.#viewer.saveMarks(study, { marks });
-      for (const { measurements } of this.#viewer.panes) measurements.remove(marks);
+    const { measured, studies } = this.#viewer;
+    for (const study of studies) {
+      for (const left = measured.of(study); left.length; ) {
+        const removed = left.splice(0, MOST_SAVED);
+        await this.#viewer.saveMarks(study, { marks: removed.flatMap(marksOf) });
+        measured.change({ removed });
+      }
     }
     for (const picture of this.#viewer.panes) picture.showStates(true);
     return this.#texts.measurements_saved;
@@ -185,6 +198,8 @@ export class Tools {
       save: (picture) => this.#attempt("save_failed", () => this.#save(picture)),
       collect: (picture) => this.#attempt("print_failed", () => this.#collect(picture)),
       print: () => this.#attempt("print_failed", () => this.#print()),
+      labels: () => this.#view.classList.toggle("without-labels"),
+      remove: (picture) => this.#attempt("not_removed", () => this.#remove(picture)),
       keep: () => this.#attempt("measurements_not_saved", () => this.#saveMeasurements()),
     };
     for (const [name, action] of Object.entries(actions)) on(this.#tool(name), "click", action);

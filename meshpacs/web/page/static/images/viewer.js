@@ -3,6 +3,7 @@
 import { Frames, keyOf } from "./frames.js";
 import { counterpart, hang, named, projectionsOf, usualLook } from "./hanging.js";
 import { canLink, indexAt, ScrollLinks } from "./linking.js";
+import { Measured } from "./measurements.js";
 import { Picture } from "./picture.js";
 import { accept } from "./placing.js";
 import { Study } from "./study.js";
@@ -19,6 +20,7 @@ export class Viewer {
   hasFirstPicture = false;
   links = new ScrollLinks();
   areWindowsLinked = false;
+  measured = new Measured();
 
   /** Called once the first picture stands, which nothing delays. */
   onFirstPicture = () => {};
@@ -28,6 +30,8 @@ export class Viewer {
   noteExport = async () => Response.error();
   /** Called with a study and the body of `POST …/marks`; it returns once the study shows them. */
   saveMarks = async () => {};
+  /** Called with a study, the UID of a series that a user has added, and the question to ask. Returns what has happened. */
+  removeSeries = async () => "";
 
   #template;
   #replaced = new Map(); // by picture: {frame, look} of the opened study, whose place a prior has taken
@@ -45,6 +49,10 @@ export class Viewer {
     this.#template = view.querySelector(".picture").cloneNode(true);
     import("./tools.js").then(({ Tools }) => (this.#tools = new Tools(this)).show());
     this.frames.onLoaded((key) => this.#showLoaded(key));
+    this.measured.addEventListener("change", () => {
+      for (const picture of this.pictures) picture.paint();
+      this.#tools?.show();
+    });
     const uids = view.querySelector(".pictures").dataset.studies.split(",");
     this.#setPanes(uids.length);
     uids.forEach((uid, pane) => this.addStudy(uid, pane));
@@ -155,6 +163,7 @@ export class Viewer {
     }
     for (const picture of this.pictures) picture.paint();
     this.#tools?.show();
+    this.view.dispatchEvent(new Event("studies-shown"));
   }
 
   // ------------------------------------------------------------ studies
@@ -209,6 +218,7 @@ export class Viewer {
   /** Draw the pictures of a study again. */
   refresh(study) {
     for (const picture of this.panes) if (picture.study === study) picture.refresh();
+    this.view.dispatchEvent(new Event("studies-shown"));
   }
 
   /** Choose for the panes that nobody has used. */

@@ -1,0 +1,50 @@
+"""`Measurements`: keeps each user's measurements as they are made, beside the drafts.
+
+They are not part of a draft's text: measuring leaves a study unread, and needs no right to report.
+"""
+
+import sqlite3
+from collections.abc import Awaitable, Callable, Collection
+
+from msgspec import json
+
+from meshpacs.common.limits import MAX_KEPT_MEASUREMENTS
+from meshpacs.common.structs import Component
+from meshpacs.features.reports.marks import Measurement
+from meshpacs.features.reports.store import ReportStore, StudyOrigin
+
+
+class Measurements(Component):
+    _store: ReportStore
+    _origin: Callable[[str], Awaitable[StudyOrigin]]
+    """Finds a study's origin, and refuses a study that may not be read."""
+
+    async def of(self, study_uid: str, user: str) -> list[Measurement]:
+        select = "SELECT content FROM measurements WHERE study_uid = ? AND user = ? ORDER BY rowid"
+        rows = await self._store.execute(select, study_uid, user) if self._store.exists else []
+        return [json.decode(content, type=Measurement) for (content,) in rows]
+
+    async def change(
+        self, study_uid: str, user: str, made: Collection[Measurement], removed: Collection[str]
+    ) -> None:
+        """Add, replace and remove measurements durably. At the limit, the oldest ones go."""
+        known = await self._store.measured(study_uid)
+        origin = known[0] if known else await self._origin(study_uid)
+
+        def work(con: sqlite3.Connection) -> None:
+            con.executemany(
+                "DELETE FROM measurements WHERE study_uid = ? AND user = ? AND id = ?",
+                ((study_uid, user, each) for each in removed),
+            )
+            con.executemany(
+                "INSERT INTO measurements VALUES (?1, ?2, ?3, ?4, ?5, ?6)"
+                " ON CONFLICT DO UPDATE SET content = ?6",
+                ((each.id, user, *origin, json.encode(each)) for each in made),
+            )
+            con.execute(
+                "DELETE FROM measurements WHERE rowid IN"
+                " (SELECT rowid FROM measurements ORDER BY rowid DESC LIMIT -1 OFFSET ?)",
+                (MAX_KEPT_MEASUREMENTS,),
+            )
+
+        await self._store.do(work)

@@ -1,0 +1,70 @@
+"""Says which instances are images, and which of a study's images a report covers.
+
+A report lists what its signer had in Image Comments, which every release has in its index:
+`Covers 12 images. 456789012345=8 456789012399=4`. Each entry has the end of a Series Instance UID,
+and the number of images in the series that end so. The entries are left out if they do not fit.
+A report without this text covers all images.
+"""
+
+import re
+from collections import Counter
+from collections.abc import Iterable
+
+from meshpacs.common.limits import MAX_VALUE_CHARACTERS
+
+REPORT_MODALITIES = "SR", "DOC"
+
+NOTES = frozenset({"PR", "KO"})
+"""Modalities of instances that only refer to others."""
+
+NO_IMAGES = NOTES.union(REPORT_MODALITIES)
+"""Modalities of reports, letters and measurements."""
+
+NOT_READ = NO_IMAGES | {"XC"}
+"""Modalities that wait for no report: those without images, and photos."""
+
+COVERS = "Covers "
+
+KEY_CHARACTERS = 12
+"""The length of the end of a Series Instance UID in an entry."""
+
+_COVERAGE = re.compile(rf"{COVERS}([0-9]{{1,9}}) images\.((?: [^ =]+=[0-9]{{1,9}})*)")
+
+Instances = Iterable[tuple[str, str]]
+"""The Series Instance UID and the modality of each instance."""
+
+
+def coverage_of(instances: Instances) -> str:
+    """The text by which a report says that it covers these instances."""
+    counts = _counts(instances)
+    total = f"{COVERS}{counts.total()} images."
+    text = total + "".join(f" {key}={n}" for key, n in sorted(counts.items()))
+    return text if len(text) <= MAX_VALUE_CHARACTERS else total
+
+
+def is_coverage(text: str) -> bool:
+    return bool(_COVERAGE.fullmatch(text))
+
+
+def late_images(instances: Instances, comments: Iterable[str]) -> Counter[str]:
+    """For each series, how many images no report covers. `comments` are those of the reports.
+
+    If it is not known in which series they are, their UID is empty. `archive/index/reports.py`
+    has this rule in SQL.
+    """
+    instances = [*instances]
+    counts = _counts(instances)
+    uids = {uid[-KEY_CHARACTERS:]: uid for uid, modality in instances if modality not in NOT_READ}
+
+    def late(coverage: re.Match[str]) -> Counter[str]:
+        if not (entries := [each.split("=") for each in coverage[2].split()]):
+            return +Counter({"": counts.total() - int(coverage[1])})
+        more = counts - Counter({key: int(n) for key, n in entries})
+        return Counter({uids[key]: n for key, n in more.items()})
+
+    found = filter(None, map(_COVERAGE.fullmatch, comments))
+    return min(map(late, found), key=Counter.total, default=Counter())
+
+
+def _counts(instances: Instances) -> Counter[str]:
+    return Counter(uid[-KEY_CHARACTERS:] for uid, modality in instances if modality not in NOT_READ)

@@ -1,0 +1,153 @@
+"""A doctor reads a day's studies in Chromium: nothing is overlooked, and no work is lost."""
+
+import time
+
+import numpy as np
+import pytest
+from playwright.sync_api import expect
+
+from meshpacs.node.core.home import Home
+from meshpacs.web.users import change_user
+from tests.features.reports.test_reports import SIGNER
+from tests.web.page.browser import PASSWORD
+from tests.web.page.viewer_studies import Study, pixels, plane
+
+pytestmark = [pytest.mark.slow, pytest.mark.live, pytest.mark.timeout(600)]
+
+GREY_IN_MIDDLE = "c => c.getContext('2d').getImageData(c.width / 2, c.height / 2, 1, 1).data[0]"
+
+
+@pytest.fixture
+def doctor(clinics, open_page):
+    """A function that opens a view for a user who may sign, and says yes to each question."""
+    for each in clinics:
+        change_user(Home(each.home).users_file, "staff", signs_as=SIGNER)
+
+    def open_view(path, at=0):
+        page = open_page(clinics[at], path, role="staff", refusals=True)
+        page.on("dialog", lambda dialog: dialog.accept())
+        return page
+
+    return open_view
+
+
+def measure(page):
+    expect(page.locator("[data-part=state]")).to_be_hidden()
+    box = page.locator(".picture").bounding_box()
+    page.locator(".picture").press("d")
+    page.mouse.move(x := box["x"] + box["width"] / 2, y := box["y"] + box["height"] / 2 + 30)
+    page.mouse.down()
+    page.mouse.move(x + 90, y, steps=3)
+    page.mouse.up()
+
+
+def test_five_studies_are_read_without_the_list_while_things_happen(clinics, doctor, tmp_path):
+    north, today = clinics[0], time.strftime("%Y%m%d")
+    studies = [Study(tmp_path, StudyDate=today, StudyTime=f"0{9 - n}00") for n in range(5)]
+    for each in studies:
+        each.stack("CT", range(3))
+    Study(tmp_path, StudyDate=today).add("DX", **pixels(90))
+    north.import_files(tmp_path)
+    page = doctor("/studies")
+    with page.expect_navigation():
+        page.select_option("[name=modality]", "CT")
+    page.locator(f"[id='reading-{studies[0].uid}']").click()
+
+    def write(study, text):
+        page.wait_for_url(f"**/images/{study.uid}*")
+        expect(page.locator("[data-part=state]")).to_be_hidden()
+        page.locator("#report-text").fill(text)
+
+    def add_series(study):
+        study.stack("CT", range(2), 2, SeriesDescription="contrast")
+        north.import_files(tmp_path)
+
+    sign = page.get_by_role("button", name="Sign and next").click
+    write(studies[0], "first")
+    sign()
+    write(studies[1], "second")
+    add_series(studies[0])
+    add_series(studies[1])
+    expect(page.locator("[data-part=unread]")).to_contain_text("have arrived since")
+    sign()
+    expect(page.locator("#report-problem")).to_contain_text("A series has arrived")
+    expect(page.locator("[data-part=place]")).to_contain_text("contrast")
+    sign()
+
+    write(studies[2], "third")
+    other = "--name", "Beispiel, Max", "--patient-id", "5002", "--birth-date", "1980-05-05"
+    north.run("correct", studies[2].uid, *other, "--yes")
+    expect(page.locator("[data-part=who]")).to_contain_text("Beispiel")
+    sign()
+
+    write(studies[3], "fourth")
+    page.context.clear_cookies()
+    measure(page)
+    page.get_by_label("Password").press_sequentially(PASSWORD + "\n")
+    page.get_by_text("Draft saved").wait_for()
+    sign()
+    write(studies[4], "fifth")
+    sign()
+
+    write(studies[0], "addendum")
+    expect(page.locator(".series button:has(mark)")).to_contain_text("contrast")
+    expect(page.locator("[data-part=unread]")).to_contain_text("does not cover: 2")
+    sign()
+    page.wait_for_url("**/studies?*")
+    expect(page.locator("[name=modality]")).to_have_value("CT")
+    expect(page.locator(".reading")).to_have_count(0)
+    for study, texts in zip(
+        studies, ("first addendum", "second", "third", "fourth", "fifth"), strict=True
+    ):
+        page.goto(f"/images/{study.uid}/reports/print")
+        expect(page.locator(".report-words")).to_have_text(texts.split())
+        expect(page.locator(".report-subject")).to_contain_text(
+            "Beispiel" if texts == "third" else study.patient
+        )
+    page.goto(f"/images/{studies[3].uid}")
+    page.locator(".picture").press("Home")
+    page.locator(".measured").get_by_text("mm").click()
+    expect(page.locator(".picture .measurements text")).to_contain_text("mm")
+
+
+def test_a_key_image_keeps_its_look_at_the_owner_and_on_the_letter(clinics, doctor, tmp_path):
+    study, values = Study(tmp_path, ReferringPhysicianName="Weber^Jan"), np.full((64, 64), 100)
+    values[:4] = 2000
+    study.add("CT", **plane(0), **pixels(values, (40, 400)), RescaleSlope=1, RescaleIntercept=-700)
+    clinics[1].import_files(tmp_path)
+    page = doctor(f"/images/{study.uid}")
+    page.get_by_label("Default window").select_option("Lung")
+    for key in "h++":
+        page.locator(".picture").press(key)
+    page.locator("#report-toggle").click()
+    page.get_by_role("button", name="Add key image").click()
+    page.locator("#report-text").fill("A nodule.")
+    measure(page)
+    length = page.locator(".picture .measurements text").text_content()
+    page.locator("#report-sign").click()
+    expect(page.locator(".signed-report")).to_have_count(1)
+
+    owner = doctor(f"/images/{study.uid}", at=1)
+    owner.locator("#report-toggle").click()
+    owner.get_by_role("button", name="Key image 1").click()
+    expect(owner.locator("[data-part=look]")).to_contain_text("Flipped\nW 1500  L -600\nZoom")
+    expect(owner.locator(".picture .annotations text")).to_have_text(length)
+    owner.goto(f"/images/{study.uid}/reports/print")
+    expect(owner.locator("figure text")).to_have_text([length, "L", "R", "A", "P", ""])
+    assert abs(owner.locator("figure canvas").evaluate(GREY_IN_MIDDLE) - 128) < 3
+    expect(owner.locator(".report-subject")).to_contain_text("Referred by")
+
+
+def test_a_question_stands_beside_its_images_with_the_doctors_name(clinics, doctor, tmp_path):
+    study = Study(tmp_path)
+    study.add("DX", **pixels(90))
+    clinics[0].import_files(tmp_path)
+    asking = doctor(f"/questions/new/{study.uid}")
+    asking.locator("[name=to]").check()
+    asking.locator("[name=text]").fill("<b>A fracture?")
+    asking.locator("#question .main").click()
+    page = doctor("/questions", at=1)
+    expect(asking.locator("[data-state=delivered]")).to_be_visible()
+    page.goto(f"/images/{study.uid}")
+    expect(page.locator(".asked")).to_contain_text(SIGNER)
+    expect(page.locator(".asked .written")).to_have_text("<b>A fracture?")
