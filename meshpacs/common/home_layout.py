@@ -260,7 +260,11 @@ class HomeLayout:
     work_items = HomeFile("work-items.sqlite", "work items of UPS-RS", YES, ANEW, FOLLOWS)
     commitments = HomeFile("commitments.sqlite", "requests for storage commitment", YES, ANEW, NONE)
     reports = HomeFile(
-        "reports.sqlite", "drafts, and reports that wait for the study's owner", YES, ANEW, FOLLOWS
+        "reports.sqlite",
+        "drafts, measurements, and reports that wait for their owner",
+        YES,
+        ANEW,
+        FOLLOWS,
     )
     questions = HomeFile(
         "questions.sqlite", "questions between clinics, and answers", KEPT, ANEW, FOLLOWS
