@@ -20,8 +20,8 @@ from meshpacs.node.core.view_json import to_json
 from meshpacs.node.incoming.receiver import DISCARD_S, TemporaryFile
 from meshpacs.transcoding.patient_issuer import checked_issuer
 from meshpacs.web.admin_json import FileStream
-from meshpacs.web.page.attach import read_attachment
-from meshpacs.web.page.export import index_writer
+from meshpacs.web.page.studies.attach import read_attachment
+from meshpacs.web.page.studies.export import index_writer
 from meshpacs.web.page.texts import languages, texts_in
 
 ROUTES = Routes()

@@ -12,8 +12,8 @@ from meshpacs.node.core.config import DICOM_LISTEN, HTTP_LISTEN, MESH_LISTEN, WE
 from meshpacs.node.core.config_file import load_config
 from meshpacs.node.core.home import Home
 from meshpacs.web.listeners import THIS_HOST
-from meshpacs.web.page.setup import KEY_S, Setup
-from meshpacs.web.page.setup_ports import reserved_port
+from meshpacs.web.page.setup.setup import KEY_S, Setup
+from meshpacs.web.page.setup.setup_ports import reserved_port
 from meshpacs.web.server import serve_http
 from meshpacs.web.sessions import Sessions
 

@@ -17,7 +17,7 @@ from benchmarks.query import use_archives
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.init_join import read_stored_identity
 from meshpacs.query.order import COLUMNS
-from meshpacs.web.page.study_filters import PAGE_ROWS
+from meshpacs.web.page.studies.study_filters import PAGE_ROWS
 from meshpacs.web.users import UserRole, add_user
 from testbed.images import FAMILIES, NODE_STUDIES
 from testbed.large_index import add_studies, fill_index

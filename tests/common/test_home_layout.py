@@ -42,7 +42,7 @@ from meshpacs.node.core.home import Home
 from meshpacs.node.core.pending_changes import pending_changes
 from meshpacs.node.restrictions.table import Purpose
 from meshpacs.node.worklist.entry_files import entry_files
-from meshpacs.web.page.study_filters import kept_filters
+from meshpacs.web.page.studies.study_filters import kept_filters
 from meshpacs.web.sharing.shares import Shares
 from meshpacs.web.tokens import read_tokens
 from meshpacs.web.users import read_users

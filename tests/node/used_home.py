@@ -16,7 +16,7 @@ from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.worklist.mpps_status import Order, PerformedStep
 from meshpacs.node.worklist.practice_store import Source
 from meshpacs.node.worklist.work_item_rules import REQUIRED
-from meshpacs.web.page.study_filters import Filters, keep_filters
+from meshpacs.web.page.studies.study_filters import Filters, keep_filters
 from meshpacs.web.sharing.shares import NewShare, Shares
 from meshpacs.web.tokens import TokenRole, add_token
 from meshpacs.web.users import UserRole, add_user

@@ -38,7 +38,7 @@ def setup(home: Home) -> int:
     from meshpacs.daemon import Process, serve
     from meshpacs.node.core.config_file import ConfigFile, load_config
     from meshpacs.node.core.logs import log_warnings_without_text, only_warnings_shown, set_up_logs
-    from meshpacs.web.page.setup import Step, next_step
+    from meshpacs.web.page.setup.setup import Step, next_step
     from meshpacs.web.setup_server import serve_setup
 
     def show(url: str) -> None:

@@ -175,7 +175,7 @@ def filter_(
     referrer; descending after a minus).
     """
     from meshpacs.common.structs import asdict
-    from meshpacs.web.page.study_filters import filters_in, keep_filters, kept_filters
+    from meshpacs.web.page.studies.study_filters import filters_in, keep_filters, kept_filters
     from meshpacs.web.users import known_user
 
     name = known_user(home.users_file, name).name

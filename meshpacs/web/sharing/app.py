@@ -4,8 +4,8 @@ from starlette.applications import Starlette
 
 from meshpacs.features.whole_node import WholeNode
 from meshpacs.web.callers import Callers
-from meshpacs.web.page.images import Images
 from meshpacs.web.page.view_base import PageWriter
+from meshpacs.web.page.viewer.images import Images
 from meshpacs.web.sharing.admin_routes import ShareRequests
 from meshpacs.web.sharing.meeting_place import MeetingPlace
 from meshpacs.web.sharing.share_views import ShareViews

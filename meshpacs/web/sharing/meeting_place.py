@@ -28,7 +28,7 @@ from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.core.config import Config
 from meshpacs.web.admin_authentication import ON_TOKEN
 from meshpacs.web.page.view_base import STATIC, KeptFiles, PageWriter
-from meshpacs.web.page.viewer_tools import NAMES, attribute_names
+from meshpacs.web.page.viewer.viewer_tools import NAMES, attribute_names
 from meshpacs.web.sharing.sealed_channel import NODE_BYTES
 
 ROOT = "/s"

@@ -13,7 +13,6 @@ from meshpacs.common.ids import SECOND
 from meshpacs.node.core.view_json import Json
 from meshpacs.node.outgoing.gate import LinkVisitor
 from meshpacs.query.delivery import is_uid
-from meshpacs.web.page.images import Images
 from meshpacs.web.page.view_base import (
     PageWriter,
     Views,
@@ -24,6 +23,7 @@ from meshpacs.web.page.view_base import (
     redirect,
     texts_of,
 )
+from meshpacs.web.page.viewer.images import Images
 from meshpacs.web.sharing.admin_routes import ShareBody, ShareRequests
 from meshpacs.web.sharing.share_url import NoLinkAddress, link_address
 from meshpacs.web.users import UserRole

@@ -28,11 +28,11 @@ from meshpacs.web.content_encoding import compressed_on_request
 from meshpacs.web.dicomweb.app import OPERATIONS
 from meshpacs.web.dicomweb.http.responses import ROOT
 from meshpacs.web.error_responses import ErrorHandler
-from meshpacs.web.page.export import zip_download
-from meshpacs.web.page.images import Images
-from meshpacs.web.page.presentation_states import series_of_link
+from meshpacs.web.page.studies.export import zip_download
 from meshpacs.web.page.view_base import texts_of
-from meshpacs.web.page.viewer_tools import note_picture
+from meshpacs.web.page.viewer.images import Images
+from meshpacs.web.page.viewer.presentation_states import series_of_link
+from meshpacs.web.page.viewer.viewer_tools import note_picture
 from meshpacs.web.sharing.direct_channels import is_installed
 from meshpacs.web.sharing.share_state import present_state
 from meshpacs.web.sharing.shares import ENDED, Share, Shares, ShareState

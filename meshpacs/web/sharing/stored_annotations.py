@@ -10,8 +10,8 @@ from meshpacs.node.audit.messages import Event
 from meshpacs.node.outgoing.gate import LinkVisitor
 from meshpacs.node.patients.person import patient_id_in
 from meshpacs.query.merge import QueryResult
-from meshpacs.web.page.presentation_states import Author
-from meshpacs.web.page.stored_annotations import read_marks, store_states
+from meshpacs.web.page.viewer.presentation_states import Author
+from meshpacs.web.page.viewer.stored_annotations import read_marks, store_states
 from meshpacs.web.sharing.shares import Share
 
 

@@ -19,7 +19,7 @@ from msgspec import Meta
 from meshpacs.common.errors import PeerFault
 from meshpacs.common.structs import Frozen, Mutable, field
 from meshpacs.features.reports.marks import Frame, Point, Uid
-from meshpacs.web.page import presentation_states
+from meshpacs.web.page.viewer import presentation_states
 from meshpacs.web.sharing.http_tunnel import Json, SendMessage, pack_event
 from meshpacs.web.sharing.shared_study import Viewing
 

@@ -12,7 +12,7 @@ from meshpacs.web.setup_server import serve_setup
 
 
 async def test_a_setup_that_nobody_opens_ends_after_fifteen_minutes(tmp_path, monkeypatch):
-    monkeypatch.setattr("meshpacs.web.page.setup.KEY_S", 0.0)
+    monkeypatch.setattr("meshpacs.web.page.setup.setup.KEY_S", 0.0)
     shown = []
     with pytest.raises(ExceptionGroup) as ended:
         await serve_setup(Home(tmp_path), shown.append)

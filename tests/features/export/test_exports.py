@@ -15,7 +15,7 @@ from pydicom.fileset import FileSet
 from meshpacs.common.errors import LocalFault
 from meshpacs.features.export.packing import zip_stream
 from meshpacs.node.corrections.patient_corrections import typed_values
-from meshpacs.web.page.export import index_writer
+from meshpacs.web.page.studies.export import index_writer
 from meshpacs.web.page.texts import texts_in
 from tests.dataset.small_files import instance
 from tests.node.whole_nodes import local_mesh

@@ -5,8 +5,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from meshpacs.web.page import annotations as annotations_module
-from meshpacs.web.page.annotations import annotations_in, describe_state, read_states
+from meshpacs.web.page.viewer import annotations as annotations_module
+from meshpacs.web.page.viewer.annotations import annotations_in, describe_state, read_states
 from tests.web.page.presentation_states import (
     ONE,
     OTHER,

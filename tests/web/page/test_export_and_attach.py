@@ -59,7 +59,7 @@ async def test_an_attached_document_can_be_opened_from_an_export(nord, tmp_path,
 
 
 async def test_a_file_past_the_limit_is_refused(nord, tmp_path, monkeypatch):
-    monkeypatch.setattr("meshpacs.web.page.attach.MAX_ATTACHMENT_BYTES", len(PDF) - 1)
+    monkeypatch.setattr("meshpacs.web.page.studies.attach.MAX_ATTACHMENT_BYTES", len(PDF) - 1)
     reply = await attach(await browser(nord.service, tmp_path), PDF)
     assert (reply.status, reply.json["what"]) == (400, "The file has more than 64 MiB.")
 

@@ -7,7 +7,7 @@ import pytest
 from meshpacs.node.audit import access_changes
 from meshpacs.node.core.pending_changes import pending_changes
 from meshpacs.web.app import web_app
-from meshpacs.web.page import full_viewer
+from meshpacs.web.page.viewer import full_viewer
 from meshpacs.web.viewer_package import ViewerFiles, add_viewer
 from tests.node.fake_node_service import FakeNodeService
 from tests.node.whole_nodes import local_mesh

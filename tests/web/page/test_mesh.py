@@ -4,7 +4,7 @@ import pytest
 
 from meshpacs.node.health.history_views import HopView, QueryPathView
 from meshpacs.query.query import Status
-from meshpacs.web.page.mesh_drawing import MOST_DRAWN, Clinic, draw
+from meshpacs.web.page.mesh.mesh_drawing import MOST_DRAWN, Clinic, draw
 from meshpacs.web.page.texts import languages, texts_in
 from meshpacs.web.users import UserRole
 from tests.node.health.test_overlay import overlay

@@ -7,8 +7,8 @@ from meshpacs.dataset.attributes import SOP_INSTANCE_UID, STUDY_INSTANCE_UID, Le
 from meshpacs.node.corrections.patient_corrections import typed_values
 from meshpacs.node.search.finder import Finder
 from meshpacs.query.query import Query
-from meshpacs.web.page import early_listing
-from meshpacs.web.page.images import RETURNED
+from meshpacs.web.page.viewer import early_listing
+from meshpacs.web.page.viewer.images import RETURNED
 from tests.node.whole_nodes import local_mesh
 from tests.waiting import until
 from tests.web.page.test_patients import browser
@@ -140,7 +140,7 @@ async def test_a_press_lists_a_study_and_only_its_page_fetches_it(
     (fetch,) = fetcher._prepared.values()
     assert (len(searches), fetch.selected.is_set()) == (1, False)
     monkeypatch.setattr(early_listing, "KEPT_S", 60)
-    monkeypatch.setattr("meshpacs.web.page.images.FIRST_ANSWERS_US", None)
+    monkeypatch.setattr("meshpacs.web.page.viewer.images.FIRST_ANSWERS_US", None)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(press, person)
         await until(lambda: len(searches) == 2)

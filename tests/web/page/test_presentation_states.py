@@ -9,7 +9,13 @@ import pydicom
 import pytest
 from pydicom.data import get_testdata_file
 
-from meshpacs.web.page.presentation_states import Author, Mark, Window, as_file, presentation_states
+from meshpacs.web.page.viewer.presentation_states import (
+    Author,
+    Mark,
+    Window,
+    as_file,
+    presentation_states,
+)
 from tests.web.page.viewer_studies import item
 
 pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")

@@ -13,7 +13,7 @@ from meshpacs.dicom.tls_key_store import read_credentials
 from meshpacs.node.core.config import SETTINGS
 from meshpacs.node.core.config_file import load_config
 from meshpacs.node.health import notifier
-from meshpacs.web.page import settings_forms
+from meshpacs.web.page.settings import settings_forms
 from meshpacs.web.page.texts import texts_in
 from meshpacs.web.users import UserRole, change_user
 from tests.node.whole_nodes import local_mesh

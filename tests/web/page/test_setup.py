@@ -11,7 +11,7 @@ from meshpacs.node.core.config_change import change_settings
 from meshpacs.node.core.config_file import load_config
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.init_join import read_stored_identity
-from meshpacs.web.page.setup import KEY_S, Setup, Step, next_step
+from meshpacs.web.page.setup.setup import KEY_S, Setup, Step, next_step
 from meshpacs.web.users import UserRole, read_users
 from tests.node.whole_nodes import local_mesh
 from tests.web.page.browser import PASSWORD, Browser

@@ -3,7 +3,7 @@
 import pytest
 
 from meshpacs.dataset.attributes import attribute_by_keyword
-from meshpacs.web.page.stacks import Kind, arrange, main_stack
+from meshpacs.web.page.viewer.stacks import Kind, arrange, main_stack
 
 AXIAL = ("1", "0", "0", "0", "1", "0")
 SAGITTAL = ("0", "1", "0", "0", "0", "-1")

@@ -69,7 +69,7 @@ async def test_the_list_is_sorted_and_filtered(browser):
 
 
 async def test_pages_are_turned_forward_and_back(browser, monkeypatch):
-    monkeypatch.setattr("meshpacs.web.page.study_filters.PAGE_ROWS", 2)
+    monkeypatch.setattr("meshpacs.web.page.studies.study_filters.PAGE_ROWS", 2)
     page = await send(browser, "/studies", where="here", sort="patient")
     after = html.unescape(re.search(r'name="after" value="([^"]*)"', page)[1])
     page = await send(browser, action(page, "page"), after=after)
@@ -98,7 +98,7 @@ async def test_damaged_filters_do_not_hide_the_list(browser):
 
 
 async def test_no_query_for_the_next_page_names_a_restricted_study(browser, monkeypatch):
-    monkeypatch.setattr("meshpacs.web.page.study_filters.PAGE_ROWS", 2)
+    monkeypatch.setattr("meshpacs.web.page.studies.study_filters.PAGE_ROWS", 2)
     await browser.node.restrictions.restrict("1")
     page, pages = await send(browser, "/studies", sort="patient"), []
     while True:

@@ -3,8 +3,8 @@
 import pydicom
 from pydicom.data import get_testdata_file
 
-from meshpacs.web.page.images import Images
 from meshpacs.web.page.view_base import PageWriter
+from meshpacs.web.page.viewer.images import Images
 from meshpacs.web.sharing.shared_study import SharedStudy
 from meshpacs.web.sharing.shares import NewShare, Shares
 from meshpacs.web.sharing.viewers import Viewers

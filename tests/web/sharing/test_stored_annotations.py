@@ -8,7 +8,7 @@ import trio
 
 from meshpacs.archive.contents import Contents
 from meshpacs.node.patients.person import patient_id_in
-from meshpacs.web.page import stored_annotations as kept_marks
+from meshpacs.web.page.viewer import stored_annotations as kept_marks
 from tests.node.whole_nodes import local_mesh
 from tests.web.sharing.clinic import (
     IMAGE,

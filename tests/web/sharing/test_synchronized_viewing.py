@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from meshpacs.common.errors import PeerFault
-from meshpacs.web.page.presentation_states import MOST_ANNOTATIONS
+from meshpacs.web.page.viewer.presentation_states import MOST_ANNOTATIONS
 from meshpacs.web.sharing.http_tunnel import unpack
 from meshpacs.web.sharing.shared_study import Viewing
 from meshpacs.web.sharing.shares import Share

@@ -29,8 +29,7 @@ from meshpacs.query.order import COLUMNS, position_of
 from meshpacs.query.query import MemberAnswer, Position, Query, ReaderLimits, Status
 from meshpacs.typed.modalities import MODALITIES
 from meshpacs.web.admin_json import EventStream
-from meshpacs.web.page.images import check_uid
-from meshpacs.web.page.study_filters import (
+from meshpacs.web.page.studies.study_filters import (
     PERIODS,
     X_RAY,
     Filters,
@@ -51,6 +50,7 @@ from meshpacs.web.page.view_base import (
     session_of,
     texts_of,
 )
+from meshpacs.web.page.viewer.images import check_uid
 from meshpacs.web.users import UserRole
 
 REFRESH_S = 10

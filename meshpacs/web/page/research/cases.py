@@ -6,8 +6,8 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from meshpacs.common.errors import MeshError
-from meshpacs.web.page.images import check_uid
 from meshpacs.web.page.view_base import Views, get, post, redirect
+from meshpacs.web.page.viewer.images import check_uid
 from meshpacs.web.users import UserRole
 
 ASKED = ("text", "community", "quiz", "study", "image", "frame", "collection")

@@ -17,7 +17,6 @@ from meshpacs.features.export.views import ExportedStudy
 from meshpacs.features.whole_node import WholeNode
 from meshpacs.query.query import Status
 from meshpacs.web.admin_json import FileStream
-from meshpacs.web.page.stacks import text
 from meshpacs.web.page.texts import Texts
 from meshpacs.web.page.view_base import (
     TEMPLATES,
@@ -29,6 +28,7 @@ from meshpacs.web.page.view_base import (
     redirect,
     texts_of,
 )
+from meshpacs.web.page.viewer.stacks import text
 from meshpacs.web.users import UserRole
 
 

@@ -18,7 +18,7 @@ from pydicom.uid import (
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset.person_names import person_name
 from meshpacs.node.core.view_json import Json
-from meshpacs.web.page.presentation_states import MANUFACTURER
+from meshpacs.web.page.viewer.presentation_states import MANUFACTURER
 
 Item = Mapping[str, Any]
 """A data set or an item of a sequence in the DICOM JSON model. Another clinic may have sent it."""

@@ -33,12 +33,12 @@ from meshpacs.query.delivery import is_uid
 from meshpacs.query.merge import Match, QueryResult, reading_order
 from meshpacs.query.query import Query
 from meshpacs.web.admin_json import EventStream
-from meshpacs.web.page.annotations import MOST_STATES, STATE_CLASSES, read_states
-from meshpacs.web.page.early_listing import EarlyListings
-from meshpacs.web.page.stacks import Kind, Stack, arrange, instance_number, main_stack, text
 from meshpacs.web.page.study_rows import issuer_name
 from meshpacs.web.page.texts import Texts
 from meshpacs.web.page.view_base import HEADERS, PageWriter, Views, get, post, texts_of
+from meshpacs.web.page.viewer.annotations import MOST_STATES, STATE_CLASSES, read_states
+from meshpacs.web.page.viewer.early_listing import EarlyListings
+from meshpacs.web.page.viewer.stacks import Kind, Stack, arrange, instance_number, main_stack, text
 
 RETURNED = tuple(
     sorted(

@@ -18,8 +18,6 @@ from meshpacs.node.core.routes import SendEvents
 from meshpacs.node.core.view_json import Json
 from meshpacs.query.merge import Match
 from meshpacs.web.admin_json import EventStream
-from meshpacs.web.page.images import Images, check_uid
-from meshpacs.web.page.stacks import text
 from meshpacs.web.page.texts import Texts
 from meshpacs.web.page.view_base import (
     HEADERS,
@@ -33,6 +31,8 @@ from meshpacs.web.page.view_base import (
     redirect,
     texts_of,
 )
+from meshpacs.web.page.viewer.images import Images, check_uid
+from meshpacs.web.page.viewer.stacks import text
 from meshpacs.web.users import UserRole
 
 KEYS = 9

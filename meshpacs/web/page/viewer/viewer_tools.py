@@ -26,10 +26,10 @@ from meshpacs.node.outgoing.gate import LocalUser, Recipient, noted_as
 from meshpacs.query.delivery import is_uid
 from meshpacs.query.query import Query
 from meshpacs.web.admin_authentication import read_body
-from meshpacs.web.page.images import check_uid
-from meshpacs.web.page.presentation_states import MANUFACTURER, Author
-from meshpacs.web.page.stored_annotations import read_marks, store_states
 from meshpacs.web.page.view_base import HEADERS, Views, caller_of, get, post, read_own_json
+from meshpacs.web.page.viewer.images import check_uid
+from meshpacs.web.page.viewer.presentation_states import MANUFACTURER, Author
+from meshpacs.web.page.viewer.stored_annotations import read_marks, store_states
 from meshpacs.web.users import UserRole
 
 NAMES = "/attribute-names"

@@ -12,8 +12,8 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.common.structs import Frozen
 from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.audit.messages import Event
-from meshpacs.web.page.annotations import MOST_STATES, STATE_CLASSES
-from meshpacs.web.page.presentation_states import (
+from meshpacs.web.page.viewer.annotations import MOST_STATES, STATE_CLASSES
+from meshpacs.web.page.viewer.presentation_states import (
     MOST_ANNOTATIONS,
     Author,
     Mark,

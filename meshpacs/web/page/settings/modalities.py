@@ -14,7 +14,7 @@ from meshpacs.dicom.scu.requestor import AeEndpoint, endpoint_of
 from meshpacs.dicom.tls_key_store import read_credentials
 from meshpacs.node.core.own_addresses import advertised
 from meshpacs.node.incoming.recent_callers import RecentCaller
-from meshpacs.web.page.setup import LAST_STEP, Step
+from meshpacs.web.page.setup.setup import LAST_STEP, Step
 from meshpacs.web.page.view_base import HEADERS, Views, get, post, read_form, redirect, texts_of
 from meshpacs.web.users import UserRole
 

@@ -16,8 +16,8 @@ from meshpacs.dataset.person_names import readable_names
 from meshpacs.node.audit.browsing import COLUMNS, AuditFilter, csv_rows
 from meshpacs.node.audit.messages import NAMED, PREFETCHED_FROM, Event
 from meshpacs.node.audit.views import AccessState, AccessView
-from meshpacs.web.page.settings import settings_page
-from meshpacs.web.page.study_filters import day_in
+from meshpacs.web.page.settings.settings import settings_page
+from meshpacs.web.page.studies.study_filters import day_in
 from meshpacs.web.page.study_rows import study_row
 from meshpacs.web.page.view_base import (
     HEADERS,

@@ -9,9 +9,9 @@ from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.limits import MAX_DIAGNOSIS_CHARACTERS, MAX_DISCUSSION_CHARACTERS
 from meshpacs.features.export.medium import spread
 from meshpacs.features.research.teaching.publishing import Draft
-from meshpacs.web.page.cases import frame_in
-from meshpacs.web.page.images import check_uid
+from meshpacs.web.page.research.cases import frame_in
 from meshpacs.web.page.view_base import Views, filled, get, post, read_form, redirect
+from meshpacs.web.page.viewer.images import check_uid
 from meshpacs.web.users import UserRole
 
 PICTURES = 5

@@ -11,8 +11,8 @@ from meshpacs.common.problems import Health
 from meshpacs.node.health.history_views import MemberHistoryView
 from meshpacs.node.health.views import PeerState, PeerView, StatusView, Verdict
 from meshpacs.node.replication.views import CopiesView, CopyMemberView
-from meshpacs.web.page.members import EXPIRY_S
-from meshpacs.web.page.mesh_drawing import Clinic, draw
+from meshpacs.web.page.mesh.members import EXPIRY_S
+from meshpacs.web.page.mesh.mesh_drawing import Clinic, draw
 from meshpacs.web.page.texts import Texts
 from meshpacs.web.page.view_base import HEADERS, PageWriter, Views, get, post, read_form, texts_of
 from meshpacs.web.users import UserRole

@@ -23,7 +23,7 @@ from pydicom.valuerep import DSfloat
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset.uids import IMPLEMENTATION_CLASS, uid_from
 from meshpacs.features.reports.marks import Frame, Point, Uid, Window
-from meshpacs.web.page.srgb_profile import srgb_profile
+from meshpacs.web.page.viewer.srgb_profile import srgb_profile
 
 MOST_ANNOTATIONS = 100
 """Maximum annotations of one study. All of them fit into one message."""

@@ -46,8 +46,7 @@ from meshpacs.web.listeners import (
     page_addresses,
     prepare_listeners,
 )
-from meshpacs.web.page.practice import senders
-from meshpacs.web.page.settings import settings_page
+from meshpacs.web.page.settings.settings import settings_page
 from meshpacs.web.page.view_base import (
     HEADERS,
     View,
@@ -58,6 +57,7 @@ from meshpacs.web.page.view_base import (
     read_form,
     redirect,
 )
+from meshpacs.web.page.worklist.practice import senders
 from meshpacs.web.proxy import PROXY
 from meshpacs.web.users import UserRole
 

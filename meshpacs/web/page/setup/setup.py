@@ -1,7 +1,7 @@
 """The views of `meshpacs setup`, which run before the home has a node and a user.
 
 The home alone says which step is next, so an interrupted set-up can be continued. The last step,
-the first modality, needs the running node: it is in `modalities.py`.
+the first modality, needs the running node: it is in `settings/modalities.py`.
 """
 
 import hmac
@@ -31,8 +31,8 @@ from meshpacs.node.core.home import Home
 from meshpacs.web.admin_authentication import ON_TOKEN
 from meshpacs.web.callers import cookie_name, is_from_other_site
 from meshpacs.web.listeners import EVERY_NETWORK, THIS_HOST, ensure_certificate, page_addresses
-from meshpacs.web.page.setup_ports import taken_ports
-from meshpacs.web.page.setup_restore import RESTORE_PATH, SetupRestore
+from meshpacs.web.page.setup.setup_ports import taken_ports
+from meshpacs.web.page.setup.setup_restore import RESTORE_PATH, SetupRestore
 from meshpacs.web.page.sign_in import choose_language
 from meshpacs.web.page.view_base import HEADERS, STATIC, KeptFiles, read_form, redirect, render
 from meshpacs.web.sessions import Sessions

@@ -13,7 +13,6 @@ from meshpacs.features.reports.report_states import ReportStates
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.patients.timeline import Timeline, find_timeline
 from meshpacs.node.patients.views import Relation, StudyPatient
-from meshpacs.web.page.images import priors_of
 from meshpacs.web.page.study_rows import study_row
 from meshpacs.web.page.view_base import (
     HEADERS,
@@ -26,6 +25,7 @@ from meshpacs.web.page.view_base import (
     redirect,
     texts_of,
 )
+from meshpacs.web.page.viewer.images import priors_of
 from meshpacs.web.users import UserRole
 
 

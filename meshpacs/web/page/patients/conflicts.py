@@ -8,9 +8,9 @@ from meshpacs.common.limits import MAX_VALUES_PER_KEY
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, Record, first_text
 from meshpacs.dataset.person_names import readable_names
 from meshpacs.query.query import Query
-from meshpacs.web.page.stacks import text
 from meshpacs.web.page.texts import Texts
 from meshpacs.web.page.view_base import Views, get, post, read_form, redirect, texts_of
+from meshpacs.web.page.viewer.stacks import text
 from meshpacs.web.users import UserRole
 
 

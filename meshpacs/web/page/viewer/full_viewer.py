@@ -21,7 +21,7 @@ from starlette.responses import FileResponse, JSONResponse, Response
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import MAX_VIEWER_UPLOAD_BYTES, MIB
 from meshpacs.web.page.advice import advice_text
-from meshpacs.web.page.settings import settings_page
+from meshpacs.web.page.settings.settings import settings_page
 from meshpacs.web.page.view_base import (
     HEADERS,
     STATIC,

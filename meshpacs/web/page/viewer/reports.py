@@ -19,7 +19,6 @@ from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.view_json import to_json
 from meshpacs.query.coverage import NO_IMAGES
 from meshpacs.query.query import Query
-from meshpacs.web.page.images import check_uid
 from meshpacs.web.page.study_rows import study_row
 from meshpacs.web.page.texts import Texts
 from meshpacs.web.page.view_base import (
@@ -30,6 +29,7 @@ from meshpacs.web.page.view_base import (
     read_own_json,
     texts_of,
 )
+from meshpacs.web.page.viewer.images import check_uid
 from meshpacs.web.users import UserRole, signer_name
 
 MODALITIES = tag_of("ModalitiesInStudy")

@@ -1,0 +1,1 @@
+"""The view "Mesh", and those that invite and remove clinics."""

@@ -1,0 +1,1 @@
+"""The views of a patient, and of the decisions about their data."""

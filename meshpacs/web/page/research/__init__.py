@@ -1,0 +1,1 @@
+"""The views of teaching cases, collections and requests for studies."""

@@ -1,0 +1,1 @@
+"""The views under "Settings", and the audit log."""

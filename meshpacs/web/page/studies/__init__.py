@@ -1,0 +1,1 @@
+"""The study list, and the views that bring studies in or take them out."""

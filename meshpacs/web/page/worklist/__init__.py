@@ -1,0 +1,1 @@
+"""The views "Scheduled" and "Practice software"."""
