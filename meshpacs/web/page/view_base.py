@@ -2,6 +2,7 @@
 
 import hashlib
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
+from datetime import UTC, datetime
 from functools import cache, partial
 from pathlib import Path
 from typing import Protocol, TypeVar
@@ -30,6 +31,7 @@ from meshpacs.node.corrections.findings import correction_findings, version_find
 from meshpacs.node.erasure.findings import erasure_findings, plan_findings
 from meshpacs.node.membership.findings import departure_findings
 from meshpacs.node.restrictions.findings import restriction_doubts, restriction_findings
+from meshpacs.typed.days import read_day
 from meshpacs.web.admin_authentication import read_body
 from meshpacs.web.admin_json import EventStream
 from meshpacs.web.callers import CALLER, SAFE_METHODS, Caller, Callers, is_from_other_site
@@ -325,6 +327,15 @@ async def read_own_json(request: Request, kind: type[Own]) -> Own:
 def filled(form: ImmutableMultiDict[str, str], name: str) -> tuple[str, ...]:
     """The values of a repeated field that are not empty."""
     return tuple(filter(None, form.getlist(name)))
+
+
+def day_in(text: str) -> str:
+    """A typed day as YYYY-MM-DD; an empty text stays empty.
+
+    Raises:
+        LocalFault: it is no date, or is ambiguous.
+    """
+    return text.strip() and str(read_day(text, datetime.now(UTC).astimezone().date()))
 
 
 def choice(kind: Callable[[str], Choice], text: str) -> Choice:

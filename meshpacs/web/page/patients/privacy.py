@@ -17,8 +17,7 @@ from meshpacs.query.merge import Match
 from meshpacs.query.parser import parse_query
 from meshpacs.web.page.patients.patients import own_patient_id
 from meshpacs.web.page.settings.settings import settings_page
-from meshpacs.web.page.studies.study_filters import day_in
-from meshpacs.web.page.view_base import Views, choice, get, post, read_form, redirect
+from meshpacs.web.page.view_base import Views, choice, day_in, get, post, read_form, redirect
 from meshpacs.web.users import UserRole
 
 SHOWN = 200

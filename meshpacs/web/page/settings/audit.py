@@ -17,13 +17,13 @@ from meshpacs.node.audit.browsing import COLUMNS, AuditFilter, csv_rows
 from meshpacs.node.audit.messages import NAMED, PREFETCHED_FROM, Event
 from meshpacs.node.audit.views import AccessState, AccessView
 from meshpacs.web.page.settings.settings import settings_page
-from meshpacs.web.page.studies.study_filters import day_in
 from meshpacs.web.page.study_rows import study_row
 from meshpacs.web.page.view_base import (
     HEADERS,
     Views,
     caller_of,
     csv_delimiter,
+    day_in,
     get,
     post,
     read_form,

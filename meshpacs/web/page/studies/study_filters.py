@@ -16,8 +16,8 @@ from meshpacs.query.order import COLUMNS
 from meshpacs.query.query import Order, Position
 from meshpacs.query.typed_search import TypedSearch, read_search
 from meshpacs.query.typed_text import with_text
-from meshpacs.typed.days import read_day
 from meshpacs.typed.modalities import codes_of, searched_codes
+from meshpacs.web.page.view_base import day_in
 
 PERIODS = {"today": 1, "week": 7, "year": 366}
 """The number of days that each period lists; any other period means all time."""
@@ -156,15 +156,6 @@ def filters_in(pairs: Iterable[str]) -> Filters:
             )
         form[key] = value.upper() if key == "modality" and value != X_RAY else value
     return search_in(form).filters
-
-
-def day_in(text: str) -> str:
-    """A typed day as YYYY-MM-DD; an empty text stays empty.
-
-    Raises:
-        LocalFault: it is no date, or is ambiguous.
-    """
-    return text.strip() and str(read_day(text, datetime.now(UTC).astimezone().date()))
 
 
 class _Document(Frozen):

@@ -38,10 +38,9 @@ from meshpacs.node.restrictions.views import ConsentView
 from meshpacs.node.worklist.mpps_status import State
 from meshpacs.node.worklist.performed_steps import PerformedView
 from meshpacs.typed.modalities import MODALITIES, codes_of, unusual_modality
-from meshpacs.web.page.studies.study_filters import day_in
 from meshpacs.web.page.study_rows import StudyRow, study_row
 from meshpacs.web.page.texts import Texts
-from meshpacs.web.page.view_base import Views, get, post, read_form, redirect, texts_of
+from meshpacs.web.page.view_base import Views, day_in, get, post, read_form, redirect, texts_of
 from meshpacs.web.users import UserRole
 
 PRIORS_SHOWN = 3
