@@ -51,20 +51,20 @@ class ReportStates(Frozen):
     async def of(self, matches: Iterable[Match]) -> dict[str, ReportState]:
         """The states of the matches of a sorted query, by UID.
 
-        A study that has no report and waits for none is left out. A draft takes precedence, so
-        that no addendum is forgotten.
+        A study that has no report and waits for none is left out. A draft takes precedence over
+        a report, so that no addendum is forgotten, but not over new images.
         """
         states: dict[str, ReportState] = {}
         oldest = f"{datetime.now(UTC).astimezone() - timedelta(days=PRIOR_DAYS):%Y%m%d}"
         old = []
         for match in matches:
             uid, modalities = study_uid_of(match), {*match.record.get(MODALITIES, ())}
-            if uid in self._drafted:
+            if match.has_late_images and uid not in self._signed:
+                states[uid] = ReportState.INCOMPLETE
+            elif uid in self._drafted:
                 states[uid] = ReportState.DRAFT
             elif match.reported or uid in self._signed:
                 states[uid] = ReportState.REPORTED
-            elif match.has_late_images:
-                states[uid] = ReportState.INCOMPLETE
             elif not (modalities and modalities <= NOT_READ):
                 states[uid] = ReportState.UNREAD
                 old += [match] if "00000001" < moment_of(match.record) < oldest else []
@@ -106,7 +106,9 @@ class ReportStates(Frozen):
         """The studies of a page that pass the filter, and their states."""
         states = await self.of(found.matches)
         wanted = {self._wanted, ReportState.INCOMPLETE * (self._wanted == ReportState.UNREAD)}
-        matches = (e for e in found.matches if states.get(study_uid_of(e)) in wanted)
+        uids = {uid for uid in states if states[uid] in wanted}
+        uids |= self._drafted if self._wanted == ReportState.DRAFT else set()
+        matches = (each for each in found.matches if study_uid_of(each) in uids)
         return replace(found, matches=tuple(matches)) if self._wanted else found, states
 
     async def confirmed(self, found: FoundStudies, restricted: Container[str]) -> FoundStudies:

@@ -3,7 +3,7 @@
 from enum import StrEnum
 
 from meshpacs.common.ids import Micros
-from meshpacs.common.structs import Frozen
+from meshpacs.common.structs import Frozen, field
 from meshpacs.features.reports.marks import KeyViews
 
 KeyImages = tuple[tuple[str, int], ...]
@@ -94,3 +94,5 @@ class DraftView(Frozen):
     """Identifies the browser tab that has saved this revision."""
     saved_us: Micros = 0
     key_views: KeyViews = ()
+    seen_images: dict[str, int] = field(default_factory=dict)
+    """For each series, by its UID, how many images the user had when last saving."""

@@ -110,6 +110,8 @@ async def test_an_erased_series_makes_no_room_for_a_later_one(two, tmp_path):
     assert b"<span>1 image</span>" in (await person.get("/studies")).body
     await nord.take_in(tmp_path / "late", {"1": image(3)})
     assert await listed(person) == {"1.1": "incomplete"}
+    await nord.service.reports.save_draft(DraftView("a", "1.1", "eva", "An addendum"))
+    assert await listed(person, "unread") == await listed(person, "draft") == {"1.1": "incomplete"}
 
 
 async def test_a_report_that_has_waited_for_the_first_image_covers_the_others(two, tmp_path):

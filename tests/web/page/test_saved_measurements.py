@@ -102,6 +102,9 @@ async def test_staff_remove_attachments_and_measurements_but_no_image_or_report(
     await north.reports.receive(STUDY, "key", PDF)
     await north.reports.sign(STUDY, "Normal", signer="Eva")
     for each in north.context.archive.study_entries(STUDY):
+        await post(person, f"series/{each.series_uid}/remove?check")
+    assert len(north.context.archive.study_entries(STUDY)) == 5
+    for each in north.context.archive.study_entries(STUDY):
         await post(person, f"series/{each.series_uid}/remove")
     left = north.context.archive.study_entries(STUDY)
     assert sorted(each.modality for each in left) == ["CT", "DOC", "SR"]

@@ -131,14 +131,9 @@ class Images(Views):
             "missing": self._missing(found),
             "withdrawn": node.erasures.is_erased(study) or bool(limits and limits.blocked_by),
             "revision": revision,
-            "awaited": await self._awaited(study),
+            "awaited": await awaited(self._node, study),
         }
         return JSONResponse(document, headers=HEADERS)
-
-    async def _awaited(self, study: str) -> int:
-        """The number of instances that a modality has announced by MPPS, and not sent."""
-        steps = self._node.performed_steps
-        return sum([(await steps.view(each)).missing for each in await steps.of_studies([study])])
 
     async def count_here(self, study: str) -> int:
         """The number of instances of a study in this archive."""
@@ -191,8 +186,8 @@ class Images(Views):
                 else:
                     result, is_own = await self.find(study, {"budget_us": budget_us}), False
                     await send_contents()
-            awaited = await self._awaited(study)
-            more = self._absence(study, result) | ({"awaited": awaited} if awaited else {})
+            lacking = await awaited(self._node, study)
+            more = self._absence(study, result) | ({"awaited": lacking} if lacking else {})
             await send({"event": "end", "missing": self._missing(result), **more})
             # The states at other clinics come last, as the answer may take long.
             if any(_is_state(each) and not self._is_here(each) for each in result.matches):
@@ -214,14 +209,16 @@ class Images(Views):
 
     def _absence(self, study: str, result: QueryResult) -> Json:
         """Those reasons for which instances of a study may be missing that apply."""
-        report = result.report
+        report, erasures = result.report, self._node.erasures
+        is_withdrawn = not result.matches and erasures.is_erased(study)
         blocking = (
             report.limits.blocked_by if report and report.limits and not result.matches else ()
         )
         reasons = {
             "lost": any(member.lost for member in (report.members if report else ())),
             "limited": bool(result.withholding),
-            "erased": not result.matches and self._node.erasures.is_erased(study),
+            "erased": is_withdrawn and not erasures.is_restricted(study),
+            "restricted": is_withdrawn and erasures.is_restricted(study),
             "blocked_by": sorted(map(self._node.context.name_of, blocking)),
         }
         return {name: value for name, value in reasons.items() if value}
@@ -362,6 +359,12 @@ def priors_of(request: Request) -> list[str]:
     """The UIDs of the studies to show beside the opened one, from the query parameter `with`."""
     priors = dict.fromkeys(request.query_params.getlist("with"))
     return [uid for uid in priors if uid not in ("", request.path_params["study"])][:MOST_PRIORS]
+
+
+async def awaited(node: WholeNode, study_uid: str) -> int:
+    """The number of instances that a modality has announced by MPPS, and not sent."""
+    steps = node.performed_steps
+    return sum([(await steps.view(each)).missing for each in await steps.of_studies([study_uid])])
 
 
 def check_uid(uid: str) -> str:

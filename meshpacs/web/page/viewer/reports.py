@@ -2,22 +2,24 @@
 
 from datetime import UTC, datetime
 from functools import partial
-from typing import Any
+from typing import Annotated, Any
 
 import msgspec
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
+from meshpacs.common.errors import LocalFault
 from meshpacs.common.fetch_results import NoHolderFound
 from meshpacs.common.ids import SECOND, Micros
-from meshpacs.common.structs import Frozen, replace
+from meshpacs.common.structs import Frozen, field, replace
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, tag_of
-from meshpacs.features.reports.marks import KeyViews, Token
+from meshpacs.features.reports.marks import KeyViews, Token, Uid
 from meshpacs.features.reports.views import DraftView, KeyImages, ReportView
 from meshpacs.json_xml.keywords import text_in
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.view_json import to_json
 from meshpacs.query.coverage import NO_IMAGES
+from meshpacs.query.order import NEWEST_FIRST
 from meshpacs.query.query import Query
 from meshpacs.web.page.study_rows import study_row
 from meshpacs.web.page.texts import Texts
@@ -29,10 +31,12 @@ from meshpacs.web.page.view_base import (
     read_own_json,
     texts_of,
 )
-from meshpacs.web.page.viewer.images import check_uid
+from meshpacs.web.page.viewer.images import awaited, check_uid
 from meshpacs.web.users import UserRole, signer_name
 
 MODALITIES = tag_of("ModalitiesInStudy")
+
+MOST_SERIES = 5_000
 
 
 class EditorBody(Frozen):
@@ -44,6 +48,11 @@ class EditorBody(Frozen):
     text: str
     key_images: KeyImages = ()
     key_views: KeyViews = ()
+    seen_images: Annotated[dict[Uid, int], msgspec.Meta(max_length=MOST_SERIES)] = field(
+        default_factory=dict
+    )
+    awaited: int | None = None
+    """The images that the user knows to be announced by MPPS, and missing."""
     revision: int = 0
     seen: tuple[str, ...] = ()
     """The signed reports that the editor's panel shows."""
@@ -81,6 +90,10 @@ class ReportViews(Views):
         Its draft is deleted, unless another tab has changed it.
         """
         draft, body = await self._read(request)
+        if body.awaited is not None and body.awaited < await awaited(self._node, draft.study_uid):
+            raise LocalFault(
+                "The modality has just announced further images.", "Wait for them, or sign again."
+            )
         report = await self._node.reports.sign(
             draft.study_uid,
             draft.text,
@@ -101,6 +114,9 @@ class ReportViews(Views):
         images = await self._key_images(values["study"], values["reports"])
         self._node.audit.note(Event.EXPORTED, values["study"], detail="printed the report")
         lines = config.reports_letterhead or (config.name,)
+        query = Query(Level.STUDY, ((STUDY_INSTANCE_UID, (values["study"],)),), order=NEWEST_FIRST)
+        found = (await self._node.finder.find_quickly(query)).matches
+        values["has_late_images"] = any(each.has_late_images for each in found)
         return self._writer.page(
             request, "report_letter.html", letterhead=lines, images=images, **values
         )
@@ -114,7 +130,8 @@ class ReportViews(Views):
         body = await read_own_json(request, EditorBody)
         study = check_uid(request.path_params["study"])
         content = body.text, body.key_images, body.revision, body.editor
-        return DraftView(body.id, study, body.user, *content, key_views=body.key_views), body
+        draft = DraftView(body.id, study, body.user, *content)
+        return replace(draft, key_views=body.key_views, seen_images=body.seen_images), body
 
     async def _values(self, request: Request) -> dict[str, Any]:
         node, study = self._node, check_uid(request.path_params["study"])

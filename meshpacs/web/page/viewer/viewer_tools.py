@@ -97,7 +97,10 @@ class ViewerTools(Views):
 
     @post("/images/{study}/series/{series}/remove", UserRole.STAFF)
     async def remove(self, request: Request) -> Response:
-        """Erase an attachment or saved measurements. Other series need an administrator."""
+        """Erase an attachment or saved measurements. Other series need an administrator.
+
+        With `check` in the query, it only refuses what it would not erase.
+        """
         node, study_uid = self._node, check_uid(request.path_params["study"])
         series = check_uid(request.path_params["series"])
         keys = (STUDY_INSTANCE_UID, (study_uid,)), (SERIES_INSTANCE_UID, (series,))
@@ -110,7 +113,10 @@ class ViewerTools(Views):
                 "An administrator of the clinic that owns it can erase it.",
             )
         view = await node.erasures.erase(
-            study_uid, EraseReason.FAULTY, series=[series], confirmed=True
+            study_uid,
+            EraseReason.FAULTY,
+            series=[series],
+            confirmed="check" not in request.query_params,
         )
         return JSONResponse({"waiting": view.waiting}, headers=HEADERS)
 

@@ -39,8 +39,7 @@ async function load(study, response, { isAgain = false, isWithdrawn = false } = 
       // Images stay listed while their clinic is silent.
       if (newest && (isCorrected || isWithdrawn || !(event.missing.length && newest.count < before?.count))) {
         source.renew();
-        study.noteArrivals(newest);
-        study.update(newest);
+        study.update(newest, true);
       }
       if (isCorrected) announce(texts.corrected.replace("{patient}", () => patientsIn(newest)));
       showMissing(study, event);
@@ -77,19 +76,19 @@ async function update(study, now, known) {
 }
 
 /** Say which clinics may have more of a study, or why none shows it. */
-function showMissing(study, { missing, lost, limited, erased, blocked_by: blocking }) {
+function showMissing(study, { missing, lost, limited, erased, restricted, blocked_by: blocking }) {
   const clinics = missing.join(", ");
   if (!study.contents) {
     const elsewhere = texts.maybe_elsewhere.replace("{clinics}", clinics);
     const absent = limited ? texts.not_named : clinics ? elsewhere : texts.nowhere;
     const blocked = blocking && texts.blocked.replace("{clinics}", () => blocking.join(", "));
-    study.fail(erased ? texts.erased : (blocked ?? (lost ? texts.lost : absent)));
+    study.fail(erased ? texts.erased : restricted ? texts.restricted : (blocked ?? (lost ? texts.lost : absent)));
   }
   study.note(clinics && (study.contents || limited) ? texts.maybe_more.replace("{clinics}", clinics) : "");
 }
 
 /** Say which images of the opened study a report would not cover, or does not. */
-function showUnread(study, { awaited = 0 }) {
+function showUnread(study, { awaited = 0 } = study) {
   study.awaited = awaited;
   if (study !== viewer.studies[0]) return;
   const sum = (counts) => [...counts].reduce((total, each) => total + each, 0);
@@ -142,14 +141,17 @@ viewer.saveMarks = async (study, marks) => {
   await loadAgain(study).catch(() => {}); // they are saved, and the next count finds them
 };
 viewer.removeSeries = async (study, series, question) => {
+  const remove = (query) => request(post(), addressOf(study, `series/${series}/remove${query}`), JSON_TYPE);
+  await remove("?check");
   if (!confirm(question)) return "";
-  const { waiting } = await (await request(post(), addressOf(study, `series/${series}/remove`), JSON_TYPE)).json();
+  const { waiting } = await (await remove("")).json();
   if (waiting) return texts.removal_waits;
   study.setStates();
   if (study.contents.series.every(({ uid }) => uid === series) && study.contents.count === 1) study.withdraw(texts.erased);
   else await loadAgain(study, true).catch(() => {}); // it is erased, and the next count finds that
   return texts.removed;
 };
+view.addEventListener("reading-changed", () => showUnread(viewer.studies[0]));
 for (const study of viewer.studies) follow(study);
 
 // The report's code is loaded on demand, so that it never delays the first image.

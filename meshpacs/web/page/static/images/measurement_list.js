@@ -87,10 +87,10 @@ export class MeasurementList {
   #entriesOf(study) {
     const viewer = this.#viewer;
     const own = viewer.measured.of(study).map((each) => ({ ...stored(each), remove: () => viewer.measured.change({ removed: [each] }) }));
-    const saved = study.states.saved.flatMap(({ series, marks }) => {
+    const saved = study.states.saved.flatMap(({ series, marks, creator }) => {
       const labels = marks.filter(({ shape }) => shape === "text");
       const together = study.states.saved.filter((each) => each.series === series).flatMap((each) => each.marks);
-      const question = viewer.texts.remove_measurements_sure.replace("{title}", () => together.flatMap(({ text }) => text || []).join("; "));
+      const question = viewer.texts.remove_measurements_sure.replace("{title}", () => [creator, ...together.map(({ text }) => text)].filter(Boolean).join("; "));
       const remove = this.#user && (() => attempt(viewer, "not_removed", () => viewer.removeSeries(study, series, question)));
       return (labels.length ? labels : marks.slice(0, 1)).map(({ text, image, frames }) => ({ text, image, frame: frames[0], isStored: true, remove }));
     });

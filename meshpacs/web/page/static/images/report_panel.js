@@ -16,6 +16,7 @@ const button = (textContent, onclick, more) => element("button", { type: "button
 const notice = (textContent) => element("p", { className: "notice", textContent });
 const EMPTY = { text: "", key_images: [], key_views: [] };
 const newDraft = () => ({ id: token(), revision: 0, ...EMPTY });
+const sum = (counts) => [...counts].reduce((total, each) => total + each, 0);
 const contentOf = ({ text, key_images, key_views }) => JSON.stringify([text, key_images, key_views]);
 
 export class ReportPanel {
@@ -120,6 +121,7 @@ export class ReportPanel {
 
   #edit(draft) {
     [this.#draft, this.#saved] = [draft, contentOf(draft)];
+    if (Object.keys(draft.seen_images ?? {}).length) this.#viewer.studies[0].readSince(draft.seen_images);
     this.#showDraft();
   }
 
@@ -189,6 +191,8 @@ export class ReportPanel {
       const { id } = this.#draft;
       const content = contentOf(this.#draft);
       try {
+        const [study] = this.#viewer.studies;
+        if (study.contents) this.#draft.seen_images = study.seen;
         Object.assign(this.#draft, await this.#post("/draft"));
         this.#saved = content;
         this.#say("");
@@ -220,23 +224,24 @@ export class ReportPanel {
     const [study] = this.#viewer.studies;
     const { contents, problem } = study;
     if (!contents) return this.#say(problem || this.#viewer.texts.loading);
-    const unseen = study.series.find(({ uid }) => study.unseen.has(uid));
+    const { unseen, awaited } = study;
     if (unseen) {
       this.#viewer.choose({ series: unseen });
       return this.#say(this.#texts.unseen);
     }
     const values = { name: signer, patient: patientsIn(contents) };
-    const warning = this.#viewer.view.querySelector("[data-part=unread]").textContent;
+    const counts = [[this.#texts.covers_new, sum(study.arrived.values())], [this.#viewer.texts.awaited, awaited]];
+    const warnings = counts.flatMap(([text, n]) => (n ? [text.replace("{n}", n)] : []));
     const question = this.#texts.sign_sure.replace(/\{(\w+)\}/g, (_, key) => values[key]);
-    if (!confirm([warning, question].filter(Boolean).join("\n\n"))) return;
+    if (!confirm([...warnings, question].join("\n\n"))) return;
     part("editor").disabled = true;
     this.#save();
     this.#inTurn(async () => {
       try {
-        await this.#post("/sign", { seen, digest: contents.digest, key_views: this.#withMeasurements() });
+        await this.#post("/sign", { seen, digest: contents.digest, awaited, key_views: this.#withMeasurements() });
         this.#edit(newDraft());
         this.#say("");
-        study.arrived.clear();
+        study.readSince();
         if (next) return await this.#measurementList.then((list) => list.save()).then(() => location.assign(next));
       } catch (error) {
         this.#say(error);

@@ -27,12 +27,11 @@ export class Study {
   states = new PresentationStates();
   /** Why there is nothing to show. */
   problem = "";
-  /** For each series, by its UID, how many images have arrived since the study was opened or signed. */
-  arrived = new Map();
-  /** The UIDs of those series if no pane has shown them since. */
-  unseen = new Set();
   /** How many images a modality has announced, and not sent. */
   awaited = 0;
+  #known = null; // for each series, its images when the user began to read, or signed
+  #hasBegun = false; // whether `#known` is that of a draft or a signing
+  #shown = {}; // likewise, when a pane showed it last
   #viewer;
   #list;
   #thumbnails = [];
@@ -53,23 +52,53 @@ export class Study {
     this.#list.remove();
   }
 
-  /** Show what the study consists of, as the node describes it, or a newer description. */
-  update(contents) {
+  /** Show what the study consists of, as the node describes it, or a newer description. `isLater`: the study was loaded before. */
+  update(contents, isLater = false) {
     this.uid ||= contents.uid;
     this.contents = contents;
+    if (!this.#known || !(isLater || this.#hasBegun)) {
+      this.#known = Object.fromEntries(this.#counts.map(([uid, count]) => [uid, count - (contents.late?.[uid] ?? 0)]));
+    }
     this.#list.firstChild.replaceChildren(...titleAndDay(contents));
     this.#arrange();
   }
 
-  /** Note the images that a newer description has, too. */
-  noteArrivals(contents) {
-    const known = new Set(this.contents?.series.flatMap(({ instances }) => instances.map(({ uid }) => uid)));
-    for (const { uid, kind, modality, instances } of known.size ? contents.series : []) {
-      const count = instances.filter((each) => !known.has(each.uid)).length;
-      if (!count || !["image", "video", "ecg"].includes(kind) || modality === "XC") continue;
-      this.arrived.set(uid, count + (this.arrived.get(uid) ?? 0));
-      this.unseen.add(uid);
+  /** The UID of each series that needs reading, with the number of its images. */
+  get #counts() {
+    const counts = new Map();
+    for (const { uid, kind, modality, instances } of this.contents?.series ?? []) {
+      if (["image", "video", "ecg"].includes(kind) && modality !== "XC") counts.set(uid, instances.length + (counts.get(uid) ?? 0));
     }
+    return [...counts];
+  }
+
+  /** For each series, how many images are new: no report covers them, or they came after the user had begun. */
+  get arrived() {
+    return new Map(this.#counts.map(([uid, count]) => [uid, count - (this.#known[uid] ?? 0)]).filter(([, count]) => count > 0));
+  }
+
+  /** For each series, how many of its images the user has had the chance to look at. A draft keeps that. */
+  get seen() {
+    return Object.fromEntries(this.#counts.map(([uid]) => [uid, Math.max(this.#known[uid] ?? 0, this.#shown[uid] ?? 0)]));
+  }
+
+  /** A series with new images that no pane has shown since. */
+  get unseen() {
+    const { seen } = this;
+    const [uid] = this.#counts.find(([uid, count]) => count > seen[uid]) ?? [];
+    return this.series.find((each) => each.uid === uid);
+  }
+
+  /** Count images as new if they are not among those `seen`; without it, none is new. */
+  readSince(seen = Object.fromEntries(this.#counts)) {
+    [this.#known, this.#hasBegun] = [seen, true];
+    this.#markNew();
+    this.#viewer.view.dispatchEvent(new Event("reading-changed"));
+  }
+
+  #markNew() {
+    const { arrived } = this;
+    for (const each of this.#thumbnails) each.markNew(this.contents?.late?.[each.series.uid] ?? arrived.get(each.series.uid));
   }
 
   /** Say why there is no picture. */
@@ -132,7 +161,6 @@ export class Study {
     const focused = this.#thumbnails.find(({ button }) => button === document.activeElement);
     this.#thumbnails = this.series.map((series) => {
       const thumbnail = new Thumbnail(series, frames, texts);
-      thumbnail.markNew(this.contents.late?.[series.uid] ?? this.arrived.get(series.uid));
       thumbnail.button.addEventListener("click", ({ detail: clicks }) => {
         const picture = this.#viewer.choose({ series });
         if (clicks) picture.element.focus(); // after the mouse, keys are meant for the image
@@ -140,6 +168,7 @@ export class Study {
       offer(thumbnail.button, (pane) => this.#viewer.choose({ series }, pane));
       return thumbnail;
     });
+    this.#markNew();
     this.#list.children[1].replaceChildren(...this.#thumbnails.map(({ button }) => button));
     this.#thumbnails.find(({ series }) => series.key === focused?.series.key)?.button.focus();
     this.#viewer.showStudy(this);
@@ -179,7 +208,7 @@ export class Study {
   /** Mark the series that the panes show. */
   showChosen(shown) {
     for (const { button, series } of this.#thumbnails) button.setAttribute("aria-pressed", shown.includes(series));
-    for (const { uid } of shown) this.unseen.delete(uid);
+    for (const [uid, count] of this.#counts) if (shown.some((each) => each.uid === uid)) this.#shown[uid] = count;
   }
 
   showLoaded(key) {

@@ -42,6 +42,7 @@ export class Thumbnail {
   markNew(count) {
     const isPart = count < this.series.instances.length;
     const textContent = isPart ? `${this.#texts.new}: ${count}` : this.#texts.new;
+    this.button.querySelector("mark")?.remove();
     if (count) this.button.append(" ", Object.assign(document.createElement("mark"), { textContent }));
   }
 
