@@ -13,13 +13,15 @@ MAY_STAY = {
         "* id GET /v1/access",
         "* id GET /settings/audit*",
     ),
-    "A restriction or a block can end, so a doctor's own draft is kept.": (
+    "A restriction or a block can end, so a user's own draft and measurements are kept.": (
         "restricted South text file reports.sqlite",
         "restricted South text GET /v1/reports/open",
         "restricted South text GET /images/{study}/reports",
+        "restricted South text GET /images/{study}/measurements",
         "blocked North text file reports.sqlite",
         "blocked North text GET /v1/reports/open",
         "blocked North text GET /images/{study}/reports",
+        "blocked North text GET /images/{study}/measurements",
     ),
     "A kept search has only what the clinic's own user has typed, and expires.": (
         "restricted South name file kept-searches.json",

@@ -75,6 +75,9 @@ def plant(patient, owner, other):
         search = json.dumps({"text": f"{patient.name} {patient.born[:4]}-02-03"})
         clinic.request("POST", "/v1/kept", search, {"Content-Type": "application/json"})
         clinic.post(f"/images/{uid}/reports/draft", id="1", editor="1", user="doctor", text=text)
+        made = {"id": "1", "image": f"{uid}.1.1", "frame": 1, "kind": "value", "points": [[1, 1]]}
+        body = json.dumps({"user": "doctor", "made": [made | {"text": text}]})
+        clinic.request("POST", f"/images/{uid}/measurements", body)
     if patient in (ERASED, RESTRICTED):
         owner.post("/v1/patients/match", study_uids=[uid, CONTROL.study], decision="reject")
     assert owner.send_hl7("ADT^A08", f"{_pid(patient)[:-1]}M") == "AA"  # a proposal

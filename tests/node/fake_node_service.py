@@ -51,6 +51,7 @@ from meshpacs.node.replication.replicator import Replicator
 from meshpacs.node.replication.views import DiskProgress
 from meshpacs.node.storage_commitment import SCHEMA, CommitmentResult, CommitmentStore
 from meshpacs.node.study_state.states import StudyStates
+from meshpacs.node.worklist.performed_steps import PerformedSteps
 from meshpacs.query.delivery import DeliveryOrder, DeliveryResult, SubOperationCounts
 from meshpacs.query.merge import Progress, QueryResult
 from meshpacs.query.order import position_of
@@ -344,7 +345,7 @@ class FakeNodeService:
     few_copies: set[str] = field(default_factory=set)
     """SOP Instance UIDs that too few clinics hold."""
 
-    questions = SimpleNamespace(are_offered=bool, count=int)
+    questions = SimpleNamespace(are_offered=bool, count=int, has_about=lambda _: False)
     collections = datasets = SimpleNamespace(all=tuple)
     store_hook = None
     note_stored = staticmethod(lambda study_uid: None)
@@ -394,6 +395,7 @@ class FakeNodeService:
         self.erasures = part(
             Erasures, erase=erase, stop=(replace(ERASURE, state="stopped"),), approve=(ERASURE,),
         )  # fmt: skip
+        self.erasures.is_erased = lambda _: False
         expired = ExpiredErasure(("1.2.1",), ("1.2.2",), {"1.2.3": "It has a legal hold."})
         self.expired = part(ExpiredStudies, erase=expired)
         self.erasure_list = part(
@@ -427,6 +429,7 @@ class FakeNodeService:
         self.audit = canned(
             AuditLog, lambda *_: None, {"who": (ACCESS,), "check": CHECKED, "note": None}
         )
+        self.performed_steps = canned(PerformedSteps, lambda *_: None, {"of_studies": []})
         self.audit_requests = part(AuditRequests, ask=ACCESSES)
         self.audit_requests.asks_holders = False
 

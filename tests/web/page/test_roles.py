@@ -27,6 +27,7 @@ ROUTES = {
         POST /studies/filters  POST /studies/emergency  GET /display/{name}
         GET /images/{study}  GET /images/{study}/contents  GET /images/{study}/copies
         POST /images/{study}/prepare  GET /images/{study}/count  GET /images/{study}/reports
+        GET /images/{study}/next
         GET /images/{study}/others  GET /attribute-names  GET /viewer  GET /viewer/{path:path}
         GET /cases  GET /cases/{name}/{study}
         GET /timeline/{study}  GET /patients/{study}  GET /scheduled
@@ -39,6 +40,8 @@ ROUTES = {
         POST /studies/fetch  POST /studies/send  POST /images/{study}/picture/{use}
         POST /images/{study}/marks  GET /images/{study}/reports/print
         POST /images/{study}/reports/draft  POST /images/{study}/reports/sign
+        GET /images/{study}/measurements  POST /images/{study}/measurements
+        GET /images/{study}/questions  POST /images/{study}/series/{series}/remove
         GET /upload  POST /upload/file  POST /upload/answer  POST /upload/link
         GET /conflicts  POST /conflicts  GET /practice  POST /practice
         POST /practice/results

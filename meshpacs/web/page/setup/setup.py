@@ -266,8 +266,9 @@ class Setup:
 
 
 def _ports_error(taken: Sequence[int]) -> LocalFault | None:
-    fault = LocalFault(
+    if not taken:
+        return None
+    return LocalFault(
         "The node cannot start, because another program has this port in use: {ports}.",
         "Stop that program, or let the node use another port.",
-    )
-    return fault.format(ports=", ".join(map(str, taken))) if taken else None
+    ).format(ports=", ".join(map(str, taken)))

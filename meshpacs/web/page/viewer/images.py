@@ -219,7 +219,7 @@ class Images(Views):
             "limited": bool(result.withholding),
             "erased": is_withdrawn and not erasures.is_restricted(study),
             "restricted": is_withdrawn and erasures.is_restricted(study),
-            "blocked_by": sorted(map(self._node.context.name_of, blocking)),
+            "blocked_by": sorted(self._node.names().get(each) or short(each) for each in blocking),
         }
         return {name: value for name, value in reasons.items() if value}
 
