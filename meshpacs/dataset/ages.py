@@ -1,19 +1,16 @@
 """A patient's age at a study, for instances that have only a birth date."""
 
-import re
 from datetime import date
+
+from meshpacs.dataset.irregular_values import standard_form
 
 UNKNOWN_DATE = date(1900, 1, 1)
 """The placeholder that many systems write for an unknown date. Others write an earlier date."""
 
 
 def day_in(text: str) -> date | None:
-    """Parse a DA value, which may contain dots or hyphens; None if it is invalid."""
-    found = re.fullmatch(r"(\d{4})[.-]?(\d\d)[.-]?(\d\d)", text.strip(), re.ASCII)
-    try:
-        return date(*map(int, found.groups())) if found else None
-    except ValueError:
-        return None
+    """Parse a DA value in any form that is understood; None if it is invalid."""
+    return date.fromisoformat(day) if (day := standard_form("DA", text)) else None
 
 
 def age_at(birth_date: str, study_date: str) -> str:

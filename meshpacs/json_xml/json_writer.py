@@ -17,7 +17,7 @@ import base64
 import re
 import struct
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 import msgspec
 
@@ -29,7 +29,7 @@ from meshpacs.dataset import encoding, header_scanner
 from meshpacs.dataset.attributes import CHARACTER_SET
 from meshpacs.dataset.byte_stream import FileWindow, InflatedWindow, Read
 from meshpacs.dataset.character_sets import Charset, charset
-from meshpacs.dataset.dicom_json import json_value
+from meshpacs.dataset.dicom_json import json_values
 from meshpacs.dataset.uids import DEFLATED_SYNTAXES, EXPLICIT_BIG
 from meshpacs.json_xml.bounds import too_deep
 from meshpacs.transcoding.documents import ENCAPSULATED_DOCUMENT
@@ -357,7 +357,7 @@ class _Writer:
                 vr, value, order, state.charset, most=UNLIMITED, longest=UNLIMITED
             )
             if found:
-                values = attribute["Value"] = [json_value(vr, v) if v else None for v in found]
+                values = attribute["Value"] = json_values(vr, cast("tuple[str, ...]", found))
         elif value:
             raw = in_byte_order(vr.encode("ascii"), memoryview(value), order, "<")
             attribute["InlineBinary"] = base64.b64encode(raw).decode("ascii")

@@ -16,8 +16,10 @@ from meshpacs.common.structs import Frozen, field
 from meshpacs.dataset import uids
 from meshpacs.dataset.attributes import first_text
 from meshpacs.dataset.byte_stream import FileWindow, Read
+from meshpacs.dataset.dicom_json import tag_text
 from meshpacs.dataset.encoding import ITEM, SEQUENCE_END, UNDEFINED, element_header, write_element
 from meshpacs.dataset.header_scanner import PIXELS, HeaderScanner, Wanted
+from meshpacs.dataset.irregular_values import integer_in
 from meshpacs.transcoding.element_writer import WORDS, in_byte_order, rewrite
 
 EXTENDED_TABLE = 0x7FE00001
@@ -155,11 +157,10 @@ class FrameIndex:
 
     def _number(self, tag: int, default: int) -> int:
         values = self._record.get(tag)
-        try:
-            return int(str(values[0])) if values else default
-        except ValueError as error:
-            what = f"({tag >> 16:04X},{tag & 0xFFFF:04X}) is not a number."
-            raise Refused(Reason.MALFORMED, what) from error
+        number = integer_in(str(values[0])) if values else default
+        if number is None:
+            raise Refused(Reason.MALFORMED, f"{tag_text(tag)} is not a number.")
+        return number
 
     def frame(self, read: Read, number: int) -> Frame:
         """Find a frame by its number, from 1. For a video, the frame is the whole stream.

@@ -5,9 +5,9 @@ keeps its bytes (`element_writer.py`).
 
 `decode` also replaces compressed pixels by decoded ones (PS3.5 8.2 and A.4, PS3.3 C.7.6.3.1). It
 changes only the pixels and the attributes that describe their encoding: Photometric Interpretation,
-Planar Configuration and the offset tables. UIDs stay. Lossy Image Compression (0028,2110) stays
-too, and is set if it is missing although the codec was lossy, as nothing else would show that
-afterwards.
+Planar Configuration, the offset tables, and those that the stream contradicts. UIDs stay. Lossy
+Image Compression (0028,2110) stays too, and is set if it is missing although the codec was lossy,
+as nothing else would show that afterwards.
 
 Colours: samples of reversible codecs keep their values, so YBR_FULL stays YBR_FULL. The transforms
 of JPEG 2000 (YBR_RCT, YBR_ICT) are part of the codec and are undone. YCbCr of lossy JPEG becomes
@@ -19,7 +19,6 @@ Each transfer syntax has exactly one decoder, so that the same file always gives
 
 import importlib.util
 import io
-import struct
 import zlib
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -30,10 +29,20 @@ from meshpacs.common.limits import MAX_CONVERTED_BYTES
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset import uids
 from meshpacs.dataset.encoding import UNDEFINED, element_header, write_element
+from meshpacs.dataset.irregular_values import integer_in
 from meshpacs.dataset.uids import syntax_keyword
 from meshpacs.transcoding.element_reader import Element, ElementReader, Kind
 from meshpacs.transcoding.element_writer import NewElement, rewrite, vr_of
 from meshpacs.transcoding.frames import samples_of
+from meshpacs.transcoding.stream_headers import (
+    JPEG_LS,
+    LOSSLESS,
+    LOSSY_JPEG,
+    StreamHeader,
+    is_lossy,
+    jpeg_2000_header,
+    jpeg_header,
+)
 
 if TYPE_CHECKING:
     from pydicom.dataset import Dataset
@@ -106,7 +115,16 @@ PIXEL_DATA = 0x7FE00010
 PIXEL_GROUPS = frozenset({0x0028, 0x7FE0})
 """Groups of the attributes that describe pixels."""
 
-LOSSY_IMAGE_COMPRESSION = 0x00282110
+OVERLAY_BITS = tuple(group << 16 | 0x0102 for group in range(0x6000, 0x6020, 2))
+"""Overlay Bit Position of each overlay. It is 0 unless the overlay is within the pixels."""
+
+FORMAT = {
+    "SamplesPerPixel": 0x00280002, "BitsAllocated": 0x00280100, "BitsStored": 0x00280101,
+    "HighBit": 0x00280102, "PixelRepresentation": 0x00280103,
+}  # fmt: skip
+"""The numbers that a compressed stream can contradict."""
+
+NUMBER_OF_FRAMES, LOSSY_IMAGE_COMPRESSION = 0x00280008, 0x00282110
 OFFSET_TABLES = (0x7FE00001, 0x7FE00002, 0x7FE00003)
 """Extended Offset Table, its lengths, and the total length of encapsulated pixels."""
 
@@ -148,6 +166,7 @@ def decode(
         reader = ElementReader(data, source)
         for image in _compressed_images(reader, reader.elements(), 0):
             item = image.parse()
+            item.NumberOfFrames = _frame_count(item)
             lossy = not image.start and is_lossy(_first_frame(item), source)
             changes[image.start] = _decode_pixels(item, source, check)
             if lossy:
@@ -173,14 +192,15 @@ def decode_frame(data: bytes, source: str, check: CheckSize = check_size) -> byt
         reader = ElementReader(data, source)
         item = next(_compressed_images(reader, reader.elements(), 0)).parse()
         check(size := _frame_size(item))
-        described = item.PhotometricInterpretation
-        decoder, options = frame_decoder(source)
+        described, bits = item.PhotometricInterpretation, item.BitsAllocated
+        item.NumberOfFrames = _frame_count(item)
+        decoder, options = frame_decoder(item, source)
         if described.startswith("YBR_FULL"):
             options |= {"raw": True, "as_rgb": False}
         frame, properties = decoder.as_array(item, index=0, **options)
         if described.startswith("YBR_FULL") and properties["photometric_interpretation"] == "RGB":
             frame = convert_color_space(frame, "RGB", "YBR_FULL")
-        frame = _in_allocated_bits(frame, item.BitsAllocated, size, 1)
+        frame = _in_allocated_bits(frame, bits, size, 1)
         if item.SamplesPerPixel == 3 and described == "YBR_FULL_422" and item.Columns % 2 == 0:
             pairs = frame.reshape(-1, 2, 3)  # to Y Y Cb Cr (PS3.3 C.7.6.3.1.2)
             chroma = (pairs[:, 0, 1:].astype(np.int32) + pairs[:, 1, 1:]) // 2
@@ -257,7 +277,7 @@ def _compressed_images(
             first = reader.at
             reader.skip(element)
             yield _Image(start, b"".join(beside), reader.read_since(first))
-        elif element.tag >> 16 in PIXEL_GROUPS:
+        elif element.tag >> 16 in PIXEL_GROUPS or element.tag in OVERLAY_BITS:
             vr = element.vr.decode("ascii") or vr_of(element.tag)
             beside.append(write_element(element.tag, vr, bytes(element.value), explicit=True))
 
@@ -275,29 +295,54 @@ def _first_frame(item: "Dataset") -> bytes:
 
 
 def _frame_count(item: "Dataset") -> int:
-    return int(item.get("NumberOfFrames") or 1)
+    """Raises `ValueError` if Number of Frames is not understood."""
+    value = getattr(item.get_item(NUMBER_OF_FRAMES), "value", None) or ""
+    text = value.decode("ascii").strip("\0 ") if isinstance(value, bytes) else str(value)
+    if (count := integer_in(text or "1")) is None:
+        raise ValueError("no number")
+    return count or 1
 
 
 def _decode_pixels(item: "Dataset", source: str, check: CheckSize) -> dict[int, NewElement | None]:
     """Decode encapsulated pixels. Returns the elements that change, by tag, with VR and value."""
+    complete_description(item)
+    described = {keyword: item.get(keyword) for keyword in FORMAT}
+    decoder, options = frame_decoder(item, source)
     size, count = _frame_size(item), _frame_count(item)
     bits, samples = item.BitsAllocated, item.SamplesPerPixel
     check(size * count)
     pixels = bytearray(size * count + size * count % 2)
-    number = 0
-    for number, frame in enumerate(_frames(item, source), 1):
+    number, fits = 0, item.BitsStored > described["BitsStored"]
+    for number, frame in enumerate(_frames(item, decoder, options), 1):
         if number > count:
             raise Refused(Reason.MALFORMED, f"It has more than its {count} frames.")
         native = _in_allocated_bits(frame, bits, size, number).tobytes()
         pixels[size * (number - 1) : size * number] = native
+        fits = fits and has_at_most(frame, described["BitsStored"], source)
     if number != count:
         raise Refused(Reason.TRUNCATED, f"It has {number} of its {count} frames.")
+    if fits and bits == described["BitsAllocated"]:  # many encoders only round the bits up
+        item.BitsStored, item.HighBit = described["BitsStored"], described["HighBit"]
     changes: dict[int, NewElement | None] = dict.fromkeys(OFFSET_TABLES)
     changes[PIXEL_DATA] = b"OB" if bits == 8 else b"OW", pixels
     changes[0x00280004] = b"CS", item.PhotometricInterpretation.encode("ascii")
     if samples > 1:
         changes[0x00280006] = b"US", b"\0\0"  # Planar Configuration
+    for keyword, tag in FORMAT.items():
+        if (value := item.get(keyword)) != described[keyword]:
+            changes[tag] = b"US", int(value).to_bytes(2, "little")
     return changes
+
+
+def has_at_most(frame: Any, bits: int, source: str) -> bool:
+    """Whether all samples of a decoded frame fit into so many bits.
+
+    JPEG and JPEG-LS have no sign, so a negative value may lack the bits above its own.
+    """
+    lowest, highest = int(frame.min()), int(frame.max())
+    if frame.dtype.kind != "i" or (source in uids.JPEGS and lowest >= 0):
+        return highest < 1 << bits
+    return -(1 << bits - 1) <= lowest and highest < 1 << bits - 1
 
 
 def _frame_size(item: "Dataset") -> int:
@@ -320,9 +365,8 @@ def _in_allocated_bits(frame: Any, bits: int, size: int, number: int) -> Any:
     return native
 
 
-def _frames(item: "Dataset", source: str) -> Iterator[Any]:
+def _frames(item: "Dataset", decoder: "Decoder", options: dict[str, Any]) -> Iterator[Any]:
     """Decode each frame to an array, then set the item's Photometric Interpretation accordingly."""
-    decoder, options = frame_decoder(source)
     interpretation = ""
     for frame, properties in decoder.iter_array(item, **options):
         if interpretation not in ("", properties["photometric_interpretation"]):
@@ -335,8 +379,11 @@ def _frames(item: "Dataset", source: str) -> Iterator[Any]:
     )
 
 
-def frame_decoder(source: str) -> tuple["Decoder", dict[str, Any]]:
-    """Return pydicom's decoder for a transfer syntax, and the options for its methods."""
+def frame_decoder(item: "Dataset", source: str) -> tuple["Decoder", dict[str, Any]]:
+    """Return pydicom's decoder for an image, and the options for its methods.
+
+    The image's description must be complete. It is changed to agree with the first frame's stream.
+    """
     from pydicom.pixels.decoders.base import get_decoder
     from pydicom.uid import UID
 
@@ -349,59 +396,57 @@ def frame_decoder(source: str) -> tuple["Decoder", dict[str, Any]]:
         "as_rgb": lossy_jpeg,
         "correct_unused_bits": False,  # some files have overlays in the bits above Bits Stored
         "decoding_plugin": plugin,
+        **_follow_stream(item, source),
     }
 
 
-# ---------------------------------------------------------------- lossy codecs
+def _follow_stream(item: "Dataset", source: str) -> dict[str, int]:
+    """Let a stream decide the samples, bits, sign and colours (PS3.5 8.2.1, 8.2.3, 8.2.4).
 
-LOSSY_JPEG = frozenset(
-    {uids.SYNTAX_KEYWORDS["JPEGBaseline8Bit"], uids.SYNTAX_KEYWORDS["JPEGExtended12Bit"]}
-)
-"""Codecs that are always lossy."""
+    Returns further options for the decoder.
 
-EITHER_WAVELET = frozenset(uids.SYNTAX_KEYWORDS[keyword] for keyword in ("JPEG2000", "HTJ2K"))
-"""JPEG 2000 with the reversible or the irreversible wavelet. The other kinds are reversible."""
-
-NEAR_LOSSLESS = uids.SYNTAX_KEYWORDS["JPEGLSNearLossless"]
-
-CODING_STYLE, SCAN = 0x52, 0xDA
-"""Marker segments: COD of JPEG 2000, SOS of JPEG-LS."""
-
-MAX_SEGMENTS = 256
-"""Maximum marker segments that are searched. Real frames have ten."""
-
-
-def is_lossy(frame: bytes, syntax: str) -> bool:
-    """Whether a compressed frame is certainly lossy, according to its header.
-
-    Sources: ITU-T T.800 A.6.1 (wavelet of JPEG 2000), T.87 C.2.3 (NEAR of JPEG-LS). JPEG 2000 with
-    the reversible wavelet can be lossy, too, if it was truncated; the header does not show that.
+    Raises:
+        ValueError: the stream has another size than the image.
     """
-    if syntax in LOSSY_JPEG:
-        return True
-    if syntax in EITHER_WAVELET:
-        style = segment(frame, CODING_STYLE)
-        # Scod (1 byte), SGcod (4), then SPcod, whose fifth byte is the wavelet; 0 is irreversible.
-        return len(style) > 9 and style[9] == 0
-    if syntax == NEAR_LOSSLESS:
-        scan = segment(frame, SCAN)
-        near = 1 + 2 * scan[0] if scan else 0
-        return len(scan) > near > 0 and scan[near] > 0
-    return False
+    if source not in uids.JPEGS and source not in uids.WAVELETS:
+        return {}
+    stream = (jpeg_header if source in uids.JPEGS else jpeg_2000_header)(_first_frame(item))
+    if stream is None:
+        return {}  # the decoder will say what is wrong
+    if (stream.rows or item.Rows, stream.columns) != (item.Rows, item.Columns):
+        raise ValueError("another size")
+    if stream.samples != item.SamplesPerPixel and stream.samples in (1, 3):
+        item.SamplesPerPixel = stream.samples
+        item.PhotometricInterpretation = "RGB" if stream.samples == 3 else "MONOCHROME2"
+    if stream.samples == 3 and stream.is_transformed is not None and source in LOSSY_JPEG:
+        is_ycbcr = item.PhotometricInterpretation.startswith("YBR_FULL")
+        if is_ycbcr != stream.is_transformed:
+            item.PhotometricInterpretation = "YBR_FULL" if stream.is_transformed else "RGB"
+    elif stream.samples == 3 and stream.is_transformed and source in uids.WAVELETS:
+        item.PhotometricInterpretation = "RGB"  # the decoder reverts the transform
+    return _follow_bits(item, stream)
 
 
-def segment(frame: bytes, marker: int) -> bytes:
-    """Content of the first marker segment of this kind; empty if there is none."""
-    at = 2  # after the marker that begins the frame
-    for _ in range(MAX_SEGMENTS):
-        head = frame[at : at + 4]
-        if len(head) < 4 or head[0] != 0xFF:
-            return b""
-        if head[1] == 0xFF:  # a fill byte
-            at += 1
-            continue
-        found, size = struct.unpack(">xBH", head)
-        if found == marker:
-            return frame[at + 4 : at + 2 + size]
-        at += 2 + size
-    return b""
+def _follow_bits(item: "Dataset", stream: StreamHeader) -> dict[str, int]:
+    """Like `_follow_stream`, for bits and sign.
+
+    Some encoders are given all allocated bits. So Bits Stored stays in lossless JPEG, where that is
+    usual, and if an overlay is in the unused bits. Unsigned JPEG 2000 with all stored bits keeps
+    Pixel Representation: its encoder was given the bits of signed values.
+    """
+    has_overlay = any(tag in item and item[tag].value for tag in OVERLAY_BITS)
+    has_all_bits = stream.marker == LOSSLESS or has_overlay
+    if stream.bits > (item.BitsAllocated if has_all_bits else item.BitsStored):
+        item.BitsStored, item.HighBit = stream.bits, stream.bits - 1
+        if stream.bits > item.BitsAllocated:
+            item.BitsAllocated = 16 if stream.bits <= 16 else 32
+    if stream.is_signed:
+        item.PixelRepresentation = 1
+    if not stream.marker:
+        is_narrow = stream.bits < item.BitsStored
+        return {"planar_configuration": 0, "apply_j2k_sign_correction": not is_narrow}
+    if stream.marker == JPEG_LS or item.PixelRepresentation:
+        return {}
+    if stream.bits == 8 < item.BitsAllocated:
+        return {"bits_allocated": 8, "bits_stored": 8}
+    return {"bits_stored": max(stream.bits, item.BitsStored)}  # or GDCM would clear the others

@@ -20,7 +20,8 @@ from meshpacs.dataset.uids import (
     syntax_keyword,
 )
 from meshpacs.transcoding import transfer_syntax as conversion
-from meshpacs.transcoding.transfer_syntax import LOSSY_JPEG, decode, installed, is_lossy
+from meshpacs.transcoding.stream_headers import LOSSY_JPEG, is_lossy
+from meshpacs.transcoding.transfer_syntax import decode, installed
 from tests.transcoding import compressed_files
 from tests.transcoding.compressed_files import data_set, find, image, parsed, unparsed
 
@@ -292,10 +293,9 @@ def test_a_compressed_icon_is_decoded_and_an_uncompressed_one_stays() -> None:
     ("facts", "frames", "word"),
     [
         ({"NumberOfFrames": 3}, 2, "cannot be decoded|2 of its 3 frames"),
-        ({"BitsAllocated": 1, "BitsStored": 1}, 1, "Bits Allocated of 1"),
-        ({"BitsAllocated": 8, "BitsStored": 8}, 1, "16 bits a sample where Bits Allocated is 8"),
+        ({"BitsAllocated": 24}, 1, "Bits Allocated of 24"),
         ({"Rows": 15}, 1, "cannot be decoded"),
-        ({"Rows": 65535, "Columns": 65535}, 1, "bytes when decoded"),
+        ({"Rows": 65535, "Columns": 65535}, 1, "cannot be decoded"),
         ({"NumberOfFrames": 3_000_000}, 1, "bytes when decoded"),
     ],
 )

@@ -15,7 +15,11 @@ from pydicom.dataset import Dataset
 from pydicom.filereader import data_element_generator
 from pydicom.tag import Tag
 
-SHORT_VRS = frozenset({"CS", "DS", "IS", "SS", "US"})
+from meshpacs.dataset import encoding
+from meshpacs.dataset.character_sets import charset
+from meshpacs.dataset.irregular_values import numbers_in
+
+SHORT_VRS = frozenset({"CS", "SS", "US"})
 """VRs whose values depend on no other attribute, such as the character set."""
 
 SHORT_BYTES = 64
@@ -60,3 +64,17 @@ class DisplayDataset(Dataset):
 def _value(tag: int, vr: str, encoded: bytes) -> Any:
     raw = RawDataElement(Tag(tag), vr, len(encoded), encoded, 0, False, True)
     return convert_raw_data_element(raw).value
+
+
+def numbers_of(data: Dataset, keyword: str) -> tuple[float, ...] | None:
+    """The numbers of a DS or IS attribute; None if they are not understood."""
+    found: Any = data.get_item(keyword_dict[keyword])
+    return _numbers(found.VR or "", found.value) if found is not None and found.value else ()
+
+
+@lru_cache(maxsize=1024)
+def _numbers(vr: str, encoded: bytes) -> tuple[float, ...] | None:
+    values = encoding.texts(
+        vr if vr in encoding.NUMBERS else "DS", encoded, "<", charset((), "ascii")
+    )
+    return numbers_in(map(str, values))

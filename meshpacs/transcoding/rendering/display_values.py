@@ -12,7 +12,7 @@ from meshpacs.common.errors import Reason, Refused
 from meshpacs.dataset.uids import EXPLICIT_LITTLE, RLE
 from meshpacs.transcoding.jobs import Rendering
 from meshpacs.transcoding.rendering.greyscale import greys
-from meshpacs.transcoding.transfer_syntax import frame_decoder
+from meshpacs.transcoding.transfer_syntax import frame_decoder, has_at_most
 
 Pixels = NDArray[np.uint8]
 
@@ -68,8 +68,11 @@ def _decoded(image: Dataset, index: int, source: str) -> tuple[NDArray[Any], str
     ):  # pydicom's checks would take longer than encoding such a slice
         samples = np.frombuffer(image.PixelData, "<i2" if image.PixelRepresentation else "<u2")
         return samples.reshape(-1, image.Rows, image.Columns)[index], colours
-    decoder, options = frame_decoder(source)
+    bits = image.BitsStored
+    decoder, options = frame_decoder(image, source)
     frame, properties = decoder.as_array(image, index=index, **options)
+    if bits < image.BitsStored and has_at_most(frame, bits, source):
+        image.BitsStored = bits
     return frame, str(properties["photometric_interpretation"])
 
 

@@ -10,9 +10,13 @@ import numpy as np
 from numpy.typing import NDArray
 from pydicom.dataset import Dataset
 
+from meshpacs.common.errors import Reason, Refused
 from meshpacs.transcoding.jobs import Window, WindowFunction
+from meshpacs.transcoding.rendering.display_dataset import numbers_of
 
 Values = NDArray[Any]
+
+RESCALING = "RescaleSlope", "RescaleIntercept"
 
 ROWS_TOGETHER = 64
 """The number of rows that are looked up at once.
@@ -40,11 +44,8 @@ def _functional_groups(image: Dataset, number: int) -> Iterator[Dataset]:
 
 
 def first_number(data: Dataset, keyword: str) -> float | None:
-    """The first value of an attribute with one or more numbers; None if it has none."""
-    value = data.get(keyword)
-    if isinstance(value, (int, float)):
-        return float(value)
-    return float(value[0]) if value else None
+    """The first value of a DS or IS attribute; None if it has none that is understood."""
+    return next(iter(numbers_of(data, keyword) or ()), None)
 
 
 def greys(image: Dataset, number: int, stored: Values, window: Window | None) -> NDArray[np.uint8]:
@@ -101,9 +102,10 @@ class _Mapping:
         """Apply the modality LUT or rescaling (PS3.3 C.11.1)."""
         if tables := self._transformation.get("ModalityLUTSequence"):
             return _look_up(tables[0], values)[0]
-        slope = first_number(self._transformation, "RescaleSlope")
-        intercept = first_number(self._transformation, "RescaleIntercept")
-        return values * np.float64(slope or 1) + (intercept or 0)
+        slope, intercept = (numbers_of(self._transformation, each) for each in RESCALING)
+        if slope is None or intercept is None:  # the window would show other values
+            raise Refused(Reason.MALFORMED, "Its Rescale Slope or Intercept is not a number.")
+        return values * np.float64(sum(slope[:1]) or 1) + sum(intercept[:1])
 
     def _limits(self) -> tuple[float, float]:
         """The values of black and white for an image without a window.

@@ -10,7 +10,7 @@ from meshpacs.common.errors import Reason, Refused
 from meshpacs.common.limits import MAX_PICTURE_PIXELS
 from meshpacs.transcoding.jobs import DESCRIPTOR_TYPE, LENGTH, PICTURE_FORMATS, Region, Rendering
 from meshpacs.transcoding.rendering.descriptor import describe
-from meshpacs.transcoding.rendering.display_dataset import DisplayDataset
+from meshpacs.transcoding.rendering.display_dataset import DisplayDataset, numbers_of
 from meshpacs.transcoding.rendering.display_values import Pixels, displayed_frame
 from meshpacs.transcoding.rendering.greyscale import first_number, frame_macro
 from meshpacs.transcoding.transfer_syntax import NOT_AS_DESCRIBED, CheckSize, complete_description
@@ -88,12 +88,11 @@ def _cut(shown: Pixels, region: Region) -> Pixels:
 
 def _aspect(image: Dataset, number: int) -> float:
     """Height of a pixel divided by its width."""
-    ratio = image.get("PixelAspectRatio")
     measures = frame_macro(image, number, "PixelMeasuresSequence")
-    pairs = [ratio, *((measures.get(each) or image.get(each)) for each in SPACINGS)]
-    for pair in pairs:
-        if pair and len(pair) == 2 and min(map(float, pair)) > 0:
-            return float(pair[0]) / float(pair[1])
+    spacings = (numbers_of(measures, each) or numbers_of(image, each) for each in SPACINGS)
+    for pair in (numbers_of(image, "PixelAspectRatio"), *spacings):
+        if pair and len(pair) == 2 and min(pair) > 0:
+            return pair[0] / pair[1]
     return 1.0
 
 

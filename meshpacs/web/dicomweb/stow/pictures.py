@@ -12,7 +12,20 @@ from meshpacs.common.limits import MIB
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset.byte_stream import Read
 from meshpacs.dataset.uids import SYNTAX_KEYWORDS
-from meshpacs.transcoding.transfer_syntax import CODING_STYLE, NEAR_LOSSLESS, is_lossy, segment
+from meshpacs.transcoding.stream_headers import (
+    BASELINE,
+    CODESTREAM,
+    EXTENDED,
+    JPEG_LS,
+    LOSSLESS,
+    NEAR_LOSSLESS,
+    PROGRESSIVE,
+    SCAN,
+    is_lossy,
+    jpeg_2000_header,
+    jpeg_header,
+    segment,
+)
 
 HEADER_BYTES = MIB
 """Bytes searched for a picture's size. Cameras write a thumbnail and a colour profile first."""
@@ -21,18 +34,16 @@ MOST_BOXES = 1_000
 """Maximum child boxes that are searched in one box of an MP4 file."""
 
 JPEG, PNG = b"\xff\xd8\xff", b"\x89PNG\r\n\x1a\n"
-CODESTREAM, JP2 = b"\xff\x4f\xff\x51", b"\0\0\0\x0cjP  "
+JP2 = b"\0\0\0\x0cjP  "
 SIGNATURES = (JPEG, PNG, CODESTREAM, JP2)
 
 JPEG_SYNTAXES = {
-    0xC0: "JPEGBaseline8Bit",
-    0xC1: "JPEGExtended12Bit",
-    0xC3: "JPEGLossless",
-    0xF7: "JPEGLSLossless",
+    BASELINE: "JPEGBaseline8Bit",
+    EXTENDED: "JPEGExtended12Bit",
+    LOSSLESS: "JPEGLossless",
+    JPEG_LS: "JPEGLSLossless",
 }
-"""Transfer syntaxes by the marker of the frame header (ITU-T T.81 table B.1, T.87 C.1.1)."""
-
-PROGRESSIVE, JFIF, ADOBE, SCAN = 0xC2, 0xE0, 0xEE, 0xDA
+"""Transfer syntaxes by the marker of the frame header."""
 
 SEQUENCE_HEADER = b"\0\0\1\xb3"
 
@@ -97,37 +108,33 @@ def is_transport_stream(head: bytes) -> bool:
 
 
 def _jpeg(head: bytes) -> Picture:
-    marker = next((m for m in (*JPEG_SYNTAXES, PROGRESSIVE) if segment(head, m)), None)
-    if marker is None:
+    if (header := jpeg_header(head)) is None:
         raise _refused("The JPEG picture is damaged, or of a kind that DICOM does not have.")
-    frame = segment(head, marker)
-    bits, rows, columns, samples = struct.unpack_from(">BHHB", frame)
+    marker, rows, samples = header.marker, header.rows, header.samples
     if marker == PROGRESSIVE or samples not in (1, 3) or not rows:
         return Picture((), method="ISO_10918_1")
     syntaxes: tuple[str, ...] = (JPEG_SYNTAXES[marker],)
     colours: tuple[str, ...] = ("RGB", "YBR_FULL")
     method = ""
-    if marker == 0xC3 and segment(head, SCAN)[-3] == 1:  # the predictor
+    if marker == LOSSLESS and segment(head, SCAN)[-3] == 1:  # the predictor
         syntaxes = ("JPEGLosslessSV1", *syntaxes)
-    elif marker == 0xF7:
+    elif marker == JPEG_LS:
         method = "ISO_14495_1" if is_lossy(head, NEAR_LOSSLESS) else ""
         syntaxes = (*(() if method else syntaxes), "JPEGLSNearLossless")
-    elif marker != 0xC3:
+    elif marker != LOSSLESS:
         method, syntaxes = "ISO_10918_1", (*syntaxes, "JPEGExtended12Bit")
-        if frame[6::3].upper() == b"RGB" or segment(head, ADOBE)[11:12] == b"\0":
-            colours = ("RGB",)
-        else:  # tiles of slides can be RGB without saying it
-            is_ycc = segment(head, JFIF) or len(set(frame[7::3])) > 1
-            colours = ("YBR_FULL_422", "YBR_FULL", *(() if is_ycc else ("RGB",)))
-    return Picture(syntaxes, rows, columns, samples, bits, colours, method)
+        ycbcr = "YBR_FULL_422", "YBR_FULL"
+        colours = {True: ycbcr, False: ("RGB",), None: (*ycbcr, "RGB")}[header.is_transformed]
+    return Picture(syntaxes, rows, header.columns, samples, header.bits, colours, method)
 
 
 def _jpeg_2000(head: bytes) -> Picture:
-    """Read SIZ and COD (ITU-T T.800 A.5.1, A.6.1). DICOM takes no JP2 boxes (PS3.5 A.4.4)."""
+    """DICOM takes no JP2 boxes (PS3.5 A.4.4)."""
     start = head.index(CODESTREAM)
     stream = head[start:]
-    right, bottom, left, top, samples, depth = struct.unpack_from(">4L16xHB", stream, 8)
-    if samples not in (1, 3) or b"pclr" in head[:start]:
+    if (header := jpeg_2000_header(stream)) is None:
+        raise ValueError("no header")
+    if header.samples not in (1, 3) or b"pclr" in head[:start]:
         raise _refused("The JPEG 2000 picture has transparency or a palette. Send it as PNG.")
     lossy = is_lossy(stream, SYNTAX_KEYWORDS["JPEG2000"])
     if stream[6] & 0x40:  # Rsiz
@@ -135,12 +142,12 @@ def _jpeg_2000(head: bytes) -> Picture:
     else:
         syntaxes = ("JPEG2000Lossless", "JPEG2000", "JPEG2000MCLossless", "JPEG2000MC")
     colours: tuple[str, ...] = ("RGB", "YBR_FULL")
-    if segment(stream, CODING_STYLE)[4]:
+    if header.is_transformed:
         colours = ("YBR_ICT" if lossy else "YBR_RCT",)
     return Picture(
         tuple(each for each in syntaxes if not (lossy and "Lossless" in each)),
-        bottom - top, right - left, samples, (depth & 0x7F) + 1, colours,
-        "ISO_15444_1" if lossy else "", signed=depth > 0x7F, start=start,
+        header.rows, header.columns, header.samples, header.bits, colours,
+        "ISO_15444_1" if lossy else "", signed=header.is_signed, start=start,
     )  # fmt: skip
 
 

@@ -4,7 +4,6 @@ import re
 from collections.abc import Iterable, Sequence
 from enum import StrEnum
 from itertools import pairwise
-from math import isfinite
 
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset.attributes import (
@@ -14,6 +13,7 @@ from meshpacs.dataset.attributes import (
     first_text,
     tag_of,
 )
+from meshpacs.dataset.irregular_values import numbers_in
 
 DOCUMENTS = "1.2.840.10008.5.1.4.1.1.104."
 """The prefix of the SOP Class UIDs of encapsulated documents."""
@@ -190,17 +190,8 @@ def _position(record: Record) -> tuple[float, ...]:
 
 
 def _numbers(record: Record, keyword: str) -> tuple[float, ...]:
-    texts = record.get(tag_of(keyword), ())
-    try:
-        found = tuple(map(float, map(str, texts)))
-    except ValueError:
-        return ()
-    return found if all(map(isfinite, found)) else ()
+    return numbers_in(map(str, record.get(tag_of(keyword), ()))) or ()
 
 
 def _number(value: str) -> float:
-    try:
-        number = float(value or 0)
-    except ValueError:
-        return 0.0
-    return number if isfinite(number) else 0.0
+    return (numbers_in([value]) or (0.0,))[0]

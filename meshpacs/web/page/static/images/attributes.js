@@ -142,6 +142,7 @@ export function pixelFormat(document) {
     bitsStored,
     highBit: number(document, "00280102", bitsStored - 1),
     signed: number(document, "00280103") === 1,
+    hasOverlayBits: Object.keys(document).some((tag) => /^60[01].0102$/.test(tag) && number(document, tag)),
     float: "7FE00008" in document || "7FE00009" in document,
   };
 }

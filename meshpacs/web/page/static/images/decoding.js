@@ -33,13 +33,25 @@ export async function decodeFrame(data, syntax, format) {
   else if (syntax === RLE) decoded = decodeRle(bytes, format);
   else if (syntax.startsWith(COMPRESSED)) throw new Undecodable("pixels_unsupported", syntax);
   else decoded = readNative(bytes, format);
+  format = withStream(format, decoded);
   const count = format.rows * format.columns * format.samples;
   if (decoded.values.length !== count) throw new Undecodable("pixels_damaged");
   const values = signedValues(decoded.values, format, decoded.compressed);
   if (format.samples === 1) return { pixels: values, samples: 1 };
   const rgb = eightBits(interleave(values, decoded.planar), format.bitsStored);
-  const isYbr = format.photometric.startsWith("YBR") && !decoded.isRgb;
+  const isYbr = /^YBR_(FULL|PARTIAL)/.test(format.photometric) && !decoded.isRgb;
   return { pixels: isYbr ? ybrToRgb(rgb) : rgb, samples: 3 };
+}
+
+/** Let a compressed stream decide the samples, bits and sign, by the rules of `transfer_syntax.py`. */
+function withStream(format, { info, values }) {
+  if (!info) return format;
+  const { componentCount: samples = format.samples, bitsPerSample: bits, isSigned = false, isJpeg2000 } = info;
+  const isPattern = samples === 3 || !isJpeg2000; // as JPEG-LS has no sign, a negative value may lack its upper bits
+  const isRoundedUp = () => format.hasOverlayBits || (isPattern && values.every((each) => each < 2 ** format.bitsStored));
+  const bitsStored = bits > format.bitsStored && !isRoundedUp() ? bits : format.bitsStored;
+  const signed = isSigned || (format.signed && !(isJpeg2000 && bits < format.bitsStored));
+  return { ...format, samples, bitsStored, signed };
 }
 
 // ------------------------------------------------------------ stored values
@@ -190,8 +202,8 @@ async function decodeJpeg2000(bytes) {
   const { J2KDecoder } = await codec("openjpeg");
   const decoder = new J2KDecoder();
   try {
-    const { values } = run(decoder, bytes);
-    return { values, compressed: true, isRgb: hasColourTransform(bytes) };
+    const { info, values } = run(decoder, bytes);
+    return { values, info: { ...info, isJpeg2000: true }, compressed: true, isRgb: hasColourTransform(bytes) };
   } finally {
     decoder.delete();
   }
@@ -212,7 +224,7 @@ async function decodeJpegLs(bytes) {
   try {
     const { info, values } = run(decoder, bytes);
     const planar = info.componentCount > 1 && decoder.getInterleaveMode() === 0;
-    return { values, compressed: true, planar };
+    return { values, info, compressed: true, planar };
   } finally {
     decoder.delete();
   }
@@ -220,7 +232,7 @@ async function decodeJpegLs(bytes) {
 
 const START_OF_FRAME = [0xc0, 0xc1, 0xc2, 0xc3];
 
-/** What the header of a JPEG image says: {process, precision, hasColourMarker}. */
+/** What the header of a JPEG image says: {process, precision, saysColours}. Halved chroma means YCbCr. */
 function readJpegHeader(bytes) {
   let hasColourMarker = false;
   for (let at = 2; at + 4 < bytes.length;) {
@@ -230,7 +242,8 @@ function readJpegHeader(bytes) {
     }
     const marker = bytes[at + 1];
     if (START_OF_FRAME.includes(marker)) {
-      return { process: marker, precision: bytes[at + 4], hasColourMarker };
+      const isHalved = bytes[at + 9] === 3 && bytes[at + 11] !== bytes[at + 14];
+      return { process: marker, precision: bytes[at + 4], saysColours: hasColourMarker || isHalved };
     }
     const length = bytes[at + 2] * 256 + bytes[at + 3];
     hasColourMarker ||= marker === 0xe0 || (marker === 0xee && length >= 14); // JFIF, Adobe
@@ -240,15 +253,15 @@ function readJpegHeader(bytes) {
 }
 
 async function decodeJpeg(bytes, format) {
-  const { process, precision, hasColourMarker } = readJpegHeader(bytes);
+  const { process, precision, saysColours } = readJpegHeader(bytes);
   if (process === 0xc3) return decodeJpegLossless(bytes, precision);
   if (precision > 8) return decodeJpeg12(bytes, format);
   const { JPEGDecoder } = await codec("libjpeg-turbo");
   const decoder = new JPEGDecoder();
   try {
-    const isPlainRgb = format.photometric === "RGB" && !hasColourMarker;
-    const { values } = run(decoder, isPlainRgb ? withoutTransform(bytes) : bytes);
-    return { values, compressed: true, isRgb: true };
+    const isPlainRgb = format.photometric === "RGB" && !saysColours;
+    const { info, values } = run(decoder, isPlainRgb ? withoutTransform(bytes) : bytes);
+    return { values, info, compressed: true, isRgb: true };
   } finally {
     decoder.delete();
   }
@@ -276,5 +289,6 @@ async function decodeJpeg12(bytes, { columns, rows }) {
   decoder.parse(bytes);
   const values = decoder.getData16(columns, rows);
   // The decoder rounds its level shift for 8 bits, so that it returns 15 too much.
-  return { values: values.map((v) => (v === 4095 ? v : Math.max(v - 15, 0))), compressed: true };
+  const shifted = values.map((v) => (v === 4095 ? v : Math.max(v - 15, 0)));
+  return { values: shifted, info: { bitsPerSample: 12 }, compressed: true };
 }
