@@ -180,11 +180,8 @@ def review_lines(view: Json) -> Lines:
         yield from listed([f"{e['id']} {e['modality']} {e['description']}" for e in waiting])
     for key in view["warnings"]:
         yield warning(labels("review")[key])
-        if key == "vendor_values":
-            from meshpacs.cli.review_tables import missing_text
+    if lacking := [e for e in view["series"] if (e["missing"] or e["lost"]) and not e["why"]]:
+        from meshpacs.cli.review_tables import missing_text
 
-            lacking = [each for each in view["series"] if each["missing"] and not each["why"]]
-            names = "{id} {modality} {description} ({series_uid})"
-            yield from listed(
-                [f"{names.format_map(e)}. {missing_text(e)}" for e in lacking], err=True
-            )
+        names = "{id} {modality} {description} ({series_uid})"
+        yield from listed([f"{names.format_map(e)}. {missing_text(e)}" for e in lacking], err=True)

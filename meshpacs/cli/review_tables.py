@@ -116,7 +116,7 @@ def write_tables(
             write_durably(folder / name, content)
         write_durably(folder / DIGESTS, b"\n".join(map(_digest, tables.values())))
         sections = []
-        for each in (each for each in view["series"] if each["pictures"]):
+        for each in (each for each in view["series"] if each["pictures"] or missing_text(each)):
             paths = [f"pictures/{each['id']}-{number}.jpg" for number in range(each["pictures"])]
             for number, path in enumerate(paths):
                 (folder / path).write_bytes(picture(each["id"], number))
@@ -168,10 +168,11 @@ def _digest(content: bytes) -> bytes:
 
 
 def missing_text(series: Json) -> str:
-    """A sentence about the data that a series lacks for converters; empty if it lacks none."""
+    """The sentences about the values that a series' copies lack; empty if they lack none."""
     texts = labels("review")
-    what = ", ".join(texts[f"missing_{each}"] for each in series.get("missing", ()))
-    return what and texts["missing"].format(what=what)
+    missing = ", ".join(texts[f"missing_{each}"] for each in series.get("missing", ()))
+    parts = {"missing": missing, "lost": ", ".join(series.get("lost", ()))}
+    return ". ".join(texts[key].format(what=what) for key, what in parts.items() if what)
 
 
 def _section(series: Json, paths: Sequence[str]) -> str:

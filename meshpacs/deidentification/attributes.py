@@ -1,10 +1,11 @@
 """Builds a new data set of the attributes that a rule allows, at every depth.
 
 An unknown attribute is never copied. A value is treated by the VR that the dictionary has for its
-tag, whatever the file claims, and passes only if it has the form of that VR.
+tag, whatever the file claims, and passes only if it can be brought into the form of that VR.
 """
 
 import re
+import struct
 from collections.abc import Collection
 from functools import lru_cache
 
@@ -13,8 +14,11 @@ from pydicom.uid import UID
 
 from meshpacs.common.patient_id import PatientId
 from meshpacs.dataset import encoding
+from meshpacs.dataset.character_sets import charset
+from meshpacs.dataset.irregular_values import VRS, separated, standard_form
 from meshpacs.deidentification import rules, vocabulary
-from meshpacs.deidentification.dates import AGE, DUMMY_DATE, OLDEST, PatientDates, capped
+from meshpacs.deidentification.dates import DUMMY_DATE, OLDEST, PatientDates, capped
+from meshpacs.deidentification.differences import is_explained
 from meshpacs.deidentification.elements import (
     TAG,
     TEXTS,
@@ -29,27 +33,25 @@ from meshpacs.deidentification.free_text import WordFilter
 from meshpacs.deidentification.private import PARSED_TEXTS, VendorValues, parsed_start
 from meshpacs.deidentification.pseudonyms import Pseudonyms
 from meshpacs.deidentification.rules import Action
+from meshpacs.deidentification.vendors.values import BINARY, has_identifier, resembles_identifier
 from meshpacs.transcoding.element_writer import vr_of
 
 STANDARD_ROOT = "1.2.840.10008."
 
 NUMBERS = frozenset({"AT", "FD", "FL", "SL", "SS", "SV", "UL", "US", "UV", "OD", "OF", "OL", "OV"})
 
-FORMS = {
-    "DS": re.compile(r"[+-]?(\d+\.?\d*|\.\d+)([eE][+-]?\d+)?", re.ASCII),
-    "IS": re.compile(r"[+-]?\d+(\.\d*)?", re.ASCII),
-    "TM": re.compile(r"([01]\d|2[0-3])(:?[0-5]\d(:?[0-6]\d(\.\d{0,6})?)?)?", re.ASCII),
-    "AS": AGE,
+_NUMBER = rb" *[+-]?(?:\d{1,20}(?:\.\d{0,40})?|\.\d{1,40})(?:[eE][+-]?\d\d?)? *"
+_REGULAR = {
+    "DS": re.compile(rb"(?:%b(?:\\%b)*+)?" % (_NUMBER, _NUMBER)),
+    "IS": re.compile(rb"(?: *[+-]?\d{1,20} *(?:\\ *[+-]?\d{1,20} *)*+)?"),
 }
-"""The valid form of each of these VRs.
-
-A value stays if it has this form, and is emptied otherwise.
-"""
-
-_MAY_HAVE_WORDS = (TEXTS | {"SQ"}) - {*FORMS, "DA", "DT", "UI"}
+"""Matches the numbers that need no repair, as nearly all do."""
 
 _CODE_STRING = re.compile("[A-Z0-9_ ]{0,16}")
-_OFFSET = re.compile(r"[+-]\d{4}", re.ASCII)
+_OFFSET = re.compile(r"[+-]\d\d:?\d\d", re.ASCII)
+_CODE_RUN = re.compile("[a-z]{5,}|[0-9]{8,}")
+_SNOMED_ID = re.compile("[0-9]{3,15}[01]0[0-9]")
+"""A concept's identifier ends with its partition, and a check digit."""
 
 _CODE = rules.tags("CodeValue LongCodeValue CodingSchemeDesignator")
 _DEPENDS_ON_ITEM = _CODE | {TAG["CodeMeaning"]}
@@ -83,31 +85,37 @@ class Cleaner:
         self.words = WordFilter(source.own_values(), ticked, unticked, self.dates.telling_numbers())
         self._is_signed = bool(source.number("PixelRepresentation"))
         self._charset = source.charset
-        self._only_words = False
+        self._birth_bytes = re.compile("|".join(self._birth_digits).encode() or b"(?!)")
+        self._is_inspecting = False
+        self.lost: set[str] = set()
+        """The keywords of the attributes that differ although no rule of the profile says so."""
         self._repeated: dict[tuple[int, str, bytes], bytes] = {}
         self.is_ascii = True
         """Whether all text so far is ASCII. Other text is written as UTF-8."""
 
     def inspect(self, source: Attributes) -> None:
-        """Only find `words.found` and `vendor.missing`, which is faster than cleaning."""
-        self._only_words = True
+        """Only find `words.found` and the losses, which is faster than cleaning."""
+        self._is_inspecting = True
         self.clean(source)
-        self._only_words = False
+        self._is_inspecting = False
 
     def clean(self, source: Attributes, parent: int = 0) -> dict[int, bytes]:
         """The new elements of a data set or item, in explicit VR little endian."""
         new = self.vendor.clean(source, self.clean, self.dates.shifted) if source.listed else {}
         encode = self._element_of_item if parent else self._element
         for tag, value in source.items():
-            if tag >> 16 & 1 or (self._only_words and vr_of(tag) not in _MAY_HAVE_WORDS):
+            if tag >> 16 & 1:
                 continue
-            action = _action(tag)
+            action, vr = _action(tag)
             if tag in rules.EMPTY_IN_REQUEST and parent == TAG["ReferencedRequestSequence"]:
                 action = Action.EMPTY
-            if action is Action.REMOVE or value.is_compressed:
+            if action is Action.REMOVE or (self._is_inspecting and value.vr == vr == "UI"):
                 continue
             if action is Action.EMPTY:
-                new[tag] = element(tag, vr_of(tag), b"")
+                new[tag] = element(tag, vr, b"")
+            elif action is Action.CLEAN and value.vr == vr and self._is_plain_number(value):
+                if not self._is_inspecting:
+                    new[tag] = element(tag, vr, value.raw)
             elif value.items is not None:
                 if tag in rules.IDENTIFYING_CODES:
                     items = [code("X", "99X", "X")][: len(value.items)]
@@ -121,6 +129,12 @@ class Cleaner:
         if TAG["ConceptNameCodeSequence"] in source:
             self._hide_birth_and_great_age(source, new)
         return new
+
+    def _is_plain_number(self, value: Value) -> bool:
+        """Whether a value is of numbers that are copied as they are."""
+        if form := _REGULAR.get(value.vr):
+            return bool(form.fullmatch(value.raw)) and not self._birth_bytes.search(value.raw)
+        return value.vr in NUMBERS and not value.is_compressed
 
     def _hide_birth_and_great_age(self, item: Attributes, new: dict[int, bytes]) -> None:
         """Replace the `new` values of a content item that would reveal a birth date or a great age.
@@ -158,40 +172,79 @@ class Cleaner:
         return encoded
 
     def _element(self, source: Attributes, tag: int, value: Value, action: Action) -> bytes:
+        """The new element, or nothing. A difference that no rule explains is noted."""
+        new = b"" if value.is_compressed else self._cleaned(source, tag, value, action)
+        is_compared = self._is_inspecting and action is Action.CLEAN
+        if is_compared and not is_explained(tag, value, source.charset, new):
+            self.lost.add(keyword_for_tag(tag))
+        return new
+
+    def _cleaned(self, source: Attributes, tag: int, value: Value, action: Action) -> bytes:
         vr = vr_of(tag)
-        if vr in TEXTS and value.vr in TEXTS:
-            text = source.text(tag)
+        if vr in TEXTS and (value.vr in TEXTS or (value.vr in encoding.NUMBERS and vr in _REGULAR)):
+            text = source.text(tag) if value.vr in TEXTS else _as_text(value)
             if text and vr != "UI" and (action is Action.DUMMY or vr in {"PN", "AE"}):
                 text = "X^" if vr == "PN" else "X"
             elif vr == "UR" and tag != TAG["URNCodeValue"]:
                 return b""
             elif text:
-                parts = [text] if vr in encoding.UNDIVIDED else text.split("\\")
-                text = "\\".join(
-                    self._text(source, tag, vr, part.strip(encoding.PADDING)) for part in parts
-                )
+                parts = [text] if vr in encoding.UNDIVIDED else separated(vr, text.split("\\"))
+                parts = [part.strip(encoding.PADDING) for part in parts]
+                cleaned = [self._text(source, tag, vr, part) for part in parts]
+                if tag in rules.KEYS and cleaned != parts:
+                    cleaned = [self._key(vr, text, cleaned[0])]
+                text = "\\".join(cleaned)
             self.is_ascii &= text.isascii()
             return element(tag, vr, text.encode(errors="replace"))
         if action is Action.DUMMY:
             return b""
+        signed_or_not = "SS" if self._is_signed else "US"
         if value.vr == "US or SS":
-            return element(tag, "SS" if self._is_signed else "US", value.raw)
+            return element(tag, signed_or_not, value.raw)
         if tag in rules.BINARY or (value.vr in NUMBERS and (vr in NUMBERS or vr == "US or SS")):
             return element(tag, value.vr, value.raw)
+        if value.vr in _REGULAR and (vr := signed_or_not if vr == "US or SS" else vr) in BINARY:
+            return self._in_binary(tag, vr, source.text(tag))
         return b""
+
+    def _in_binary(self, tag: int, vr: str, text: str) -> bytes:
+        """The element of binary numbers that a device has written as text."""
+        texts = (self._standard(tag, "DS", each) for each in separated("DS", text.split("\\")))
+        try:
+            numbers = [float(each) if vr[0] == "F" else int(each) for each in texts if text]
+            return element(tag, vr, b"".join(struct.pack(BINARY[vr], each) for each in numbers))
+        except (ValueError, OverflowError, struct.error):
+            return b""
+
+    def _key(self, vr: str, original: str, cleaned: str) -> str:
+        """A cleaned code or name with an ending, so that different originals stay different."""
+        ending = f"_{self._pseudonyms.ending(original)}"
+        most = rules.MOST_CHARACTERS.get(vr, len(cleaned) + len(ending)) - len(ending)
+        return cleaned.encode()[:most].decode(errors="ignore").rstrip() + ending
+
+    def _standard(self, tag: int, vr: str, text: str) -> str:
+        """A number, time or age in its standard form; empty if it may be an identifier instead."""
+        form = standard_form(vr, text) or ""
+        if form.partition(".")[0] in self._birth_digits:
+            return ""
+        # Attributes of regular numbers do not come here.
+        is_repaired, own = vr in _REGULAR or (vr == "TM" and form != text), self.vendor.own
+        if (
+            form
+            and is_repaired
+            and resembles_identifier(float(form), own, is_large=tag in rules.LARGE)
+        ):
+            return ""
+        return capped(form) if form and vr == "AS" else form
 
     def _text(self, source: Attributes, tag: int, vr: str, text: str) -> str:
         """Clean one of the values of an attribute."""
-        if vr in FORMS:
-            if not FORMS[vr].fullmatch(text) or text.partition(".")[0] in self._birth_digits:
-                return ""
-            return capped(text) if vr == "AS" else text
         if vr in {"DA", "DT"}:
             if tag in rules.CONSTANT_DATES:
                 return DUMMY_DATE
-            return self.dates.shifted(
-                text.replace(".", "").replace("-", "") if vr == "DA" else text
-            )
+            return self.dates.shifted(standard_form(vr, text) or text)
+        if vr in VRS:
+            return self._standard(tag, vr, text)
         if vr == "UI":
             is_standard = text.startswith(STANDARD_ROOT) and _is_registered(text)
             return text if is_standard or not text else self._pseudonyms.uid(text)
@@ -208,16 +261,25 @@ class Cleaner:
         if tag in PARSED_TEXTS and (start := parsed_start(tag, text)):
             return start + self.words.clean(text[len(start) :], keyword_for_tag(tag))
         if tag == TAG["TimezoneOffsetFromUTC"]:
-            return text if _OFFSET.fullmatch(text) else ""
+            return text.replace(":", "") if _OFFSET.fullmatch(text) else ""
         is_code = tag in _CODE or tag == TAG["CodeMeaning"]
         if is_code and source.text("CodingSchemeDesignator") in rules.PUBLIC_SCHEMES:
-            return text if tag in _CODE else self._code_meaning(source, text)
+            if tag not in _CODE:
+                return self._code_meaning(source, text)
+            if tag == TAG["CodingSchemeDesignator"] or self._may_be_public_code(source, text):
+                return text
         cleaned = self.words.clean(text, keyword_for_tag(tag))
         return (
             cleaned
             if vr in encoding.CHARACTER_SET_VRS
             else cleaned.encode("ascii", "replace").decode()
         )
+
+    def _may_be_public_code(self, item: Attributes, value: str) -> bool:
+        """Whether a value has the form of a public scheme's code, and is none of the patient's."""
+        runs = {*_CODE_RUN.findall(value.lower())} - rules.WORDS_OF_CODES
+        is_snomed = item.text("CodingSchemeDesignator") == "SCT" and _SNOMED_ID.fullmatch(value)
+        return bool(is_snomed or not runs) and not has_identifier(value, self.vendor.own)
 
     def _code_meaning(self, item: Attributes, text: str) -> str:
         """Clean a Code Meaning, but keep it whole if it is the standard's meaning of the code.
@@ -243,17 +305,26 @@ def _exceeded_age(measured: Attributes, *, is_age: bool) -> str:
     """If a measurement exceeds `OLDEST` years, return that limit in its unit; else empty."""
     unit, _ = _code_in(measured, "MeasurementUnitsCodeSequence")
     in_a_year = rules.UNITS_IN_A_YEAR.get(unit, int(is_age and unit not in {"h", "min", "%"}))
-    limit, numbers = int(OLDEST * in_a_year), measured.text("NumericValue").split("\\")
-    is_over = limit and any(FORMS["DS"].fullmatch(n.strip()) and float(n) > limit for n in numbers)
+    limit, value = int(OLDEST * in_a_year), measured.get(TAG["NumericValue"])
+    text = _as_text(value) if value and value.vr in BINARY else measured.text("NumericValue")
+    numbers = (standard_form("DS", each) for each in separated("DS", text.split("\\")))
+    is_over = limit and any(each and float(each) > limit for each in numbers)
     return str(limit) if is_over else ""
 
 
+def _as_text(numbers: Value) -> str:
+    """Binary numbers as the values of DS or IS."""
+    size = len(numbers.raw)
+    texts = encoding.texts(numbers.vr, bytes(numbers.raw), "<", charset((), "ascii"), most=size)
+    return "\\".join(map(str, texts))
+
+
 @lru_cache(maxsize=16_384)
-def _action(tag: int) -> Action:
-    """The action for a tag. The dictionary lacks overlays and curves, whose groups repeat."""
+def _action(tag: int) -> tuple[Action, str]:
+    """A tag's action and VR. The dictionary lacks overlays and curves, whose groups repeat."""
     if not dictionary_has_tag(tag) or tag >> 16 < 8 or not tag & 0xFFFF:
-        return Action.REMOVE
-    return rules.table().get(tag, Action.CLEAN)
+        return Action.REMOVE, ""
+    return rules.table().get(tag, Action.CLEAN), vr_of(tag)
 
 
 @lru_cache(maxsize=1024)

@@ -4,14 +4,13 @@ import re
 from datetime import date, timedelta
 
 from meshpacs.dataset.ages import age_at, day_in
+from meshpacs.dataset.irregular_values import standard_form
 
 OLDEST = 90
 """Maximum age in years; greater ages are reported as this one (45 CFR 164.514(b)(2))."""
 
 DUMMY_DATE = "19000101"
 """Replaces a date that must not be shifted, since many attributes must not be empty."""
-
-AGE = re.compile(r"\d{1,3}[DWMY]", re.ASCII)
 
 _DATE = re.compile(r"(\d{4})(\d\d)?(\d\d)?((?:\d\d){0,3}(?:\.\d{1,6})?(?:[+-]\d{4})?)", re.ASCII)
 
@@ -37,7 +36,8 @@ class PatientDates:
         self._shift = timedelta(days_back)
         self._born, self._study = day_in(birth_date), day_in(study_date)
         derived = age_at(birth_date, study_date)
-        is_stated = AGE.fullmatch(age) and (int(age[:-1]) or not derived)  # 000Y means unknown
+        age = standard_form("AS", age) or ""
+        is_stated = age and (int(age[:-1]) or not derived)  # 000Y means unknown
         self.age = age if is_stated else derived
         """The stated age, or else the one that follows from the birth date; not capped."""
 

@@ -11,6 +11,7 @@ from meshpacs.common.errors import Refused
 from meshpacs.dataset import encoding
 from meshpacs.dataset.character_sets import Charset, charset
 from meshpacs.dataset.header_scanner import ITEM_HEAD
+from meshpacs.dataset.irregular_values import integer_in
 from meshpacs.deidentification import rules
 from meshpacs.deidentification.vendors.lists import Block, Rule, block_of
 from meshpacs.transcoding.element_reader import Element, ElementReader, Kind
@@ -57,8 +58,8 @@ class Attributes(dict[int, Value]):
         value = self.get(TAG[keyword])
         if value is not None and value.vr not in TEXTS and value.raw:
             return int.from_bytes(value.raw[:2], "little")
-        text = self.text(keyword)
-        return int(text) if re.fullmatch(r"[+-]?[0-9]{1,12}", text) else default
+        number = integer_in(self.text(keyword))
+        return default if number is None or abs(number) >= 10**12 else number
 
     def own_values(self) -> Iterator[str]:
         """The patient's names and IDs, and the names of a report's signers."""
@@ -100,6 +101,8 @@ def _read(
         if known == "SQ" and element.kind is not Kind.FRAGMENTS:
             if raw[:4] in (b"", ITEM_HEAD):
                 found[tag] = _items(reader, element, found, codec)
+            else:
+                found[tag] = Value("UN", raw)
         elif element.kind is not Kind.VALUE:
             reader.skip(element)
             found[tag] = Value(vr, b"", is_compressed=True)

@@ -1,9 +1,11 @@
 """Inspects or de-identifies one instance. This runs in a worker process."""
 
+from pydicom.datadict import keyword_for_tag
+
 from meshpacs import __version__
 from meshpacs.common.errors import Reason, Refused
 from meshpacs.common.patient_id import PatientId
-from meshpacs.dataset.dates import parse_da
+from meshpacs.dataset.irregular_values import standard_form
 from meshpacs.dataset.part10 import make_file_meta
 from meshpacs.dataset.uids import DECODABLE_SYNTAXES, DEFLATED_SYNTAXES, EXPLICIT_LITTLE, VIDEOS
 from meshpacs.dataset.words import split_words
@@ -28,6 +30,9 @@ SLICES = frozenset({"2", "2.1", "2.2", "4", "4.1", "4.4", "20", "128", "128.1", 
 
 GRIDS = frozenset({"30", "66.4", "66.7", "481.2"})
 """Parametric maps, segmentations and RT Dose: computed values, not pictures."""
+
+ENHANCED = frozenset({"2.1", "4.1", "130", "30"})
+"""Those of `SLICES` and `GRIDS` that must have Burned In Annotation. It stays the device's word."""
 
 HEAD_WORDS = frozenset(
     """head brain skull face neck headneck orbit sinus jaw wholebody kopf schadel schaedel hirn
@@ -62,6 +67,8 @@ def inspect(data: bytes, job: Inspection, check: CheckSize) -> Findings:
     picture = None
     if why is None:
         cleaner.inspect(source)
+        if pixels and pixels.has_lost_values:
+            cleaner.lost.add(keyword_for_tag(pixels.tag))
         if pixels and CAN_RENDER and _kind(source) not in GRIDS:
             from meshpacs.deidentification.pictures import picture_of
 
@@ -83,10 +90,11 @@ def inspect(data: bytes, job: Inspection, check: CheckSize) -> Findings:
         may_have_text=pixels is not None and _may_have_text(source, pixels),
         may_show_face=modality == "XC" or (is_head and _kind(source) in SLICES),
         missing=cleaner.vendor.missing() if why is None else (),
+        lost=tuple(sorted(cleaner.lost | cleaner.vendor.lost())),
     )
     uid, number = source.text("SOPInstanceUID"), source.number("InstanceNumber")
-    born = source.text("PatientBirthDate")
-    person = source.text("PatientName")[:200], born.replace(".", "") if parse_da(born) else ""
+    born = standard_form("DA", source.text("PatientBirthDate")) or ""
+    person = source.text("PatientName")[:200], born
     return Findings(why, series, uid, number, patient, cleaner.words.found, picture, person)
 
 
@@ -125,7 +133,7 @@ def clean(data: bytes, job: Cleaning, check: CheckSize) -> bytes:
         if job.is_checked:
             methods = [*methods, code("113101", "DCM", "Clean Pixel Data Option")]
             new |= texts(BurnedInAnnotation="NO")
-        elif source.text("BurnedInAnnotation") != "YES":
+        elif source.text("BurnedInAnnotation") != "YES" and _kind(source) not in ENHANCED:
             new.pop(TAG["BurnedInAnnotation"], None)  # nobody has checked the device's claim
     tag = TAG["DeidentificationMethodCodeSequence"]
     new[tag] = sequence(tag, methods)

@@ -91,6 +91,8 @@ class Series(Frozen):
     may_show_face: bool = False
     missing: tuple[str, ...] = ()
     """See `SeriesView.missing`."""
+    lost: tuple[str, ...] = ()
+    """See `SeriesView.lost`."""
 
 
 class Picture(Frozen):

@@ -45,6 +45,8 @@ class Pixels:
         ):
             raise Refused(Reason.MALFORMED, "Its pixels do not match its attributes.")
         self.data = bytearray(source[tag].raw[:size])
+        self.has_lost_values = bool(bytes(source[tag].raw[size + size % 2 :]).strip(b"\0"))
+        """Whether the unused bits or the bytes after the last frame had any content."""
         if self._stored < self.bits and tag == TAG["PixelData"]:
             self._clear_unused_bits()
 
@@ -59,7 +61,17 @@ class Pixels:
                 table = bytes(n & keep | (fill if n >> sign & 1 else 0) for n in range(256))
                 plane = self.data[min(place, top) :: step]
                 if (cleared := plane.translate(table)) != plane or place > top:
+                    self.has_lost_values |= self._has_content(place, keep, cleared)
                     self.data[place::step] = cleared
+
+    def _has_content(self, place: int, keep: int, cleared: bytearray) -> bool:
+        """Whether the unused bits in one byte of the samples are more than zeros or the sign."""
+        plane = self.data[place :: self.bits // 8]
+        if plane == cleared:
+            return False
+        if not plane.translate(None, bytes(n for n in range(256) if not n & ~keep)):
+            return False  # a signed image may leave them empty
+        return any(old != new and old & ~keep for old, new in zip(plane, cleared, strict=True))
 
     def mask(self, boxes: Iterable[Box]) -> None:
         """Fill boxes in every frame."""

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from functools import cached_property, lru_cache
 
 from meshpacs.common import limits
+from meshpacs.dataset.irregular_values import standard_form
 from meshpacs.deidentification import rules
 from meshpacs.deidentification.elements import TAG, Attributes, element, sequence
 from meshpacs.deidentification.vendors import ge, siemens, values
@@ -55,12 +56,13 @@ class VendorValues:
 
     def __init__(self, instance: Attributes) -> None:
         self._instance = instance
-        self._missing: set[str] = set()
+        self._dropped: set[Rule] = set()
         self._has_listed = False
 
     @cached_property
-    def _own(self) -> Identifiers:
-        return values.identifiers(self._instance.own_values(), map(self._instance.text, _DATES))
+    def own(self) -> Identifiers:
+        dates = (standard_form("DA", self._instance.text(each)) or "" for each in _DATES)
+        return values.identifiers(self._instance.own_values(), dates)
 
     def clean(
         self,
@@ -77,16 +79,18 @@ class VendorValues:
                 kept = Kept(sequence(tag, [clean_item(item, tag) for item in value.items]))
             elif not raw and not value.is_compressed:
                 continue
-            elif rule.form == "date" and (date := shift(source.text(tag))):
+            elif rule.form == "date" and (
+                date := shift(standard_form("DT", source.text(tag)) or "")
+            ):
                 kept = Kept(element(tag, rule.vr, date.encode()))
             elif rule.form in {"date", "items", "unread"} or not (
                 0 < len(raw) <= limits.MAX_VENDOR_HEADER_BYTES
             ):
-                kept = Kept(None, rule.purposes)
+                kept = Kept(None, frozenset([rule]))
             else:
                 cached = _short if len(raw) <= values.LONGEST_TEXT else _long
-                kept = cached(tag, rule, value.vr, raw, self._own)
-            self._missing |= kept.missing
+                kept = cached(tag, rule, value.vr, raw, self.own)
+            self._dropped |= kept.dropped
             if kept.raw:
                 new[tag] = kept.raw
                 creators[tag & 0xFFFF_0000 | tag >> 8 & 0xFF] = creator
@@ -97,7 +101,12 @@ class VendorValues:
         purposes = PURPOSES.get(self._instance.text("Modality"), ())
         if purposes and self._instance.has_private and not self._has_listed:
             return () if any(self._instance.blocks.values()) else (UNKNOWN,)
-        return tuple(each for each in purposes if each in self._missing)
+        return tuple(e for e in purposes if any(e in rule.purposes for rule in self._dropped))
+
+    def lost(self) -> set[str]:
+        """The names of the dropped values that `missing` does not account for."""
+        purposes = PURPOSES.get(self._instance.text("Modality"), ())
+        return {e.name for e in self._dropped if purposes and e.purposes.isdisjoint(purposes)}
 
 
 def parsed_start(tag: int, text: str) -> str:
@@ -114,18 +123,18 @@ def _new_element(tag: int, rule: Rule, vr: str, raw: bytes, own: Identifiers) ->
     """
     try:
         if rule.form in FORMATS:
-            new, missing = FORMATS[rule.form](raw, own)
-            return Kept(new and element(tag, rule.vr, new), missing)
+            new, dropped = FORMATS[rule.form](raw, own)
+            return Kept(new and element(tag, rule.vr, new), dropped)
         if vr not in _TEXT_VRS and vr not in values.BINARY:
             vr = rule.vr
         if vr in values.BINARY:
             values.check_binary(rule, vr, raw, own)
             return Kept(element(tag, vr, raw))
         texts = values.checked_texts(rule, raw.decode("latin_1").split("\\"), own)
-        lost = rule.purposes if "X" in texts else frozenset()
+        lost = frozenset([rule] if rule.purposes and "X" in texts else [])
         return Kept(element(tag, vr, "\\".join(texts).encode()), lost)
     except (ValueError, struct.error, zlib.error):
-        return Kept(None, rule.purposes)
+        return Kept(None, frozenset([rule]))
 
 
 # Most values are the same in all instances of a series.

@@ -37,6 +37,10 @@ class Pseudonyms:
         """The new UID, in the form of a UUID (PS3.5 B.2)."""
         return f"2.25.{uuid.UUID(bytes=self._digest('uid', uid)[:16], version=4).int}"
 
+    def ending(self, text: str) -> str:
+        """Eight capitals and digits that tell a text from others without revealing it."""
+        return base64.b32encode(self._digest("ending", text)[:5]).decode()
+
     def _digest(self, *parts: str) -> bytes:
         encoded = (part.encode(errors="surrogatepass") for part in parts)
         message = b"".join(len(part).to_bytes(4) + part for part in encoded)

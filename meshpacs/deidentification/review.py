@@ -19,6 +19,7 @@ from meshpacs.common.errors import LocalFault, MeshError, Reason, Refused, ungro
 from meshpacs.common.limits import MAX_DECODERS, REVIEW_BATCH
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.phrases import from_stored
+from meshpacs.common.sqlite_library import check_sqlite
 from meshpacs.deidentification import store
 from meshpacs.deidentification.jobs import Cleaning, Findings, Inspection, Series, TextSearch, Why
 from meshpacs.deidentification.views import ReviewView
@@ -99,6 +100,7 @@ class Review:
 
     async def create(self) -> None:
         """Create the review's folder and database, unless they exist."""
+        check_sqlite()
         try:
             await trio.Path(self.file.parent).mkdir(0o700, parents=True, exist_ok=True)
             await trio.Path(self.file).touch(0o600)
@@ -203,6 +205,7 @@ class Review:
                 "no_ocr": any(not each.is_searched for each in images),
                 "no_pictures": not self._workers.pool.renderable,
                 "vendor_values": any(each.missing and not each.why for each in shown),
+                "lost_values": any(each.lost and not each.why for each in shown),
             }
             total = sum(each.instances for each in series)
             return ReviewView(

@@ -58,6 +58,18 @@ CONSTANT_DATES = tags("""
 """)
 """Dates that are public, or the same for many patients. Shifting them would reveal the shift."""
 
+KEYS = tags("""
+    CodeValue LongCodeValue URNCodeValue CodingSchemeDesignator ROIName ROIObservationLabel
+    SegmentLabel StructureSetLabel TrackingID ContentLabel GraphicLayer StackID BeamName
+    RTPlanLabel EntityLabel FiducialIdentifier OpticalPathIdentifier ChannelLabel
+""")
+"""Codes and names by which programs tell things apart. Different ones must stay different."""
+
+MOST_CHARACTERS = {"CS": 16, "SH": 16, "LO": 64, "ST": 1024}
+
+LARGE = tags("RadionuclideTotalDose RadionuclideHalfLife RadiopharmaceuticalSpecificActivity")
+"""Numbers that really have as many digits as a date or an ID."""
+
 BIRTH_CODES = frozenset({"121031", "21112-8", "184099003"})
 """Concept names of a report's item with a birth date, in DCM, LN and SCT."""
 
@@ -95,7 +107,7 @@ IMAGE_TYPE_WORDS = frozenset(
 TYPED_CODE_STRINGS: dict[int, frozenset[str] | None] = {
     **dict.fromkeys(tags("ContentLabel GraphicLayer"), frozenset()),
     **dict.fromkeys(tags("ImageType FrameType"), IMAGE_TYPE_WORDS),
-    **dict.fromkeys(tags("BodyPartExamined")),
+    **dict.fromkeys(tags("BodyPartExamined ScanOptions SequenceVariant")),
 }
 """Code strings that users or vendors make up, with the words that need no tick (None: all)."""
 
@@ -106,6 +118,16 @@ PUBLIC_SCHEMES = frozenset(
     """.split()  # noqa: SIM905
 )
 """Coding schemes of PS3.16 Table 8-1 whose codes stay."""
+
+WORDS_OF_CODES = frozenset(
+    """
+    archive capture ctprotocol filmd ivoct margin medim nearline offline online optbsv optenf print
+    rtdose rtimage rtplan rtrecord rtstruct stain texturemap unavailable counts james janma
+    particles propcounts ratio suvbsa suvbw suvibw suvlbm tissue wetweight beats breaths pixel
+    pixels voxel voxels frames events slices cells
+    """.split()  # noqa: SIM905
+)
+"""The words of five letters or more in the codes of PS3.16, and usual annotations of UCUM."""
 
 
 @cache

@@ -155,8 +155,8 @@ def add(con: Connection, scope: str, found: Iterable[tuple[bytes, str, Findings]
                 digest,
             ),
         ).fetchone()
-        if facts.missing and count > 1:
-            _add_missing(con, key, facts.missing)
+        if (facts.missing or facts.lost) and count > 1:
+            _add_losses(con, key, facts)
         row = (key, name, stamp, each.sop_uid, each.number)
         con.execute("INSERT INTO instances VALUES (?, ?, ?, ?, ?, NULL)", row)
         if why is None:
@@ -178,11 +178,12 @@ def add(con: Connection, scope: str, found: Iterable[tuple[bytes, str, Findings]
         con.execute("REPLACE INTO pictures VALUES (?, ?, NULL, ?)", (*place, file))
 
 
-def _add_missing(con: Connection, series: str, missing: Iterable[str]) -> None:
-    """Add an instance's `missing` purposes to those of its series."""
+def _add_losses(con: Connection, series: str, own: Series) -> None:
+    """Add what an instance loses to the losses of its series."""
     (packed,) = con.execute("SELECT facts FROM series WHERE id = ?", (series,)).fetchone()
     facts = msgspec.json.decode(packed, type=Series)
-    facts = msgspec.structs.replace(facts, missing=tuple(dict.fromkeys((*facts.missing, *missing))))
+    missing = tuple(dict.fromkeys((*facts.missing, *own.missing)))
+    facts = replace(facts, missing=missing, lost=tuple(sorted({*facts.lost, *own.lost})))
     con.execute("UPDATE series SET facts = ? WHERE id = ?", (encode(facts), series))
 
 
@@ -248,7 +249,7 @@ def all_series(con: Connection, scope: str | None = None) -> list[SeriesView]:
             facts.model.strip(), facts.columns, facts.rows, instances, len(read),
             tuple(sorted(found - choice.removed | choice.added)), facts.may_have_text,
             facts.may_show_face, is_searched, is_looked_at, why, missing=facts.missing,
-            suspects=tuple(sorted(suspects)),
+            suspects=tuple(sorted(suspects)), lost=facts.lost,
         )  # fmt: skip
         views.append(((study, facts.number, facts.series_uid, key), view))
     return [view for _, view in sorted(views, key=lambda each: each[0])]

@@ -39,6 +39,8 @@ class SeriesView(Frozen):
     """The purposes for which converters will lack dropped private values; see `private.py`."""
     suspects: tuple[Box, ...] = ()
     """Places where OCR suspects text. They are not masked, and the series waits for a person."""
+    lost: tuple[str, ...] = ()
+    """The values that the copies lack or have changed, although no rule of the profile says so."""
 
     @property
     def is_checked(self) -> bool:
@@ -69,7 +71,7 @@ class ReviewView(Frozen):
     """The series, those with burned-in text first."""
     left_out: tuple[LeftOutView, ...]
     warnings: tuple[str, ...]
-    """Warning codes: `faces`, `no_ocr`, `no_pictures`, `vendor_values`."""
+    """Warning codes: `faces`, `no_ocr`, `no_pictures`, `vendor_values`, `lost_values`."""
     fault: str = ""
     """Why the preparation has stopped."""
 

@@ -9,7 +9,7 @@ import struct
 import zlib
 
 from meshpacs.common import limits
-from meshpacs.deidentification.vendors.lists import lists
+from meshpacs.deidentification.vendors.lists import Rule, lists
 from meshpacs.deidentification.vendors.values import Identifiers, Kept, checked_text
 
 _LINE = re.compile(r'^(\w+) +"(.*)"', re.MULTILINE)
@@ -24,15 +24,15 @@ def protocol(raw: bytes, own: Identifiers) -> Kept:
     text = stream.decompress(raw[4:], limits.MAX_VENDOR_HEADER_BYTES).decode("latin_1")
     if not stream.eof or not (found := _LINE.findall(text)):
         raise ValueError("an unknown format")
-    lines, missing = ["\n"], set[str]()  # dcm2niix finds a key by the line break before it
+    lines, dropped = ["\n"], set[Rule]()  # dcm2niix finds a key by the line break before it
     for key, value in found:
         if rule := lists().ge_protocol.get(key):
             try:
                 lines.append(f'{key} "{checked_text(rule.form, value, own)}"\n')
             except ValueError:
-                missing |= rule.purposes
+                dropped.add(rule)
     packed = gzip.compress("".join(lines).encode(), compresslevel=0, mtime=0)
-    return Kept(struct.pack("<L", len(packed)) + packed, frozenset(missing))
+    return Kept(struct.pack("<L", len(packed)) + packed, frozenset(dropped))
 
 
 def user_data(raw: bytes, _: Identifiers) -> Kept:

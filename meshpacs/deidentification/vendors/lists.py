@@ -16,6 +16,10 @@ class Rule(NamedTuple):
     most_values: int
     form: str
     purposes: frozenset[str]
+    name: str
+    """What the review calls the value."""
+    unit: str = ""
+    """That of a number and its bound; empty for counts, flags and ratios."""
 
 
 class Block(NamedTuple):
@@ -45,12 +49,14 @@ def lists() -> Lists:
         {name: re.compile(text, re.ASCII) for name, text in file["patterns"].items()},
         {name: frozenset(text.split()) for name, text in file["terms"].items()},
         {
-            (int(name[:4], 16), creator): {int(key, 16): _rule(row) for key, row in rows.items()}
+            (int(name[:4], 16), creator): {
+                int(key, 16): _rule(row, f"({name[:4]},xx{key})") for key, row in rows.items()
+            }
             for name, rows in file["private"].items()
             for creator in name[5:].upper().split("|")
         },
         *(
-            {key: _rule(row) for keys, row in file[table].items() for key in _expanded(keys)}
+            {key: _rule(row, key) for keys, row in file[table].items() for key in _expanded(keys)}
             for table in ("csa", "ascconv", "ge_protocol")
         ),
     )
@@ -62,9 +68,10 @@ def block_of(group: int, creator: str) -> Block | None:
     return Block(creator, rules) if rules and creator.isascii() else None
 
 
-def _rule(row: str) -> Rule:
+def _rule(row: str, name: str) -> Rule:
     vr, count, form, *purposes = row.split()
-    return Rule(vr, int(count), form, frozenset(purposes))
+    form, _, unit = form.partition("_") if form[0].isdigit() else (form, "", "")
+    return Rule(vr, int(count), form, frozenset(purposes), name, unit)
 
 
 def _expanded(keys: str) -> Iterator[str]:

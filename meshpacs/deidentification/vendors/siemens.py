@@ -27,19 +27,19 @@ _INDEX = re.compile(r"\[[0-9]{1,3}\]")
 def csa(raw: bytes, own: Identifiers) -> Kept:
     """A new CSA header. Raises `ValueError` or `struct.error` if the old one is malformed."""
     entries: dict[str, bytes] = {}
-    missing: frozenset[str] = frozenset()
+    dropped: frozenset[Rule] = frozenset()
     for name, rule, items in _listed_entries(raw):
         try:
             if rule.form == "ascconv" and items:
                 protocol, lost = ascconv(items[0], own)
                 entries[name] = _entry(name, rule, [protocol or b""])
-                missing |= lost
+                dropped |= lost
             else:
                 entries[name] = _checked_entry(name, rule, tuple(items), own)
         except ValueError:
-            missing |= rule.purposes
+            dropped |= {rule}
     head = b"SV10\4\3\2\1" + _HEAD.pack(len(entries), _FILLED)
-    return Kept(head + b"".join(entries.values()) if entries else None, missing)
+    return Kept(head + b"".join(entries.values()) if entries else None, dropped)
 
 
 def _listed_entries(raw: bytes) -> Iterator[tuple[str, Rule, list[bytes]]]:
@@ -98,18 +98,24 @@ def ascconv(raw: bytes, own: Identifiers) -> Kept:
 
 @lru_cache(maxsize=limits.CACHED_VENDOR_HEADERS)
 def _protocol(raw: bytes, own: Identifiers) -> Kept:
-    lines, missing, rules = [], set[str](), lists().ascconv
+    lines, dropped, rules = [], set[Rule](), lists().ascconv
     for line in raw.decode("latin_1").split("\n"):
         key, _, value = line.partition("=")
         if rule := rules.get(_INDEX.sub("[]", key := key.strip())):
             value = value.partition("#")[0].strip()
             quote = "" if rule.vr == "DS" else '""' if value.startswith('""') else '"'
             try:
-                if not _FLAGS.fullmatch(value):
+                if not _are_flags(value):
                     value = checked_text(rule.form, value.strip(quote), own)
                 lines.append(f"{key} = {quote}{value}{quote}\n")
             except ValueError:
-                missing |= rule.purposes
+                dropped |= {rule}
     # dcm2niix searches from the second byte on.
     protocol = b"\n%b ###\n%b%b ###\n" % (_BEGIN, "".join(lines).encode(), _END)
-    return Kept(protocol, frozenset(missing))
+    return Kept(protocol, frozenset(dropped))
+
+
+def _are_flags(value: str) -> bool:
+    """Whether a value is a byte in hexadecimal, or a large number of which few bits are set."""
+    is_large = re.fullmatch("[1-9][0-9]{7,9}", value)
+    return bool(_FLAGS.fullmatch(value) or (is_large and int(value).bit_count() <= 4))

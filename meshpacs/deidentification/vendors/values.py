@@ -9,6 +9,7 @@ import struct
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
+from meshpacs.dataset.irregular_values import standard_form
 from meshpacs.deidentification.vendors.lists import Rule, lists
 
 BINARY = {"US": "<H", "SS": "<h", "UL": "<L", "SL": "<l", "FL": "<f", "FD": "<d"}
@@ -36,8 +37,8 @@ class Kept(NamedTuple):
     """The part of a value that is kept."""
 
     raw: bytes | None
-    missing: frozenset[str] = frozenset()
-    """The purposes of the parts that were dropped."""
+    dropped: frozenset[Rule] = frozenset()
+    """The rules of the parts that were dropped."""
 
 
 def identifiers(texts: Iterable[str], dates: Iterable[str]) -> Identifiers:
@@ -64,7 +65,7 @@ def checked_text(form: str, text: str, own: Identifiers) -> str:
     if len(text) > LONGEST_TEXT:
         raise ValueError("too long")
     if form[0].isdigit():
-        if not _NUMBER.fullmatch(text):
+        if not _NUMBER.fullmatch(text := standard_form("DS", text) or ""):
             raise ValueError("no number")
         _check_number(float(text), float(form), own)
         return text
@@ -91,19 +92,30 @@ def check_binary(rule: Rule, vr: str, raw: bytes, own: Identifiers) -> None:
     _check_runs(raw.decode("latin_1"), own)
 
 
+def has_identifier(text: str, own: Identifiers) -> bool:
+    return not own.isdisjoint(_RUN.findall(text.lower()))
+
+
+def resembles_identifier(number: float, own: Identifiers, *, is_large: bool = False) -> bool:
+    """Whether a number has the digits of one of the patient's, or looks like a date or an ID.
+
+    Large values that are real, such as times in microseconds, are round, unless `is_large` is set.
+    """
+    size = abs(number)
+    whole, _, fraction = f"{size:.15g}".partition(".")
+    if not is_large and size >= (1e7 if fraction else 1e6) and len(whole.rstrip("0")) > 5:
+        return True
+    around_point = (fraction.lstrip("0"), whole + fraction)
+    return (whole in own and not fraction) or any(len(n) > 6 and n in own for n in around_point)
+
+
 def _check_runs(text: str, own: Identifiers) -> None:
-    if not own.isdisjoint(_RUN.findall(text.lower())):
+    if has_identifier(text, own):
         raise ValueError("an identifier")
 
 
 def _check_number(number: float, limit: float, own: Identifiers) -> None:
-    size = abs(number)
-    if size and not SMALLEST <= size <= limit:
+    if number and not SMALLEST <= abs(number) <= limit:
         raise ValueError("out of bounds")
-    whole, _, fraction = f"{size:.15g}".partition(".")
-    # Large values that are real, such as times in microseconds, are round.
-    if size >= (1e7 if fraction else 1e6) and len(whole.rstrip("0")) > 5:
-        raise ValueError("like a date or an ID")
-    around_point = (fraction.lstrip("0"), whole + fraction)
-    if (whole in own and not fraction) or any(len(n) > 6 and n in own for n in around_point):
+    if resembles_identifier(number, own):
         raise ValueError("an identifier")

@@ -14,6 +14,8 @@ from pydicom.encaps import generate_frames
 from pydicom.pixels import apply_color_lut, apply_modality_lut, apply_voi, apply_windowing
 from pydicom.uid import HTJ2KLossless
 
+from tests.transcoding.test_irregular_files import WRONG_COLOURS, WRONG_GREYS, colour, grey
+
 FILES = [
     "693_UNCI.dcm",
     "CT_small.dcm",
@@ -196,3 +198,13 @@ def test_overlays_are_drawn_where_pydicom_has_them(images):
     expected = np.any([data.overlay_array(group) for group in groups], axis=0).reshape(-1)
     assert expected.any()
     assert np.array_equal(drawn[:, 0] == 255, expected)
+
+
+def test_bits_sign_and_colours_follow_the_stream_as_at_the_node():
+    greys = [grey(bits, is_signed, **facts) for bits, is_signed, facts in WRONG_GREYS]
+    colours = [colour(photometric, **options) for photometric, options in WRONG_COLOURS]
+    results = show([(data, frame_data(data)) for data in (*colours, *(each for _, each in greys))])
+    for pixels, _, _ in results[: len(colours)]:
+        assert abs(pixels.reshape(-1, 3) - [200, 40, 40]).max() < 4
+    for (values, _), (pixels, _, _) in zip(greys, results[len(colours) :], strict=True):
+        assert (pixels == values.ravel()).all()
