@@ -6,9 +6,9 @@ from contextlib import suppress
 from pathlib import Path
 
 from meshpacs.cli.client import Client, NodeNotRunning
-from meshpacs.cli.output import Json, Lines, tally_lines, warning
+from meshpacs.cli.output import Json, Lines, listed, tally_lines, warning
 from meshpacs.common import decision_rows, quoting
-from meshpacs.common.decision_rows import Decision, Kind, find_tables, read_decisions
+from meshpacs.common.decision_rows import OF_STUDIES, Kind, find_tables, read_decisions
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.tally import NotDone, Tally
 from meshpacs.node.core.home import Home
@@ -34,6 +34,8 @@ class ImportedDecisions:
             if file not in self._named:
                 decision_rows.check_count(file, len(rows))
         self._done, self._not_done = Counter[Kind](), list[NotDone]()
+        self._refused: set[tuple[Path, int]] = set()
+        self.without_studies: list[Json] = []
         self._skipped, self._warnings = set[Path](), list[str]()
         for path in self.other_paths:  # deeper tables are found only with the images
             with suppress(OSError):
@@ -77,14 +79,53 @@ class ImportedDecisions:
             yield warning(self._warnings.pop(0))
 
     def check(self) -> None:
-        """Check the decisions before any image is imported.
+        """Check all tables before any row or image is imported.
 
-        Raises `LocalFault` if images would be filed under another person, or if the node is
-        stopped.
+        Raises `LocalFault` if a limit would be exceeded, if a Patient ID has lost its leading
+        zeros, if images would be filed under another person, or if the node is stopped.
         """
-        for file, line, _, reason in self._posted({*Kind} if self.other_paths else (), check=True):
-            if reason:
-                raise LocalFault(f"Nothing was imported. {file}, line {line}: {reason}")
+        growth: dict[str, Json] = {}
+        for file, lines, answer in self._posted({*Kind}, check=True):
+            for line, reason, real in zip(
+                lines, answer["reasons"], answer["with_zeros"], strict=True
+            ):
+                where = f"Nothing was imported. {file}, line {line}:"
+                if reason and self.other_paths:
+                    raise LocalFault(f"{where} {reason}")
+                if real:
+                    raise LocalFault(
+                        f"{where} Its Patient ID has no study here, but {real} has. A spreadsheet "
+                        "may have dropped the zeros.",
+                        "Format the column as text, and correct the ID. If it is right, remove the "
+                        "row, and enter its decision with a command.",
+                    )
+            for name, each in answer["growth"].items():
+                growth.setdefault(name, each | {"new": set()})["new"].update(each["new"])
+        for name, each in growth.items():
+            if each["new"] and each["count"] + len(each["new"]) > each["limit"]:
+                raise LocalFault(
+                    f"Nothing was imported. This clinic has {each['count']} {name}, the decisions "
+                    f"would add {len(each['new'])}, and the limit is {each['limit']}.",
+                    "Remove the rows that no longer apply, or end old decisions first.",
+                )
+
+    def find_ids_without_studies(self) -> None:
+        """Note the Patient IDs of applied rows that have no study. Call it after the import.
+
+        A row counts as not done if the images show that its ID has lost leading zeros.
+        """
+        for file, lines, answer in self._posted({*Kind} - {*OF_STUDIES}, check=True):
+            for line, real in zip(lines, answer["with_zeros"], strict=True):
+                if real and (file, line) not in self._refused:
+                    self._done -= Counter([self._tables[file][line].decision])
+                    reason = f"It does not cover {real}. Add the zeros, and import the table again."
+                    self._not_done.append(NotDone("", f"{file}, line {line}: {reason}"))
+            self.without_studies += (
+                {"file": str(file), "line": line, "patient_id": number}
+                for line, numbers in zip(lines, answer["without_studies"], strict=True)
+                for number in numbers
+                if (file, line) not in self._refused
+            )
 
     def send(self, *, holds: bool) -> None:
         """Send either the legal holds or all other decisions to the node.
@@ -92,37 +133,34 @@ class ImportedDecisions:
         Holds are sent after the images, as they need their studies. The other decisions are sent
         before them.
         """
-        for file, line, row, reason in self._posted([e for e in Kind if (e is Kind.HOLD) == holds]):
-            if reason:
-                self._not_done.append(NotDone(row.study_uid, f"{file}, line {line}: {reason}"))
-            else:
-                self._done[row.decision] += 1
+        for file, lines, answer in self._posted([e for e in Kind if (e is Kind.HOLD) == holds]):
+            for line, reason in zip(lines, answer["reasons"], strict=True):
+                row = self._tables[file][line]
+                if reason:
+                    self._refused.add((file, line))
+                    self._not_done.append(NotDone(row.study_uid, f"{file}, line {line}: {reason}"))
+                else:
+                    self._done[row.decision] += 1
 
     def _posted(
         self, kinds: Collection[Kind], *, check: bool = False
-    ) -> Iterator[tuple[Path, int, Decision, str]]:
-        """Send the rows of these kinds, and yield file, line, row and reason for each.
-
-        The reason says why the node refused the row, and is empty otherwise.
-        """
+    ) -> Iterator[tuple[Path, list[int], Json]]:
+        """Send the rows of these kinds, some at a time. Yields file, lines and answer."""
         for file, table in self._tables.items():
             lines = [line for line, row in table.items() if row.decision in kinds]
             for first in range(0, len(lines), AT_ONCE):
                 some = lines[first : first + AT_ONCE]
-                reasons = self._post(file, [to_json(table[line]) for line in some], check=check)
-                for line, reason in zip(some, reasons, strict=True):
-                    yield file, line, table[line], reason
+                yield file, some, self._post(file, [to_json(table[e]) for e in some], check=check)
 
-    def _post(self, file: Path, rows: list[Json], *, check: bool) -> list[str]:
+    def _post(self, file: Path, rows: list[Json], *, check: bool) -> Json:
         body = {"rows": rows, "issuer": self._issuer, "named": file in self._named, "check": check}
         try:
-            answer = Client(self._home).post("/v1/import/decisions", body, answer_s=None)
+            return Client(self._home).post("/v1/import/decisions", body, answer_s=None)
         except NodeNotRunning:
             raise LocalFault(
                 f"Only a running node can import the decisions in {file}.",
                 f"Start this node, and repeat the import: `{self._home.start_command}`.",
             ) from None
-        return list(answer["reasons"])
 
     def tally(self) -> Json:
         expected = sum(map(len, self._tables.values()))
@@ -134,6 +172,15 @@ class ImportedDecisions:
             yield from tally_lines(self.tally(), "taken over")
         if self._done:
             yield f"Imported: {', '.join(f'{kind} ({n})' for kind, n in self._done.items())}."
+        if self.without_studies:
+            yield warning(
+                "This clinic has no study with these Patient IDs. Their decisions apply to later "
+                "studies. Check them for typing errors:"
+            )
+            places = [
+                "{patient_id} ({file}, line {line})".format_map(e) for e in self.without_studies
+            ]
+            yield from listed(places, err=True)
 
 
 def _has_table_name(path: Path) -> bool:

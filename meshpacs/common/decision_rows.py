@@ -10,7 +10,7 @@ from pathlib import Path, PurePosixPath
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.structs import Frozen
-from meshpacs.common.table_files import at_line, read_table
+from meshpacs.common.table_files import at_line, not_one_column, plain_heading, read_table
 
 FILE = "decisions.csv"
 
@@ -84,6 +84,29 @@ class Decision(Frozen):
 
 COLUMNS: tuple[str, ...] = Decision.__struct_fields__
 
+_SPELLINGS = {
+    "patient_id": "PatID PID MRN PatientNumber PatientsID PatientenID Patientennummer",
+    "issuer": "IssuerOfPatientID",
+    "study_uid": "StudyInstanceUID",
+    "patient_name": "PatientsName",
+    "birth_date": "PatientBirthDate PatientsBirthDate DateOfBirth DOB Geburtsdatum",
+}
+"""Further headings of the columns. All are compared by their letters and digits alone."""
+
+_HEADINGS = {plain_heading(each): each for each in COLUMNS} | {
+    plain_heading(prefix + each): prefix + name
+    for name, spellings in _SPELLINGS.items()
+    for each in spellings.split()
+    for prefix in ("", "other_")
+}
+
+_MONTH = "(Jan|Feb|Mar|Apr|May|Jun|Jul|Aug|Sep|Oct|Nov|Dec|Mrz|Mai|Okt|Dez)"
+_MANGLED = re.compile(
+    rf"\d([.,]\d+)?[Ee]\+\d+|\d+[.,]0+|\d{{1,3}}(,\d{{3}}){{2,}}|#+|#[A-Z/0]+[!?]?"
+    rf"|{_MONTH}[ -]\d\d|\d\d?(-|\. ){_MONTH}"
+)
+"""What a spreadsheet makes of a Patient ID that it takes for a number, date or formula."""
+
 
 def find_tables(paths: Iterable[Path]) -> list[Path]:
     """Find `decisions.csv` of each export that contains these paths or is directly below them.
@@ -129,7 +152,7 @@ def is_decision_table(file: Path) -> bool:
     if "impliedissuers" in cells:
         return True
     kinds = [re.sub("[^a-z]", "", kind) for kind in Kind]
-    has_heading = not cells.isdisjoint(("decision", "patientid", "studyuid"))
+    has_heading = any(_HEADINGS.get(e) in ("decision", "patient_id", "study_uid") for e in cells)
     return has_heading and any(get_close_matches(kind, cells, 1, SIMILAR) for kind in kinds)
 
 
@@ -202,17 +225,31 @@ def read_decisions(file: Path) -> dict[int, Decision]:
         LocalFault: the table or one of its rows cannot be read.
     """
     table, found = read_table(file, ["decision"]), {}
-    names = [re.sub(r"[\s-]+", "_", each.lower()) for each in table.headings]
+    names = [_HEADINGS.get(plain_heading(each), "") for each in table.headings]
+    for name in filter(None, names):
+        if (count := names.count(name)) > 1:
+            raise not_one_column(file, name, count)
     for row in table.rows:
-        cells = zip(names, row.cells, strict=True)
-        values = {name: _APOSTROPHES.sub("", cell) for name, cell in cells if name in COLUMNS}
+        cells = {name: cell for name, cell in zip(names, row.cells, strict=True) if name}
+        values = {name: _APOSTROPHES.sub("", cell) for name, cell in cells.items()}
         word = values.pop("decision", "")
         try:
+            for column in ("patient_id", "other_patient_id"):
+                _check_not_mangled(cells.get(column, ""))
             found[row.line] = Decision(_kind(word), **values)
             found[row.line].check()
         except LocalFault as fault:
             raise at_line(file, row.line, fault) from None
     return found
+
+
+def _check_not_mangled(cell: str) -> None:
+    if _MANGLED.fullmatch(cell):
+        raise LocalFault(
+            f"A spreadsheet seems to have turned the Patient ID into {cell}.",
+            "Format its column as text, and type it again. If it is right, put an apostrophe "
+            "before it.",
+        )
 
 
 def _kind(word: str) -> Kind:

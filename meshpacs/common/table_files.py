@@ -61,13 +61,11 @@ class TableFile(Frozen):
         Raises:
             LocalFault: there is none, or there are two.
         """
-        plain = list(map(_plain, self.headings))
-        name = next((each for each in names if _plain(each) in plain), names[0])
-        if (found := plain.count(_plain(name))) != 1:
-            raise LocalFault(
-                "{file} needs one column {name}, and has {n}.", "Correct its header row."
-            ).format(file=self.file, name=name, n=found)
-        return plain.index(_plain(name))
+        plain = list(map(plain_heading, self.headings))
+        name = next((each for each in names if plain_heading(each) in plain), names[0])
+        if (found := plain.count(plain_heading(name))) != 1:
+            raise not_one_column(self.file, name, found)
+        return plain.index(plain_heading(name))
 
 
 def read_table(
@@ -108,6 +106,12 @@ def at_line(file: Path, line: int, fault: LocalFault) -> LocalFault:
     )
 
 
+def not_one_column(file: Path, name: str, count: int) -> LocalFault:
+    return LocalFault(
+        "{file} needs one column {name}, and has {n}.", "Correct its header row."
+    ).format(file=file, name=name, n=count)
+
+
 def no_heading(column: int) -> LocalFault:
     """The error for a value in a column without a name. Columns count from 1."""
     return LocalFault(
@@ -124,12 +128,13 @@ def set_aside(file: Path) -> str:
     return name
 
 
-def _plain(heading: str) -> str:
+def plain_heading(heading: str) -> str:
+    """The letters and digits of a heading, in lower case."""
     return "".join(filter(str.isalnum, heading.lower()))
 
 
 def _is_repeated(cells: Sequence[str], headings: Sequence[str]) -> bool:
-    return all(_plain(a) == _plain(b) for a, b in zip(cells, headings, strict=False))
+    return all(plain_heading(a) == plain_heading(b) for a, b in zip(cells, headings, strict=False))
 
 
 def _has_rows(cells: Sequence[str], delimiter: str, column: int) -> bool:
@@ -169,7 +174,10 @@ def _find_headings(text: str, ids: Sequence[str], file: Path) -> tuple[int, str]
     for name, delimiter in product(ids, "\t;,|"):
         records = islice(_records(text, delimiter, file, strict=False), TITLE_ROWS)
         for above, (_, cells) in enumerate(records):
-            if _plain(name) in (plain := list(map(_plain, cells))) and sum(map(bool, plain)) > 1:
+            if (
+                plain_heading(name) in (plain := list(map(plain_heading, cells)))
+                and sum(map(bool, plain)) > 1
+            ):
                 return above, delimiter
     raise LocalFault(
         "{file} has no header row.", "It needs the column {name}, and at least one more."

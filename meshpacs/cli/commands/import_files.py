@@ -72,12 +72,18 @@ def import_(paths: tuple[Path, ...], issuer: str, home: Home) -> Output:
         )
     yield from decisions.warnings()
     decisions.send(holds=True)
+    decisions.find_ids_without_studies()
     tally = decisions.tally()
     is_empty = not (summary["stored"] or summary["unchanged"] or not_stored or tally["expected"])
     if is_empty:
         yield warning("Nothing was found to store. Check the path.")
     yield Answer(
-        {**summary, "troubled": not_stored, "decisions": tally},
+        summary
+        | {
+            "troubled": not_stored,
+            "decisions": tally,
+            "without_studies": decisions.without_studies,
+        },
         incomplete=not_stored or is_empty or not tally["complete"],
     )
     if decisions.other_paths:

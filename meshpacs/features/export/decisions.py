@@ -8,21 +8,25 @@ only to new Patient IDs.
 
 import time
 from collections.abc import Collection, Iterator, Sequence
+from functools import partial
 from itertools import chain
 
 import trio
 
+from meshpacs.common import limits
 from meshpacs.common.acting_user import acting_user
 from meshpacs.common.decision_rows import OF_PAIRS, OF_STUDIES, Decision, Kind
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import SECOND, Micros
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Component, replace
+from meshpacs.features.export.views import CheckedDecisions, Growth
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.erasure.legal_holds import LegalHolds
 from meshpacs.node.ownership.ownership import Ownership
+from meshpacs.node.patients.patient_links import NewDecision
 from meshpacs.node.patients.patients import Patients
 from meshpacs.node.patients.person import are_same_at_one_issuer, patient_in
 from meshpacs.node.patients.views import StudyPatient
@@ -41,6 +45,9 @@ INDIRECT = "The decision was made under a linked or former Patient ID."
 BY_NAME = "If the row is right, import the table by its name."
 
 OBJECTIONS = Kind.RESTRICTION, Kind.WITHDRAWAL, Kind.OPT_OUT
+
+MOST_DIGITS = 16
+"""The length up to which a Patient ID is sought with leading zeros."""
 
 
 class OtherPerson(LocalFault):
@@ -160,10 +167,49 @@ class ExportedDecisions(Component):
 
     # ------------------------------------------------------------ import
 
-    async def other_people(self, rows: Sequence[Decision], issuer: str) -> list[str]:
-        """For each row, a message if its Patient ID is another person's here. Changes nothing."""
-        faults = await self._context.executor.read(self._faults, rows, issuer, True)
-        return [str(each) if isinstance(each, OtherPerson) else "" for each in faults]
+    async def check(self, rows: Sequence[Decision], issuer: str) -> CheckedDecisions:
+        """What would speak against these rows. Changes nothing."""
+        return await self._context.executor.read(self._check, rows, issuer)
+
+    def _check(self, rows: Sequence[Decision], issuer: str) -> CheckedDecisions:
+        faults, named = self._faults(rows, issuer, is_named=True), [*map(_numbers, rows)]
+        numbers = {number for each in named for number in each}
+        absent = numbers - self._with_studies(numbers)
+        padded = {
+            number.zfill(width): number
+            for number in filter(str.isdecimal, absent)
+            for width in range(len(number) + 1, MOST_DIGITS + 1)
+        }
+        longer = {padded[each]: each for each in self._with_studies(padded)}
+        valid = [row for row, fault in zip(rows, faults, strict=True) if fault is None]
+        return CheckedDecisions(
+            [str(each) if isinstance(each, OtherPerson) else "" for each in faults],
+            [
+                next((longer[e] for e in each if e in longer and not row.study_uid), "")
+                for row, each in zip(rows, named, strict=True)
+            ],
+            [[number for number in each if number in absent] for each in named],
+            self._growth(valid, issuer),
+        )
+
+    def _with_studies(self, numbers: Collection[str]) -> set[str]:
+        return {each.patient.number for each in self._resolver.owned(numbers)} if numbers else set()
+
+    def _growth(self, rows: Sequence[Decision], issuer: str) -> dict[str, Growth]:
+        """What these rows would add to each list that has a limit."""
+        found = {}
+        for name, kinds, limit in (
+            ("restricted patients", OBJECTIONS[:2], limits.MAX_RESTRICTED_PATIENTS),
+            ("opt-outs", OBJECTIONS[2:], limits.MAX_OPT_OUTS),
+        ):
+            old = {each.patient for each in self._part(kinds[0]).entries()}
+            new = {e for row in rows if row.decision in kinds for e in self._ids(row, issuer)} - old
+            found[name] = Growth(len(old), limit, sorted(map(str, new)))
+        pairs = (self._pair(row, issuer) for row in rows if row.decision in OF_PAIRS)
+        keys = {repr(sorted(map(repr, e))) for e in pairs if self._links.between(*e) is None}
+        count = len(self._links.all()) + len(self._links.rejected())
+        found["links and rejected matches"] = Growth(count, limits.MAX_PATIENT_LINKS, sorted(keys))
+        return found
 
     async def take_over(
         self, rows: Sequence[Decision], issuer: str, *, is_named: bool
@@ -178,23 +224,27 @@ class ExportedDecisions(Component):
             LocalFault: a row is incomplete, or there would be too many objections.
         """
         read, consents = self._context.executor.read, list[Consent]()
-        faults = await read(self._faults, rows, issuer, is_named)
+        faults = await read(partial(self._faults, rows, issuer, is_named=is_named))
         valid = [row for row, fault in zip(rows, faults, strict=True) if fault is None]
         for kind in OBJECTIONS:
             ids = {e for row in valid if row.decision is kind for e in self._ids(row, issuer)}
             if new := ids - self._listed(kind):
                 await self._part(kind).add(new, is_withdrawal=kind is Kind.WITHDRAWAL)
-        objected = self._consents.objected()
+        objected, pairs = self._consents.objected(), dict[int, NewDecision]()
         for at, row in enumerate(rows):
             try:
                 if faults[at] is None and row.decision is Kind.CONSENT:
                     consents += await read(self._consents_of, row, issuer, objected)
                 elif faults[at] is None and row.decision in OF_PAIRS:
-                    await self._decide(row, issuer)
+                    by, same = row.by or acting_user().name, row.decision is Kind.LINK
+                    pairs[at] = NewDecision(*self._pair(row, issuer), by, same)
                 elif faults[at] is None and row.decision in OF_STUDIES:
                     await self._keep_study(row)
             except LocalFault as fault:
                 faults[at] = fault
+        refusals = await self._patients.add_decisions([*pairs.values()]) if pairs else []
+        for at, refusal in zip(pairs, refusals, strict=True):
+            faults[at] = refusal
         await self._consents.adopt(consents, ())
         for each in consents:
             self._audit.note(Event.CHANGED, patient=each.patient, detail="consent taken over")
@@ -224,20 +274,8 @@ class ExportedDecisions(Component):
             row.other_patient_name, row.other_birth_date, row.other_study_uid,
         )  # fmt: skip
 
-    def _decided(self, pair: Collection[StudyPatient]) -> Kind | None:
-        """The decision that staff here have made about two patients."""
-        for kind, links in zip(OF_PAIRS, (self._links.all(), self._links.rejected()), strict=True):
-            if any(
-                {e.first, e.second} == {one.patient_id for one in pair}
-                and all(one.number or one in (e.patients or ()) for one in pair)
-                and (e.first != e.second or {*(e.patients or ())} == {*pair})
-                for e in links
-            ):
-                return kind
-        return None
-
     def _faults(
-        self, rows: Sequence[Decision], issuer: str, is_named: bool
+        self, rows: Sequence[Decision], issuer: str, *, is_named: bool
     ) -> list[LocalFault | None]:
         """For each row, the reason to doubt its patient, if any. Rows that change nothing pass."""
         listed, faults = {kind: self._listed(kind) for kind in OBJECTIONS}, []
@@ -252,7 +290,7 @@ class ExportedDecisions(Component):
                 ids = set()
             name, born = row.patient_name, row.birth_date
             patients = [StudyPatient(e.number, e.issuer, name, born) for e in sorted(ids)]
-            if kind in OF_PAIRS and not self._decided(pair := self._pair(row, issuer)):
+            if kind in OF_PAIRS and self._links.between(*(pair := self._pair(row, issuer))) is None:
                 patients = [*pair]
             found = [self._fault(row, each, is_named=is_named) for each in patients]
             faults.append(next(filter(None, found), None))
@@ -299,16 +337,6 @@ class ExportedDecisions(Component):
         by, now_us = row.by or acting_user().name, self._context.clock.wall()
         return [Consent(each, by, now_us, day) for each in sorted(new)]
 
-    async def _decide(self, row: Decision, issuer: str) -> None:
-        pair, by = self._pair(row, issuer), row.by or acting_user().name
-        decided = await self._context.executor.read(self._decided, pair)
-        if decided is None:
-            await self._patients.keep_decision(*pair, by, same=row.decision is Kind.LINK)
-        elif decided is not row.decision:
-            raise LocalFault(
-                "Staff have decided the opposite here.", "See `meshpacs patient links`."
-            )
-
     async def _keep_study(self, row: Decision) -> None:
         uid, executor = row.study_uid, self._context.executor
         if row.decision is Kind.HOLD:
@@ -326,6 +354,15 @@ class ExportedDecisions(Component):
             )
         wait = Wait.DECISION if row.decision is Kind.UNDECIDED else None
         await trio.to_thread.run_sync(self._unreleased.add, uid, wait)
+
+
+def _numbers(row: Decision) -> list[str]:
+    """The Patient IDs in a row about patients."""
+    return (
+        []
+        if row.decision in OF_STUDIES
+        else [*filter(None, (row.patient_id, row.other_patient_id))]
+    )
 
 
 def _issuer_here(row: Decision, named: str, default: str) -> str:

@@ -103,3 +103,25 @@ class ArchiveExportView(Mutable):
     """The new name of an earlier decisions.csv that a user has edited."""
     tally: Tally = Tally()
     """The closing count; empty while the export runs."""
+
+
+class Growth(Frozen):
+    """What rows of `decisions.csv` would add to a list that has a limit."""
+
+    count: int
+    """The entries that the list has now."""
+    limit: int
+    new: list[str]
+    """A key for each new entry, so that those of several requests can be counted together."""
+
+
+class CheckedDecisions(Frozen):
+    """The result of checking rows of `decisions.csv`. Each list has an entry for each row."""
+
+    reasons: list[str]
+    """A message if its Patient ID is another person's here."""
+    with_zeros: list[str]
+    """The Patient ID that has studies here, if the row's has none, and lacks its leading zeros."""
+    without_studies: list[list[str]]
+    """Its Patient IDs of which this clinic has no study."""
+    growth: dict[str, Growth]

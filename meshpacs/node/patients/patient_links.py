@@ -1,7 +1,9 @@
 """The file with staff decisions on which patients are the same person, and which are not."""
 
 from collections.abc import Callable, Collection, Iterable, Iterator
+from itertools import product
 from pathlib import Path
+from typing import NamedTuple
 
 from meshpacs.common.clock import wall_us
 from meshpacs.common.errors import LocalFault
@@ -15,6 +17,13 @@ from meshpacs.node.patients.views import PatientLink, StudyPatient
 from meshpacs.query.merge import Match
 
 
+class NewDecision(NamedTuple):
+    one: StudyPatient
+    other: StudyPatient
+    by: str
+    same: bool
+
+
 class _Document(Frozen):
     links: tuple[PatientLink, ...] = ()
     rejected: tuple[PatientLink, ...] = ()
@@ -25,10 +34,21 @@ class _Decisions:
 
     def __init__(self, decisions: Iterable[PatientLink]) -> None:
         self._by_number: dict[str, list[tuple[PatientLink, Known, Known]]] = {}
+        self.all: dict[PatientLink, None] = {}
+        """The decisions, the oldest first."""
         for each in decisions:
-            one, other = each.patients or (each.first, each.second)
-            self._by_number.setdefault(one.number, []).append((each, one, other))
-            self._by_number.setdefault(other.number, []).append((each, other, one))
+            self.add(each)
+
+    def add(self, decision: PatientLink) -> None:
+        self.all[decision] = None
+        one, other = decision.patients or (decision.first, decision.second)
+        self._by_number.setdefault(one.number, []).append((decision, one, other))
+        self._by_number.setdefault(other.number, []).append((decision, other, one))
+
+    def discard(self, decision: PatientLink) -> None:
+        self.all.pop(decision, None)
+        for end in decision.patients or (decision.first, decision.second):
+            self._by_number[end.number] = [e for e in self.naming(end.number) if e[0] != decision]
 
     def naming(self, number: str) -> list[tuple[PatientLink, Known, Known]]:
         """Each decision that names this Patient ID, with that patient and the other one."""
@@ -43,6 +63,91 @@ class _Decisions:
         )
 
 
+class _Graph:
+    """The decisions of a document, and further ones that are not written yet."""
+
+    def __init__(self, document: _Document) -> None:
+        self.document = document
+        self.links, self.rejections = _Decisions(document.links), _Decisions(document.rejected)
+
+    def changed(self) -> _Document:
+        return _Document(tuple(self.links.all), tuple(self.rejections.all))
+
+    def links_of(self, patient: StudyPatient) -> list[tuple[PatientLink, Known]]:
+        rejections = self.rejections_of(patient)
+
+        def is_rejected(end: Known) -> bool:
+            return isinstance(end, StudyPatient) and any(
+                is_meant(end, theirs, ours) for _, ours, theirs in rejections
+            )
+
+        found: dict[PatientLink, Known] = {}
+        reached: list[Known] = [patient]
+        for each in reached:
+            for link, near, other in self.links.about(each):
+                if link not in found and not is_rejected(near) and not is_rejected(other):
+                    found[link] = other
+                    reached.append(other)
+        return list(found.items())
+
+    def rejections_of(self, patient: Known) -> list[tuple[PatientLink, StudyPatient, StudyPatient]]:
+        return [
+            (rejection, ours, theirs)
+            for rejection, ours, theirs in self.rejections.about(patient)
+            if isinstance(ours, StudyPatient) and isinstance(theirs, StudyPatient)
+            if isinstance(patient, PatientId) or is_meant(patient, ours, theirs)
+        ]
+
+    def between(self, one: StudyPatient, other: StudyPatient) -> bool | None:
+        ids, pair = {one.patient_id, other.patient_id}, {one, other}
+        for same, decisions in ((True, self.links), (False, self.rejections)):
+            if any(
+                {e.first, e.second} == ids
+                and all(each.number or each in (e.patients or ()) for each in pair)
+                and (e.first != e.second or {*(e.patients or ())} == pair)
+                for e, _, _ in decisions.naming(one.number or other.number)
+            ):
+                return same
+        return None
+
+    def decide(
+        self,
+        one: StudyPatient,
+        other: StudyPatient,
+        by: str,
+        *,
+        same: bool | None,
+        is_merge: bool = False,
+    ) -> None:
+        """Like `PatientLinks.decide`, in memory. It changes nothing if it raises."""
+        both = self.links, self.rejections
+        former = {e for e, _, end in self.links.about(one) if end == other or are_same(end, other)}
+        former |= {each for each, *pair in self.rejections_of(one) if is_meant(other, *pair[::-1])}
+        count = sum(len(each.all) for each in both) - len(former)
+        if same is not None and count >= MAX_PATIENT_LINKS:
+            raise LocalFault("There are {limit} links.", "Unlink old ones.").format(
+                limit=MAX_PATIENT_LINKS
+            )
+        if same:
+            self._check_size(one, other, former)
+        for decisions, each in product(both, former):
+            decisions.discard(each)
+        if same is not None:
+            # The time identifies a decision.
+            last_us = max((next(reversed(e.all)).at_us for e in both if e.all), default=0)
+            at_us = max(wall_us(), last_us + 1)
+            new = PatientLink(one.patient_id, other.patient_id, by, at_us, (one, other), is_merge)
+            (self.links if same else self.rejections).add(new)
+
+    def _check_size(self, one: StudyPatient, other: StudyPatient, former: set[PatientLink]) -> None:
+        links = {link for each in (one, other) for link, _ in self.links_of(each)} - former
+        if len(links) + 2 > MAX_IDS_OF_PERSON:
+            raise LocalFault(
+                "One person would have {n} Patient IDs.",
+                "`meshpacs patient links` shows them. Unlink those of other patients.",
+            ).format(n=len(links) + 2)
+
+
 class PatientLinks:
     """All decisions of a node, which alone reads and writes the file while it runs.
 
@@ -52,7 +157,7 @@ class PatientLinks:
 
     def __init__(self, file: Path) -> None:
         self._file = JsonFile(file, _Document, "link the patients again")
-        self._state: tuple[_Document, _Decisions, _Decisions] | None = None
+        self._graph: _Graph | None = None
         self.revision = 0
         """The number of changes since the start."""
 
@@ -64,11 +169,11 @@ class PatientLinks:
         if not only_adds:
             record_change(self._file.path.parent, "", before, after)
 
-    def _read(self) -> tuple[_Document, _Decisions, _Decisions]:
-        now, state = self._file.now, self._state
-        if state is None or state[0] is not now:
-            state = self._state = now, _Decisions(now.links), _Decisions(now.rejected)
-        return state
+    def _read(self) -> _Graph:
+        now, graph = self._file.now, self._graph
+        if graph is None or graph.document is not now:
+            graph = self._graph = _Graph(now)
+        return graph
 
     def all(self) -> tuple[PatientLink, ...]:
         """All links, the oldest first."""
@@ -88,7 +193,7 @@ class PatientLinks:
         return [each.study_uid for each in reached if isinstance(each, StudyPatient)]
 
     def _reached(self, patient_id: PatientId) -> list[Known]:
-        _, links, _ = self._read()
+        links = self._read().links
         found: list[Known] = [patient_id]
         for each in found:
             for _, _, end in links.about(each):
@@ -99,8 +204,9 @@ class PatientLinks:
 
     def with_name_of(self, patient: StudyPatient) -> list[PatientLink]:
         """The links and rejections that hold a patient's name or birth date."""
-        _, links, rejections = self._read()
-        return [e for e, _, _ in (*links.about(patient), *rejections.about(patient)) if e.patients]
+        graph = self._read()
+        found = *graph.links.about(patient), *graph.rejections.about(patient)
+        return [each for each, _, _ in found if each.patients]
 
     def person(self, study: Match) -> Person:
         """The patient of a study, with the links and rejections that staff have decided on."""
@@ -111,31 +217,15 @@ class PatientLinks:
 
     def links_of(self, patient: StudyPatient) -> list[tuple[PatientLink, Known]]:
         """The links from a patient to others, direct or indirect, each with the other patient."""
-        _, links, _ = self._read()
-        rejections = self.rejections_of(patient)
-
-        def is_rejected(end: Known) -> bool:
-            return isinstance(end, StudyPatient) and any(
-                is_meant(end, theirs, ours) for _, ours, theirs in rejections
-            )
-
-        found: dict[PatientLink, Known] = {}
-        reached: list[Known] = [patient]
-        for each in reached:
-            for link, near, other in links.about(each):
-                if link not in found and not is_rejected(near) and not is_rejected(other):
-                    found[link] = other
-                    reached.append(other)
-        return list(found.items())
+        return self._read().links_of(patient)
 
     def rejections_of(self, patient: Known) -> list[tuple[PatientLink, StudyPatient, StudyPatient]]:
         """The rejected matches of a patient, each with this patient and the other one."""
-        return [
-            (rejection, ours, theirs)
-            for rejection, ours, theirs in self._read()[2].about(patient)
-            if isinstance(ours, StudyPatient) and isinstance(theirs, StudyPatient)
-            if isinstance(patient, PatientId) or is_meant(patient, ours, theirs)
-        ]
+        return self._read().rejections_of(patient)
+
+    def between(self, one: StudyPatient, other: StudyPatient) -> bool | None:
+        """Whether staff have linked two patients or rejected their match; None if neither."""
+        return self._read().between(one, other)
 
     def decide(
         self,
@@ -151,34 +241,31 @@ class PatientLinks:
         Raises:
             LocalFault: there would be too many decisions.
         """
-        document, links, _ = self._read()
-        former = {each for each, _, end in links.about(one) if end == other or are_same(end, other)}
-        former |= {each for each, *pair in self.rejections_of(one) if is_meant(other, *pair[::-1])}
-        kept, rejected = (
-            tuple(each for each in decisions if each not in former)
-            for decisions in (document.links, document.rejected)
-        )
-        if same is not None:
-            if len(kept) + len(rejected) >= MAX_PATIENT_LINKS:
-                raise LocalFault("There are {limit} links.", "Unlink old ones.").format(
-                    limit=MAX_PATIENT_LINKS
-                )
-            # The time identifies a decision.
-            last_us = max((each.at_us for each in (*kept[-1:], *rejected[-1:])), default=0)
-            at_us = max(wall_us(), last_us + 1)
-            new = PatientLink(one.patient_id, other.patient_id, by, at_us, (one, other), is_merge)
-            if same:
-                self._check_size(one, other, former)
-            kept, rejected = ((*kept, new), rejected) if same else (kept, (*rejected, new))
-        self._write(_Document(kept, rejected), only_adds=bool(same))
+        graph = _Graph(self._file.now)
+        graph.decide(one, other, by, same=same, is_merge=is_merge)
+        self._write(graph.changed(), only_adds=bool(same))
 
-    def _check_size(self, one: StudyPatient, other: StudyPatient, former: set[PatientLink]) -> None:
-        links = {link for each in (one, other) for link, _ in self.links_of(each)} - former
-        if len(links) + 2 > MAX_IDS_OF_PERSON:
-            raise LocalFault(
-                "One person would have {n} Patient IDs.",
-                "`meshpacs patient links` shows them. Unlink those of other patients.",
-            ).format(n=len(links) + 2)
+    def add_new(self, decisions: Iterable[NewDecision]) -> list[bool | LocalFault]:
+        """Make those of these decisions that staff have not made, with one write.
+
+        Returns for each whether it was new, or why it is refused.
+        """
+        graph, results = _Graph(self._file.now), list[bool | LocalFault]()
+        for one, other, by, same in decisions:
+            try:
+                if (known := graph.between(one, other)) is None:
+                    graph.decide(one, other, by, same=same)
+                elif known != same:
+                    raise LocalFault(  # noqa: TRY301
+                        "Staff have decided the opposite here.", "See `meshpacs patient links`."
+                    )
+                results.append(known is None)
+            except LocalFault as fault:
+                results.append(fault)
+        if True in results:
+            new = graph.changed()
+            self._write(new, only_adds=graph.links.all.keys() >= {*graph.document.links})
+        return results
 
     def adopt(self, file: Path, is_removed: Callable[[str], bool], erased: Collection[str]) -> None:
         """Add the decisions in another file, except about Patient IDs that were judged here.

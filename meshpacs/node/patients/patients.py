@@ -29,7 +29,7 @@ from meshpacs.dataset.attributes import (
     tag_of,
 )
 from meshpacs.dataset.person_names import are_same_name, are_similar_names
-from meshpacs.node.patients.patient_links import PatientLinks
+from meshpacs.node.patients.patient_links import NewDecision, PatientLinks
 from meshpacs.node.patients.person import (
     BIRTH_DATE,
     PERSON_TAGS,
@@ -483,6 +483,15 @@ class Patients(Component):
             await trio.to_thread.run_sync(decide)
         self._note(one.patient_id, other.patient_id, DECISIONS[same])
         log.info("patient_numbers_linked" if same else "patient_numbers_unlinked", by=by)
+
+    async def add_decisions(self, decisions: Sequence[NewDecision]) -> list[LocalFault | None]:
+        """Make the decisions that are new. Returns for each why it is refused, if it is."""
+        async with self._changing:
+            results = await trio.to_thread.run_sync(self.decisions.add_new, decisions)
+        for each, result in zip(decisions, results, strict=True):
+            if result is True:
+                self._note(each.one.patient_id, each.other.patient_id, DECISIONS[each.same])
+        return [each if isinstance(each, LocalFault) else None for each in results]
 
     async def unlink(self, patient_id: PatientId, by: str) -> int:
         """Remove all links of a Patient ID, and return how many there were.

@@ -15,6 +15,7 @@ from meshpacs.cli.commands import import_files
 from meshpacs.cli.imported_decisions import ImportedDecisions
 from meshpacs.cli.output import print_lines
 from meshpacs.common.errors import LocalFault
+from meshpacs.features.export.views import CheckedDecisions
 from meshpacs.node.core.home import Home
 from tests.cli.served_node import Served, create_home, run, served
 from tests.dataset.small_files import instance
@@ -130,14 +131,15 @@ def export_with_decisions(folder: Path) -> Path:
 def test_decisions_are_checked_first_and_only_holds_come_after_the_images(
     node: Served, tmp_path: Path, other_person: str
 ) -> None:
-    async def other_people(rows, _issuer):
-        return [other_person for _ in rows]
+    async def check(rows, _issuer):
+        absent = [[row.patient_id] for row in rows]
+        return CheckedDecisions([other_person] * len(rows), [""] * len(rows), absent, {})
 
     async def take_over(rows, _issuer, *, is_named):
         node.mesh.asked.append((" ".join(row.decision for row in rows), is_named))
         return ["In use." * (row.decision == "consent") for row in rows]
 
-    node.mesh.exported_decisions = SimpleNamespace(other_people=other_people, take_over=take_over)
+    node.mesh.exported_decisions = SimpleNamespace(check=check, take_over=take_over)
     folder = export_with_decisions(tmp_path / "out")
     result = node.run("import", str(folder))
     if other_person:
@@ -148,6 +150,7 @@ def test_decisions_are_checked_first_and_only_holds_come_after_the_images(
     assert node.mesh.asked == steps
     assert "Imported: opt-out (1), legal hold (1)." in result.stdout
     assert "line 4: In use." in result.output
+    assert result.stderr.partition("no study with these")[2].count("decisions.csv, line") == 1
 
 
 @pytest.mark.parametrize(

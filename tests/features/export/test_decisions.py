@@ -1,13 +1,20 @@
 """An export lists the owner's decisions, and an import at another clinic obeys them."""
 
 import shutil
+from functools import partial
 
+import msgspec
 import pytest
+import trio
 
+from meshpacs.cli import imported_decisions
 from meshpacs.cli.imported_decisions import ImportedDecisions
+from meshpacs.common import limits
 from meshpacs.common.decision_rows import Decision, Kind, find_tables, read_decisions
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.patient_id import PatientId
+from meshpacs.features.export.routes import ROUTES
+from meshpacs.node.core.view_json import to_json
 from meshpacs.node.outgoing.gate import CollectionReader, LinkVisitor
 from meshpacs.node.restrictions.unreleased import Wait
 from tests.features.export.test_archive_export import export, image, reusing, take_in
@@ -106,14 +113,14 @@ async def test_no_decision_reaches_another_person_with_the_same_patient_id(mesh,
     others = (image(10 + n, PatientID=f"P{n}", PatientName="Beispiel^Bernd") for n in range(1, 6))
     await take_in(sued, *others)
     new, decisions = sued.service, sued.service.exported_decisions
-    assert all(await decisions.other_people(rows, ""))
+    assert all((await decisions.check(rows, "")).reasons)
     assert all(
         "a different name" in each for each in await decisions.take_over(rows, "", is_named=True)
     )
     assert (new.restrictions.entries(), new.opt_outs.entries()) == ((), ())
     assert (await new.consents.all(), new.patients.decisions.all()) == ([], ())
 
-    assert not any(await decisions.other_people(rows, "OLD"))
+    assert not any((await decisions.check(rows, "OLD")).reasons)
     assert await import_export(sued, out, "OLD") == []
     assert await withheld(sued, LinkVisitor()) == [1, 2, 5]
     assert {*new.restrictions.studies(), *new.opt_outs.studies()} == {"1.2.3.1", "1.2.3.2"}
@@ -221,3 +228,82 @@ async def test_of_a_reused_uid_the_same_image_is_active_after_an_import(mesh, tm
     other = await mesh.member("Sued", nord)
     await import_export(other, out)
     assert [each.study_uid for each, _ in other.context.archive.reused_uids()] == ["1.2.3.2"]
+
+
+@pytest.mark.parametrize("heading", ["PatientID", "patient-id", "Pat. ID", "MRN"])
+def test_usual_spellings_of_a_heading_are_understood(tmp_path, heading):
+    (file := tmp_path / "decisions.csv").write_text(f"Decision;{heading};DOB\nopt-out;7;19700101\n")
+    assert read_decisions(file) == {2: Decision(Kind.OPT_OUT, "7", birth_date="19700101")}
+    file.write_text(f"decision;{heading};patient_id\nopt-out;7;8\n")
+    with pytest.raises(LocalFault, match="one column patient_id, and has 2"):
+        read_decisions(file)
+
+
+@pytest.mark.parametrize(
+    "cell", ["1,23457E+11", "1E+15", "4711.0", "1,234,567", "Dec-34", "#####", "#NAME?"]
+)
+def test_a_patient_id_that_a_spreadsheet_has_mangled_is_refused(tmp_path, cell):
+    (file := tmp_path / "decisions.csv").write_text(f"decision;patient_id\nrestriction;{cell}\n")
+    with pytest.raises(LocalFault, match="line 2: A spreadsheet"):
+        read_decisions(file)
+    file.write_text(f"decision;patient_id\nrestriction;'{cell}\n")
+    assert read_decisions(file)[2].patient_id == cell
+
+
+async def import_table(node, folder, monkeypatch, *rows):
+    """Import a table of one's own in requests of two rows."""
+    (file := folder / "decisions.csv").write_text(
+        "\n".join(["decision,patient_id,other_patient_id", *rows])
+    )
+    (route,) = (each for each in ROUTES if each.path == "/v1/import/decisions")
+
+    def post(_self, _file, rows, *, check):
+        rows = msgspec.convert(rows, tuple[Decision, ...])
+        work = partial(route.handler, node.service, rows=rows, named=True, check=check)
+        return to_json(trio.from_thread.run(work))
+
+    monkeypatch.setattr(imported_decisions, "AT_ONCE", 2)
+    monkeypatch.setattr(ImportedDecisions, "_post", post)
+    decisions = ImportedDecisions(node.home, [file], "")
+    for step in (
+        decisions.check,
+        partial(decisions.send, holds=False),
+        decisions.find_ids_without_studies,
+    ):
+        await trio.to_thread.run_sync(step)
+    return decisions
+
+
+async def test_a_table_is_checked_as_a_whole_before_any_row_applies(mesh, tmp_path, monkeypatch):
+    nord = await mesh.founder()
+    await take_in(nord, reusing(2, "007"))
+    monkeypatch.setattr(limits, "MAX_RESTRICTED_PATIENTS", 3)
+    rows = [f"restriction,{number}" for number in ("007", "A", "B", "A")]
+    with pytest.raises(LocalFault, match="would add 4, and the limit is 3"):
+        await import_table(nord, tmp_path, monkeypatch, *rows, "withdrawn consent,C")
+    with pytest.raises(LocalFault, match=r"line 6: .* but 007 has"):
+        await import_table(nord, tmp_path, monkeypatch, *rows, "opt-out,7")
+    assert not nord.service.restrictions.entries()
+    done = await import_table(nord, tmp_path, monkeypatch, *rows)
+    assert len(nord.service.restrictions.entries()) == 3
+    assert [each["patient_id"] for each in done.without_studies] == ["A", "B", "A"]
+
+
+async def test_the_links_of_a_request_are_written_once(mesh):
+    node = (await mesh.founder()).service
+    rows = [Decision(Kind.LINK, f"A{n}", other_patient_id=f"B{n}") for n in (*range(50), 0)]
+    rows.append(Decision(Kind.REJECTION, "B1", other_patient_id="A1"))
+    reasons = await node.exported_decisions.take_over(rows, "", is_named=True)
+    assert ({*reasons[:-1]}, reasons[-1][:31]) == ({""}, "Staff have decided the opposite")
+    assert (len(node.patients.decisions.all()), node.patients.decisions.revision) == (50, 1)
+
+
+async def test_zeros_that_only_the_new_images_reveal_make_the_import_incomplete(
+    mesh, tmp_path, monkeypatch
+):
+    nord = await mesh.founder()
+    decisions = await import_table(nord, tmp_path, monkeypatch, "restriction,7")
+    await take_in(nord, reusing(2, "007"))
+    await trio.to_thread.run_sync(decisions.find_ids_without_studies)
+    assert not decisions.tally()["complete"]
+    assert "007" in str(decisions.tally())
