@@ -10,6 +10,7 @@ from meshpacs.archive.executor import ArchiveExecutor
 from meshpacs.archive.files.disk_space import free_reserve_to_start
 from meshpacs.common.clock import wall_us
 from meshpacs.common.ids import SECOND, NodeId
+from meshpacs.common.sqlite_library import check_sqlite
 from meshpacs.common.structs import replace
 from meshpacs.mesh.protocol.settings import Settings
 from meshpacs.node.core.config import MIB
@@ -73,6 +74,7 @@ async def open_node(
             settings or Settings(), frozen_overlay=True, frozen_neighbours=only_neighbours
         )
     free_reserve_to_start(home.archive)
+    check_sqlite()
     with home.lock():
         stored_identity = read_stored_identity(home)
         home.raise_format()

@@ -1,28 +1,26 @@
 """Routes of the admin API that carry files: imports, exports and attachments."""
 
-from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 
 import msgspec
-import trio
-from starlette.requests import Request
 from starlette.responses import StreamingResponse
-from starlette.types import Message
 
-from meshpacs.common.errors import LocalFault, MeshError
-from meshpacs.dicom.connection import SILENCE_S
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.limits import MAX_ATTACHMENT_BYTES
 from meshpacs.dicom.scp.worklist_day import as_study, find_scheduled
+from meshpacs.features.attachments.attachments import too_large
 from meshpacs.features.export.packing import Write, add_file, tar_stream
 from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.core.routes import Body, Routes, SendEvents, absolute_path
 from meshpacs.node.core.view_json import to_json
-from meshpacs.node.incoming.receiver import DISCARD_S, TemporaryFile
+from meshpacs.node.incoming.receiver import TemporaryFile
 from meshpacs.transcoding.patient_issuer import checked_issuer
 from meshpacs.web.admin_json import FileStream
-from meshpacs.web.page.studies.attach import read_attachment
 from meshpacs.web.page.studies.export import index_writer
 from meshpacs.web.page.texts import languages, texts_in
+from meshpacs.web.uploads import uploaded_file
 
 ROUTES = Routes()
 
@@ -50,23 +48,12 @@ async def _import_paths(
         return importing.summary
 
 
-@asynccontextmanager
-async def _zip_file(node: WholeNode, request: Request) -> AsyncIterator[Path]:
-    file = node.temporary_file()
-    try:
-        await _receive_file(request, file)
-        yield file.path
-    finally:
-        with trio.move_on_after(DISCARD_S, shield=True):
-            await file.close()
-
-
-@ROUTES.add("POST /v1/import/files", last_event="imported", upload=_zip_file)
+@ROUTES.add("POST /v1/import/files", last_event="imported", upload=uploaded_file)
 async def _import_files(
-    node: WholeNode, send: SendEvents, upload: Path, *, issuer: str = ""
+    node: WholeNode, send: SendEvents, upload: TemporaryFile, *, issuer: str = ""
 ) -> object:
     """The body is a zip of files that the node cannot open itself. Events use the zip's names."""
-    return await _import_paths(node, send, [upload], issuer, f"{upload}!")
+    return await _import_paths(node, send, [upload.path], issuer, f"{upload.path}!")
 
 
 @ROUTES.add("POST /v1/export")
@@ -125,15 +112,13 @@ async def _collection_files(node: WholeNode, *, name: str, study_uid: str) -> ob
     return StreamingResponse(study.tar_file(), media_type="application/x-tar")
 
 
-@asynccontextmanager
-async def _attachment(_node: WholeNode, request: Request) -> AsyncIterator[bytes]:
-    yield await read_attachment(request)
+_attachment = partial(uploaded_file, limit=MAX_ATTACHMENT_BYTES, too_large=too_large)
 
 
 @ROUTES.add("POST /v1/attach", last_event="attached", upload=_attachment)
 async def _attach(
     node: WholeNode,
-    upload: bytes,
+    upload: TemporaryFile,
     *,
     study: str = "",
     patient: str = "",
@@ -148,32 +133,3 @@ async def _attach(
         return await node.attachments.attach(as_study(step, node), upload, title)
     target = study or await node.attachments.study_of(patient)
     return await node.attachments.attach(target, upload, title, as_new_study=not study)
-
-
-async def _receive_file(request: Request, file: TemporaryFile) -> None:
-    """Write a request's body to a file.
-
-    Raises:
-        MeshError: the disk is full or failing, or the body is incomplete or empty. All is read
-            anyway, as clients send their whole request first.
-    """
-    fault: MeshError | None = None
-    complete = False
-    while not complete:
-        message: Message = {"type": "http.disconnect"}
-        with trio.move_on_after(SILENCE_S):
-            message = await request.receive()
-        if message["type"] == "http.disconnect":
-            raise LocalFault("The request's body is incomplete.", "Send the request again.")
-        complete = not message.get("more_body", False)
-        if fault is None:
-            try:
-                await file.write(message.get("body", b""))
-                if complete:
-                    await file.flush()
-            except MeshError as error:
-                fault = error
-    if fault is not None:
-        raise fault
-    if not file.size:
-        raise LocalFault("The request has no body.", "Send a zip file.")

@@ -24,6 +24,7 @@ from meshpacs.query.merge import Match, QueryResult
 from meshpacs.query.query import CompletenessReport, ReaderLimits
 from meshpacs.web.admin_authentication import read_body
 from meshpacs.web.error_responses import error_response
+from meshpacs.web.http_connection import EVENTS
 
 T = TypeVar("T")
 
@@ -155,7 +156,7 @@ class EventStream:
         if self._started:
             return
         self._started = True
-        headers = [(b"content-type", b"application/x-ndjson"), (b"cache-control", b"no-store")]
+        headers = [(b"content-type", EVENTS), (b"cache-control", b"no-store")]
         if self._last_event:
             headers.append((b"last-event", self._last_event.encode()))
         with trio.CancelScope(shield=True):  # an error may cancel the task that reports progress

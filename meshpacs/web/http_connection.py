@@ -45,6 +45,9 @@ BODY_FOLLOWS = "meshpacs.body_follows"
 The head is then sent together with it, so that the client is woken once.
 """
 
+EVENTS = b"application/x-ndjson"
+"""The content type of a stream of events."""
+
 
 class ThreadBody(NamedTuple):
     """A part of a response's body that worker threads read and send."""
@@ -84,6 +87,15 @@ class HttpConnection(anyio.abc.ByteStream):
             TLSAttribute.tls_version: tls.version,
             TLSAttribute.ssl_object: lambda: tls,
         }
+
+    @property
+    def is_open(self) -> bool:
+        """False once the connection is closed here, or reset by its client."""
+        try:
+            self._socket.getpeername()
+        except OSError:
+            return False
+        return True
 
     async def start_tls(self, context: ssl.SSLContext) -> None:
         """Do the server's part of the handshake."""

@@ -1,4 +1,4 @@
-"""Serves an ASGI application on trio with anycorn.
+"""Serves an ASGI application by HTTP/1.0 and 1.1, on trio with anycorn.
 
 This file accepts the connections itself. anycorn's own loop, and the node with it, ends when the
 process may open no more files, and it does not limit connections that never send a request.
@@ -12,10 +12,12 @@ import socket
 import ssl
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
+from typing import Any
 
 import anyio
+import h11
 import trio
 from anycorn import Config
 from anycorn.app_wrappers import ASGIWrapper
@@ -35,7 +37,13 @@ from meshpacs.common.limits import ADMIN_TOKEN_TIMEOUT_S
 from meshpacs.common.logger import log
 from meshpacs.common.phrases import phrase
 from meshpacs.web.admin_authentication import ON_TOKEN
-from meshpacs.web.http_connection import BODY_FOLLOWS, THREAD_BODY, HttpConnection, ThreadBody
+from meshpacs.web.http_connection import (
+    BODY_FOLLOWS,
+    EVENTS,
+    THREAD_BODY,
+    HttpConnection,
+    ThreadBody,
+)
 
 FINISH_S = 1.0
 """Seconds that open requests may take once the node stops; the whole stop takes at most 5."""
@@ -51,6 +59,9 @@ TLS_HANDSHAKE = b"\x16"
 
 SEND_FILE = "http.response.zerocopysend"
 """The ASGI extension for sending a part of an open file."""
+
+RESET_S = 0.05
+"""Seconds between two looks whether a client that no longer sends is still there."""
 
 BACKLOG = 128
 """Connections that the system holds until they are accepted."""
@@ -205,6 +216,7 @@ class _Requests(TCPServer):
         super().__init__(wrapped, config, context, state, connection)  # type: ignore[arg-type]
         self._connection = connection
         self._body: ThreadBody | None = None
+        self._sends_events = False
         self._head: bytes | None = None
         """The head of a response that waits for its body; empty until anycorn has written it."""
         self.send_lock = anyio.Lock(fast_acquire=True)
@@ -222,8 +234,27 @@ class _Requests(TCPServer):
                 await self._initiate_server_close()
 
     async def _read_data(self) -> None:
-        await super()._read_data()
+        # anycorn has no setting against HTTP/2, for which these limits and timeouts are not made.
+        http: Any = self.protocol.protocol
+        http._check_protocol = _ignore_http_2  # noqa: SLF001
+        with suppress(anyio.BrokenResourceError):
+            with suppress(anyio.EndOfStream):
+                while True:
+                    await self.protocol.handle(RawData(await self._connection.receive()))
+            if http.connection.their_state in (h11.DONE, h11.MUST_CLOSE):
+                await self._finish_response()
+        await self.protocol.handle(Closed())
         await self.idle_task.stop()
+
+    async def _finish_response(self) -> None:
+        """Wait for the response to a client that has closed its sending side (RFC 9112 9.6).
+
+        A client that has left looks the same until a write resets the connection. A stream of
+        events may write nothing for long, so its client counts as gone once the stream has begun.
+        """
+        if not self._sends_events:
+            while self._idle_until_s == math.inf and self._connection.is_open:
+                await trio.sleep(RESET_S)  # the system wakes no task for a reset after the end
 
     async def _answer(self, app: ASGIApp, scope: Scope, receive: Receive, send: Send) -> None:
         extensions = scope.setdefault("extensions", {})
@@ -231,9 +262,14 @@ class _Requests(TCPServer):
         extensions.pop(SEND_FILE, None)
         if scope["http_version"] == "1.1":
             extensions[THREAD_BODY] = {}
+        elif scope["type"] == "http" and not scope["http_version"].startswith("1."):
+            error = {"what": "This server does not speak that version.", "mend": "Use HTTP/1.1."}
+            app = JSONResponse(error, 505, {"Connection": "close"})
         await app(scope, receive, partial(self._send_message, send))
 
     async def _send_message(self, send: Send, message: Message) -> None:
+        if message["type"] == "http.response.start":
+            self._sends_events = (b"content-type", EVENTS) in message.get("headers", ())
         if message.get(BODY_FOLLOWS):
             self._head = b""
         if message["type"] != THREAD_BODY:
@@ -248,6 +284,7 @@ class _Requests(TCPServer):
 
     async def protocol_send(self, event: Event) -> None:
         if isinstance(event, Updated):
+            self._sends_events = False
             idle_s = self.config.keep_alive_timeout if event.idle else math.inf
             self._idle_until_s = trio.current_time() + idle_s
             return
@@ -272,6 +309,10 @@ class _Requests(TCPServer):
                         await self._connection.send(event.data)
         except anyio.BrokenResourceError:
             await self.protocol.handle(Closed())
+
+
+async def _ignore_http_2(_request: h11.Request) -> None:
+    """Answer a request for an upgrade to HTTP/2 like any other."""
 
 
 class _NoFile:

@@ -13,7 +13,7 @@ import tarfile
 import zlib
 from base64 import b64encode
 from collections.abc import Iterator, Mapping
-from io import BufferedIOBase, BytesIO
+from io import BufferedIOBase
 from pathlib import Path, PurePosixPath
 from typing import IO
 
@@ -62,14 +62,14 @@ class ViewerPackage(Frozen):
         return self.version in TESTED and self.sha512 in ("", TESTED[self.version])
 
 
-def add_viewer(folder: Path, package: Path | bytes, *, untried: bool = False) -> ViewerPackage:
+def add_viewer(folder: Path, package: Path, *, untried: bool = False) -> ViewerPackage:
     """Install the viewer of an npm package in a home's `folder`, replacing any that is there.
 
     Raises:
         LocalFault: this is no such package, or not the tested one and `untried` is false.
     """
     try:
-        file = package.open("rb") if isinstance(package, Path) else BytesIO(package)
+        file = package.open("rb")
     except OSError as error:
         raise LocalFault("{file} cannot be read: {cause}.").format(
             file=package, cause=error.strerror

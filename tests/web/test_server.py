@@ -219,3 +219,39 @@ async def test_messages_of_a_websocket_are_not_compressed() -> None:
         nursery.cancel_scope.cancel()
     assert answer.startswith(b"HTTP/1.1 101")
     assert b"sec-websocket-extensions" not in answer.lower()
+
+
+async def exchange(app, request: bytes) -> bytes:
+    """Send a request, close the sending side, and read until the server closes its side."""
+    stop = trio.Event()
+    async with trio.open_nursery() as nursery:
+        bound = await nursery.start(serve_http, app, "127.0.0.1:0", stop)
+        async with await trio.open_tcp_stream(*parse_address(bound)) as stream:
+            await stream.send_all(request)
+            await stream.send_eof()
+            answer = b"".join([piece async for piece in stream])
+        stop.set()
+    return answer
+
+
+async def slow_answer(scope: Scope, receive: Receive, send: Send) -> None:
+    await trio.testing.wait_all_tasks_blocked()  # so the server has seen the end of the request
+    await Response(b"x" * 3_000_000 + b"end")(scope, receive, send)
+
+
+@pytest.mark.parametrize(
+    "head",
+    [
+        b"GET / HTTP/1.0\r\n",
+        b"GET / HTTP/1.1\r\nHost: a\r\n",
+        b"GET / HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: h2c\r\nHTTP2-Settings: \r\n",
+    ],
+)
+async def test_a_client_that_has_closed_its_sending_side_is_answered_in_http_1(head):
+    answer = await exchange(slow_answer, head + b"\r\n")
+    assert (answer[:12], answer[-4:]) == (b"HTTP/1.1 200", b"xend")
+
+
+async def test_the_preface_of_http_2_is_refused():
+    answer = await exchange(slow_answer, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
+    assert answer.startswith(b"HTTP/1.1 505")

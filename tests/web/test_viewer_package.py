@@ -81,8 +81,9 @@ def test_a_refusal_says_what_is_wrong_with_the_file(tmp_path, monkeypatch):
         (gzip.decompress(good), "has been unpacked"),
         (other, "differs from the tested package"),
     ):
+        (file := tmp_path / "file").write_bytes(content)
         with pytest.raises(LocalFault, match=cause):
-            add_viewer(tmp_path / "viewer", content)
+            add_viewer(tmp_path / "viewer", file)
     assert not list(tmp_path.glob("viewer*"))
     assert not pending_changes(tmp_path)
 

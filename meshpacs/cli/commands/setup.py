@@ -44,6 +44,9 @@ def setup(home: Home) -> int:
     def show(url: str) -> None:
         print_lines(OPEN.format(url=url, port=urlsplit(url).port))
 
+    from meshpacs.common.sqlite_library import check_sqlite
+
+    check_sqlite()
     with home.lock():  # refuses a running node, and creates the folder
         is_done = next_step(home) is Step.DONE
     set_up_logs("warning", "auto")

@@ -8,12 +8,12 @@ the entry's Study Instance UID: a study has the patient and date of its first in
 can still be changed, cancelled or given to another patient.
 """
 
-from collections.abc import Container, Iterable
+from collections.abc import Container, Iterable, Sequence
 from datetime import UTC, datetime
 
 from meshpacs.common.acting_user import acting_user
 from meshpacs.common.errors import LocalFault, Unavailable
-from meshpacs.common.limits import MAX_ATTACHMENT_BYTES
+from meshpacs.common.limits import MAX_ATTACHMENT_BYTES, MIB
 from meshpacs.common.structs import Component, Frozen
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, first_text
 from meshpacs.dataset.dicom_json import dicom_json
@@ -23,7 +23,7 @@ from meshpacs.json_xml.keywords import attributes, tag_of, text_in
 from meshpacs.mesh.fetching.manifest_store import ManifestStore
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
-from meshpacs.node.incoming.receiver import InstanceReceiver
+from meshpacs.node.incoming.receiver import InstanceReceiver, TemporaryFile
 from meshpacs.node.incoming.views import InstanceStored
 from meshpacs.node.outgoing.gate import Gate, LinkVisitor
 from meshpacs.node.ownership.holder_manifests import ask_manifests
@@ -114,7 +114,12 @@ class Attachments(Component):
         return {tag: study[tag] for tag in COPIED if study.get(tag, {}).get("Value")}
 
     async def attach(
-        self, to: str | Match, content: bytes, title: str, *, as_new_study: bool = False
+        self,
+        to: str | Match,
+        content: bytes | TemporaryFile,
+        title: str,
+        *,
+        as_new_study: bool = False,
     ) -> AttachedView:
         """Store a PDF, JPEG or PNG file. It is durable when this returns.
 
@@ -123,10 +128,14 @@ class Attachments(Component):
         Raises:
             MeshError: nothing was stored.
         """
-        is_pdf, is_jpeg = _kind(content)
+        if (size := _size(content)) > MAX_ATTACHMENT_BYTES:
+            raise too_large()
+        is_pdf, is_jpeg = _kind(await _read(content, 0, PDF_START_BYTES))
         kind = "document" if is_pdf else "photo"
         title, now = instances.plain(title) or kind.capitalize(), datetime.now(UTC).astimezone()
-        photo = b"" if is_pdf else await self._transcoder.photo(content, Photo(is_jpeg))
+        photo = b""
+        if not is_pdf:
+            photo = await self._transcoder.photo(await _read(content, 0, size), Photo(is_jpeg))
         if isinstance(to, Match):
             study = await self._for_scheduled(to, title, now)
         elif as_new_study:
@@ -136,8 +145,10 @@ class Attachments(Component):
             study = await self.check(to)
             await self.learn_owners(to)
         attachment = instances.Attachment(title, study, now)
+        pieces: Sequence[bytes | TemporaryFile]
         if is_pdf:
-            pieces = instances.pdf_file(attachment, content)
+            before, after = instances.around_pdf(attachment, size)
+            pieces = before, content, after
         else:
             pieces = instances.photo_file(attachment, photo, compressed=is_jpeg)
         stored = await self.store(pieces, f"attached by {acting_user().name}")
@@ -147,11 +158,14 @@ class Attachments(Component):
             stored.study_uid, stored.series_uid, stored.sop_uid, kind, title, name, number
         )
 
-    async def store(self, pieces: Iterable[bytes], came_from: str) -> InstanceStored:
+    async def store(
+        self, pieces: Iterable[bytes | TemporaryFile], came_from: str
+    ) -> InstanceStored:
         """Store a DICOM file that this node has made, durably."""
         async with InstanceReceiver(self._executor, None, came_from=came_from) as receiver:
             for piece in pieces:
-                await receiver.write(memoryview(piece))
+                for start in range(0, _size(piece), MIB):
+                    await receiver.write(memoryview(await _read(piece, start, MIB)))
             return await receiver.commit()
 
     async def _for_scheduled(self, scheduled: Match, title: str, now: datetime) -> Json:
@@ -190,13 +204,21 @@ def too_large() -> LocalFault:
     ).format(n=MAX_ATTACHMENT_BYTES // 2**20)
 
 
+def _size(content: bytes | TemporaryFile) -> int:
+    return content.size if isinstance(content, TemporaryFile) else len(content)
+
+
+async def _read(content: bytes | TemporaryFile, start: int, count: int) -> bytes:
+    if isinstance(content, TemporaryFile):
+        return await content.read(start, count)
+    return content[start : start + count]
+
+
 def _kind(content: bytes) -> tuple[bool, bool]:
-    """Detect a file's type from its content. Returns whether it is PDF, and whether it is JPEG.
+    """Detect a file's type from its beginning. Returns whether it is PDF, and whether it is JPEG.
 
     If it is neither, it is PNG.
     """
-    if len(content) > MAX_ATTACHMENT_BYTES:
-        raise too_large()
     if content.startswith((b"\xff\xd8\xff", b"\x89PNG\r\n\x1a\n")):
         return False, content.startswith(b"\xff")
     if content[128:132] == b"DICM":

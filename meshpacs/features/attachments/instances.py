@@ -60,8 +60,8 @@ def new_study(of: Json, title: str, now: datetime) -> Json:
     )
 
 
-def pdf_file(attachment: Attachment, pdf: bytes) -> list[bytes]:
-    """The pieces of a file with a PDF document."""
+def around_pdf(attachment: Attachment, size: int) -> tuple[bytes, bytes]:
+    """The bytes of a file before and after its PDF document, which has this size."""
     document = _common(attachment, ENCAPSULATED_PDF, "DOC") | attributes(
         ConversionType="WSD",
         AcquisitionDateTime=[],
@@ -70,10 +70,11 @@ def pdf_file(attachment: Attachment, pdf: bytes) -> list[bytes]:
         ConceptNameCodeSequence=[],
     )
     rest = attributes(
-        MIMETypeOfEncapsulatedDocument="application/pdf", EncapsulatedDocumentLength=len(pdf)
+        MIMETypeOfEncapsulatedDocument="application/pdf", EncapsulatedDocumentLength=size
     )
-    content = encoding.write_element(ENCAPSULATED_DOCUMENT, "OB", pdf, explicit=True)
-    return [_head({**document, **attachment.more}, EXPLICIT_LITTLE), content, encoded(rest)]
+    head = _head({**document, **attachment.more}, EXPLICIT_LITTLE)
+    element = encoding.element_header(ENCAPSULATED_DOCUMENT, size + size % 2, b"OB")
+    return head + element, bytes(size % 2) + encoded(rest)
 
 
 def structured_file(attachment: Attachment, sop_class: str) -> list[bytes]:

@@ -150,7 +150,8 @@ def report_file(
         title = WITHDRAWN_ADDENDUM
     attachment = instances.Attachment(title, study, at, own)
     if pdf:
-        return instances.pdf_file(attachment, pdf)
+        head, tail = instances.around_pdf(attachment, len(pdf))
+        return [head, pdf, tail]
     return instances.structured_file(attachment, BASIC_TEXT_SR)
 
 

@@ -128,7 +128,10 @@ class Home(HomeLayout):
             ).format(folder=self.folder)
 
     def require_no_node(self) -> None:
-        """Raise LocalFault if this home has a node, or is not a safe place for a new one."""
+        """Raise LocalFault if this home has a node, or cannot have a new one on this host."""
+        from meshpacs.common.sqlite_library import check_sqlite  # most commands need no SQLite
+
+        check_sqlite()
         if self.has_node:
             raise LocalFault(
                 "There is already a node in {folder}.",

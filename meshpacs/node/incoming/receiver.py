@@ -18,6 +18,7 @@ from meshpacs.archive.file_import.views import ImportOutcome, ImportSummary
 from meshpacs.archive.writers.instance_writer import Admit, AnnouncedInstance, InstanceWriter
 from meshpacs.common.disk import DiskFull
 from meshpacs.common.errors import MeshError, Reason, Refused
+from meshpacs.common.sqlite_library import check_sqlite
 from meshpacs.node.core.config import MIB
 from meshpacs.node.core.config_file import load_config
 from meshpacs.node.core.home import Home
@@ -302,6 +303,7 @@ def import_offline(home: Home, paths: Sequence[Path], issuer: str = "") -> Itera
     """
     home.require_node()
     config = load_config(home.config)
+    check_sqlite()
     with (
         home.lock(),
         Archive.open(

@@ -1,7 +1,7 @@
 """The base of all views of the page: access control, rendering and errors."""
 
 import hashlib
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from datetime import UTC, datetime
 from functools import cache, partial
 from pathlib import Path
@@ -9,10 +9,9 @@ from typing import Protocol, TypeVar
 from urllib.parse import parse_qsl, quote
 
 import msgspec
-import trio
 from jinja2 import Environment, PackageLoader, StrictUndefined
 from starlette.datastructures import ImmutableMultiDict
-from starlette.requests import ClientDisconnect, Request
+from starlette.requests import Request
 from starlette.responses import FileResponse, HTMLResponse, JSONResponse, RedirectResponse, Response
 from starlette.routing import Route
 from starlette.staticfiles import StaticFiles
@@ -23,7 +22,6 @@ from meshpacs.common.limits import MAX_REPORT_CHARACTERS
 from meshpacs.common.logger import log
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset.person_names import person_name
-from meshpacs.dicom.connection import SILENCE_S
 from meshpacs.features.migration.findings import migration_findings
 from meshpacs.features.research.collections.findings import opt_out_findings, request_findings
 from meshpacs.features.whole_node import WholeNode
@@ -347,41 +345,6 @@ def choice(kind: Callable[[str], Choice], text: str) -> Choice:
         return kind(text)
     except (ValueError, KeyError) as error:
         raise LocalFault("The form does not offer this choice.", "Choose it again.") from error
-
-
-async def body_pieces(request: Request) -> AsyncGenerator[bytes]:
-    """The request's body.
-
-    Raises:
-        LocalFault: it is incomplete.
-    """
-    stream = request.stream()
-    try:
-        while True:
-            with trio.fail_after(SILENCE_S):
-                piece = await anext(stream, None)
-            if piece is None:
-                return
-            yield piece
-    except (ClientDisconnect, trio.TooSlowError) as error:
-        raise LocalFault("The file is incomplete.", "Upload it again.") from error
-
-
-async def read_upload(request: Request, limit: int, too_large: Callable[[], MeshError]) -> bytes:
-    """The file that is the request's body.
-
-    Raises:
-        MeshError: it is incomplete or too large. All is read anyway, as clients read no response
-            before they have sent everything.
-    """
-    pieces, size = [], 0
-    async for piece in body_pieces(request):
-        size += len(piece)
-        if size <= limit:
-            pieces.append(piece)
-    if size > limit:
-        raise too_large()
-    return b"".join(pieces)
 
 
 class ViewHandler:

@@ -5,6 +5,7 @@ const texts = JSON.parse(form.dataset.texts);
 const [results, button] = [form.querySelector(".results"), form.querySelector("button")];
 
 async function send(file, study, to) {
+  if (file.size > form.dataset.limit) throw new Error(form.dataset.tooLarge);
   const title = form.elements.title.value.trim() || file.name.replace(/\.[^.]+$/, "");
   const response = await fetch(`${form.dataset.attach}${encodeURIComponent(study)}?to=${to}`, {
     method: "POST",

@@ -13,7 +13,9 @@ from meshpacs.dicom.scp.worklist_entries import entry_of
 from meshpacs.features.attachments.attachments import too_large
 from meshpacs.json_xml.json_reader import Json
 from meshpacs.json_xml.keywords import text_in
-from meshpacs.web.page.view_base import HEADERS, Views, get, post, read_upload
+from meshpacs.web.page.advice import advice_text
+from meshpacs.web.page.view_base import HEADERS, Views, get, post, texts_of
+from meshpacs.web.uploads import uploaded_file
 from meshpacs.web.users import UserRole
 
 
@@ -41,6 +43,8 @@ class AttachViews(Views):
             names=readable_names(text_in(study, "PatientName")),
             value=lambda keyword: text_in(study, keyword),
             to_patient=to == "patient",
+            limit=MAX_ATTACHMENT_BYTES,
+            too_large=advice_text(texts_of(request).language, str(too_large())),
         )
 
     @post("/attach/{study}", UserRole.STAFF)
@@ -49,18 +53,13 @@ class AttachViews(Views):
 
         The title comes in a header, because proxies do not log headers.
         """
-        node, content = self._node, await read_attachment(request)
-        name, to = request.path_params["study"], request.query_params.get("to")
-        attached = await node.attachments.attach(
-            as_study(await find_scheduled(node, name), node) if to == "scheduled" else name,
-            content,
-            unquote(request.headers.get("x-title", "")),
-            as_new_study=to == "patient",
-        )
+        node, name, to = self._node, request.path_params["study"], request.query_params.get("to")
+        async with uploaded_file(node, request, MAX_ATTACHMENT_BYTES, too_large) as file:
+            attached = await node.attachments.attach(
+                as_study(await find_scheduled(node, name), node) if to == "scheduled" else name,
+                file,
+                unquote(request.headers.get("x-title", "")),
+                as_new_study=to == "patient",
+            )
         document = {"study": attached.study_uid, "series": attached.series_uid}
         return JSONResponse(document, headers=HEADERS)
-
-
-async def read_attachment(request: Request) -> bytes:
-    """The body of a request. Raises LocalFault if it is incomplete or too large."""
-    return await read_upload(request, MAX_ATTACHMENT_BYTES, too_large)

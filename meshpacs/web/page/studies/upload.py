@@ -34,7 +34,6 @@ from meshpacs.web.page.texts import Texts
 from meshpacs.web.page.view_base import (
     HEADERS,
     Views,
-    body_pieces,
     caller_of,
     get,
     post,
@@ -42,6 +41,7 @@ from meshpacs.web.page.view_base import (
     session_of,
     texts_of,
 )
+from meshpacs.web.uploads import body_pieces
 from meshpacs.web.users import UserRole
 
 ZIP_LIMITS = {

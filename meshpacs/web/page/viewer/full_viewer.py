@@ -31,11 +31,11 @@ from meshpacs.web.page.view_base import (
     get,
     media_type_of,
     post,
-    read_upload,
     redirect,
     static_digest,
     texts_of,
 )
+from meshpacs.web.uploads import uploaded_file
 from meshpacs.web.users import UserRole
 from meshpacs.web.viewer_package import KEEP_PACKED, add_viewer, remove_viewer, tested_version
 
@@ -78,8 +78,9 @@ class FullViewer(Views):
 
         Only the tested package is accepted, because its scripts run with the rights of the users.
         """
-        package = await read_upload(request, MAX_VIEWER_UPLOAD_BYTES, _too_large)
-        added = await trio.to_thread.run_sync(add_viewer, self._node.context.home.viewer, package)
+        node = self._node
+        async with uploaded_file(node, request, MAX_VIEWER_UPLOAD_BYTES, _too_large) as file:
+            added = await trio.to_thread.run_sync(add_viewer, node.context.home.viewer, file.path)
         return JSONResponse({"version": added.version}, headers=HEADERS)
 
     @post("/settings/viewer/remove", UserRole.ADMINISTRATOR)
