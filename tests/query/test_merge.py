@@ -484,3 +484,27 @@ def test_naming_the_patient_lifts_a_limit_on_browsing_but_not_a_block(
     limits = ReaderLimits(named_only=(BERT,), blocked_by=(CARL,), is_named=is_named)
     result = result_of(MemberAnswer(ANNA, Status.ANSWERED), limits)
     assert (result.withholding, result.complete) == (owners, False)
+
+
+IMAGES = entry("1"), entry("2")
+REPORT = entry("3", series="1.2", modality="SR")
+
+
+@pytest.mark.parametrize(
+    ("signed", "other", "reading"),
+    [
+        ({"reported": True, "covered": 2}, IMAGES, (True, False, 1)),
+        ({"reported": True, "covered": 2}, (*IMAGES, entry("4")), (False, True, 1)),
+        ({"reported": True}, (*IMAGES, entry("4")), (True, False, 1)),
+        ({"covered": 1}, IMAGES, (False, True, 1)),
+        ({}, IMAGES, (False, False, 1)),
+    ],
+)
+def test_a_study_is_reported_if_its_report_covers_the_images_of_all_holders(signed, other, reading):
+    found = record(StudyInstanceUID="1")
+    rows = {
+        ANNA: (Row(found, (state("1", *IMAGES, REPORT),), additions=1, **signed),),
+        BERT: (Row(found, (state("1", *other),)),),
+    }
+    (match,) = merge(Level.STUDY, rows, {(ANNA, "1"): (*IMAGES, REPORT), (BERT, "1"): other})
+    assert (match.reported, match.has_late_images, match.additions) == reading

@@ -9,7 +9,6 @@ import pytest
 
 from meshpacs.features.reports.versions import Lineage
 from meshpacs.features.reports.views import DraftView, ReportStatus, ReportView
-from meshpacs.query.coverage import coverage_of, late_images
 from tests.dataset.small_files import instance
 from tests.dicom.scp.test_mpps import today
 from tests.features.reports.test_reports import PDF
@@ -118,12 +117,6 @@ async def test_a_report_that_has_waited_for_the_first_image_covers_the_others(tw
     await two[0].service.reports.receive("1.1", "key", "Normal", lineage=Lineage(has_waited=True))
     await two[0].take_in(tmp_path / "late", {"1": image(3)})
     assert await listed(await browser(two[0].service, tmp_path / "web")) == {"1.1": "reported"}
-
-
-def test_the_total_counts_if_a_study_has_too_many_series_to_name():
-    had = [(f"1.2.{10**12 + n}", "US") for n in range(200)]
-    assert late_images([*had, ("1.3", "US"), ("1.4", "PR")], [coverage_of(had)]) == {"": 1}
-    assert not late_images(had[1:], [coverage_of(had), "Covers nothing"])
 
 
 async def test_neither_a_referral_nor_another_clinics_old_study_waits_for_a_report(two, tmp_path):

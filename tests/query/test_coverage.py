@@ -1,0 +1,23 @@
+"""A report covers the images that its signer had, series by series."""
+
+from meshpacs.query.coverage import coverage_of, is_coverage, late_images
+
+HAD = [("1.1", "CT"), ("1.1", "CT"), ("1.2", "CT"), ("1.3", "SR"), ("1.4", "XC")]
+
+
+def test_only_images_are_covered():
+    assert coverage_of(HAD) == "Covers 3 images. 1.1=2 1.2=1"
+    assert [*map(is_coverage, (coverage_of(HAD), "Covers the knee."))] == [True, False]
+
+
+def test_an_image_is_late_unless_some_report_covers_it():
+    now = [*HAD[1:], ("1.2", "CT"), ("1.5", "CT")]
+    assert late_images(now, [coverage_of(HAD)]) == {"1.2": 1, "1.5": 1}
+    assert not late_images(now, [coverage_of(HAD), coverage_of(now)])
+    assert not late_images(now, ["A comment of another program"])
+
+
+def test_the_total_counts_if_a_study_has_too_many_series_to_name():
+    had = [(f"1.2.{10**12 + n}", "US") for n in range(200)]
+    assert late_images([*had, ("1.3", "US"), ("1.4", "PR")], [coverage_of(had)]) == {"": 1}
+    assert not late_images(had[1:], [coverage_of(had), "Covers nothing"])
