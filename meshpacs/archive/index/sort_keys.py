@@ -5,11 +5,22 @@ from collections.abc import Iterator, Sequence
 
 from meshpacs.archive.index.instance_header import unpack
 from meshpacs.dataset.attributes import Record
-from meshpacs.query.order import AGE, COLUMNS, backwards, sort_key
+from meshpacs.query.order import AGE, COLUMNS, DESCRIPTION, REFERRER, backwards, sort_key
 from meshpacs.query.query import Order
 
 _DIRECTIONS = {True: ("DESC", "<"), False: ("ASC", ">")}
 """For a descending and an ascending order: its SQL, and the comparison of later values."""
+
+_HAS_SEVERAL = " OR ".join(
+    f"substr(record, nullif(instr(record, x'ce{tag:08x}'), 0) + 5, 1) > x'91'"
+    for tag in (DESCRIPTION, REFERRER)
+)
+"""SQL: in a study's MessagePack, one of these tags is followed by an array of several values."""
+
+SEVERAL_INDEX = f"CREATE INDEX IF NOT EXISTS several_texts ON studies (study) WHERE {_HAS_SEVERAL};"
+
+WITH_SEVERAL = f"SELECT study FROM studies INDEXED BY several_texts WHERE {_HAS_SEVERAL}"  # noqa: S608
+"""SQL: the studies whose sort keys lack a value of their description or referrer."""
 
 
 def write_sort_keys(con: sqlite3.Connection, study: int, record: Record) -> None:

@@ -6,7 +6,7 @@ from contextlib import closing
 from unittest import mock
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from meshpacs.archive.archive import INDEX_FILE, Archive
@@ -103,6 +103,9 @@ def test_a_search_by_index_finds_what_the_matcher_does(archive, keys, level):
         Order, st.sampled_from([AGE, AGE, *COLUMNS]), st.booleans(), count=st.integers(3, 40)
     ),
     few=st.sampled_from([0, 20, 500]),
+)
+@example(
+    keys=((tag_of("StudyDescription"), ("Hand",)),), order=Order("date", False, count=3), few=0
 )
 def test_sorted_pages_list_each_match_once_in_order(archive, keys, order, few):
     query, listed = Query(Level.STUDY, keys), []
