@@ -177,24 +177,27 @@ async def test_the_page_follows_a_modality_from_worklist_to_rejection(node, tmp_
         assert await progress_on(person) == ["In progress CT1 · 09:30"]
 
         assert await ct.store(instance(WRONG)) == 0
-        assert await progress_on(person) == ["In progress CT1 · 09:30 Images received"]
+        assert await progress_on(person) == ["In progress CT1 · 09:30 Images received Unread"]
 
         assert await ct.set(ended(WRONG, RIGHT)) == 0
         assert await ct.worklist() == {}
-        assert await progress_on(person) == ["Completed 1 of 2 images received CT1 · 09:30–09:40"]
+        part = "Completed 1 of 2 images received CT1 · 09:30–09:40"
+        assert await progress_on(person) == [f"{part} Unread"]
 
         assert await ct.store(instance(RIGHT)) == 0
         whole = "Completed All 2 images received CT1 · 09:30–09:40"
-        assert await progress_on(person) == [whole]
+        assert await progress_on(person) == [f"{whole} Unread"]
 
         asked = item(TransactionUID="1.9", ReferencedSOPSequence=references(WRONG, RIGHT))
         action = asked, 1, STORAGE_COMMITMENT, PUSH_MODEL_INSTANCE
         assert await ct.call("send_n_action", *action) == 0
         assert len((await ct.reports.receive()).ReferencedSOPSequence) == 2
-        assert await progress_on(person) == [whole]
+        assert await progress_on(person) == [f"{whole} Unread"]
 
         assert await ct.store(note()) == 0
-        assert await progress_on(person) == [f"{whole} 1 was rejected, moved or deleted later"]
+        assert await progress_on(person) == [
+            f"{whole} 1 was rejected, moved or deleted later Unread"
+        ]
     assert file.read_bytes() == written
     audited = [e for e in await node.service.audit.who("", STUDY) if STEP in e.detail]
     assert [(e.user, e.detail.partition(STEP)[2]) for e in audited] == [
