@@ -1,14 +1,17 @@
 """What holds for every test."""
 
 import gc
+import logging
 import os
 import subprocess
 import sys
 import traceback
+import warnings
 from contextlib import suppress
 from pathlib import Path
 
 import pytest
+import structlog
 import trio
 from hypothesis import HealthCheck, settings
 from nacl.pwhash import argon2id
@@ -94,6 +97,18 @@ def _no_acting_user_or_home():
     yield
     act_for(NOBODY)
     select(None)
+
+
+@pytest.fixture(autouse=True)
+def _logging_as_before():
+    """A command that a test calls in this process would go on logging to the test's stderr."""
+    root, config = logging.getLogger(), structlog.get_config()
+    handlers, level, show = list(root.handlers), root.level, warnings.showwarning
+    yield
+    root.handlers[:] = handlers
+    root.setLevel(level)
+    warnings.showwarning = show
+    structlog.configure(**config)
 
 
 @pytest.fixture(autouse=True)

@@ -21,17 +21,6 @@ from meshpacs.node.core.logs import (
 SECRET = "Yamada"
 
 
-@pytest.fixture(autouse=True)
-def _logging_as_before():
-    root = logging.getLogger()
-    handlers, level, show = list(root.handlers), root.level, warnings.showwarning
-    yield
-    root.handlers[:] = handlers
-    root.setLevel(level)
-    warnings.showwarning = show
-    structlog.reset_defaults()
-
-
 class Screen(io.StringIO):
     def isatty(self):
         return True
