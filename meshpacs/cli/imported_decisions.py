@@ -1,12 +1,13 @@
 """`ImportedDecisions`: finds tables of decisions in an import, and sends them to the node."""
 
-from collections import Counter
-from collections.abc import Collection, Iterator, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
+from functools import cached_property
 from pathlib import Path
 
 from meshpacs.cli.client import Client, NodeNotRunning
-from meshpacs.cli.output import Json, Lines, listed, tally_lines, warning
+from meshpacs.cli.output import Json, Lines, listed, progress_text, tally_lines, warning
 from meshpacs.common import decision_rows, quoting
 from meshpacs.common.decision_rows import OF_STUDIES, Kind, find_tables, read_decisions
 from meshpacs.common.errors import LocalFault
@@ -86,16 +87,17 @@ class ImportedDecisions:
         """
         growth: dict[str, Json] = {}
         for file, lines, answer in self._posted({*Kind}, check=True):
-            for line, reason, real in zip(
-                lines, answer["reasons"], answer["with_zeros"], strict=True
-            ):
+            for line, reason, stored, absent in zip(
+                lines, answer["reasons"], answer["with_zeros"], answer["without_studies"],
+                strict=True,
+            ):  # fmt: skip
                 where = f"Nothing was imported. {file}, line {line}:"
                 if reason and self.other_paths:
                     raise LocalFault(f"{where} {reason}")
-                if real:
+                if real := stored or (file in self._named and self._with_zeros(absent)):
                     raise LocalFault(
-                        f"{where} Its Patient ID has no study here, but {real} has. A spreadsheet "
-                        "may have dropped the zeros.",
+                        f"{where} Its Patient ID has no study, but {real} has. A spreadsheet may "
+                        "have dropped the zeros.",
                         "Format the column as text, and correct the ID. If it is right, remove the "
                         "row, and enter its decision with a command.",
                     )
@@ -109,17 +111,28 @@ class ImportedDecisions:
                     "Remove the rows that no longer apply, or end old decisions first.",
                 )
 
-    def find_ids_without_studies(self) -> None:
-        """Note the Patient IDs of applied rows that have no study. Call it after the import.
+    def _with_zeros(self, numbers: Iterable[str]) -> str:
+        """The Patient ID of new images that is one of these with leading zeros; empty if none."""
+        for number in filter(str.isdecimal, numbers if self.other_paths else ()):
+            similar = self._new_ids.get(number.lstrip("0"), ())
+            if number not in similar and (longer := [e for e in similar if e.endswith(number)]):
+                return min(longer)
+        return ""
 
-        A row counts as not done if the images show that its ID has lost leading zeros.
-        """
+    @cached_property
+    def _new_ids(self) -> dict[str, list[str]]:
+        """The Patient IDs of the files to import, by what follows their leading zeros."""
+        from meshpacs.node.incoming.file_patients import patient_ids_in
+
+        found = defaultdict(list)
+        with progress_text("checking the Patient IDs of the images"):
+            for each in patient_ids_in(self.other_paths):
+                found[each.lstrip("0")].append(each)
+        return found
+
+    def find_ids_without_studies(self) -> None:
+        """Note the Patient IDs of applied rows that have no study. Call it after the import."""
         for file, lines, answer in self._posted({*Kind} - {*OF_STUDIES}, check=True):
-            for line, real in zip(lines, answer["with_zeros"], strict=True):
-                if real and (file, line) not in self._refused:
-                    self._done -= Counter([self._tables[file][line].decision])
-                    reason = f"It does not cover {real}. Add the zeros, and import the table again."
-                    self._not_done.append(NotDone("", f"{file}, line {line}: {reason}"))
             self.without_studies += (
                 {"file": str(file), "line": line, "patient_id": number}
                 for line, numbers in zip(lines, answer["without_studies"], strict=True)

@@ -468,6 +468,14 @@ class HeaderScanner(Mutable):
         )
 
 
+class ScannerUpToPixels(HeaderScanner):
+    """Stops before the pixels, so that they are neither read nor checked."""
+
+    def _element(self, position: _Elements, *, top: bool) -> bool:
+        group, element = struct.unpack(f"{position.order}HH", self.window.peek(4).ljust(4))
+        return (top and group << 16 | element in PIXELS) or super()._element(position, top=top)
+
+
 def is_explicit(head: bytes, transfer_syntax: str) -> bool:
     """Whether the data set has explicit VR, whatever its transfer syntax says.
 

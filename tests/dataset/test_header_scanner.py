@@ -27,7 +27,7 @@ from meshpacs.common.limits import (
 from meshpacs.dataset.attributes import SOP_INSTANCE_UID, Record, Value
 from meshpacs.dataset.byte_stream import FileWindow
 from meshpacs.dataset.encoding import PADDING
-from meshpacs.dataset.header_scanner import HeaderScanner, Wanted
+from meshpacs.dataset.header_scanner import HeaderScanner, ScannerUpToPixels, Wanted
 from meshpacs.dataset.part10 import read_file_meta
 from tests.dataset.small_files import (
     BIG,
@@ -575,3 +575,11 @@ def test_random_bytes_are_read_or_refused(data: st.DataObject) -> None:
     packed = deflate(bytes(raw)) if syntax == DEFLATED else bytes(raw)
     with suppress(Refused):
         scan(reader(packed), len(packed), syntax, "latin_1")
+
+
+def test_a_scan_up_to_the_pixels_does_not_need_them():
+    data = element(REQUESTS, "SQ", b"") + element(NAME, "PN", b"Muster")
+    data += element(PIXELS, "OW", b"", length=1000)
+    scanner = ScannerUpToPixels(FileWindow(reader(data), len(data)), "latin_1")
+    assert scanner.run({NAME: "PN"}, EXPLICIT) == {NAME: ("Muster",)}
+    assert refusal(data) is Reason.TRUNCATED

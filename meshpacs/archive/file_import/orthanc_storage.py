@@ -6,7 +6,6 @@ with the same UID and without pixels, and must not take the place of the image.
 """
 
 import os
-import struct
 import zlib
 from collections.abc import Iterator
 from pathlib import Path
@@ -16,7 +15,7 @@ from meshpacs.common.disk import unreadable_source
 from meshpacs.common.errors import Reason, Refused
 from meshpacs.common.limits import MAX_COMPRESSION_RATIO, MAX_HEADER_BYTES, MIB
 from meshpacs.dataset.byte_stream import InflatedWindow, file_reader
-from meshpacs.dataset.header_scanner import PIXELS, HeaderScanner
+from meshpacs.dataset.header_scanner import ScannerUpToPixels
 from meshpacs.dataset.part10 import read_file_meta
 from meshpacs.dataset.uids import DEFLATED_SYNTAXES
 
@@ -93,15 +92,6 @@ def _is_only_header(file: BinaryIO, file_size: int) -> bool:
     if meta is None or meta.transfer_syntax in DEFLATED_SYNTAXES:
         return False
     window.skip(meta.offset)
-    scanner = _ScannerUpToPixels(window, "latin_1")
+    scanner = ScannerUpToPixels(window, "latin_1")
     record = scanner.run({BITS_ALLOCATED: "US"}, meta.transfer_syntax)
     return BITS_ALLOCATED in record and window.ended()
-
-
-class _ScannerUpToPixels(HeaderScanner):
-    def _element(self, position, *, top: bool) -> bool:  # type: ignore[no-untyped-def]
-        if top:
-            group, element = struct.unpack(f"{position.order}HH", self.window.peek(4))
-            if group << 16 | element in PIXELS:
-                return True
-        return super()._element(position, top=top)

@@ -1,6 +1,7 @@
 """An export lists the owner's decisions, and an import at another clinic obeys them."""
 
 import shutil
+import zipfile
 from functools import partial
 
 import msgspec
@@ -250,8 +251,8 @@ def test_a_patient_id_that_a_spreadsheet_has_mangled_is_refused(tmp_path, cell):
     assert read_decisions(file)[2].patient_id == cell
 
 
-async def import_table(node, folder, monkeypatch, *rows):
-    """Import a table of one's own in requests of two rows."""
+async def import_table(node, folder, monkeypatch, *rows, images=()):
+    """Import a table of one's own in requests of two rows. `images` are only checked."""
     (file := folder / "decisions.csv").write_text(
         "\n".join(["decision,patient_id,other_patient_id", *rows])
     )
@@ -264,7 +265,7 @@ async def import_table(node, folder, monkeypatch, *rows):
 
     monkeypatch.setattr(imported_decisions, "AT_ONCE", 2)
     monkeypatch.setattr(ImportedDecisions, "_post", post)
-    decisions = ImportedDecisions(node.home, [file], "")
+    decisions = ImportedDecisions(node.home, [file, *images], "")
     for step in (
         decisions.check,
         partial(decisions.send, holds=False),
@@ -298,12 +299,16 @@ async def test_the_links_of_a_request_are_written_once(mesh):
     assert (len(node.patients.decisions.all()), node.patients.decisions.revision) == (50, 1)
 
 
-async def test_zeros_that_only_the_new_images_reveal_make_the_import_incomplete(
-    mesh, tmp_path, monkeypatch
-):
-    nord = await mesh.founder()
-    decisions = await import_table(nord, tmp_path, monkeypatch, "restriction,7")
-    await take_in(nord, reusing(2, "007"))
-    await trio.to_thread.run_sync(decisions.find_ids_without_studies)
-    assert not decisions.tally()["complete"]
-    assert "007" in str(decisions.tally())
+async def test_zeros_that_only_the_new_images_reveal_stop_the_import(mesh, tmp_path, monkeypatch):
+    nord, images = await mesh.founder(), [tmp_path / "cd.zip"]
+    with zipfile.ZipFile(images[0], "w") as cd:
+        cd.writestr("readme", "no image")
+        for n, number in enumerate(("007", "08", "8", "9")):
+            cd.writestr(str(n), reusing(n, number))
+    with pytest.raises(LocalFault, match=r"line 2: .* but 007 has"):
+        await import_table(nord, tmp_path, monkeypatch, "restriction,7", images=images)
+    assert not nord.service.restrictions.entries()
+    await import_table(
+        nord, tmp_path, monkeypatch, "restriction,8", "restriction,09", images=images
+    )
+    assert len(nord.service.restrictions.entries()) == 2

@@ -1,0 +1,41 @@
+"""Reads the Patient IDs of files before they are imported."""
+
+from collections.abc import Iterable
+from contextlib import suppress
+from pathlib import Path
+
+from meshpacs.archive.file_import.media_reader import Media, MediaFile
+from meshpacs.common.errors import Refused
+from meshpacs.common.limits import MAX_FILE_META_BYTES
+from meshpacs.dataset.attributes import PATIENT_ID, stripped_text
+from meshpacs.dataset.byte_stream import FileWindow, InflatedWindow
+from meshpacs.dataset.header_scanner import ScannerUpToPixels
+from meshpacs.dataset.part10 import file_meta_of
+from meshpacs.dataset.uids import DEFLATED_SYNTAXES
+
+
+def patient_ids_in(paths: Iterable[Path]) -> set[str]:
+    """The Patient IDs in files, folders and zip files. The import reports the unreadable ones."""
+    found = set()
+    with Media() as media:
+        for file in media.find(paths):
+            if isinstance(file, MediaFile):
+                with suppress(Refused):
+                    found.add(_patient_id(file))
+    return found
+
+
+def _patient_id(file: MediaFile) -> str:
+    chunks, head = file.chunks(), bytearray()
+
+    def read(offset: int, count: int) -> bytes:
+        while len(head) < offset + count and (chunk := next(chunks, b"")):
+            head.extend(chunk)
+        return bytes(head[offset : offset + count])
+
+    meta = file_meta_of(read(0, MAX_FILE_META_BYTES + 140))
+    window = (InflatedWindow if meta.transfer_syntax in DEFLATED_SYNTAXES else FileWindow)(
+        lambda offset, count: read(meta.offset + offset, count), file.size_bytes - meta.offset
+    )
+    record = ScannerUpToPixels(window, "latin_1").run({PATIENT_ID: "LO"}, meta.transfer_syntax)
+    return stripped_text(record, PATIENT_ID)
