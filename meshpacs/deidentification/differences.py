@@ -5,6 +5,10 @@ numbers and times are equal; dates, ages, UIDs and texts change, but none vanish
 values are removed.
 """
 
+from collections.abc import Sized
+
+from pydicom.datadict import dictionary_VM
+
 from meshpacs.dataset import encoding, irregular_values
 from meshpacs.dataset.character_sets import Charset
 from meshpacs.deidentification import rules
@@ -27,7 +31,14 @@ def is_explained(tag: int, old: Value, charset: Charset, new: bytes) -> bool:
         return not (old.is_compressed or any(old.raw))
     before = _values(vr, old.vr, bytes(old.raw), charset)
     after = _values(vr, vr if new_vr == b"UN" else new_vr.decode(), raw, charset) if raw else []
+    if vr == "DS" and b"," in bytes(old.raw) and not _has_enough(tag, after):
+        return False  # the spacing `1,1` may be two values
     return before == after if vr in _EQUAL_VRS else len(before) <= len(after)
+
+
+def _has_enough(tag: int, values: Sized) -> bool:
+    """Whether an attribute has the least number of values that the dictionary gives it."""
+    return len(values) >= int(dictionary_VM(tag).partition("-")[0])
 
 
 def _values(vr: str, written_vr: str, raw: bytes, charset: Charset) -> list[str | float]:

@@ -52,6 +52,10 @@ def test_a_value_that_is_understood_stays(keyword, vr, raw, value):
     assert (cleaned(data)[keyword].value, inspected(data).series.lost) == (value, ())
 
 
+def test_a_comma_that_may_separate_two_values_is_named():
+    assert inspected(put(image(), "PixelSpacing", "DS", b"1,1 ")).series.lost == ("PixelSpacing",)
+
+
 def test_the_comparison_notices_a_fault_of_the_cleaner(monkeypatch):
     monkeypatch.setattr(attributes.Cleaner, "_standard", lambda *_: "12")
     assert inspected(image(SeriesTime="1015")).series.lost == ("SeriesTime",)
