@@ -35,6 +35,7 @@ def setup(home: Home) -> int:
     import trio
 
     from meshpacs.cli.supervisor import RotatingLog
+    from meshpacs.common.sqlite_library import check_sqlite
     from meshpacs.daemon import Process, serve
     from meshpacs.node.core.config_file import ConfigFile, load_config
     from meshpacs.node.core.logs import log_warnings_without_text, only_warnings_shown, set_up_logs
@@ -43,8 +44,6 @@ def setup(home: Home) -> int:
 
     def show(url: str) -> None:
         print_lines(OPEN.format(url=url, port=urlsplit(url).port))
-
-    from meshpacs.common.sqlite_library import check_sqlite
 
     check_sqlite()
     with home.lock():  # refuses a running node, and creates the folder

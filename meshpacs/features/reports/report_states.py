@@ -67,7 +67,8 @@ class ReportStates(Frozen):
                 states[uid] = ReportState.REPORTED
             elif not (modalities and modalities <= NOT_READ):
                 states[uid] = ReportState.UNREAD
-                old += [match] if "00000001" < moment_of(match.record) < oldest else []
+                if "00000001" < moment_of(match.record) < oldest:  # it has a date, an old one
+                    old.append(match)
         for uid in await self._from_elsewhere(old):
             states.pop(uid, None)
         return states
@@ -105,11 +106,16 @@ class ReportStates(Frozen):
     async def filtered(self, found: FoundStudies) -> tuple[FoundStudies, dict[str, ReportState]]:
         """The studies of a page that pass the filter, and their states."""
         states = await self.of(found.matches)
-        wanted = {self._wanted, ReportState.INCOMPLETE * (self._wanted == ReportState.UNREAD)}
-        uids = {uid for uid in states if states[uid] in wanted}
-        uids |= self._drafted if self._wanted == ReportState.DRAFT else set()
-        matches = (each for each in found.matches if study_uid_of(each) in uids)
-        return replace(found, matches=tuple(matches)) if self._wanted else found, states
+
+        def passes(uid: str) -> bool:
+            if self._wanted == ReportState.DRAFT:
+                return uid in self._drafted
+            if states.get(uid) is ReportState.INCOMPLETE:
+                return self._wanted in ("", ReportState.UNREAD)
+            return self._wanted in ("", states.get(uid))
+
+        matches = (each for each in found.matches if passes(study_uid_of(each)))
+        return replace(found, matches=tuple(matches)), states
 
     async def confirmed(self, found: FoundStudies, restricted: Container[str]) -> FoundStudies:
         """A filtered page with the states that all holders give. A copy's may be out of date."""

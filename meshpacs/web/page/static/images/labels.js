@@ -7,6 +7,8 @@ const short = (number) => String(Math.round(number * 10) / 10);
 const ofWindow = (number, { width }) => (width < 1 ? String(Number(number.toPrecision(3))) : short(number));
 const joined = (separator, ...parts) => parts.filter(Boolean).join(separator);
 
+export const sum = (counts) => [...counts].reduce((total, each) => total + each, 0);
+
 /** A text from images, between others: written from the right, it leaves their order as it is. */
 export const isolate = (text) => text && `\u2068${text}\u2069`;
 

@@ -1,7 +1,7 @@
 /** The viewer on the page: loads a study and its priors from the node, and follows their changes. */
 
 import { opened, source } from "./first_image.js";
-import { patientsIn } from "./labels.js";
+import { patientsIn, sum } from "./labels.js";
 import { lines } from "./lines.js";
 import { request } from "./source.js";
 import { Viewer } from "./viewer.js";
@@ -91,7 +91,6 @@ function showMissing(study, { missing, lost, limited, erased, restricted, blocke
 function showUnread(study, { awaited = 0 } = study) {
   study.awaited = awaited;
   if (study !== viewer.studies[0]) return;
-  const sum = (counts) => [...counts].reduce((total, each) => total + each, 0);
   const late = sum(Object.values(study.contents?.late ?? {}));
   const counts = study.contents ? { late, arrived: late ? 0 : sum(study.arrived.values()), awaited } : {};
   const text = Object.entries(counts).flatMap(([name, n]) => (n ? [texts[name].replace("{n}", n)] : [])).join(" ");

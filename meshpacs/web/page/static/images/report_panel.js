@@ -1,7 +1,7 @@
 /** The panel beside the viewer: a study's reports, and the editor that saves a draft as it is typed. */
 
 import { drawingOf } from "./annotations.js";
-import { patientsIn } from "./labels.js";
+import { patientsIn, sum } from "./labels.js";
 import { marksOf, token } from "./measurements.js";
 import { request } from "./source.js";
 
@@ -16,7 +16,6 @@ const button = (textContent, onclick, more) => element("button", { type: "button
 const notice = (textContent) => element("p", { className: "notice", textContent });
 const EMPTY = { text: "", key_images: [], key_views: [] };
 const newDraft = () => ({ id: token(), revision: 0, ...EMPTY });
-const sum = (counts) => [...counts].reduce((total, each) => total + each, 0);
 const contentOf = ({ text, key_images, key_views }) => JSON.stringify([text, key_images, key_views]);
 
 export class ReportPanel {
