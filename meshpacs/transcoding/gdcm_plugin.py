@@ -9,6 +9,7 @@ refuse JPEG-LS with 6 or 7 bits, which GDCM decodes wrongly.
 from typing import TYPE_CHECKING, Any
 
 from meshpacs.dataset.uids import JPEGS, SYNTAX_KEYWORDS
+from meshpacs.transcoding.stream_headers import jpeg_header
 
 if TYPE_CHECKING:
     from pydicom.pixels.decoders.base import DecodeRunner
@@ -17,6 +18,9 @@ if TYPE_CHECKING:
 JPEG_LS = frozenset({SYNTAX_KEYWORDS["JPEGLSLossless"], SYNTAX_KEYWORDS["JPEGLSNearLossless"]})
 DECODER_DEPENDENCIES = dict.fromkeys(sorted(JPEGS), ("gdcm>=3.2",))
 """Part of pydicom's plugin interface."""
+
+END = b"\xff\xd9"
+"""The marker at the end of a JPEG stream."""
 
 
 def is_available(uid: str) -> bool:
@@ -28,16 +32,28 @@ def decode_frame(source: bytes, runner: "DecodeRunner") -> bytearray:
     """Decode one frame into a writable buffer.
 
     Raises:
-        ValueError: GDCM cannot decode it.
+        ValueError: GDCM cannot decode it, or would invent a part of it.
     """
+    pixels, header = _decoded(source, runner), jpeg_header(source)
+    if runner.transfer_syntax not in JPEG_LS and header and (end := source.rfind(END)) > 0:
+        # If the data end early, GDCM only prints a warning, and fills the rest with medium grey.
+        # Further bytes change such a frame, and no whole one.
+        last = int.from_bytes(pixels[-2 if header.bits > 8 else -1 :], "little")
+        is_grey = last % (1 << header.bits) == 1 << header.bits - 1
+        if is_grey and _decoded(source[:end] + b"\x55" * 64 + END, runner) != pixels:
+            raise ValueError("The stream is cut short.")
+    return pixels
+
+
+def _decoded(source: bytes, runner: "DecodeRunner") -> bytearray:
     import gdcm
 
+    runner.set_option("planar_configuration", 0)  # the attribute says nothing here (PS3.5 8.2.1)
     syntax, bits = runner.transfer_syntax, runner.bits_stored
     if syntax in JPEG_LS:
         bits = runner.get_option("jls_precision", bits)
         if bits in (6, 7):
             raise ValueError(f"JPEG-LS of {bits} bits.")
-        runner.set_option("planar_configuration", 0)
         runner.set_option("bits_allocated", 8 if bits <= 8 else 16)
     image = gdcm.Image()
     image.SetNumberOfDimensions(2)
@@ -47,8 +63,6 @@ def decode_frame(source: bytes, runner: "DecodeRunner") -> bytearray:
     image.SetPhotometricInterpretation(
         interpretation(interpretation.GetPIType(str(runner.photometric_interpretation)))
     )
-    if runner.samples_per_pixel > 1:
-        image.SetPlanarConfiguration(runner.planar_configuration)
     transfer = gdcm.TransferSyntax
     image.SetTransferSyntax(transfer(transfer.GetTSType(str(syntax))))
     image.SetPixelFormat(

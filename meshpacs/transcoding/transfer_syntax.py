@@ -440,13 +440,16 @@ def _follow_bits(item: "Dataset", stream: StreamHeader) -> dict[str, int]:
         item.BitsStored, item.HighBit = stream.bits, stream.bits - 1
         if stream.bits > item.BitsAllocated:
             item.BitsAllocated = 16 if stream.bits <= 16 else 32
+    elif stream.bits <= item.BitsStored and "HighBit" in item:  # its values begin at bit 0
+        item.HighBit = item.BitsStored - 1
     if stream.is_signed:
         item.PixelRepresentation = 1
     if not stream.marker:
         is_narrow = stream.bits < item.BitsStored
         return {"planar_configuration": 0, "apply_j2k_sign_correction": not is_narrow}
-    if stream.marker == JPEG_LS or item.PixelRepresentation:
+    if stream.marker == JPEG_LS:
         return {}
     if stream.bits == 8 < item.BitsAllocated:
-        return {"bits_allocated": 8, "bits_stored": 8}
+        is_signed = item.PixelRepresentation and item.BitsStored <= 8
+        return {"bits_allocated": 8, "bits_stored": 8, "pixel_representation": int(is_signed)}
     return {"bits_stored": max(stream.bits, item.BitsStored)}  # or GDCM would clear the others

@@ -199,6 +199,14 @@ def test_unused_bits_in_a_stream_are_no_values(tmp_path, program, is_signed, sto
     assert inspected(packed.read_bytes()).series.lost == (() if is_signed else ("PixelData",))
 
 
+@pytest.mark.skipif(not shutil.which("dcmcjpeg"), reason="scripts/setup --peers installs DCMTK")
+def test_a_signed_value_beyond_the_stored_bits_of_lossless_jpeg_is_named(tmp_path):
+    data = image(PixelRepresentation=1, PixelData=struct.pack("<2h", -3024, -1) * 32)
+    (plain := tmp_path / "plain").write_bytes(as_file(data))
+    subprocess.run(["dcmcjpeg", plain, packed := tmp_path / "packed"], check=True)
+    assert inspected(packed.read_bytes()).series.lost == ("PixelData",)
+
+
 def test_planes_and_narrow_samples_follow_the_stream():
     import numpy as np
     import openjpeg
@@ -212,6 +220,25 @@ def test_planes_and_narrow_samples_follow_the_stream():
         encapsulate([stream]),
     )
     assert (cleaned(planes, is_checked=True).pixel_array == values).all()
-    wide = colour("RGB", keep_rgb=True)
-    wide.update({"BitsAllocated": 16, "BitsStored": 12, "HighBit": 11})
-    assert abs(cleaned(wide, is_checked=True).pixel_array - [200, 40, 40]).max() < 4
+    wide = {"BitsAllocated": 16, "BitsStored": 12, "HighBit": 11}
+    for facts in wide, wide | {"PixelRepresentation": 1}, {"PlanarConfiguration": 1}:
+        (wrong := colour("RGB", keep_rgb=True)).update(facts)
+        assert abs(cleaned(wrong, is_checked=True).pixel_array - [200, 40, 40]).max() < 4
+
+
+def test_the_values_of_a_stream_begin_at_its_lowest_bit():
+    values, wrong = grey(12, False)
+    wrong.HighBit = 15
+    assert (cleaned(wrong, is_checked=True).pixel_array == values).all()
+
+
+def test_no_pixels_are_invented_for_a_stream_that_ends_early():
+    from PIL import Image
+
+    picture = Image.linear_gradient("L").resize((64, 64))
+    picture.paste(128, (32, 32, 64, 64))  # the grey of missing pixels
+    picture.save(file := io.BytesIO(), "JPEG")
+    facts = {"Rows": 64, "Columns": 64, "BitsAllocated": 8, "BitsStored": 8, "HighBit": 7}
+    whole, half = file.getvalue(), file.getvalue()[:-100] + b"\xff\xd9"
+    found = [inspected(compressed(uid.JPEGBaseline8Bit, e, **facts)).why for e in (whole, half)]
+    assert found == [None, "undecodable"]
