@@ -252,8 +252,9 @@ class Cleaner:
             for digits in self._birth_digits:
                 text = text.replace(digits, "X")
         if vr == "CS":
-            if tag not in rules.TYPED_CODE_STRINGS and _CODE_STRING.fullmatch(text):
-                return text
+            is_term = _CODE_STRING.fullmatch(text) or text.upper() in rules.TERMS
+            if is_term and tag not in rules.TYPED_CODE_STRINGS:
+                return text.upper()
             known = rules.TYPED_CODE_STRINGS.get(tag, ())
             if known is None and not _CODE_STRING.fullmatch(text):
                 known = ()

@@ -93,7 +93,8 @@ class WordFilter:
     def clean(self, text: str, keyword: str, known: Collection[str] | None = ()) -> str:
         """Return the text with every word that may not leave replaced by `X`.
 
-        `known` words need no tick; None means that no word needs one.
+        `known` words need no tick; None means that no word needs one, and then the patient's names
+        are sought within the words, too.
         """
         text = _CONTROLS.sub(" ", text)
         # An X in a value that other patients have whole would tell this one's name or age.
@@ -104,6 +105,7 @@ class WordFilter:
                 for start, end, word, never_passes, _ in _words_of(keyword, text)
                 if never_passes
                 or self.is_own(word)
+                or (known is None and any(len(own) > 4 and own in word for own in self._own))
                 or (numbers and word.rstrip("mfwa") in numbers)  # as in 93F
             )
             text = _replaced(text, spans)

@@ -101,8 +101,23 @@ IMAGE_TYPE_WORDS = frozenset(
     blank fluence tomosynthesis generated pre post contrast label overview thumbnail mosaic norm
     abdominal chest epicardial intracardiac obstetrical gynecological pelvic vascular small parts
     """.split()  # noqa: SIM905
+).union(f"{modes:04x}" for modes in range(0x800))
+"""Words of the terms for Image Type in PS3.3, and those by which converters recognize a layout.
+
+Ultrasound has a bit map of its modes there (C.8.5.6.1.1).
+"""
+
+TERMS = frozenset(
+    """
+    MONOCHROME1 MONOCHROME2 RGB YBR_FULL YBR_FULL_422 IDENTITY INVERSE HFS HFP HFDR HFDL FFS FFP
+    FFDR FFDL LLD RLD LLO RLO ROW COL BQML CNTS GML START ADMIN NONE DECY ATTN SCAT DTIM RAN RADL
+    DCAL NORM
+    """.split()  # noqa: SIM905
 )
-"""Words of the terms for Image Type in PS3.3, and those by which converters recognize a layout."""
+"""Defined terms of display, geometry and PET that are understood in lower case, too.
+
+Other code strings in lower case count as text, since a person may have typed them.
+"""
 
 TYPED_CODE_STRINGS: dict[int, frozenset[str] | None] = {
     **dict.fromkeys(tags("ContentLabel GraphicLayer"), frozenset()),

@@ -45,6 +45,8 @@ def test_a_value_that_cannot_stay_is_named(keyword, vr, raw):
         ("RadionuclideTotalDose", "DS", b"370123456,5 ", 370123456.5),
         ("TimezoneOffsetFromUTC", "SH", b"+01:00", "+0100"),
         ("SeriesDate", "DA", b"00000000", ""),
+        ("PatientPosition", "CS", b"hfs ", "HFS"),
+        ("ImageType", "CS", b"ORIGINAL\\0011 ", ["ORIGINAL", "0011"]),
     ],
 )
 def test_a_value_that_is_understood_stays(keyword, vr, raw, value):
@@ -140,5 +142,5 @@ def test_each_bound_leaves_room_for_real_values_in_its_unit():
 
 def test_scan_options_keep_all_but_the_patients_name_and_id():
     data = image(PatientName="Muster^Eva", PatientID="8834711")
-    data.ScanOptions = ["FAST_GEMS", "MUSTER_EVA", "ID_8834711"]
-    assert cleaned(data).ScanOptions == ["FAST_GEMS", "X_X", "ID_X"]
+    data.ScanOptions = ["FAST_GEMS", "MUSTER_EVA", "ID_8834711", "EVAMUSTER"]
+    assert cleaned(data).ScanOptions == ["FAST_GEMS", "X_X", "ID_X", "X"]
