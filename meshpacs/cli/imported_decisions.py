@@ -18,6 +18,9 @@ from meshpacs.node.core.view_json import to_json
 AT_ONCE = 1_000
 """Maximum rows in one request."""
 
+SUFFIXES = ".csv", ".tsv", ".txt", ".xlsx", ".xls", ".ods"
+"""Those of tables. A workbook is not read, but its user must learn that."""
+
 
 class ImportedDecisions:
     def __init__(self, home: Home, paths: Sequence[Path], issuer: str) -> None:
@@ -25,7 +28,11 @@ class ImportedDecisions:
         self._home, self._issuer = home, issuer
         candidates = [each for each in paths if _has_table_name(each) and each.is_file()]
         is_alone = len(candidates) == len(paths)
-        named = [each for each in candidates if is_alone or decision_rows.is_decision_table(each)]
+        named = [
+            each
+            for each in candidates
+            if is_alone or each.stem.lower() == "decisions" or decision_rows.is_decision_table(each)
+        ]
         self.other_paths = tuple(each for each in paths if each not in named)
         self._named = [each.resolve() for each in named]
         files = dict.fromkeys((*self._named, *find_tables(self.other_paths)))
@@ -197,5 +204,5 @@ class ImportedDecisions:
 
 
 def _has_table_name(path: Path) -> bool:
-    """Whether a path is a CSV file with "decisions" in its name."""
-    return path.suffix.lower() == ".csv" and "decisions" in path.name.lower()
+    """Whether a path is a spreadsheet's file with "decisions" in its name."""
+    return path.suffix.lower() in SUFFIXES and "decisions" in path.name.lower()

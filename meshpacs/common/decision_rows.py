@@ -22,7 +22,7 @@ README_BYTES = 4096
 SNIFFED_BYTES = 64 * 1024
 """The bytes at the beginning of a table that tell whether it is one of decisions."""
 
-SIMILAR = 0.8
+SIMILAR = 0.75
 """The similarity from which a word counts as a misspelt decision: `restricted` is one."""
 
 _APOSTROPHES = re.compile(r"^'|(?<=[,;\t\r\n])'(?=[=+\-@])")
@@ -85,7 +85,8 @@ class Decision(Frozen):
 COLUMNS: tuple[str, ...] = Decision.__struct_fields__
 
 _SPELLINGS = {
-    "patient_id": "PatID PID MRN PatientNumber PatientsID PatientenID Patientennummer",
+    "decision": "Decisions",
+    "patient_id": "PatID PID MRN PatientNo PatientNumber PatientsID PatientenID Patientennummer",
     "issuer": "IssuerOfPatientID",
     "study_uid": "StudyInstanceUID",
     "patient_name": "PatientsName",
@@ -134,9 +135,10 @@ def find_tables(paths: Iterable[Path]) -> list[Path]:
 
 
 def is_decision_table(file: Path) -> bool:
-    """Whether a CSV file is a table of decisions, even a damaged one, and not another program's.
+    """Whether a file is a table of decisions, even a damaged one, and not another program's.
 
-    It is one if an export has written it, or if it has a decision beside one of the headings.
+    It is one if an export has written it, if it has a decision beside one of the headings, or if it
+    begins with a decision because it lacks them.
     """
     if file.name.startswith("decisions") and _rows_written(_readme(file.parent)) is not None:
         return True
@@ -145,13 +147,13 @@ def is_decision_table(file: Path) -> bool:
             start = opened.read(SNIFFED_BYTES).replace(b"\0", b"")  # it may be in UTF-16
     except OSError:
         return False
-    cells = {
+    cells = [
         re.sub("[^a-z]", "", each)
         for each in re.split(r"[,;|\t\r\n]", start.decode("latin-1").lower())
-    }
-    if "impliedissuers" in cells:
-        return True
+    ]
     kinds = [re.sub("[^a-z]", "", kind) for kind in Kind]
+    if "impliedissuers" in cells or cells[0] in kinds:
+        return True
     has_heading = any(_HEADINGS.get(e) in ("decision", "patient_id", "study_uid") for e in cells)
     return has_heading and any(get_close_matches(kind, cells, 1, SIMILAR) for kind in kinds)
 
@@ -224,14 +226,14 @@ def read_decisions(file: Path) -> dict[int, Decision]:
     Raises:
         LocalFault: the table or one of its rows cannot be read.
     """
-    table, found = read_table(file, ["decision"]), {}
+    table, found = read_table(file, ["decision", "decisions"]), {}
     names = [_HEADINGS.get(plain_heading(each), "") for each in table.headings]
     for name in filter(None, names):
         if (count := names.count(name)) > 1:
             raise not_one_column(file, name, count)
     for row in table.rows:
         cells = {name: cell for name, cell in zip(names, row.cells, strict=True) if name}
-        values = {name: _APOSTROPHES.sub("", cell) for name, cell in cells.items()}
+        values = {name: _plain_cell(cell) for name, cell in cells.items()}
         word = values.pop("decision", "")
         try:
             for column in ("patient_id", "other_patient_id"):
@@ -241,6 +243,12 @@ def read_decisions(file: Path) -> dict[int, Decision]:
         except LocalFault as fault:
             raise at_line(file, row.line, fault) from None
     return found
+
+
+def _plain_cell(cell: str) -> str:
+    """A cell without what keeps a spreadsheet from interpreting it: apostrophes, or `="007"`."""
+    formula = re.fullmatch('="([^"]*)"', cell)
+    return formula[1] if formula else _APOSTROPHES.sub("", cell)
 
 
 def _check_not_mangled(cell: str) -> None:

@@ -172,6 +172,8 @@ def test_another_programs_table_is_skipped_with_a_warning(
     "content",
     [
         b"decision,patient_id\nrestricton,7\n",
+        b"decision,patient_id\nrestricted,7\n",
+        b"restriction,7\n",
         b"decision,patient\nopt-out,7\n",
         "desicion;Patient ID\r\nRestriction;7".encode("utf-16"),
         b'decision,patient_id\n"consent,7\n',
@@ -188,6 +190,20 @@ def test_a_damaged_table_of_decisions_stops_the_import(
     table.write_bytes(content or bytes(100))
     image.touch()
     assert "decisions.csv" in str(node.run("import", str(image), str(table)).exception)
+    assert node.mesh.asked == []
+
+
+@pytest.mark.parametrize(
+    ("name", "content", "said"),
+    [
+        ("Decisions.xlsx", b"PK\x03\x04", "a workbook"),
+        ("decisions.csv", b"decision,patient_id\nblocked,7\n", "line 2"),
+        ("our decisions.txt", "decision\tpatient_id\nopt-out\t1E+15".encode("utf-16"), "1E+15"),
+    ],
+)
+def test_a_named_table_is_applied_or_refused_before_the_images(node, tmp_path, name, content, said):
+    (tmp_path / name).write_bytes(content)
+    assert said in str(node.run("import", str(tmp_path / name), str(tmp_path)).exception)
     assert node.mesh.asked == []
 
 

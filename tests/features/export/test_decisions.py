@@ -231,7 +231,7 @@ async def test_of_a_reused_uid_the_same_image_is_active_after_an_import(mesh, tm
     assert [each.study_uid for each, _ in other.context.archive.reused_uids()] == ["1.2.3.2"]
 
 
-@pytest.mark.parametrize("heading", ["PatientID", "patient-id", "Pat. ID", "MRN"])
+@pytest.mark.parametrize("heading", ["PatientID", "patient-id", "Pat. ID", "MRN", "Patient No"])
 def test_usual_spellings_of_a_heading_are_understood(tmp_path, heading):
     (file := tmp_path / "decisions.csv").write_text(f"Decision;{heading};DOB\nopt-out;7;19700101\n")
     assert read_decisions(file) == {2: Decision(Kind.OPT_OUT, "7", birth_date="19700101")}
@@ -248,6 +248,8 @@ def test_a_patient_id_that_a_spreadsheet_has_mangled_is_refused(tmp_path, cell):
     with pytest.raises(LocalFault, match="line 2: A spreadsheet"):
         read_decisions(file)
     file.write_text(f"decision;patient_id\nrestriction;'{cell}\n")
+    assert read_decisions(file)[2].patient_id == cell
+    file.write_text(f'decisions;patient_id\nrestriction;="{cell}"\n')
     assert read_decisions(file)[2].patient_id == cell
 
 
