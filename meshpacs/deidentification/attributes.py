@@ -47,6 +47,7 @@ _REGULAR = {
 }
 """Matches the numbers that need no repair, as nearly all do."""
 
+_TERMS = re.compile(rb"[A-Z0-9_]{0,16}(?:\\[A-Z0-9_]{0,16})*+ ?")
 _CODE_STRING = re.compile("[A-Z0-9_ ]{0,16}")
 _OFFSET = re.compile(r"[+-]\d\d:?\d\d", re.ASCII)
 _CODE_RUN = re.compile("[a-z]{5,}|[0-9]{8,}")
@@ -73,7 +74,8 @@ class Cleaner:
         unticked: Collection[str] | None = (),
     ) -> None:
         """`WordFilter` explains `ticked` and `unticked`."""
-        self.vendor = VendorValues(source)
+        own = [*source.own_values()]
+        self.vendor = VendorValues(source, own)
         self._pseudonyms = Pseudonyms(key)
         self.dates = PatientDates(
             self._pseudonyms.days_back(patient),
@@ -82,7 +84,7 @@ class Cleaner:
             source.text("PatientAge"),
         )
         self._birth_digits = self.dates.birth_digits()
-        self.words = WordFilter(source.own_values(), ticked, unticked, self.dates.telling_numbers())
+        self.words = WordFilter(own, ticked, unticked, self.dates.telling_numbers())
         self._is_signed = bool(source.number("PixelRepresentation"))
         self._charset = source.charset
         self._birth_bytes = re.compile("|".join(self._birth_digits).encode() or b"(?!)")
@@ -113,25 +115,27 @@ class Cleaner:
                 continue
             if action is Action.EMPTY:
                 new[tag] = element(tag, vr, b"")
-            elif action is Action.CLEAN and value.vr == vr and self._is_plain_number(value):
-                if not self._is_inspecting:
-                    new[tag] = element(tag, vr, value.raw)
             elif value.items is not None:
                 if tag in rules.IDENTIFYING_CODES:
                     items = [code("X", "99X", "X")][: len(value.items)]
                 else:
                     items = [self.clean(item, tag) for item in value.items]
-                new[tag] = sequence(tag, items)
+                if not self._is_inspecting:
+                    new[tag] = sequence(tag, items)
             elif encoded := encode(source, tag, value, action):
                 new[tag] = encoded
+        if self._is_inspecting:
+            return {}
         if not parent and self.dates.age:
             new |= texts(PatientAge=capped(self.dates.age))
         if TAG["ConceptNameCodeSequence"] in source:
             self._hide_birth_and_great_age(source, new)
         return new
 
-    def _is_plain_number(self, value: Value) -> bool:
-        """Whether a value is of numbers that are copied as they are."""
+    def _is_plain(self, tag: int, value: Value) -> bool:
+        """Whether a value is of numbers or code strings that are copied as they are."""
+        if value.vr == "CS" and tag not in rules.TYPED_CODE_STRINGS:
+            return bool(_TERMS.fullmatch(value.raw)) and not self._birth_bytes.search(value.raw)
         if form := _REGULAR.get(value.vr):
             return bool(form.fullmatch(value.raw)) and not self._birth_bytes.search(value.raw)
         return value.vr in NUMBERS and not value.is_compressed
@@ -173,6 +177,8 @@ class Cleaner:
 
     def _element(self, source: Attributes, tag: int, value: Value, action: Action) -> bytes:
         """The new element, or nothing. A difference that no rule explains is noted."""
+        if action is Action.CLEAN and value.vr == vr_of(tag) and self._is_plain(tag, value):
+            return b"" if self._is_inspecting else element(tag, value.vr, value.raw)
         new = b"" if value.is_compressed else self._cleaned(source, tag, value, action)
         is_compared = self._is_inspecting and action is Action.CLEAN
         if is_compared and not is_explained(tag, value, source.charset, new):

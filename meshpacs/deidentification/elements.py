@@ -9,6 +9,7 @@ from pydicom.datadict import keyword_dict
 
 from meshpacs.common.errors import Refused
 from meshpacs.dataset import encoding
+from meshpacs.dataset.attributes import CHARACTER_SET
 from meshpacs.dataset.character_sets import Charset, charset
 from meshpacs.dataset.header_scanner import ITEM_HEAD
 from meshpacs.dataset.irregular_values import integer_in
@@ -107,12 +108,16 @@ def _read(
             reader.skip(element)
             found[tag] = Value(vr, b"", is_compressed=True)
         else:
-            is_wide = tag == TAG["PixelData"] and found.number("BitsAllocated") == 32
-            unit = b"OL" if is_wide else element.vr
-            found[tag] = Value(vr, in_byte_order(unit, raw, element.order, "<"))
-            if tag == TAG["SpecificCharacterSet"]:
+            found[tag] = Value(vr, raw if element.order == "<" else _swapped(element, found))
+            if tag == CHARACTER_SET:
                 found.charset = charset(encoding.character_set_terms(bytes(raw)), codec)
     return found
+
+
+def _swapped(element: Element, found: Attributes) -> bytes | memoryview:
+    """A big endian value in little endian."""
+    is_wide = element.tag == TAG["PixelData"] and found.number("BitsAllocated") == 32
+    return in_byte_order(b"OL" if is_wide else element.vr, element.value, ">", "<")
 
 
 def _items(reader: ElementReader, element: Element, outer: Attributes, codec: str) -> Value:

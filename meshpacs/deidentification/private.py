@@ -3,7 +3,7 @@
 import re
 import struct
 import zlib
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import cached_property, lru_cache
 
 from meshpacs.common import limits
@@ -54,15 +54,15 @@ _DATES = ("PatientBirthDate", "StudyDate", "SeriesDate")
 class VendorValues:
     """Cleans the listed private attributes of one instance."""
 
-    def __init__(self, instance: Attributes) -> None:
-        self._instance = instance
+    def __init__(self, instance: Attributes, own_values: Sequence[str]) -> None:
+        self._instance, self._own_values = instance, own_values
         self._dropped: set[Rule] = set()
         self._has_listed = False
 
     @cached_property
     def own(self) -> Identifiers:
         dates = (standard_form("DA", self._instance.text(each)) or "" for each in _DATES)
-        return values.identifiers(self._instance.own_values(), dates)
+        return values.identifiers(self._own_values, dates)
 
     def clean(
         self,

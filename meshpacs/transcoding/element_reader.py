@@ -95,7 +95,7 @@ class ElementReader:
     ) -> Iterator[Element]:
         limit = len(self._data) if end is None else end
         while end is None or self.at < end:
-            if top and self._only_zeros_follow():
+            if top and not self._data[self.at] and self._only_zeros_follow():
                 return
             tag, vr, length = self._header(limit, order, explicit=explicit)
             if tag == ITEM_END and end is None:
