@@ -59,6 +59,8 @@ class ReportStates(Frozen):
         old = []
         for match in matches:
             uid, modalities = study_uid_of(match), {*match.record.get(MODALITIES, ())}
+            if states.get(uid) in (ReportState.UNREAD, ReportState.INCOMPLETE):
+                continue  # the study has two patients, and a report on one is none on the other
             if match.has_late_images and uid not in self._signed:
                 states[uid] = ReportState.INCOMPLETE
             elif uid in self._drafted:

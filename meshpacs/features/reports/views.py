@@ -96,3 +96,5 @@ class DraftView(Frozen):
     key_views: KeyViews = ()
     seen_images: dict[str, int] = field(default_factory=dict)
     """For each series, by its UID, how many images the user had when last saving."""
+    seen_patient: str = ""
+    """The `patient_digest` of the study when the user began."""

@@ -113,6 +113,17 @@ async def test_an_erased_series_makes_no_room_for_a_later_one(two, tmp_path):
     assert await listed(person, "unread") == await listed(person, "draft") == {"1.1": "incomplete"}
 
 
+async def test_a_report_on_one_of_a_studys_two_patients_is_none_on_the_other(two, tmp_path):
+    nord, person = two[0], await browser(two[0].service, tmp_path / "web")
+    await nord.service.reports.sign("1.1", "Normal", signer="Eva")
+    for number, name in enumerate(("Aal^Udo", "Zander^Udo"), 3):
+        other = {"PatientID": str(number), "PatientName": name, "StudyDate": today()}
+        late = instance(f"1.1.{number}.1", study="1.1", series=f"1.1.{number}", **other)
+        await nord.take_in(tmp_path / name, {"1": late})
+        assert await listed(person) == {"1.1": "unread"}
+    assert b"two patients" in (await person.get("/images/1.1/reports/print")).body
+
+
 async def test_a_report_that_has_waited_for_the_first_image_covers_the_others(two, tmp_path):
     await two[0].service.reports.receive("1.1", "key", "Normal", lineage=Lineage(has_waited=True))
     await two[0].take_in(tmp_path / "late", {"1": image(3)})

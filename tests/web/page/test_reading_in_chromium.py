@@ -103,7 +103,7 @@ def test_five_studies_are_read_without_the_list_while_things_happen(clinics, doc
     sign()
     page.wait_for_url("**/studies?*")
     expect(page.locator("[name=modality]")).to_have_value("CT")
-    expect(page.locator(".reading")).to_have_count(0)
+    expect(page.locator(".reading")).to_have_text(["Reported"] * 5)
     for study, texts in zip(
         studies, ("first addendum", "second", "third", "fourth", "fifth"), strict=True
     ):
@@ -116,6 +116,35 @@ def test_five_studies_are_read_without_the_list_while_things_happen(clinics, doc
     page.locator(".picture").press("Home")
     page.locator(".measured").get_by_text("mm").click()
     expect(page.locator(".picture .measurements text")).to_contain_text("mm")
+
+
+def test_a_draft_is_not_signed_past_a_late_clip_or_a_correction(clinics, doctor, tmp_path):
+    north, study = clinics[0], Study(tmp_path, StudyDate=time.strftime("%Y%m%d"))
+
+    def add_clip(number):
+        uid = study.add("US", **pixels(np.full((2, 8, 8), number)))
+        north.import_files(tmp_path / f"{uid}.dcm")
+
+    add_clip(1)
+    add_clip(2)
+    page = doctor(f"/images/{study.uid}")
+    page.locator("#report-toggle").click()
+    page.locator("#report-text").fill("Normal")
+    page.get_by_text("Draft saved").wait_for()
+    page.goto("/studies")
+    north.run("correct", study.uid, "--name", "Beispiel, Max", "--patient-id", "5003", "--yes")
+    page.goto(f"/images/{study.uid}#report")
+    page.locator("#report-sign").click()
+    expect(page.locator("#report-problem")).to_contain_text("patient has changed")
+
+    study.common |= {"PatientName": "Beispiel^Max", "PatientID": "5003"}
+    add_clip(3)
+    late = page.locator(".series button:has(mark)")
+    expect(late).to_have_attribute("aria-pressed", "false")
+    page.locator("#report-sign").click()
+    expect(late).to_have_attribute("aria-pressed", "true")
+    page.locator("#report-sign").click()
+    expect(page.locator(".timeline .reading")).to_have_text("Reported")
 
 
 def test_a_key_image_keeps_its_look_at_the_owner_and_on_the_letter(clinics, doctor, tmp_path):

@@ -73,7 +73,7 @@ function change(card, work) {
 }
 
 const loadInBackground = () => load(document.activeElement?.dataset.uid, { "X-Background": "1" });
-viewer.view.addEventListener("revision-changed", loadInBackground);
+for (const name of ["revision-changed", "series-changed"]) viewer.view.addEventListener(name, loadInBackground);
 viewer.view.addEventListener("study-changed", () => {
   showChecking();
   loadInBackground();

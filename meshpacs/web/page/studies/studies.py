@@ -221,14 +221,12 @@ class Studies(Views):
     async def next_unread(self, request: Request) -> Response:
         """Open the unread study that follows a study in the user's last list, or else its first."""
         study, node = check_uid(request.path_params["study"]), self._node
-        search = self._search(request, LAST_LIST)
-        search = replace(
-            search, filters=replace(search.filters, report=ReportState.UNREAD), pages=()
-        )
+        search = replace(self._search(request, LAST_LIST), pages=())
+        unread = replace(search, filters=replace(search.filters, report=ReportState.UNREAD))
         query = Query(Level.STUDY, ((STUDY_INSTANCE_UID, (study,)),))
         here = (await node.finder.find_quickly(query, local_only=True)).matches
         for after in (*(position_of(each.record, search.order) for each in here[:1]), None):
-            if uid := await self._first_unread(search, after):
+            if uid := await self._first_unread(unread, after):
                 return redirect(request, f"/images/{quote(uid, safe='')}#report")
         return _show(request, search)
 

@@ -51,6 +51,7 @@ class EditorBody(Frozen):
     seen_images: Annotated[dict[Uid, int], msgspec.Meta(max_length=MOST_SERIES)] = field(
         default_factory=dict
     )
+    seen_patient: Annotated[str, msgspec.Meta(max_length=64)] = ""
     awaited: int | None = None
     """The images that the user knows to be announced by MPPS, and missing."""
     revision: int = 0
@@ -111,11 +112,13 @@ class ReportViews(Views):
     async def letter(self, request: Request) -> Response:
         """All reports of a study under the letterhead, so that none lacks its addenda."""
         values, config = await self._values(request), self._node.context.config.config
+        query = Query(Level.STUDY, ((STUDY_INSTANCE_UID, (values["study"],)),), order=NEWEST_FIRST)
+        found = (await self._node.finder.find_quickly(query)).matches
+        if found[1:]:
+            await self._node.patients.check_one_patient(values["study"])
         images = await self._key_images(values["study"], values["reports"])
         self._node.audit.note(Event.EXPORTED, values["study"], detail="printed the report")
         lines = config.reports_letterhead or (config.name,)
-        query = Query(Level.STUDY, ((STUDY_INSTANCE_UID, (values["study"],)),), order=NEWEST_FIRST)
-        found = (await self._node.finder.find_quickly(query)).matches
         values["has_late_images"] = any(each.has_late_images for each in found)
         return self._writer.page(
             request, "report_letter.html", letterhead=lines, images=images, **values
@@ -129,9 +132,11 @@ class ReportViews(Views):
         signer_name(self._user(request))
         body = await read_own_json(request, EditorBody)
         study = check_uid(request.path_params["study"])
-        content = body.text, body.key_images, body.revision, body.editor
-        draft = DraftView(body.id, study, body.user, *content)
-        return replace(draft, key_views=body.key_views, seen_images=body.seen_images), body
+        draft = DraftView(
+            body.id, study, body.user, body.text, body.key_images, body.revision, body.editor,
+            key_views=body.key_views, seen_images=body.seen_images, seen_patient=body.seen_patient,
+        )  # fmt: skip
+        return draft, body
 
     async def _values(self, request: Request) -> dict[str, Any]:
         node, study = self._node, check_uid(request.path_params["study"])

@@ -9,6 +9,9 @@ const joined = (separator, ...parts) => parts.filter(Boolean).join(separator);
 
 export const sum = (counts) => [...counts].reduce((total, each) => total + each, 0);
 
+/** The part of a study's digest that stands for its patient. */
+export const patientOf = (contents) => contents?.digest.split("-")[0];
+
 /** A text from images, between others: written from the right, it leaves their order as it is. */
 export const isolate = (text) => text && `\u2068${text}\u2069`;
 

@@ -8,6 +8,7 @@ import { DicomWebSource } from "./source.js";
 
 const SIZE = 400; // the units of a figure's annotations
 const SHARPNESS = 3;
+const CAVEAT = / · [^·]+\.$/; // the sentence after a measurement, which would hide the image
 
 const { study, dicomweb, absent } = document.querySelector(".letter").dataset;
 const frames = new Frames(new DicomWebSource(dicomweb));
@@ -55,7 +56,8 @@ async function show(figure) {
   const toPicture = ([x, y]) => [matrix.transformPoint({ x, y })].flatMap((point) => [point.x, point.y]);
   const svg = figure.querySelector("svg");
   svg.setAttribute("viewBox", `0 0 ${SIZE} ${SIZE}`);
-  svg.append(...view.marks.map((mark) => draw({ toPicture }, mark)), ...sides(view, loaded.document));
+  svg.append(...view.marks.map((mark) => draw({ toPicture }, { ...mark, text: mark.text?.replace(CAVEAT, "") })), ...sides(view, loaded.document));
+  figure.nextElementSibling.append(...new Set(view.marks.flatMap(({ text }) => text?.match(CAVEAT) ?? [])));
   for (const text of svg.querySelectorAll("text:not([class])")) {
     const { x, y, width, height } = text.getBBox();
     const inside = (start, size) => Math.max(Math.min(start + 6, SIZE - size - 4), 4) - start;

@@ -1,7 +1,7 @@
 /** The viewer on the page: loads a study and its priors from the node, and follows their changes. */
 
 import { opened, source } from "./first_image.js";
-import { patientsIn, sum } from "./labels.js";
+import { patientOf, patientsIn, sum } from "./labels.js";
 import { lines } from "./lines.js";
 import { request } from "./source.js";
 import { Viewer } from "./viewer.js";
@@ -17,8 +17,6 @@ const BACKGROUND = { "X-Background": "1" }; // it does not prolong the session
 const addressOf = (study, path) => `${view.dataset.address}/${study.uid}/${path}`;
 
 const measurementList = firstPicture.then(async () => new (await import("./measurement_list.js")).MeasurementList(viewer));
-
-const patientOf = (contents) => contents?.digest.split("-")[0];
 
 /** Show what a study consists of, and then its presentation states. */
 async function load(study, response, { isAgain = false, isWithdrawn = false } = {}) {
@@ -41,7 +39,7 @@ async function load(study, response, { isAgain = false, isWithdrawn = false } = 
         source.renew();
         study.update(newest, true);
       }
-      if (isCorrected) announce(texts.corrected.replace("{patient}", () => patientsIn(newest)));
+      if (isCorrected) announce(texts.corrected.replace("{patient}", () => patientsIn(newest)), patientOf(before));
       showMissing(study, event);
       showUnread(study, event);
     }
@@ -50,14 +48,17 @@ async function load(study, response, { isAgain = false, isWithdrawn = false } = 
 
 async function loadAgain(study, isWithdrawn = false) {
   const response = await fetch(addressOf(study, "contents?later"), { headers: BACKGROUND });
+  const stateOf = ({ contents }) => String([contents?.series.length, Boolean(contents?.late)]);
+  const before = stateOf(study);
   await load(study, response, { isAgain: true, isWithdrawn });
+  if (stateOf(study) !== before) view.dispatchEvent(new Event("series-changed"));
 }
 
-/** Say that a study has changed, and have the other parts of the page ask the node again. */
-function announce(text) {
+/** Say that a study has changed, and have the other parts of the page ask the node again. `detail`: its former patient. */
+function announce(text, detail) {
   for (const dialog of view.querySelectorAll("dialog[open]")) dialog.close();
   Object.assign(view.querySelector("[data-part=problem]"), { hidden: !text, textContent: text });
-  view.dispatchEvent(new Event("study-changed"));
+  view.dispatchEvent(new CustomEvent("study-changed", { detail }));
 }
 
 /** Bring a study up to date with the node's answer `now`; `known` is the previous one. */

@@ -1,7 +1,7 @@
 /** The panel beside the viewer: a study's reports, and the editor that saves a draft as it is typed. */
 
 import { drawingOf } from "./annotations.js";
-import { patientsIn, sum } from "./labels.js";
+import { patientOf, patientsIn, sum } from "./labels.js";
 import { marksOf, token } from "./measurements.js";
 import { request } from "./source.js";
 
@@ -14,7 +14,7 @@ const part = (name) => document.getElementById(`report-${name}`);
 const element = (name, properties) => Object.assign(document.createElement(name), properties);
 const button = (textContent, onclick, more) => element("button", { type: "button", textContent, onclick, ...more });
 const notice = (textContent) => element("p", { className: "notice", textContent });
-const EMPTY = { text: "", key_images: [], key_views: [] };
+const EMPTY = { text: "", key_images: [], key_views: [], seen_patient: "" };
 const newDraft = () => ({ id: token(), revision: 0, ...EMPTY });
 const contentOf = ({ text, key_images, key_views }) => JSON.stringify([text, key_images, key_views]);
 
@@ -47,11 +47,13 @@ export class ReportPanel {
       if (dataset.document) this.#showDocument(dataset.document);
     };
     document.addEventListener("visibilitychange", () => (document.hidden ? this.#save() : this.#refresh()));
-    viewer.view.addEventListener("study-changed", () => {
+    viewer.view.addEventListener("study-changed", ({ detail: former }) => {
+      if (former === this.#draft.seen_patient) this.#draft.seen_patient = ""; // the viewer has said so
       part("list").replaceChildren();
       if (this.#state) this.#state.html = "";
-      if (!viewer.studies[0].contents) return this.#say(viewer.studies[0].problem);
-      this.#refresh();
+      if (viewer.studies[0].contents) return this.#refresh();
+      part("saved").textContent = "";
+      this.#say(viewer.studies[0].problem);
     });
     addEventListener("beforeunload", (event) => {
       if (this.#isSaved) return;
@@ -192,6 +194,7 @@ export class ReportPanel {
       try {
         const [study] = this.#viewer.studies;
         if (study.contents) this.#draft.seen_images = study.seen;
+        this.#draft.seen_patient ||= patientOf(study.contents);
         Object.assign(this.#draft, await this.#post("/draft"));
         this.#saved = content;
         this.#say("");
@@ -223,7 +226,11 @@ export class ReportPanel {
     const [study] = this.#viewer.studies;
     const { contents, problem } = study;
     if (!contents) return this.#say(problem || this.#viewer.texts.loading);
-    const { unseen, awaited } = study;
+    if (this.#draft.seen_patient && this.#draft.seen_patient !== patientOf(contents)) {
+      this.#draft.seen_patient = patientOf(contents);
+      return this.#say(this.#texts.other_patient);
+    }
+    const { unseen: [unseen], awaited } = study;
     if (unseen) {
       this.#viewer.choose({ series: unseen });
       return this.#say(this.#texts.unseen);

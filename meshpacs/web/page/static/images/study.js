@@ -31,7 +31,8 @@ export class Study {
   awaited = 0;
   #known = null; // for each series, its images when the user began to read, or signed
   #hasBegun = false; // whether `#known` is that of a draft or a signing
-  #shown = {}; // likewise, when a pane showed it last
+  #old = new Set(); // the SOP Instance UIDs of the series, from when they had no new images
+  #shown = new Set(); // the keys of the frames in the entries that a pane has shown
   #viewer;
   #list;
   #thumbnails = [];
@@ -59,6 +60,7 @@ export class Study {
     if (!this.#known || !(isLater || this.#hasBegun)) {
       this.#known = Object.fromEntries(this.#counts.map(([uid, count]) => [uid, count - (contents.late?.[uid] ?? 0)]));
     }
+    this.#noteOld();
     this.#list.firstChild.replaceChildren(...titleAndDay(contents));
     this.#arrange();
   }
@@ -77,28 +79,42 @@ export class Study {
     return new Map(this.#counts.map(([uid, count]) => [uid, count - (this.#known[uid] ?? 0)]).filter(([, count]) => count > 0));
   }
 
-  /** For each series, how many of its images the user has had the chance to look at. A draft keeps that. */
-  get seen() {
-    return Object.fromEntries(this.#counts.map(([uid]) => [uid, Math.max(this.#known[uid] ?? 0, this.#shown[uid] ?? 0)]));
+  #noteOld() {
+    const { arrived } = this;
+    for (const { uid, instances } of this.contents?.series ?? []) if (!arrived.has(uid)) for (const each of instances) this.#old.add(each.uid);
   }
 
-  /** A series with new images that no pane has shown since. */
+  /** The frames of an entry that may be new. Reports and drafts only count a series' images, so that can be all. */
+  #newIn({ frames }) {
+    return frames.filter(({ instance }) => !this.#old.has(instance.uid));
+  }
+
+  /** The entries with new images that no pane has shown since. */
   get unseen() {
-    const { seen } = this;
-    const [uid] = this.#counts.find(([uid, count]) => count > seen[uid]) ?? [];
-    return this.series.find((each) => each.uid === uid);
+    return this.series.filter((entry) => this.#newIn(entry).some((frame) => !this.#shown.has(keyOf(frame))));
+  }
+
+  /** For each series, how many of its images the user has had the chance to look at. A draft keeps that. */
+  get seen() {
+    const open = this.unseen.map(({ uid }) => uid);
+    return Object.fromEntries(this.#counts.map(([uid, count]) => [uid, open.includes(uid) ? (this.#known[uid] ?? 0) : count]));
   }
 
   /** Count images as new if they are not among those `seen`; without it, none is new. */
   readSince(seen = Object.fromEntries(this.#counts)) {
-    [this.#known, this.#hasBegun] = [seen, true];
+    [this.#known, this.#hasBegun, this.#old] = [seen, true, new Set()];
+    this.#noteOld();
     this.#markNew();
     this.#viewer.view.dispatchEvent(new Event("reading-changed"));
   }
 
   #markNew() {
     const { arrived } = this;
-    for (const each of this.#thumbnails) each.markNew(this.contents?.late?.[each.series.uid] ?? arrived.get(each.series.uid));
+    for (const each of this.#thumbnails) {
+      const { uid } = each.series;
+      const isOld = arrived.has(uid) && !this.#newIn(each.series).length;
+      each.markNew(isOld ? 0 : (this.contents?.late?.[uid] ?? arrived.get(uid)));
+    }
   }
 
   /** Say why there is no picture. */
@@ -208,7 +224,7 @@ export class Study {
   /** Mark the series that the panes show. */
   showChosen(shown) {
     for (const { button, series } of this.#thumbnails) button.setAttribute("aria-pressed", shown.includes(series));
-    for (const [uid, count] of this.#counts) if (shown.some((each) => each.uid === uid)) this.#shown[uid] = count;
+    for (const entry of shown) if (entry.study === this) for (const frame of this.#newIn(entry)) this.#shown.add(keyOf(frame));
   }
 
   showLoaded(key) {
