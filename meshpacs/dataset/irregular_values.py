@@ -14,6 +14,8 @@ LONGEST = 100
 """Maximum length of a value. Valid ones have up to 26 characters."""
 
 _NUMBER = re.compile(r"[+-]?(?:\d+[.,]?\d*|[.,]\d+)(?:[eEdD][+-]?\d{1,3})?", re.ASCII)
+_PLAIN = re.compile(r"-?\d{1,20}(?:\.\d{0,20})?", re.ASCII)
+"""Most numbers, which need no closer look."""
 _THOUSANDS = re.compile(r"[+-]?[1-9]\d{0,2},\d{3}", re.ASCII)
 """In an integer, this comma may as well separate thousands."""
 _DECIMAL = r"[+-]?\d*\.\d+(?:[eE][+-]?\d{1,3})?"
@@ -55,6 +57,8 @@ def separated(vr: str, values: Iterable[str]) -> list[str]:
 
 def numbers_in(values: Iterable[str]) -> tuple[float, ...] | None:
     """The numbers of a DS or IS attribute; None if one is not understood, or empty among others."""
+    if all(map(_PLAIN.fullmatch, values := [*values])):
+        return tuple(map(float, values))
     texts = [standard_form("DS", each) for each in separated("DS", values)]
     if texts in ([], [""]):
         return ()

@@ -23,7 +23,8 @@ def patient_digest(matches: Iterable[Match]) -> str:
 
 
 def _patients(matches: Iterable[Match]) -> set[tuple[str, ...]]:
-    return {tuple(stripped_text(each.record, tag) for tag in PATIENT_TAGS) for each in matches}
+    records = {tuple(map(each.record.get, PATIENT_TAGS)): each.record for each in matches}
+    return {tuple(stripped_text(each, tag) for tag in PATIENT_TAGS) for each in records.values()}
 
 
 def study_digest(instances: Collection[Match]) -> str:

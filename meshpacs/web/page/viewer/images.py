@@ -252,7 +252,8 @@ class Images(Views):
         # The annotations of presentation states are on the images; alone, the states are listed.
         shown = [match for match in result.matches if not _is_state(match)] or result.matches
         stacks = arrange(match.record for match in shown)
-        reports = (e.record for e in shown if text(e.record, "Modality") in REPORT_MODALITIES)
+        documents = (e.record for s in stacks if s.kind is not Kind.IMAGE for e in s.entries)
+        reports = (each for each in documents if text(each, "Modality") in REPORT_MODALITIES)
         comments = [text(each, "ImageComments") for each in reports]
         late = late_images(series_and_modalities(shown), comments) if comments else {}
         for stack in stacks:

@@ -15,6 +15,8 @@ from meshpacs.dataset.attributes import (
 )
 from meshpacs.dataset.irregular_values import numbers_in
 
+FRAMES, ORIENTATION = tag_of("NumberOfFrames"), tag_of("ImageOrientationPatient")
+
 DOCUMENTS = "1.2.840.10008.5.1.4.1.1.104."
 """The prefix of the SOP Class UIDs of encapsulated documents."""
 
@@ -107,8 +109,12 @@ def main_stack(stacks: Sequence[Stack]) -> int:
 
 
 def _clip(record: Record) -> str:
-    is_clip = _number(text(record, "NumberOfFrames")) > 1 and text(record, "Modality") not in SLICED
+    is_clip = _frames(record) > 1 and text(record, "Modality") not in SLICED
     return first_text(record, SOP_INSTANCE_UID) if is_clip and _kind(record) is Kind.IMAGE else ""
+
+
+def _frames(record: Record) -> int:
+    return max(int(_number(text(record, "NumberOfFrames"))), 1) if FRAMES in record else 1
 
 
 def _values(record: Record, keyword: str) -> list[str]:
@@ -140,15 +146,17 @@ def _reading_order(stack: Stack) -> tuple[object, ...]:
 
 def _stack(uid: str, kind: Kind, records: Sequence[Record]) -> Stack:
     ordered = sorted(records, key=_by_number)
-    frames = [max(int(_number(text(each, "NumberOfFrames"))), 1) for each in ordered]
+    frames = [*map(_frames, ordered)]
     normal = _normal(ordered[0])
     positions = {str(each.get(tag_of("ImagePositionPatient"))) for each in ordered}
+    oriented = {str(each.get(ORIENTATION)): each for each in ordered}
     if (
         kind is Kind.IMAGE
         and len(positions) == len(ordered)  # quickly rules out the long series of MR
-        and all(_is_parallel(normal, each) for each in set(map(_normal, ordered)))
+        and all(_is_parallel(normal, _normal(each)) for each in oriented.values())
+        and {*map(len, points := [*map(_position, ordered)])} == {3}
     ):
-        places = [_place(each, normal) for each in ordered]
+        places = [sum(map(float.__mul__, each, normal)) for each in points]
         slices = sorted(zip(places, range(len(ordered)), strict=True))
         # Images of several times or echoes at one place stay in the order of their numbers.
         if all(above - below > SAME_MM for (below, _), (above, _) in pairwise(slices)):
@@ -181,10 +189,6 @@ def _is_parallel(one: Sequence[float], other: Sequence[float]) -> bool:
     return len(other) == 3 and sum(map(float.__mul__, one, other)) > 0.999
 
 
-def _place(record: Record, normal: Sequence[float]) -> float:
-    return sum(map(float.__mul__, _position(record), normal))
-
-
 def _position(record: Record) -> tuple[float, ...]:
     return _numbers(record, "ImagePositionPatient")
 
@@ -194,4 +198,6 @@ def _numbers(record: Record, keyword: str) -> tuple[float, ...]:
 
 
 def _number(value: str) -> float:
+    if not value or (len(value) < 16 and value.isdecimal()):  # nearly all; a study has thousands
+        return float(value or 0)
     return (numbers_in([value]) or (0.0,))[0]
