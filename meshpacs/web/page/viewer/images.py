@@ -14,7 +14,7 @@ from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.ids import SECOND, Micros, short
 from meshpacs.common.logger import log
 from meshpacs.dataset import attributes
-from meshpacs.dataset.attributes import Level, first_text, tag_of
+from meshpacs.dataset.attributes import Level, first_text, stripped_text, tag_of
 from meshpacs.dataset.person_names import readable_names
 from meshpacs.features.reports.study_digest import (
     PATIENT_TAGS,
@@ -38,7 +38,15 @@ from meshpacs.web.page.texts import Texts
 from meshpacs.web.page.view_base import HEADERS, PageWriter, Views, get, post, texts_of
 from meshpacs.web.page.viewer.annotations import MOST_STATES, STATE_CLASSES, read_states
 from meshpacs.web.page.viewer.early_listing import EarlyListings
-from meshpacs.web.page.viewer.stacks import Kind, Stack, arrange, instance_number, main_stack, text
+from meshpacs.web.page.viewer.stacks import (
+    SOP_CLASS,
+    Kind,
+    Stack,
+    arrange,
+    instance_number,
+    main_stack,
+    text,
+)
 
 RETURNED = tuple(
     sorted(
@@ -386,7 +394,7 @@ def _uid(match: Match) -> str:
 
 def _is_state(match: Match) -> bool:
     """Whether a match is a presentation state whose annotations are drawn."""
-    return text(match.record, "SOPClassUID") in STATE_CLASSES
+    return stripped_text(match.record, SOP_CLASS) in STATE_CLASSES
 
 
 def _first_image(stack: Stack) -> tuple[str, str] | None:

@@ -3,6 +3,7 @@
 import re
 from collections.abc import Iterable, Sequence
 from enum import StrEnum
+from functools import lru_cache
 from itertools import pairwise
 
 from meshpacs.common.structs import Frozen
@@ -11,11 +12,13 @@ from meshpacs.dataset.attributes import (
     SOP_INSTANCE_UID,
     Record,
     first_text,
+    stripped_text,
     tag_of,
 )
 from meshpacs.dataset.irregular_values import numbers_in
 
 FRAMES, ORIENTATION = tag_of("NumberOfFrames"), tag_of("ImageOrientationPatient")
+SOP_CLASS, ROWS, NUMBER = map(tag_of, ("SOPClassUID", "Rows", "InstanceNumber"))
 
 DOCUMENTS = "1.2.840.10008.5.1.4.1.1.104."
 """The prefix of the SOP Class UIDs of encapsulated documents."""
@@ -123,18 +126,22 @@ def _values(record: Record, keyword: str) -> list[str]:
 
 def text(record: Record, keyword: str) -> str:
     """The first value of an attribute, or an empty text."""
-    return first_text(record, tag_of(keyword)).strip(" \0")
+    return stripped_text(record, tag_of(keyword))
 
 
 def _kind(record: Record) -> Kind:
-    sop_class = text(record, "SOPClassUID")
+    return _kind_of(stripped_text(record, SOP_CLASS), stripped_text(record, ROWS))
+
+
+@lru_cache(maxsize=64)
+def _kind_of(sop_class: str, rows: str) -> Kind:
     if sop_class == f"{DOCUMENTS}1":
         return Kind.PDF
     if sop_class.startswith(REPORTS):
         return Kind.REPORT
     if sop_class.startswith(ECGS):
         return Kind.ECG
-    is_image = _number(text(record, "Rows")) > 0 and sop_class not in SEGMENTATIONS
+    is_image = _number(rows) > 0 and sop_class not in SEGMENTATIONS
     return Kind.IMAGE if is_image else Kind.OTHER
 
 
@@ -148,15 +155,7 @@ def _stack(uid: str, kind: Kind, records: Sequence[Record]) -> Stack:
     ordered = sorted(records, key=_by_number)
     frames = [*map(_frames, ordered)]
     normal = _normal(ordered[0])
-    positions = {str(each.get(tag_of("ImagePositionPatient"))) for each in ordered}
-    oriented = {str(each.get(ORIENTATION)): each for each in ordered}
-    if (
-        kind is Kind.IMAGE
-        and len(positions) == len(ordered)  # quickly rules out the long series of MR
-        and all(_is_parallel(normal, _normal(each)) for each in oriented.values())
-        and {*map(len, points := [*map(_position, ordered)])} == {3}
-    ):
-        places = [sum(map(float.__mul__, each, normal)) for each in points]
+    if kind is Kind.IMAGE and (places := _places(ordered, normal)):
         slices = sorted(zip(places, range(len(ordered)), strict=True))
         # Images of several times or echoes at one place stay in the order of their numbers.
         if all(above - below > SAME_MM for (below, _), (above, _) in pairwise(slices)):
@@ -167,9 +166,22 @@ def _stack(uid: str, kind: Kind, records: Sequence[Record]) -> Stack:
     return Stack(uid, kind, tuple(map(StackEntry, ordered, frames)))
 
 
+def _places(records: Sequence[Record], normal: Sequence[float]) -> list[float]:
+    """Each image's place along a normal; empty unless they are parallel, at different positions."""
+    positions: dict[tuple[float, ...], None] = {}
+    for record in records:
+        if len(position := _position(record)) != 3 or position in positions:
+            return []  # the long series of MR end here, after their first volume
+        positions[position] = None
+    oriented = {str(each.get(ORIENTATION)): each for each in records}
+    if not all(_is_parallel(normal, _normal(each)) for each in oriented.values()):
+        return []
+    return [sum(map(float.__mul__, each, normal)) for each in positions]
+
+
 def instance_number(record: Record) -> int:
     """The Instance Number; 0 if there is none."""
-    return int(_number(text(record, "InstanceNumber")))
+    return int(_number(stripped_text(record, NUMBER)))
 
 
 def _by_number(record: Record) -> tuple[object, ...]:
