@@ -103,7 +103,8 @@ def test_five_studies_are_read_without_the_list_while_things_happen(clinics, doc
     sign()
     page.wait_for_url("**/studies?*")
     expect(page.locator("[name=modality]")).to_have_value("CT")
-    expect(page.locator(".reading")).to_have_text(["Reported"] * 5)
+    for study in studies:
+        expect(page.locator(f"[id='reading-{study.uid}']")).to_have_text("Reported")
     for study, texts in zip(
         studies, ("first addendum", "second", "third", "fourth", "fifth"), strict=True
     ):
