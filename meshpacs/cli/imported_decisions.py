@@ -19,7 +19,7 @@ AT_ONCE = 1_000
 """Maximum rows in one request."""
 
 SUFFIXES = ".csv", ".tsv", ".txt", ".xlsx", ".xls", ".ods"
-"""Those of tables. A workbook is not read, but its user must learn that."""
+"""The file name endings of tables. Workbooks are among them so that they are reported."""
 
 
 class ImportedDecisions:
@@ -119,7 +119,7 @@ class ImportedDecisions:
                 )
 
     def _with_zeros(self, numbers: Iterable[str]) -> str:
-        """The Patient ID of new images that is one of these with leading zeros; empty if none."""
+        """A Patient ID in the files to import that is one of `numbers` with leading zeros."""
         for number in filter(str.isdecimal, numbers if self.other_paths else ()):
             similar = self._new_ids.get(number.lstrip("0"), ())
             if number not in similar and (longer := [e for e in similar if e.endswith(number)]):

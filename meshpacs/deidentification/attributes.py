@@ -47,7 +47,7 @@ _REGULAR = {
 }
 """Matches the numbers that need no repair, as nearly all do."""
 
-_TERMS = re.compile(rb"[A-Z0-9_]{0,16}(?:\\[A-Z0-9_]{0,16})*+ ?")
+_PLAIN_CODE_STRINGS = re.compile(rb"[A-Z0-9_]{0,16}(?:\\[A-Z0-9_]{0,16})*+ ?")
 _CODE_STRING = re.compile("[A-Z0-9_ ]{0,16}")
 _OFFSET = re.compile(r"[+-]\d\d:?\d\d", re.ASCII)
 _CODE_RUN = re.compile("[a-z]{5,}|[0-9]{8,}")
@@ -102,7 +102,10 @@ class Cleaner:
         self._is_inspecting = False
 
     def clean(self, source: Attributes, parent: int = 0) -> dict[int, bytes]:
-        """The new elements of a data set or item, in explicit VR little endian."""
+        """The new elements of a data set or item, in explicit VR little endian.
+
+        During `inspect` none are returned.
+        """
         new = self.vendor.clean(source, self.clean, self.dates.shifted) if source.listed else {}
         encode = self._element_of_item if parent else self._element
         for tag, value in source.items():
@@ -135,8 +138,10 @@ class Cleaner:
     def _is_plain(self, tag: int, value: Value) -> bool:
         """Whether a value is of numbers or code strings that are copied as they are."""
         if value.vr == "CS" and tag not in rules.TYPED_CODE_STRINGS:
-            return bool(_TERMS.fullmatch(value.raw)) and not self._birth_bytes.search(value.raw)
-        if form := _REGULAR.get(value.vr):
+            form: re.Pattern[bytes] | None = _PLAIN_CODE_STRINGS
+        else:
+            form = _REGULAR.get(value.vr)
+        if form:
             return bool(form.fullmatch(value.raw)) and not self._birth_bytes.search(value.raw)
         return value.vr in NUMBERS and not value.is_compressed
 
