@@ -143,12 +143,16 @@ def bench(context: BenchmarkContext) -> list[Figure]:
         for (row, study, series, count, goal), press_ms in product(wanted, (PRESS_MS, 0)):
             context.say(name := row if press_ms else f"{row}, instant click")
             measure = partial(_measure, study=study, press_ms=press_ms)
-            rounds = [[measure(*user) for user in users] for _ in range(context.rounds)]
-            old, new = zip(*rounds, strict=True)
+            old, new = list[float](), list[float]()
+            turns = [*zip(users, (old, new), strict=True)]
+            for _ in range(context.rounds):
+                for user, times in turns:
+                    times.append(measure(*user))
+                turns.reverse()  # so that neither version is always the first
             how = f"from the click until the first image; {series.name}, {series.describe(count)}"
             figures += [
-                Figure(name, "s", new, how),
-                Figure(f"{name}, {RELEASE}", "s", old, how),
+                Figure(name, "s", tuple(new), how),
+                Figure(f"{name}, {RELEASE}", "s", tuple(old), how),
                 ratio(f"{name} : {RELEASE}", old, new, at_least(goal) if press_ms else None),
             ]
     return figures

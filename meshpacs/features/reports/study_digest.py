@@ -34,7 +34,7 @@ def study_digest(instances: Collection[Match]) -> str:
         for each in instances
         if stripped_text(each.record, MODALITY) not in NO_IMAGES
     }
-    return f"{patient_digest(instances)}-{len(images)}-{_digest(images)}"
+    return f"{patient_digest(instances)}-{len(images)}-{_digest([' '.join(sorted(images))])}"
 
 
 def series_and_modalities(instances: Iterable[Match]) -> list[tuple[str, str]]:

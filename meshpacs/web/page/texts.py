@@ -26,6 +26,8 @@ POINTS = {"en": ".", "de": ","}
 DAYS = {"en": "{0}-{1}-{2}", "de": "{2}.{1}.{0}"}
 """The format of a date, from year, month and day."""
 
+_DATE, _TIME = re.compile(r"(\d{4})[-.]?(\d{2})[-.]?(\d{2})"), re.compile(r"(\d\d):?(\d\d)?")
+
 
 class Texts(Frozen):
     """The texts of one language. They are plain text, not HTML."""
@@ -39,11 +41,10 @@ class Texts(Frozen):
         text = self._texts[section][name]
         if not isinstance(text, str):
             text = text["one" if values["n"] == 1 else "other"]
-        written = {
-            name: self.number(value) if isinstance(value, int) else value
-            for name, value in values.items()
-        }
-        return text.format(**written)
+        for each, value in values.items():
+            if isinstance(value, int):
+                values[each] = self.number(value)
+        return text.format_map(values)
 
     def event(self, name: str, fields: Mapping[str, object], user: str) -> str:
         """The text of an event in the history.
@@ -88,12 +89,12 @@ class Texts(Frozen):
 
     def day(self, date: str) -> str:
         """Format a DICOM date (YYYYMMDD, or with separators). Any other text is left unchanged."""
-        found = re.fullmatch(r"(\d{4})[-.]?(\d{2})[-.]?(\d{2})", date.strip())
+        found = _DATE.fullmatch(date.strip())
         return DAYS[self.language].format(*found.groups()) if found else date
 
     def clock(self, time: str) -> str:
         """Format a DICOM time as HH:MM; empty if the text is not a time."""
-        found = re.match(r"(\d\d):?(\d\d)?", time.strip())
+        found = _TIME.match(time.strip())
         return f"{found[1]}:{found[2] or '00'}" if found else ""
 
     def day_time(self, date: str, time: str) -> str:

@@ -10,7 +10,7 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.common.json_file import JsonFile
 from meshpacs.common.limits import MAX_KEPT_FILTERS
 from meshpacs.common.structs import Frozen, field, replace
-from meshpacs.dataset.attributes import Value, tag_of
+from meshpacs.dataset.attributes import Level, Value, attributes_to, tag_of
 from meshpacs.features.reports.report_states import FILTERS
 from meshpacs.query.order import COLUMNS
 from meshpacs.query.query import Order, Position
@@ -26,6 +26,11 @@ X_RAY = "X-ray"
 """A choice of the filter that stands for several modalities."""
 
 PAGE_ROWS = 100
+
+RETURNED = tuple(
+    sorted(e.tag for e in attributes_to(Level.STUDY) if e.level is Level.STUDY or not e.counted)
+)
+"""A study's attributes without the patient's counts, which cost a statement for each row."""
 
 NAME_CHARACTERS = 40
 """Maximum characters of a filter's name."""
@@ -100,9 +105,10 @@ class Search(Frozen):
             description=filters.description,
             referrer=filters.referrer,
         )
+        queries = [replace(query, returns=RETURNED) for query in search.queries]
         if self.all_text and self.text.strip():
-            return replace(search, queries=tuple(with_text(q, self.text) for q in search.queries))
-        return search
+            queries = [with_text(query, self.text) for query in queries]
+        return replace(search, queries=tuple(queries))
 
 
 def search_in(form: Mapping[str, str]) -> Search:

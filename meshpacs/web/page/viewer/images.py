@@ -38,15 +38,7 @@ from meshpacs.web.page.texts import Texts
 from meshpacs.web.page.view_base import HEADERS, PageWriter, Views, get, post, texts_of
 from meshpacs.web.page.viewer.annotations import MOST_STATES, STATE_CLASSES, read_states
 from meshpacs.web.page.viewer.early_listing import EarlyListings
-from meshpacs.web.page.viewer.stacks import (
-    SOP_CLASS,
-    Kind,
-    Stack,
-    arrange,
-    instance_number,
-    main_stack,
-    text,
-)
+from meshpacs.web.page.viewer.stacks import SOP_CLASS, Kind, Stack, arrange, main_stack, text
 
 RETURNED = tuple(
     sorted(
@@ -245,38 +237,38 @@ class Images(Views):
         """All series, and the patients that they show: normally one."""
         names = self._node.names()
         people: list[Json] = []
-        places: dict[tuple[object, ...], int] = {}
 
         def place_of_patient(match: Match) -> int:
-            key = match.origin, *map(match.record.get, OF_PATIENT)
-            if key not in places:
-                if (person := self._person(texts, match)) not in people:
-                    people.append(person)
-                places[key] = people.index(person)
-            return places[key]
+            if (person := self._person(texts, match)) not in people:
+                people.append(person)
+            return people.index(person)
 
         series = []
-        by_uid = {_uid(match): match for match in result.matches}
         # The annotations of presentation states are on the images; alone, the states are listed.
         shown = [match for match in result.matches if not _is_state(match)] or result.matches
+        by_uid = {_uid(match): match for match in shown}
         stacks = arrange(match.record for match in shown)
         documents = (e.record for s in stacks if s.kind is not Kind.IMAGE for e in s.entries)
         reports = (each for each in documents if text(each, "Modality") in REPORT_MODALITIES)
         comments = [text(each, "ImageComments") for each in reports]
         late = late_images(series_and_modalities(shown), comments) if comments else {}
         for stack in stacks:
-            uids = [first_text(each.record, attributes.SOP_INSTANCE_UID) for each in stack.entries]
+            matches = [by_uid[each.uid] for each in stack.entries]
+            keys = [(each.origin, *map(each.record.get, OF_PATIENT)) for each in matches]
+            places = {
+                key: place_of_patient(e) for key, e in dict(zip(keys, matches, strict=True)).items()
+            }
             entries = [
                 {
-                    "uid": uid,
-                    "number": instance_number(entry.record),
+                    "uid": entry.uid,
+                    "number": entry.number,
                     "frames": entry.frames,
                     "position": entry.position,
-                    "person": place_of_patient(by_uid[uid]),
+                    "person": places[key],
                 }
-                for uid, entry in zip(uids, stack.entries, strict=True)
+                for key, entry in zip(keys, stack.entries, strict=True)
             ]
-            holders = {by_uid[uid].holders for uid in uids}
+            holders = {each.holders for each in matches}
             others = {node for some in holders for node in some} - {self._node.node}
             series.append(
                 {
@@ -401,8 +393,7 @@ def _first_image(stack: Stack) -> tuple[str, str] | None:
     """The UIDs of a series and of its middle image, if each instance is one image."""
     if stack.kind is not Kind.IMAGE or any(each.frames > 1 for each in stack.entries):
         return None
-    middle = stack.entries[(len(stack.entries) - 1) // 2]
-    return stack.uid, first_text(middle.record, attributes.SOP_INSTANCE_UID)
+    return stack.uid, stack.entries[(len(stack.entries) - 1) // 2].uid
 
 
 def _title(stack: Stack) -> str:

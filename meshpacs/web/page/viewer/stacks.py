@@ -1,10 +1,12 @@
 """Arranges the instances of a study as series, in the order in which they are looked at."""
 
 import re
+from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from enum import StrEnum
 from functools import lru_cache
 from itertools import pairwise
+from operator import attrgetter, itemgetter
 
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset.attributes import (
@@ -19,6 +21,7 @@ from meshpacs.dataset.irregular_values import numbers_in
 
 FRAMES, ORIENTATION = tag_of("NumberOfFrames"), tag_of("ImageOrientationPatient")
 SOP_CLASS, ROWS, NUMBER = map(tag_of, ("SOPClassUID", "Rows", "InstanceNumber"))
+POSITION = tag_of("ImagePositionPatient")
 
 DOCUMENTS = "1.2.840.10008.5.1.4.1.1.104."
 """The prefix of the SOP Class UIDs of encapsulated documents."""
@@ -60,7 +63,11 @@ class StackEntry(Frozen):
     """One instance of a stack."""
 
     record: Record
-    frames: int = 1
+    uid: str
+    """SOP Instance UID."""
+    number: int
+    """Instance Number; 0 if there is none."""
+    frames: int
     position: float | None = None
     """Millimetres along the normal of a stack of slices; None if the images do not form a stack."""
 
@@ -72,22 +79,23 @@ class Stack(Frozen):
     """Series Instance UID."""
     kind: Kind
     entries: tuple[StackEntry, ...]
+    clip: str
+    """The SOP Instance UID if it is a clip."""
     normal: tuple[float, ...] = ()
     """The direction in the patient in which positions increase; empty if there are no positions."""
-
-    @property
-    def clip(self) -> str:
-        """The SOP Instance UID if it is a clip."""
-        return _clip(self.entries[0].record)
 
 
 def arrange(records: Iterable[Record]) -> tuple[Stack, ...]:
     """Arrange all instances of a study, series by series; non-images come last."""
-    groups: dict[tuple[str, Kind, str], list[Record]] = {}
+    groups = defaultdict[tuple[str, Kind, str], list[StackEntry]](list)
     for record in records:
-        key = first_text(record, SERIES_INSTANCE_UID), _kind(record), _clip(record)
-        groups.setdefault(key, []).append(record)
-    stacks = [_stack(uid, kind, found) for (uid, kind, _), found in groups.items()]
+        kind = _kind(stripped_text(record, SOP_CLASS), stripped_text(record, ROWS))
+        uid, number = first_text(record, SOP_INSTANCE_UID), _integer(stripped_text(record, NUMBER))
+        frames = max(_integer(stripped_text(record, FRAMES)), 1) if FRAMES in record else 1
+        is_clip = frames > 1 and kind is Kind.IMAGE and text(record, "Modality") not in SLICED
+        key = first_text(record, SERIES_INSTANCE_UID), kind, uid if is_clip else ""
+        groups[key].append(StackEntry(record, uid, number, frames))
+    stacks = [_stack(*key, entries) for key, entries in groups.items()]
     return tuple(sorted(stacks, key=_reading_order))
 
 
@@ -111,15 +119,6 @@ def main_stack(stacks: Sequence[Stack]) -> int:
     return max(range(len(stacks)), key=rank, default=0)
 
 
-def _clip(record: Record) -> str:
-    is_clip = _frames(record) > 1 and text(record, "Modality") not in SLICED
-    return first_text(record, SOP_INSTANCE_UID) if is_clip and _kind(record) is Kind.IMAGE else ""
-
-
-def _frames(record: Record) -> int:
-    return max(int(_number(text(record, "NumberOfFrames"))), 1) if FRAMES in record else 1
-
-
 def _values(record: Record, keyword: str) -> list[str]:
     return [str(value) for value in record.get(tag_of(keyword), ())]
 
@@ -129,68 +128,55 @@ def text(record: Record, keyword: str) -> str:
     return stripped_text(record, tag_of(keyword))
 
 
-def _kind(record: Record) -> Kind:
-    return _kind_of(stripped_text(record, SOP_CLASS), stripped_text(record, ROWS))
-
-
 @lru_cache(maxsize=64)
-def _kind_of(sop_class: str, rows: str) -> Kind:
+def _kind(sop_class: str, rows: str) -> Kind:
     if sop_class == f"{DOCUMENTS}1":
         return Kind.PDF
     if sop_class.startswith(REPORTS):
         return Kind.REPORT
     if sop_class.startswith(ECGS):
         return Kind.ECG
-    is_image = _number(rows) > 0 and sop_class not in SEGMENTATIONS
+    is_image = _integer(rows) > 0 and sop_class not in SEGMENTATIONS
     return Kind.IMAGE if is_image else Kind.OTHER
 
 
 def _reading_order(stack: Stack) -> tuple[object, ...]:
-    first = stack.entries[0].record
-    series = _number(text(first, "SeriesNumber")), stack.uid
-    return stack.kind is not Kind.IMAGE, series, stack.kind, _by_number(first)
+    first = stack.entries[0]
+    series = _integer(text(first.record, "SeriesNumber")), stack.uid
+    return stack.kind is not Kind.IMAGE, series, stack.kind, first.number, first.uid
 
 
-def _stack(uid: str, kind: Kind, records: Sequence[Record]) -> Stack:
-    ordered = sorted(records, key=_by_number)
-    frames = [*map(_frames, ordered)]
-    normal = _normal(ordered[0])
-    if kind is Kind.IMAGE and (places := _places(ordered, normal)):
-        slices = sorted(zip(places, range(len(ordered)), strict=True))
+def _stack(uid: str, kind: Kind, clip: str, entries: Iterable[StackEntry]) -> Stack:
+    ordered = sorted(entries, key=attrgetter("number", "uid"))
+    normal = _normal(ordered[0].record)
+    if kind is Kind.IMAGE and (places := _places([each.record for each in ordered], normal)):
+        slices = sorted(zip(places, ordered, strict=True), key=itemgetter(0))
         # Images of several times or echoes at one place stay in the order of their numbers.
         if all(above - below > SAME_MM for (below, _), (above, _) in pairwise(slices)):
             if places[0] > places[-1]:
                 slices.reverse()
-            entries = (StackEntry(ordered[i], frames[i], place) for place, i in slices)
-            return Stack(uid, kind, tuple(entries), normal)
-    return Stack(uid, kind, tuple(map(StackEntry, ordered, frames)))
+            placed = (StackEntry(e.record, e.uid, e.number, e.frames, place) for place, e in slices)
+            return Stack(uid, kind, tuple(placed), clip, normal)
+    return Stack(uid, kind, tuple(ordered), clip)
 
 
 def _places(records: Sequence[Record], normal: Sequence[float]) -> list[float]:
     """Each image's place along a normal; empty unless they are parallel, at different positions."""
     positions: dict[tuple[float, ...], None] = {}
     for record in records:
-        if len(position := _position(record)) != 3 or position in positions:
+        if len(position := _numbers(record, POSITION)) != 3 or position in positions:
             return []  # the long series of MR end here, after their first volume
         positions[position] = None
-    oriented = {str(each.get(ORIENTATION)): each for each in records}
+    oriented = {each.get(ORIENTATION): each for each in records}
     if not all(_is_parallel(normal, _normal(each)) for each in oriented.values()):
         return []
-    return [sum(map(float.__mul__, each, normal)) for each in positions]
-
-
-def instance_number(record: Record) -> int:
-    """The Instance Number; 0 if there is none."""
-    return int(_number(stripped_text(record, NUMBER)))
-
-
-def _by_number(record: Record) -> tuple[object, ...]:
-    return instance_number(record), first_text(record, SOP_INSTANCE_UID)
+    a, b, c = normal
+    return [a * x + b * y + c * z for x, y, z in positions]
 
 
 def _normal(record: Record) -> tuple[float, ...]:
     """The direction that is perpendicular to an image; empty if it is not known."""
-    axes, place = _numbers(record, "ImageOrientationPatient"), _position(record)
+    axes, place = _numbers(record, ORIENTATION), _numbers(record, POSITION)
     if len(axes) != 6 or len(place) != 3:
         return ()
     (a, b, c), (d, e, f) = axes[:3], axes[3:]
@@ -201,15 +187,11 @@ def _is_parallel(one: Sequence[float], other: Sequence[float]) -> bool:
     return len(other) == 3 and sum(map(float.__mul__, one, other)) > 0.999
 
 
-def _position(record: Record) -> tuple[float, ...]:
-    return _numbers(record, "ImagePositionPatient")
+def _numbers(record: Record, tag: int) -> tuple[float, ...]:
+    return numbers_in(map(str, record.get(tag, ()))) or ()
 
 
-def _numbers(record: Record, keyword: str) -> tuple[float, ...]:
-    return numbers_in(map(str, record.get(tag_of(keyword), ()))) or ()
-
-
-def _number(value: str) -> float:
-    if not value or (len(value) < 16 and value.isdecimal()):  # nearly all; a study has thousands
-        return float(value or 0)
-    return (numbers_in([value]) or (0.0,))[0]
+def _integer(value: str) -> int:
+    if len(value) < 16 and value.isdecimal():  # nearly all; a study has thousands
+        return int(value)
+    return int((numbers_in([value]) or (0,))[0])
