@@ -11,6 +11,7 @@ from typing import BinaryIO
 from meshpacs.common.errors import Reason, Refused
 from meshpacs.common.limits import MAX_COMPRESSION_RATIO, MAX_HEADER_BYTES
 from meshpacs.common.phrases import phrase
+from meshpacs.dataset.uids import DEFLATED_SYNTAXES
 
 STEP_BYTES = 64 * 1024
 """Size of one read. Most headers fit into it."""
@@ -181,3 +182,8 @@ class InflatedWindow(FileWindow):
     def ended(self) -> bool:
         """Whether the position is at the end of the deflate stream."""
         return not self.peek(1)
+
+
+def window_for(transfer_syntax: str, read: Read, size: int) -> FileWindow:
+    """The window that reads a data set in this transfer syntax."""
+    return (InflatedWindow if transfer_syntax in DEFLATED_SYNTAXES else FileWindow)(read, size)

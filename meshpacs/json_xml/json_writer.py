@@ -27,10 +27,10 @@ from meshpacs.common.limits import MAX_HEADER_ELEMENTS, MAX_METADATA_BYTES, MAX_
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset import encoding, header_scanner
 from meshpacs.dataset.attributes import CHARACTER_SET
-from meshpacs.dataset.byte_stream import FileWindow, InflatedWindow, Read
+from meshpacs.dataset.byte_stream import Read, window_for
 from meshpacs.dataset.character_sets import Charset, charset
 from meshpacs.dataset.dicom_json import json_values
-from meshpacs.dataset.uids import DEFLATED_SYNTAXES, EXPLICIT_BIG
+from meshpacs.dataset.uids import EXPLICIT_BIG
 from meshpacs.json_xml.bounds import too_deep
 from meshpacs.transcoding.documents import ENCAPSULATED_DOCUMENT
 from meshpacs.transcoding.element_writer import OPEN_VRS, PIXEL_REPRESENTATION, in_byte_order, vr_of
@@ -200,7 +200,7 @@ class _Writer:
         Reaching the value named `wanted` raises `_Found`.
         """
         self._read, self._size = read, size
-        self._window = (InflatedWindow if syntax in DEFLATED_SYNTAXES else FileWindow)(read, size)
+        self._window = window_for(syntax, read, size)
         self._default, self._address, self._short, self._wanted = default, address, short, wanted
         explicit = header_scanner.is_explicit(self._window.peek(limits.LEAF_BYTES)[:6], syntax)
         order = ">" if syntax == EXPLICIT_BIG else "<"

@@ -13,10 +13,9 @@ from meshpacs.common.limits import MAX_FILE_META_BYTES, MAX_SCANNED_BYTES
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset import attributes
 from meshpacs.dataset.attributes import Level, Record, element, first_text
-from meshpacs.dataset.byte_stream import FileWindow, InflatedWindow, Read, file_reader
+from meshpacs.dataset.byte_stream import Read, file_reader, window_for
 from meshpacs.dataset.header_scanner import HeaderScanner, Wanted
 from meshpacs.dataset.part10 import FileMeta, check_uid, file_meta_of
-from meshpacs.dataset.uids import DEFLATED_SYNTAXES
 
 SOP_CLASS_UID = 0x0008_0016
 MODALITY = 0x0008_0060
@@ -98,7 +97,7 @@ def scan(
     Raises:
         Refused: the data set is truncated, malformed, or lacks one of the four UIDs.
     """
-    window = (InflatedWindow if transfer_syntax in DEFLATED_SYNTAXES else FileWindow)(read, size)
+    window = window_for(transfer_syntax, read, size)
     limit = MAX_SCANNED_BYTES if is_new else math.inf
     record = HeaderScanner(window, default, scanned_limit=limit).run(WANTED, transfer_syntax)
     for tag, uid in ((SOP_CLASS_UID, sop_class), (attributes.SOP_INSTANCE_UID, sop_uid)):

@@ -8,10 +8,9 @@ from meshpacs.archive.file_import.media_reader import Media, MediaFile
 from meshpacs.common.errors import Refused
 from meshpacs.common.limits import MAX_FILE_META_BYTES
 from meshpacs.dataset.attributes import PATIENT_ID, stripped_text
-from meshpacs.dataset.byte_stream import FileWindow, InflatedWindow
+from meshpacs.dataset.byte_stream import window_for
 from meshpacs.dataset.header_scanner import ScannerUpToPixels
 from meshpacs.dataset.part10 import file_meta_of
-from meshpacs.dataset.uids import DEFLATED_SYNTAXES
 
 
 def patient_ids_in(paths: Iterable[Path]) -> set[str]:
@@ -34,8 +33,10 @@ def _patient_id(file: MediaFile) -> str:
         return bytes(head[offset : offset + count])
 
     meta = file_meta_of(read(0, MAX_FILE_META_BYTES + 140))
-    window = (InflatedWindow if meta.transfer_syntax in DEFLATED_SYNTAXES else FileWindow)(
-        lambda offset, count: read(meta.offset + offset, count), file.size_bytes - meta.offset
+    window = window_for(
+        meta.transfer_syntax,
+        lambda offset, count: read(meta.offset + offset, count),
+        file.size_bytes - meta.offset,
     )
     record = ScannerUpToPixels(window, "latin_1").run({PATIENT_ID: "LO"}, meta.transfer_syntax)
     return stripped_text(record, PATIENT_ID)
