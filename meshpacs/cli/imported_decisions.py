@@ -1,6 +1,6 @@
 """`ImportedDecisions`: finds tables of decisions in an import, and sends them to the node."""
 
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import cached_property
@@ -9,7 +9,16 @@ from pathlib import Path
 from meshpacs.cli.client import Client, NodeNotRunning
 from meshpacs.cli.output import Json, Lines, listed, progress_text, tally_lines, warning
 from meshpacs.common import decision_rows, quoting
-from meshpacs.common.decision_rows import OF_STUDIES, Kind, find_tables, read_decisions
+from meshpacs.common.decision_rows import (
+    OF_STUDIES,
+    SUFFIXES,
+    Kind,
+    find_tables,
+    has_table_name,
+    is_decision_table,
+    possible_originals,
+    read_decisions,
+)
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.tally import NotDone, Tally
 from meshpacs.node.core.home import Home
@@ -18,20 +27,18 @@ from meshpacs.node.core.view_json import to_json
 AT_ONCE = 1_000
 """Maximum rows in one request."""
 
-SUFFIXES = ".csv", ".tsv", ".txt", ".xlsx", ".xls", ".ods"
-"""The file name endings of tables. Workbooks are among them so that they are reported."""
-
 
 class ImportedDecisions:
     def __init__(self, home: Home, paths: Sequence[Path], issuer: str) -> None:
         """Read all tables. Raises `LocalFault` for a bad one, before anything is imported."""
         self._home, self._issuer = home, issuer
-        candidates = [each for each in paths if _has_table_name(each) and each.is_file()]
-        is_alone = len(candidates) == len(paths)
+        candidates = [each for each in paths if each.suffix.lower() in SUFFIXES and each.is_file()]
+        likely = [e for e in candidates if e.suffix.lower() != ".txt" or has_table_name(e)]
+        is_alone = len(likely) == len(paths)
         named = [
             each
             for each in candidates
-            if is_alone or each.stem.lower() == "decisions" or decision_rows.is_decision_table(each)
+            if is_alone or each.stem.lower() == "decisions" or is_decision_table(each)
         ]
         self.other_paths = tuple(each for each in paths if each not in named)
         self._named = [each.resolve() for each in named]
@@ -47,17 +54,22 @@ class ImportedDecisions:
         self._skipped, self._warnings = set[Path](), list[str]()
         for path in self.other_paths:  # deeper tables are found only with the images
             with suppress(OSError):
-                files_here = path.iterdir() if path.is_dir() else (path,)
-                for file in sorted(filter(Path.is_file, filter(_has_table_name, files_here))):
+                for file in sorted(path.iterdir()) if path.is_dir() else ():
                     self.note_skipped(str(file))
+            self.note_skipped(str(path), is_named=path in likely)
 
-    def note_skipped(self, name: str) -> None:
-        """Note a skipped file, if its name is that of a table and it is not applied.
+    def note_skipped(self, name: str, *, is_named: bool = False) -> None:
+        """Note a skipped file, if the command names it, or it seems to be a table of decisions.
 
         A valid table counts as not done, unless it is an edited one that an export has set aside.
         """
         file = Path(name)
-        if not _has_table_name(file) or file.resolve() in {*self._tables, *self._skipped}:
+        if file.suffix.lower() not in SUFFIXES or file.is_dir():
+            return
+        if file.resolve() in self._tables or file.resolve() in self._skipped:
+            return
+        is_table = file.is_file() and is_decision_table(file)
+        if not (is_table or has_table_name(file) or is_named):
             return
         self._skipped.add(file.resolve())
         how = f"`meshpacs import {quoting.quote(name)}`"
@@ -66,7 +78,7 @@ class ImportedDecisions:
                 f"{file} is not applied. To apply it, unpack and import it alone."
             )
             return
-        if not decision_rows.is_decision_table(file):
+        if not is_table:
             self._warnings.append(
                 f"{file} is not a table of decisions, and is not applied. If it should be one, "
                 f"{how} says what is wrong."
@@ -89,22 +101,22 @@ class ImportedDecisions:
     def check(self) -> None:
         """Check all tables before any row or image is imported.
 
-        Raises `LocalFault` if a limit would be exceeded, if a Patient ID has lost its leading
-        zeros, if images would be filed under another person, or if the node is stopped.
+        Raises `LocalFault` if a limit would be exceeded, if a spreadsheet has changed a Patient
+        ID, if images would be filed under another person, or if the node is stopped.
         """
         growth: dict[str, Json] = {}
         for file, lines, answer in self._posted({*Kind}, check=True):
             for line, reason, stored, absent in zip(
-                lines, answer["reasons"], answer["with_zeros"], answer["without_studies"],
+                lines, answer["reasons"], answer["originals"], answer["without_studies"],
                 strict=True,
             ):  # fmt: skip
                 where = f"Nothing was imported. {file}, line {line}:"
                 if reason and self.other_paths:
                     raise LocalFault(f"{where} {reason}")
-                if real := stored or (file in self._named and self._with_zeros(absent)):
+                if real := stored or (file in self._named and self._original(absent)):
                     raise LocalFault(
                         f"{where} Its Patient ID has no study, but {real} has. A spreadsheet may "
-                        "have dropped the zeros.",
+                        "have changed it.",
                         "Format the column as text, and correct the ID. If it is right, remove the "
                         "row, and enter its decision with a command.",
                     )
@@ -118,24 +130,21 @@ class ImportedDecisions:
                     "Remove the rows that no longer apply, or end old decisions first.",
                 )
 
-    def _with_zeros(self, numbers: Iterable[str]) -> str:
-        """A Patient ID in the files to import that is one of `numbers` with leading zeros."""
-        for number in filter(str.isdecimal, numbers if self.other_paths else ()):
-            similar = self._new_ids.get(number.lstrip("0"), ())
-            if number not in similar and (longer := [e for e in similar if e.endswith(number)]):
-                return min(longer)
+    def _original(self, numbers: Iterable[str]) -> str:
+        """A Patient ID in the files to import that a spreadsheet would turn into one of these."""
+        for number in numbers if self.other_paths else ():
+            for each in possible_originals(number):
+                if each in self._new_ids and number not in self._new_ids:
+                    return each
         return ""
 
     @cached_property
-    def _new_ids(self) -> dict[str, list[str]]:
-        """The Patient IDs of the files to import, by what follows their leading zeros."""
+    def _new_ids(self) -> set[str]:
+        """The Patient IDs of the files to import."""
         from meshpacs.node.incoming.file_patients import patient_ids_in
 
-        found = defaultdict(list)
         with progress_text("checking the Patient IDs of the images"):
-            for each in patient_ids_in(self.other_paths):
-                found[each.lstrip("0")].append(each)
-        return found
+            return patient_ids_in(self.other_paths)
 
     def find_ids_without_studies(self) -> None:
         """Note the Patient IDs of applied rows that have no study. Call it after the import."""
@@ -201,8 +210,3 @@ class ImportedDecisions:
                 "{patient_id} ({file}, line {line})".format_map(e) for e in self.without_studies
             ]
             yield from listed(places, err=True)
-
-
-def _has_table_name(path: Path) -> bool:
-    """Whether a path is a spreadsheet's file with "decisions" in its name."""
-    return path.suffix.lower() in SUFFIXES and "decisions" in path.name.lower()

@@ -2,7 +2,7 @@
 
 import re
 import zipfile
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from contextlib import suppress
 from difflib import get_close_matches
 from enum import StrEnum
@@ -22,8 +22,19 @@ README_BYTES = 4096
 SNIFFED_BYTES = 64 * 1024
 """The bytes at the beginning of a table that tell whether it is one of decisions."""
 
+SUFFIXES = ".csv", ".tsv", ".txt", ".xlsx", ".xls", ".ods"
+"""The file name endings of tables. Workbooks are among them so that they are reported."""
+
+MOST_DIGITS = 16
+"""The length up to which a Patient ID is sought with leading zeros."""
+
+SPREADSHEET_DIGITS = 15
+"""The digits that a spreadsheet keeps of a number. Further ones become zeros."""
+
 SIMILAR = 0.75
 """The similarity from which a word counts as a misspelt decision: `restricted` is one."""
+
+_TEXTS_OF_WORKBOOKS = "xl/sharedStrings.xml", "xl/worksheets/sheet1.xml", "content.xml"
 
 _APOSTROPHES = re.compile(r"^'|(?<=[,;\t\r\n])'(?=[=+\-@])")
 """The apostrophes that keep a spreadsheet from interpreting a cell."""
@@ -137,25 +148,51 @@ def find_tables(paths: Iterable[Path]) -> list[Path]:
 def is_decision_table(file: Path) -> bool:
     """Whether a file is a table of decisions, even a damaged one, and not another program's.
 
-    It is one if an export has written it, if it has a decision beside one of the headings, or if it
-    begins with a decision because it lacks them.
+    It is one if it has a decision, a column for that, and one for a patient or study. With
+    "decisions" in its name, one of these columns is enough. So is a decision in the first cell, or
+    its place in an export.
     """
     if file.name.startswith("decisions") and _rows_written(_readme(file.parent)) is not None:
         return True
-    try:
-        with file.open("rb") as opened:
-            start = opened.read(SNIFFED_BYTES).replace(b"\0", b"")  # it may be in UTF-16
-    except OSError:
-        return False
-    cells = [
-        re.sub("[^a-z]", "", each)
-        for each in re.split(r"[,;|\t\r\n]", start.decode("latin-1").lower())
-    ]
+    cells = _first_cells(file)
     kinds = [re.sub("[^a-z]", "", kind) for kind in Kind]
+    columns = {_HEADINGS.get(each) for each in cells} & {"decision", "patient_id", "study_uid"}
+    if not has_table_name(file):
+        return "decision" in columns and len(columns) > 1 and not set(kinds).isdisjoint(cells)
     if "impliedissuers" in cells or cells[0] in kinds:
         return True
-    has_heading = any(_HEADINGS.get(e) in ("decision", "patient_id", "study_uid") for e in cells)
-    return has_heading and any(get_close_matches(kind, cells, 1, SIMILAR) for kind in kinds)
+    return bool(columns) and any(get_close_matches(kind, cells, 1, SIMILAR) for kind in kinds)
+
+
+def has_table_name(path: Path) -> bool:
+    """Whether a path is a spreadsheet's file with "decisions" in its name."""
+    return path.suffix.lower() in SUFFIXES and "decisions" in path.name.lower()
+
+
+def _first_cells(file: Path) -> list[str]:
+    """The letters of each cell at the beginning of a table or workbook, in lower case."""
+    start = b""
+    with suppress(Exception), file.open("rb") as opened:  # zipfile raises many kinds
+        start = opened.read(SNIFFED_BYTES)
+        if start.startswith(b"PK\3\4"):
+            packed = zipfile.ZipFile(opened)
+            name = next(filter(packed.namelist().__contains__, _TEXTS_OF_WORKBOOKS))
+            start = re.sub(rb"<[^>]*>?", b",", packed.open(name).read(SNIFFED_BYTES))
+    text = start.replace(b"\0", b"").decode("latin-1").lower()  # it may be in UTF-16
+    return [re.sub("[^a-z]", "", each) for each in re.split(r"[,;|\x01-\x1f]", text)]
+
+
+def possible_originals(number: str) -> Iterator[str]:
+    """Other Patient IDs of which a spreadsheet makes this one: `007`, `2024.10` or `1234`.
+
+    It drops zeros, and groups digits: `7`, `2024.1` and `1,234`.
+    """
+    if re.fullmatch(r"\d+[.,]\d+", number):
+        yield from (number + "0" * count for count in range(1, 5))
+    if re.fullmatch(r"\d{1,3}([.,'\u2019\s]\d{3})+", number):
+        yield (number := re.sub(r"\D", "", number))
+    if number.isdecimal():
+        yield from map(number.zfill, range(len(number) + 1, MOST_DIGITS + 1))
 
 
 def _readme(folder: Path) -> bytes:
@@ -231,13 +268,17 @@ def read_decisions(file: Path) -> dict[int, Decision]:
     for name in filter(None, names):
         if (count := names.count(name)) > 1:
             raise not_one_column(file, name, count)
+    places = [at for at, name in enumerate(names) if name.endswith("patient_id")]
+    numbers = (row.cells[at] for row in table.rows for at in places)
+    long = {each for each in numbers if each.isdecimal() and each[SPREADSHEET_DIGITS:]}
+    rounded = set() if any(each[SPREADSHEET_DIGITS:].strip("0") for each in long) else long
     for row in table.rows:
         cells = {name: cell for name, cell in zip(names, row.cells, strict=True) if name}
         values = {name: _plain_cell(cell) for name, cell in cells.items()}
         word = values.pop("decision", "")
         try:
             for column in ("patient_id", "other_patient_id"):
-                _check_not_mangled(cells.get(column, ""))
+                _check_not_mangled(cells.get(column, ""), rounded)
             found[row.line] = Decision(_kind(word), **values)
             found[row.line].check()
         except LocalFault as fault:
@@ -251,8 +292,8 @@ def _plain_cell(cell: str) -> str:
     return formula[1] if formula else _APOSTROPHES.sub("", cell)
 
 
-def _check_not_mangled(cell: str) -> None:
-    if _MANGLED.fullmatch(cell):
+def _check_not_mangled(cell: str, rounded: Container[str]) -> None:
+    if _MANGLED.fullmatch(cell) or cell in rounded:
         raise LocalFault(
             f"A spreadsheet seems to have turned the Patient ID into {cell}.",
             "Format its column as text, and type it again. If it is right, put an apostrophe "

@@ -15,7 +15,7 @@ import trio
 
 from meshpacs.common import limits
 from meshpacs.common.acting_user import acting_user
-from meshpacs.common.decision_rows import OF_PAIRS, OF_STUDIES, Decision, Kind
+from meshpacs.common.decision_rows import OF_PAIRS, OF_STUDIES, Decision, Kind, possible_originals
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import SECOND, Micros
 from meshpacs.common.patient_id import PatientId
@@ -45,9 +45,6 @@ INDIRECT = "The decision was made under a linked or former Patient ID."
 BY_NAME = "If the row is right, import the table by its name."
 
 OBJECTIONS = Kind.RESTRICTION, Kind.WITHDRAWAL, Kind.OPT_OUT
-
-MOST_DIGITS = 16
-"""The length up to which a Patient ID is sought with leading zeros."""
 
 
 class OtherPerson(LocalFault):
@@ -175,17 +172,13 @@ class ExportedDecisions(Component):
         faults, named = self._faults(rows, issuer, is_named=True), [*map(_numbers, rows)]
         numbers = {number for each in named for number in each}
         absent = numbers - self._with_studies(numbers)
-        padded = {
-            number.zfill(width): number
-            for number in filter(str.isdecimal, absent)
-            for width in range(len(number) + 1, MOST_DIGITS + 1)
-        }
-        longer = {padded[each]: each for each in self._with_studies(padded)}
+        sought = {each: number for number in absent for each in possible_originals(number)}
+        originals = {sought[each]: each for each in self._with_studies(sought)}
         valid = [row for row, fault in zip(rows, faults, strict=True) if fault is None]
         return CheckedDecisions(
             [str(each) if isinstance(each, OtherPerson) else "" for each in faults],
             [
-                next((longer[e] for e in each if e in longer and not row.study_uid), "")
+                next((originals[e] for e in each if e in originals and not row.study_uid), "")
                 for row, each in zip(rows, named, strict=True)
             ],
             [[number for number in each if number in absent] for each in named],

@@ -44,7 +44,7 @@ async def _import_decisions(
 
     Unless `named`, consents and links count only for new Patient IDs. `reasons` says for each row
     why it was not applied, or is empty. With `check` nothing is applied, and only the rows whose
-    Patient ID is another person's here have a reason; `with_zeros`, `without_studies` and `growth`
+    Patient ID is another person's here have a reason; `originals`, `without_studies` and `growth`
     then say which Patient IDs have no study, and what the rows would add to each limited list.
     """
     issuer = issuer and checked_issuer(issuer, node.context.config.config.issuer)

@@ -120,8 +120,8 @@ class CheckedDecisions(Frozen):
 
     reasons: list[str]
     """A message if its Patient ID is another person's here."""
-    with_zeros: list[str]
-    """The Patient ID that has studies here, if the row's has none, and lacks its leading zeros."""
+    originals: list[str]
+    """If its Patient ID has no study: one that has, and that a spreadsheet would turn into it."""
     without_studies: list[list[str]]
     """Its Patient IDs of which this clinic has no study."""
     growth: dict[str, Growth]

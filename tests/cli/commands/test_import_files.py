@@ -1,7 +1,9 @@
 """`meshpacs import`, through the running node and without one."""
 
+import io
 import json
 import os
+import zipfile
 from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
@@ -193,11 +195,28 @@ def test_a_damaged_table_of_decisions_stops_the_import(
     assert node.mesh.asked == []
 
 
+def workbook(*cells):
+    with zipfile.ZipFile(file := io.BytesIO(), "w", zipfile.ZIP_DEFLATED) as packed:
+        texts = "".join(f"<si><t>{each}</t></si>" for each in cells)
+        packed.writestr(zipfile.ZipInfo("xl/sharedStrings.xml"), texts)
+    return file.getvalue()
+
+
+def test_a_named_table_that_is_not_understood_gets_a_warning(node, tmp_path):
+    (table := tmp_path / "blocked.csv").write_text("Patient,Entscheidung\n7,Sperre")
+    (readme := tmp_path / "README.txt").write_text("A link to the viewer")
+    result = node.run("import", str(table), str(readme), str(tmp_path))
+    assert result.stderr.count("is not a table of decisions") == 1
+
+
 @pytest.mark.parametrize(
     ("name", "content", "said"),
     [
         ("Decisions.xlsx", b"PK\x03\x04", "a workbook"),
         ("decisions.csv", b"decision,patient_id\nblocked,7\n", "line 2"),
+        ("opt-outs.csv", b"PatientID;Decision\n7;opt-out\n1E+15;opt-out", "1E+15"),
+        ("opt-outs.xlsx", workbook("MRN", "decision", "7", "restriction"), "a workbook"),
+        ("our-decisions.xlsx", workbook("MRN", "what", "7", "restricted"), "a workbook"),
         ("our decisions.txt", "decision\tpatient_id\nopt-out\t1E+15".encode("utf-16"), "1E+15"),
     ],
 )
@@ -211,6 +230,7 @@ def test_a_named_table_is_applied_or_refused_before_the_images(node, tmp_path, n
     ("name", "rows", "said", "failed"),
     [
         ("our-decisions.csv", "restriction,7", "To apply it", 1),
+        ("opt-outs.csv", "opt-out,7", "To apply it", 1),
         ("decisions.csv", "restricton,7", "To apply it", 0),
         ("decisions-edited-1.csv", "restriction,7", "To apply it", 0),
         ("triage-decisions.csv", "admit,7", "is not a table of decisions", 0),

@@ -292,6 +292,28 @@ async def test_a_table_is_checked_as_a_whole_before_any_row_applies(mesh, tmp_pa
     assert [each["patient_id"] for each in done.without_studies] == ["A", "B", "A"]
 
 
+@pytest.mark.parametrize(
+    ("real", "written"), [("2234567", "2.234.567"), ("01234", '"1,234"'), ("2024.10", "2024.1")]
+)
+async def test_an_id_that_a_spreadsheet_made_of_a_stored_one_is_refused(
+    mesh, tmp_path, monkeypatch, real, written
+):
+    nord = await mesh.founder()
+    await import_table(nord, tmp_path, monkeypatch, f"opt-out,{written}")
+    await take_in(nord, reusing(2, real))
+    with pytest.raises(LocalFault, match=f"but {real} has"):
+        await import_table(nord, tmp_path, monkeypatch, f"restriction,{written}")
+
+
+def test_long_ids_that_all_end_with_zeros_are_refused(tmp_path):
+    rows = "decision,patient_id\nopt-out,123456789012345000\n"
+    (file := tmp_path / "decisions.csv").write_text(rows)
+    with pytest.raises(LocalFault, match=r"line 2.*123456789012345000"):
+        read_decisions(file)
+    file.write_text(rows + "opt-out,123456789012345001")
+    assert len(read_decisions(file)) == 2
+
+
 async def test_the_links_of_a_request_are_written_once(mesh):
     node = (await mesh.founder()).service
     rows = [Decision(Kind.LINK, f"A{n}", other_patient_id=f"B{n}") for n in (*range(50), 0)]
