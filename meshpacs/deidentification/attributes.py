@@ -140,7 +140,7 @@ class Cleaner:
         if value.vr == "CS" and tag not in rules.TYPED_CODE_STRINGS:
             form: re.Pattern[bytes] | None = _PLAIN_CODE_STRINGS
         else:
-            form = _REGULAR.get(value.vr)
+            form = None if tag in rules.TYPED_NUMBERS else _REGULAR.get(value.vr)
         if form:
             return bool(form.fullmatch(value.raw)) and not self._birth_bytes.search(value.raw)
         return value.vr in NUMBERS and not value.is_compressed
@@ -238,7 +238,7 @@ class Cleaner:
         form = standard_form(vr, text) or ""
         if form.partition(".")[0] in self._birth_digits:
             return ""
-        # Attributes of regular numbers do not come here.
+        # Regular numbers come here only if staff have typed them.
         is_repaired, own = vr in _REGULAR or (vr == "TM" and form != text), self.vendor.own
         if (
             form
@@ -246,6 +246,8 @@ class Cleaner:
             and resembles_identifier(float(form), own, is_large=tag in rules.LARGE)
         ):
             return ""
+        if tag in rules.TYPED_NUMBERS and form != text:
+            return re.sub(rf"(\.\d{{{rules.TYPED_DECIMALS}}})\d+", r"\1", form)
         return capped(form) if form and vr == "AS" else form
 
     def _text(self, source: Attributes, tag: int, vr: str, text: str) -> str:

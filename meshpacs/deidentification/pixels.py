@@ -9,6 +9,7 @@ from meshpacs.common.errors import Reason, Refused
 from meshpacs.dataset.encoding import element_header
 from meshpacs.deidentification.elements import TAG, Attributes
 from meshpacs.deidentification.jobs import Box
+from meshpacs.transcoding.frames import shares_chroma
 
 PIXEL_VRS = {
     TAG["PixelData"]: b"OW",
@@ -30,10 +31,9 @@ class Pixels:
         self.interpretation = source.text("PhotometricInterpretation")
         self.is_signed = bool(source.number("PixelRepresentation"))
         self.is_planar = self.samples > 1 and bool(source.number("PlanarConfiguration"))
-        self.is_paired = self.interpretation.endswith("_422")
-        """Whether two pixels share their chroma: Y Y Cb Cr (PS3.3 C.7.6.3.1.2)."""
-        count = self.frames * self.rows * self.columns * (2 if self.is_paired else self.samples)
-        size = -(-count * self.bits // 8)
+        bits = self.frames * self.rows * self.columns * self.bits
+        self.is_paired = shares_chroma(self.interpretation, 3 * bits, len(source[tag].raw))
+        size = -(-bits * (2 if self.is_paired else self.samples) // 8)
         self._stored = source.number("BitsStored") or self.bits
         self._high = source.number("HighBit", self._stored - 1)
         if (

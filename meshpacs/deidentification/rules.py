@@ -70,6 +70,15 @@ MOST_CHARACTERS = {"CS": 16, "SH": 16, "LO": 64, "ST": 1024}
 LARGE = tags("RadionuclideTotalDose RadionuclideHalfLife RadiopharmaceuticalSpecificActivity")
 """Numbers that really have as many digits as a date or an ID."""
 
+TYPED_NUMBERS = tags(
+    """PatientWeight PatientSize PatientBodyMassIndex ContrastBolusVolume ContrastBolusTotalDose
+    ContrastFlowRate ContrastBolusIngredientConcentration"""
+)
+"""Numbers that staff type, and so may have mixed up with an ID."""
+
+TYPED_DECIMALS = 4
+"""The decimals that stay of an irregular one of `TYPED_NUMBERS`: a tenth of a gram."""
+
 BIRTH_CODES = frozenset({"121031", "21112-8", "184099003"})
 """Concept names of a report's item with a birth date, in DCM, LN and SCT."""
 

@@ -93,16 +93,16 @@ class ElementReader:
     def _elements(
         self, end: int | None, order: str, *, explicit: bool, top: bool = False
     ) -> Iterator[Element]:
-        limit = len(self._data) if end is None else end
+        limit, plain = len(self._data) if end is None else end, Kind.VALUE
         while end is None or self.at < end:
             if top and not self._data[self.at] and self._only_zeros_follow():
                 return
             tag, vr, length = self._header(limit, order, explicit=explicit)
-            if tag == ITEM_END and end is None:
-                return
-            if tag in {ITEM_END, SEQUENCE_END} and not length:
-                continue  # after a known length, where it is superfluous
             if tag >> 16 == 0xFFFE:
+                if tag == ITEM_END and end is None:
+                    return
+                if tag in {ITEM_END, SEQUENCE_END} and not length:
+                    continue  # after a known length, where it is superfluous
                 raise self._malformed(f"a delimiter ({tag:08X}) where an element should be")
             if length == UNDEFINED:
                 sequence = vr in {b"", b"SQ", b"UN"} and tag not in header_scanner.PIXELS
@@ -120,7 +120,7 @@ class ElementReader:
                 continue
             value = self._data[self.at : after]
             self.at = after
-            yield Element(tag, vr, Kind.VALUE, value, order, explicit, after)
+            yield Element(tag, vr, plain, value, order, explicit, after)
         if self.at > limit:
             raise self._malformed("an element is longer than its container")
 

@@ -181,8 +181,8 @@ class FrameIndex:
         samples = self._number(0x00280002, 0) or samples_of(first_text(self._record, 0x00280004))
         sample_bits = self._number(0x00280100, 16)
         bits = self._number(0x00280010, 0) * self._number(0x00280011, 0) * samples * sample_bits
-        if self._record.get(0x00280004) == ("YBR_FULL_422",):
-            bits = bits * 2 // 3  # two pixels share their chroma (PS3.3 C.7.6.3.1.2)
+        if shares_chroma(first_text(self._record, 0x00280004), bits * self.count, pixels.length):
+            bits = bits * 2 // 3
         if not bits or bits * self.count > pixels.length * 8:
             raise Refused(
                 Reason.MALFORMED,
@@ -331,6 +331,15 @@ class FrameIndex:
 def samples_of(interpretation: str) -> int:
     """The Samples per Pixel that a Photometric Interpretation implies."""
     return 3 if interpretation.startswith(("RGB", "YBR")) else 1
+
+
+def shares_chroma(interpretation: str, full_bits: int, size_bytes: int) -> bool:
+    """Whether two native pixels share their chroma: Y Y Cb Cr (PS3.3 C.7.6.3.1.2).
+
+    Some programs decompress an image and keep its label. Its pixels then have `full_bits`, the size
+    of all frames with three samples for each pixel.
+    """
+    return interpretation.endswith("_422") and 8 * size_bytes < full_bits
 
 
 def _encapsulated(frames: Sequence[bytes]) -> Iterator[bytes]:

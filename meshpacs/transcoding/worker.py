@@ -13,6 +13,7 @@ discarded.
 """
 
 import contextlib
+import gc
 import os
 import struct
 import sys
@@ -155,6 +156,7 @@ def _prepare(imports: Sequence[str], *, for_chunks: bool) -> MemoryMeter:
     )
     for name in ("select", "signal", *decoders, *imports):
         importlib.import_module(name)
+    gc.freeze()  # or the collector would scan all modules again and again
     if not for_chunks:
         from pydicom.charset import python_encoding
 

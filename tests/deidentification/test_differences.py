@@ -26,6 +26,8 @@ pytestmark = pytest.mark.filterwarnings("ignore")
         ("SharedFunctionalGroupsSequence", "OB", b"no items"),
         ("SliceLocation", "DS", b"1961,0203 "),  # the birth date
         ("SliceLocation", "DS", b"5550123456,0"),
+        ("PatientWeight", "DS", b"5550123456"),
+        ("PatientWeight", "DS", b"0,5550123456"),
         ("PixelSpacing", "DS", b"0.5,5550123456.5"),
     ],
 )
@@ -40,6 +42,8 @@ def test_a_value_that_cannot_stay_is_named(keyword, vr, raw):
     ("keyword", "vr", "raw", "value"),
     [
         ("PixelSpacing", "DS", b"0.5,0.25", [0.5, 0.25]),
+        ("PatientWeight", "DS", b"68.038855515", 68.038855515),
+        ("PatientWeight", "DS", b"0,0255", 0.0255),
         ("SliceThickness", "FD", struct.pack("<d", 2.5), 2.5),
         ("DiffusionBValue", "DS", b"1000,5", 1000.5),
         ("RadionuclideTotalDose", "DS", b"370123456,5 ", 370123456.5),
@@ -142,5 +146,5 @@ def test_each_bound_leaves_room_for_real_values_in_its_unit():
 
 def test_scan_options_keep_all_but_the_patients_name_and_id():
     data = image(PatientName="Muster^Eva", PatientID="8834711")
-    data.ScanOptions = ["FAST_GEMS", "MUSTER_EVA", "ID_8834711", "EVAMUSTER"]
-    assert cleaned(data).ScanOptions == ["FAST_GEMS", "X_X", "ID_X", "X"]
+    data.ScanOptions = ["FAST_GEMS", "MUSTER_EVA", "ID_8834711", "EVAMUSTER", "17 04 63"]
+    assert cleaned(data).ScanOptions == ["FAST_GEMS", "X_X", "ID_X", "X", "X X X"]

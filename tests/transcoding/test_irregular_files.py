@@ -15,7 +15,9 @@ from pydicom.encaps import encapsulate
 from pydicom.tag import Tag
 
 from meshpacs.common.errors import Refused
+from meshpacs.dataset.byte_stream import memory_reader
 from meshpacs.dataset.part10 import read_file_meta
+from meshpacs.transcoding.frames import FrameIndex
 from meshpacs.transcoding.jobs import Rendering
 from meshpacs.transcoding.transfer_syntax import can_render, decode, decode_frame
 from tests.deidentification.samples import as_file, cleaned, image, inspected, item
@@ -242,3 +244,20 @@ def test_no_pixels_are_invented_for_a_stream_that_ends_early():
     whole, half = file.getvalue(), file.getvalue()[:-100] + b"\xff\xd9"
     found = [inspected(compressed(uid.JPEGBaseline8Bit, e, **facts)).why for e in (whole, half)]
     assert found == [None, "undecodable"]
+
+
+def test_full_chroma_under_the_label_of_halved_chroma_keeps_its_colours():
+    def frames(label):
+        return image(
+            BitsAllocated=8, BitsStored=8, HighBit=7, SamplesPerPixel=3, PlanarConfiguration=0,
+            NumberOfFrames=2, PhotometricInterpretation=label, PixelData=bytes(range(128)) * 3,
+            RescaleSlope=None, RescaleIntercept=None,
+        )  # fmt: skip
+
+    wrong, right = frames("YBR_FULL_422"), frames("YBR_FULL")
+    assert picture(wrong) == picture(right)
+    assert cleaned(wrong, is_checked=True).PixelData == right.PixelData
+    assert inspected(wrong).series.lost == ()
+    read = memory_reader(stored := data_set(wrong))
+    index = FrameIndex(read, len(stored), uid.ExplicitVRLittleEndian)
+    assert read(*index.frame(read, 2).pieces[0]) == right.PixelData[192:]

@@ -10,6 +10,7 @@ from pydicom.pixels.processing import apply_color_lut, convert_color_space
 
 from meshpacs.common.errors import Reason, Refused
 from meshpacs.dataset.uids import EXPLICIT_LITTLE, RLE
+from meshpacs.transcoding.frames import shares_chroma
 from meshpacs.transcoding.jobs import Rendering
 from meshpacs.transcoding.rendering.greyscale import greys
 from meshpacs.transcoding.transfer_syntax import frame_decoder, has_at_most
@@ -68,6 +69,10 @@ def _decoded(image: Dataset, index: int, source: str) -> tuple[NDArray[Any], str
     ):  # pydicom's checks would take longer than encoding such a slice
         samples = np.frombuffer(image.PixelData, "<i2" if image.PixelRepresentation else "<u2")
         return samples.reshape(-1, image.Rows, image.Columns)[index], colours
+    if source == EXPLICIT_LITTLE and colours == "YBR_FULL_422":
+        count = 3 * int(image.NumberOfFrames) * image.Rows * image.Columns
+        if not shares_chroma(colours, count * image.BitsAllocated, len(image.PixelData)):
+            image.PhotometricInterpretation = "YBR_FULL"
     bits = image.BitsStored
     decoder, options = frame_decoder(image, source)
     frame, properties = decoder.as_array(image, index=index, **options)
