@@ -86,6 +86,8 @@ def _integer(text: str) -> str | None:
 
 
 def _date(text: str) -> str | None:
+    if len(text) == 8 and text.isdecimal() and parse_da(text):  # nearly all
+        return text
     if not text.strip("0./- "):
         return ""
     if found := _YEAR_FIRST.fullmatch(text):

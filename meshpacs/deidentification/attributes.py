@@ -108,15 +108,16 @@ class Cleaner:
         """
         new = self.vendor.clean(source, self.clean, self.dates.shifted) if source.listed else {}
         encode = self._element_of_item if parent else self._element
+        remove, empty = Action.REMOVE, Action.EMPTY  # each access to an enum is a call
         for tag, value in source.items():
             if tag >> 16 & 1:
                 continue
             action, vr = _action(tag)
             if tag in rules.EMPTY_IN_REQUEST and parent == TAG["ReferencedRequestSequence"]:
-                action = Action.EMPTY
-            if action is Action.REMOVE or (self._is_inspecting and value.vr == vr == "UI"):
+                action = empty
+            if action is remove or (self._is_inspecting and value.vr == vr == "UI"):
                 continue
-            if action is Action.EMPTY:
+            if action is empty:
                 new[tag] = element(tag, vr, b"")
             elif value.items is not None:
                 if tag in rules.IDENTIFYING_CODES:
@@ -182,12 +183,12 @@ class Cleaner:
 
     def _element(self, source: Attributes, tag: int, value: Value, action: Action) -> bytes:
         """The new element, or nothing. A difference that no rule explains is noted."""
-        if action is Action.CLEAN and value.vr == vr_of(tag) and self._is_plain(tag, value):
+        is_kept = action is Action.CLEAN
+        if is_kept and value.vr == vr_of(tag) and self._is_plain(tag, value):
             return b"" if self._is_inspecting else element(tag, value.vr, value.raw)
         new = b"" if value.is_compressed else self._cleaned(source, tag, value, action)
-        is_compared = self._is_inspecting and action is Action.CLEAN
-        if is_compared and not is_explained(tag, value, source.charset, new):
-            self.lost.add(keyword_for_tag(tag))
+        if self._is_inspecting and is_kept and not is_explained(tag, value, source.charset, new):
+            self.lost.add(_keyword(tag))
         return new
 
     def _cleaned(self, source: Attributes, tag: int, value: Value, action: Action) -> bytes:
@@ -271,9 +272,9 @@ class Cleaner:
             known = rules.TYPED_CODE_STRINGS.get(tag, ())
             if known is None and not _CODE_STRING.fullmatch(text):
                 known = ()
-            return re.sub("[^A-Za-z0-9 ]", "_", self.words.clean(text, keyword_for_tag(tag), known))
+            return re.sub("[^A-Za-z0-9 ]", "_", self.words.clean(text, _keyword(tag), known))
         if tag in PARSED_TEXTS and (start := parsed_start(tag, text)):
-            return start + self.words.clean(text[len(start) :], keyword_for_tag(tag))
+            return start + self.words.clean(text[len(start) :], _keyword(tag))
         if tag == TAG["TimezoneOffsetFromUTC"]:
             return text.replace(":", "") if _OFFSET.fullmatch(text) else ""
         is_code = tag in _CODE or tag == TAG["CodeMeaning"]
@@ -282,7 +283,7 @@ class Cleaner:
                 return self._code_meaning(source, text)
             if tag == TAG["CodingSchemeDesignator"] or self._may_be_public_code(source, text):
                 return text
-        cleaned = self.words.clean(text, keyword_for_tag(tag))
+        cleaned = self.words.clean(text, _keyword(tag))
         return (
             cleaned
             if vr in encoding.CHARACTER_SET_VRS
@@ -331,6 +332,9 @@ def _as_text(numbers: Value) -> str:
     size = len(numbers.raw)
     texts = encoding.texts(numbers.vr, bytes(numbers.raw), "<", charset((), "ascii"), most=size)
     return "\\".join(map(str, texts))
+
+
+_keyword = lru_cache(maxsize=4096)(keyword_for_tag)
 
 
 @lru_cache(maxsize=16_384)

@@ -29,6 +29,9 @@ def is_explained(tag: int, old: Value, charset: Charset, new: bytes) -> bool:
         return True
     if old.is_compressed or old.vr not in encoding.KNOWN:
         return not (old.is_compressed or any(old.raw))
+    is_one_text = vr in encoding.CHARACTER_SET_VRS and b"\\" not in bytes(old.raw)
+    if is_one_text and old.vr == vr and raw.strip(b" \0\\"):
+        return True  # it has not vanished
     before = _values(vr, old.vr, bytes(old.raw), charset)
     after = _values(vr, vr if new_vr == b"UN" else new_vr.decode(), raw, charset) if raw else []
     if vr == "DS" and b"," in bytes(old.raw) and not _has_enough(tag, after):

@@ -3,11 +3,11 @@
 import re
 from collections.abc import Iterator
 from contextlib import suppress
-from typing import NamedTuple
 
 from pydicom.datadict import keyword_dict
 
 from meshpacs.common.errors import Refused
+from meshpacs.common.structs import Frozen
 from meshpacs.dataset import encoding
 from meshpacs.dataset.attributes import CHARACTER_SET
 from meshpacs.dataset.character_sets import Charset, charset
@@ -26,7 +26,7 @@ _UIH_BANDWIDTH = 0x0019_1028
 """UIH documents this attribute by its tag, without a creator."""
 
 
-class Value(NamedTuple):
+class Value(Frozen):
     """An attribute that was read."""
 
     vr: str
@@ -91,7 +91,7 @@ def read_attributes(data: bytes | bytearray, syntax: str, default_codec: str) ->
 def _read(
     reader: ElementReader, elements: Iterator[Element], outer: Attributes, codec: str
 ) -> Attributes:
-    found = Attributes(outer.charset, outer.blocks)
+    found, plain = Attributes(outer.charset, outer.blocks), Kind.VALUE
     for element in elements:
         tag, raw = element.tag, element.value
         if tag & 0x1_0000:
@@ -104,7 +104,7 @@ def _read(
                 found[tag] = _items(reader, element, found, codec)
             else:
                 found[tag] = Value("UN", raw)
-        elif element.kind is not Kind.VALUE:
+        elif element.kind is not plain:
             reader.skip(element)
             found[tag] = Value(vr, b"", is_compressed=True)
         else:
@@ -153,9 +153,10 @@ def _read_private(reader: ElementReader, element: Element, found: Attributes, co
 
 def element(tag: int, vr: str, raw: bytes | memoryview) -> bytes:
     """An encoded element. A value that is too long for its VR becomes UN (PS3.5 6.2.2)."""
-    if len(raw) > encoding.MAX_SHORT_VALUE_BYTES and vr.encode() not in encoding.LONG_VRS:
-        return encoding.write_element(tag, "UN", bytes(raw) + b" " * (len(raw) % 2), explicit=True)
-    return encoding.write_element(tag, vr, bytes(raw), explicit=True)
+    raw, written = encoding.padded(vr, bytes(raw)), vr.encode()
+    if len(raw) > encoding.MAX_SHORT_VALUE_BYTES and written not in encoding.LONG_VRS:
+        written = b"UN"
+    return encoding.element_header(tag, len(raw), written) + raw
 
 
 def texts(**values: str) -> dict[int, bytes]:

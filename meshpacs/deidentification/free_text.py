@@ -88,6 +88,7 @@ class WordFilter:
         self._own = {word for form in forms for word in split_words(form)}
         self._own |= {re.sub("(?<=[aou])e", "", word) for word in self._own if len(word) > 4}
         self._ticked, self._unticked, self._numbers = ticked, unticked, numbers
+        self._answers: dict[str, bool] = {}
         self.found: dict[str, tuple[str, str]] = {}
         """For each word that needs a tick: an attribute's keyword, and the text around it."""
 
@@ -130,6 +131,11 @@ class WordFilter:
 
         Forms with digits or endings count too: `meier2`, `annas`.
         """
+        if (is_own := self._answers.get(word)) is None:
+            is_own = self._answers[word] = self._is_form_of_own(word)
+        return is_own
+
+    def _is_form_of_own(self, word: str) -> bool:
         return word in self._own or any(
             (len(run) > 2 and run in self._own)
             or (len(run) > 3 and run[-1] == "s" and run[:-1] in self._own)
