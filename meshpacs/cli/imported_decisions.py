@@ -12,6 +12,7 @@ from meshpacs.common import decision_rows, quoting
 from meshpacs.common.decision_rows import (
     OF_STUDIES,
     SUFFIXES,
+    WORKBOOKS,
     Kind,
     find_tables,
     has_table_name,
@@ -32,13 +33,14 @@ class ImportedDecisions:
     def __init__(self, home: Home, paths: Sequence[Path], issuer: str) -> None:
         """Read all tables. Raises `LocalFault` for a bad one, before anything is imported."""
         self._home, self._issuer = home, issuer
-        candidates = [each for each in paths if each.suffix.lower() in SUFFIXES and each.is_file()]
-        likely = [e for e in candidates if e.suffix.lower() != ".txt" or has_table_name(e)]
-        is_alone = len(likely) == len(paths)
+        likely = {each for each in paths if _may_be_own_table(each)}
+        is_alone = likely == {*paths}
         named = [
             each
-            for each in candidates
-            if is_alone or each.stem.lower() == "decisions" or is_decision_table(each)
+            for each in filter(Path.is_file, paths)
+            if is_alone
+            or (each in likely and each.stem.lower() == "decisions")
+            or is_decision_table(each)
         ]
         self.other_paths = tuple(each for each in paths if each not in named)
         self._named = [each.resolve() for each in named]
@@ -53,17 +55,19 @@ class ImportedDecisions:
         self.without_studies: list[Json] = []
         self._skipped, self._warnings = set[Path](), list[str]()
         for path in self.other_paths:  # deeper tables are found only with the images
+            folder = path.parent if path.name.upper() == "DICOMDIR" else path
             with suppress(OSError):
-                for file in sorted(path.iterdir()) if path.is_dir() else ():
+                for file in sorted(folder.iterdir()) if folder.is_dir() else ():
                     self.note_skipped(str(file))
             self.note_skipped(str(path), is_named=path in likely)
 
     def note_skipped(self, name: str, *, is_named: bool = False) -> None:
         """Note a skipped file, if the command names it, or it seems to be a table of decisions.
 
-        A valid table counts as not done, unless it is an edited one that an export has set aside.
+        Its rows count as not done, unless it is an edited table that an export has set aside.
         """
-        file = Path(name)
+        outer = Path(name.rpartition("!")[0])  # an import skips the parts of a workbook one by one
+        file = outer if outer.suffix.lower() in WORKBOOKS and outer.is_file() else Path(name)
         if file.suffix.lower() not in SUFFIXES or file.is_dir():
             return
         if file.resolve() in self._tables or file.resolve() in self._skipped:
@@ -72,7 +76,7 @@ class ImportedDecisions:
         if not (is_table or has_table_name(file) or is_named):
             return
         self._skipped.add(file.resolve())
-        how = f"`meshpacs import {quoting.quote(name)}`"
+        how = f"`meshpacs import {quoting.quote(str(file))}`"
         if not file.is_file():  # it is in a zip file
             self._warnings.append(
                 f"{file} is not applied. To apply it, unpack and import it alone."
@@ -84,14 +88,19 @@ class ImportedDecisions:
                 f"{how} says what is wrong."
             )
             return
+        if file.suffix.lower() in WORKBOOKS:
+            mend = "To apply it, save it as CSV, and import that file."
+        else:
+            mend = f"To apply it, run {how}."
         self._warnings.append(
             f"{file} is not applied, so its restrictions and opt-outs do not protect these images. "
-            f"To apply it, run {how}."
+            + mend
         )
-        with suppress(LocalFault):  # the import by its name says what is wrong
-            if not file.name.startswith("decisions-edited-"):
-                reason = f"{file} was not applied. Import it by its name."
-                self._not_done.append(NotDone("", reason, len(read_decisions(file))))
+        if not file.name.startswith("decisions-edited-"):
+            rows = 1
+            with suppress(LocalFault):  # the import by its name says what is wrong
+                rows = len(read_decisions(file))
+            self._not_done.append(NotDone("", f"{file} was not applied.", rows))
 
     def warnings(self) -> Lines:
         """Yield a warning for each table that was skipped since the last call."""
@@ -210,3 +219,11 @@ class ImportedDecisions:
                 "{patient_id} ({file}, line {line})".format_map(e) for e in self.without_studies
             ]
             yield from listed(places, err=True)
+
+
+def _may_be_own_table(path: Path) -> bool:
+    """Whether a path's name is that of a table, and not of a text or of an export's lists."""
+    suffix = path.suffix.lower()
+    if suffix not in SUFFIXES or not path.is_file():
+        return False
+    return has_table_name(path) or (suffix != ".txt" and not decision_rows.is_in_export(path))

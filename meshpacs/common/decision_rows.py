@@ -6,6 +6,7 @@ from collections.abc import Container, Iterable, Iterator, Mapping
 from contextlib import suppress
 from difflib import get_close_matches
 from enum import StrEnum
+from itertools import product
 from pathlib import Path, PurePosixPath
 
 from meshpacs.common.errors import LocalFault
@@ -22,7 +23,9 @@ README_BYTES = 4096
 SNIFFED_BYTES = 64 * 1024
 """The bytes at the beginning of a table that tell whether it is one of decisions."""
 
-SUFFIXES = ".csv", ".tsv", ".txt", ".xlsx", ".xls", ".ods"
+WORKBOOKS = ".xlsx", ".xls", ".ods"
+
+SUFFIXES = ".csv", ".tsv", ".txt", *WORKBOOKS
 """The file name endings of tables. Workbooks are among them so that they are reported."""
 
 MOST_DIGITS = 16
@@ -34,7 +37,12 @@ SPREADSHEET_DIGITS = 15
 SIMILAR = 0.75
 """The similarity from which a word counts as a misspelt decision: `restricted` is one."""
 
+_OBJECTIONS = "restriction", "optout", "withdrawnconsent", "widerspruch", "sperre"
+"""The letters of those decisions that protect a patient, also as German staff would write them."""
+
 _TEXTS_OF_WORKBOOKS = "xl/sharedStrings.xml", "xl/worksheets/sheet1.xml", "content.xml"
+
+_ZEROS = ["0" * count for count in range(4)]
 
 _APOSTROPHES = re.compile(r"^'|(?<=[,;\t\r\n])'(?=[=+\-@])")
 """The apostrophes that keep a spreadsheet from interpreting a cell."""
@@ -96,7 +104,7 @@ class Decision(Frozen):
 COLUMNS: tuple[str, ...] = Decision.__struct_fields__
 
 _SPELLINGS = {
-    "decision": "Decisions",
+    "decision": "Decisions Entscheidung",
     "patient_id": "PatID PID MRN PatientNo PatientNumber PatientsID PatientenID Patientennummer",
     "issuer": "IssuerOfPatientID",
     "study_uid": "StudyInstanceUID",
@@ -115,6 +123,7 @@ _HEADINGS = {plain_heading(each): each for each in COLUMNS} | {
 _MONTH = "(Jan|Feb|Mar|Apr|May|Jun|Jul|Aug|Sep|Oct|Nov|Dec|Mrz|Mai|Okt|Dez)"
 _MANGLED = re.compile(
     rf"\d([.,]\d+)?[Ee]\+\d+|\d+[.,]0+|\d{{1,3}}(,\d{{3}}){{2,}}|#+|#[A-Z/0]+[!?]?"
+    r"|\d{1,3}((\.\d{3})+,|(,\d{3})+\.)0+"
     rf"|{_MONTH}[ -]\d\d|\d\d?(-|\. ){_MONTH}"
 )
 """What a spreadsheet makes of a Patient ID that it takes for a number, date or formula."""
@@ -148,20 +157,28 @@ def find_tables(paths: Iterable[Path]) -> list[Path]:
 def is_decision_table(file: Path) -> bool:
     """Whether a file is a table of decisions, even a damaged one, and not another program's.
 
-    It is one if it has a decision, a column for that, and one for a patient or study. With
-    "decisions" in its name, one of these columns is enough. So is a decision in the first cell, or
-    its place in an export.
+    It is one if it has a decision beside one of the headings, or begins with one because it lacks
+    them. With "decisions" in its name, its place in an export is enough. Without, words such as
+    `link` count only beside the heading `decision`: they may be a patient's name.
     """
-    if file.name.startswith("decisions") and _rows_written(_readme(file.parent)) is not None:
+    if file.name.startswith("decisions") and is_in_export(file):
         return True
     cells = _first_cells(file)
-    kinds = [re.sub("[^a-z]", "", kind) for kind in Kind]
     columns = {_HEADINGS.get(each) for each in cells} & {"decision", "patient_id", "study_uid"}
-    if not has_table_name(file):
-        return "decision" in columns and len(columns) > 1 and not set(kinds).isdisjoint(cells)
-    if "impliedissuers" in cells or cells[0] in kinds:
+    kinds = [re.sub("[^a-z]", "", kind) for kind in Kind]
+    if "impliedissuers" in cells or ("decision" in columns and not set(kinds).isdisjoint(cells)):
         return True
-    return bool(columns) and any(get_close_matches(kind, cells, 1, SIMILAR) for kind in kinds)
+    is_likely = has_table_name(file)
+    words = [*_OBJECTIONS, *(kinds if is_likely else ())]
+    if cells[0] in words:
+        return True
+    cutoff = SIMILAR if is_likely or "decision" in columns else 1
+    return bool(columns) and any(get_close_matches(each, cells, 1, cutoff) for each in words)
+
+
+def is_in_export(file: Path) -> bool:
+    """Whether a file lies beside the README.txt of an export."""
+    return _rows_written(_readme(file.parent)) is not None
 
 
 def has_table_name(path: Path) -> bool:
@@ -174,6 +191,8 @@ def _first_cells(file: Path) -> list[str]:
     start = b""
     with suppress(Exception), file.open("rb") as opened:  # zipfile raises many kinds
         start = opened.read(SNIFFED_BYTES)
+        if start[128:132] == b"DICM":
+            return [""]
         if start.startswith(b"PK\3\4"):
             packed = zipfile.ZipFile(opened)
             name = next(filter(packed.namelist().__contains__, _TEXTS_OF_WORKBOOKS))
@@ -187,11 +206,13 @@ def possible_originals(number: str) -> Iterator[str]:
 
     It drops zeros, and groups digits: `7`, `2024.1` and `1,234`.
     """
-    if re.fullmatch(r"\d+[.,]\d+", number):
-        yield from (number + "0" * count for count in range(1, 5))
+    if found := re.fullmatch(r"(\d+)[.,](\d+)", number):
+        forms = product(_ZEROS, [found[1]], ".,", [found[2]], _ZEROS)
+        yield from (each for each in map("".join, forms) if each != number)
     if re.fullmatch(r"\d{1,3}([.,'\u2019\s]\d{3})+", number):
         yield (number := re.sub(r"\D", "", number))
     if number.isdecimal():
+        yield from (f"{number}.0", f"{number}.00")
         yield from map(number.zfill, range(len(number) + 1, MOST_DIGITS + 1))
 
 
@@ -263,7 +284,7 @@ def read_decisions(file: Path) -> dict[int, Decision]:
     Raises:
         LocalFault: the table or one of its rows cannot be read.
     """
-    table, found = read_table(file, ["decision", "decisions"]), {}
+    table, found = read_table(file, ["decision", "decisions", "entscheidung"]), {}
     names = [_HEADINGS.get(plain_heading(each), "") for each in table.headings]
     for name in filter(None, names):
         if (count := names.count(name)) > 1:

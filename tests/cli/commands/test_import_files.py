@@ -14,6 +14,7 @@ import pytest
 
 from meshpacs.cli import client
 from meshpacs.cli.commands import import_files
+from meshpacs.cli.commands.import_files import import_paths
 from meshpacs.cli.imported_decisions import ImportedDecisions
 from meshpacs.cli.output import print_lines
 from meshpacs.common.errors import LocalFault
@@ -203,7 +204,7 @@ def workbook(*cells):
 
 
 def test_a_named_table_that_is_not_understood_gets_a_warning(node, tmp_path):
-    (table := tmp_path / "blocked.csv").write_text("Patient,Entscheidung\n7,Sperre")
+    (table := tmp_path / "blocked.csv").write_text("patient_id,name\n7,Link")
     (readme := tmp_path / "README.txt").write_text("A link to the viewer")
     result = node.run("import", str(table), str(readme), str(tmp_path))
     assert result.stderr.count("is not a table of decisions") == 1
@@ -215,6 +216,10 @@ def test_a_named_table_that_is_not_understood_gets_a_warning(node, tmp_path):
         ("Decisions.xlsx", b"PK\x03\x04", "a workbook"),
         ("decisions.csv", b"decision,patient_id\nblocked,7\n", "line 2"),
         ("opt-outs.csv", b"PatientID;Decision\n7;opt-out\n1E+15;opt-out", "1E+15"),
+        ("opt-outs", b"patient_id,decision\n1E+15,opt-out", "1E+15"),
+        ("opt-outs.csv", b"decision,patient_id\nopted out,7", "line 2"),
+        ("opt-outs.csv", b"type,patient_id\nopt-out,7", "decision"),
+        ("sperren.csv", b"Entscheidung;Patienten-ID\nWiderspruch;7", "line 2"),
         ("opt-outs.xlsx", workbook("MRN", "decision", "7", "restriction"), "a workbook"),
         ("our-decisions.xlsx", workbook("MRN", "what", "7", "restricted"), "a workbook"),
         ("our decisions.txt", "decision\tpatient_id\nopt-out\t1E+15".encode("utf-16"), "1E+15"),
@@ -231,7 +236,7 @@ def test_a_named_table_is_applied_or_refused_before_the_images(node, tmp_path, n
     [
         ("our-decisions.csv", "restriction,7", "To apply it", 1),
         ("opt-outs.csv", "opt-out,7", "To apply it", 1),
-        ("decisions.csv", "restricton,7", "To apply it", 0),
+        ("decisions.csv", "restricton,7", "To apply it", 1),
         ("decisions-edited-1.csv", "restriction,7", "To apply it", 0),
         ("triage-decisions.csv", "admit,7", "is not a table of decisions", 0),
     ],
@@ -248,6 +253,16 @@ def test_a_table_in_a_folder_is_named_once_and_before_the_images(
     result = run("--home", str(home.folder), "import", str(folder))
     assert " ".join(result.stderr.split()).count(said) == 2
     assert (result.return_value or 0) == failed
+
+
+def test_a_workbook_deep_in_a_folder_counts_as_not_applied(tmp_path):
+    home, folder = create_home(tmp_path / "home"), tmp_path / "images"
+    (folder / "deep").mkdir(parents=True)
+    (folder / "deep" / "list.xlsx").write_bytes(workbook("decision", "MRN", "opt-out", "7"))
+    decisions = ImportedDecisions(home, [folder], "")
+    import_paths(home, [folder], "", decisions.note_skipped)
+    assert "save it as CSV" in str(*decisions.warnings())
+    assert not decisions.tally()["complete"]
 
 
 def test_an_export_with_decisions_is_not_imported_without_a_running_node(tmp_path: Path) -> None:

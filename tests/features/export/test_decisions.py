@@ -210,7 +210,7 @@ async def test_decisions_in_a_zip_file_or_a_deep_folder_are_not_dropped(mesh, tm
     for path, reasons in ((tmp_path / "a", 1), (deep, 0)):
         decisions = ImportedDecisions(nord.home, [path], "")
         decisions.note_skipped(str(file))
-        assert str(decisions.tally()).count("Import it by its name") == reasons
+        assert str(decisions.tally()).count("was not applied") == reasons
 
 
 async def test_a_repeated_export_keeps_an_edited_table(mesh, tmp_path):
@@ -293,7 +293,8 @@ async def test_a_table_is_checked_as_a_whole_before_any_row_applies(mesh, tmp_pa
 
 
 @pytest.mark.parametrize(
-    ("real", "written"), [("2234567", "2.234.567"), ("01234", '"1,234"'), ("2024.10", "2024.1")]
+    ("real", "written"),
+    [("2234567", "2.234.567"), ("01234", '"1,234"'), ("024.10", '"24,1"'), ("2026.00", "2026")],
 )
 async def test_an_id_that_a_spreadsheet_made_of_a_stored_one_is_refused(
     mesh, tmp_path, monkeypatch, real, written
