@@ -29,7 +29,7 @@ from meshpacs.deidentification.elements import (
     sequence,
     texts,
 )
-from meshpacs.deidentification.free_text import WordFilter
+from meshpacs.deidentification.free_text import WordFilter, without_date
 from meshpacs.deidentification.private import PARSED_TEXTS, VendorValues, parsed_start
 from meshpacs.deidentification.pseudonyms import Pseudonyms
 from meshpacs.deidentification.rules import Action
@@ -47,7 +47,8 @@ _REGULAR = {
 }
 """Matches the numbers that need no repair, as nearly all do."""
 
-_PLAIN_CODE_STRINGS = re.compile(rb"[A-Z0-9_]{0,16}(?:\\[A-Z0-9_]{0,16})*+ ?")
+_PLAIN_CODE_STRINGS = re.compile(rb"(?!.*\d\d)[A-Z0-9_]{0,16}(?:\\[A-Z0-9_]{0,16})*+ ?")
+"""Matches code strings that need no repair, and have too few digits for a date."""
 _CODE_STRING = re.compile("[A-Z0-9_ ]{0,16}")
 _OFFSET = re.compile(r"[+-]\d\d:?\d\d", re.ASCII)
 _CODE_RUN = re.compile("[a-z]{5,}|[0-9]{8,}")
@@ -202,7 +203,7 @@ class Cleaner:
             elif text:
                 parts = [text] if vr in encoding.UNDIVIDED else separated(vr, text.split("\\"))
                 parts = [part.strip(encoding.PADDING) for part in parts]
-                cleaned = [self._text(source, tag, vr, part) for part in parts]
+                cleaned = [self._text(source, tag, vr, e) for e in self._without_birth(vr, parts)]
                 if tag in rules.KEYS and cleaned != parts:
                     cleaned = [self._key(vr, text, cleaned[0])]
                 text = "\\".join(cleaned)
@@ -218,6 +219,13 @@ class Cleaner:
         if value.vr in _REGULAR and (vr := signed_or_not if vr == "US or SS" else vr) in BINARY:
             return self._in_binary(tag, vr, source.text(tag))
         return b""
+
+    def _without_birth(self, vr: str, values: list[str]) -> list[str]:
+        """The values of a text or code string without the birth date, which may span several."""
+        if self.dates.born is None or (vr != "CS" and vr not in encoding.CHARACTER_SET_VRS):
+            return values
+        text = without_date("\\".join(values), self.dates.born)
+        return text.split("\\") if values[1:] else [text]
 
     def _in_binary(self, tag: int, vr: str, text: str) -> bytes:
         """The element of binary numbers that a device has written as text."""

@@ -34,7 +34,7 @@ class PatientDates:
 
     def __init__(self, days_back: int, birth_date: str, study_date: str, age: str) -> None:
         self._shift = timedelta(days_back)
-        self._born, self._study = day_in(birth_date), day_in(study_date)
+        self.born, self._study = day_in(birth_date), day_in(study_date)
         derived = age_at(birth_date, study_date)
         age = standard_form("AS", age) or ""
         is_stated = age and (int(age[:-1]) or not derived)  # 000Y means unknown
@@ -46,16 +46,16 @@ class PatientDates:
 
         They are the year of birth, and an age above `OLDEST`.
         """
-        numbers = {str(self._born.year)} if self._born else set()
+        numbers = {str(self.born.year)} if self.born else set()
         if self.age and capped(self.age) != self.age:
             numbers |= {self.age[:-1], self.age[:-1].lstrip("0")}
         return numbers
 
     def birth_digits(self) -> set[str]:
         """The birth date's digits in the usual orders, as a number or code may contain them."""
-        if self._born is None:
+        if self.born is None:
             return set()
-        year, month, day = self._born.isoformat().split("-")
+        year, month, day = self.born.isoformat().split("-")
         return {year + month + day, day + month + year, month + day + year}
 
     def shifted(self, text: str) -> str:
@@ -79,7 +79,7 @@ class PatientDates:
 
         A study on the day of birth keeps its dates, because the age reveals as much.
         """
-        if day == self._born:
+        if day == self.born:
             return day != self._study
         if self._study is None or day.year not in _REAL_YEARS:
             return False

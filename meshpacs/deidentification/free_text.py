@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Collection, Iterable
+from datetime import date
 from functools import lru_cache
 
 from meshpacs.dataset.person_names import spellings
@@ -60,6 +61,8 @@ _BIRTH_OR_GREAT_AGE = re.compile(
 The text of the one regex group that matches never passes.
 """
 
+_ROMAN_MONTHS = "i ii iii iv v vi vii viii ix x xi xii".split()  # noqa: SIM905
+
 _RUNS = re.compile(r"\d+|\D+")
 _CONTROLS = re.compile("[\0-\x08\x0b\x0e-\x1f\x7f-\x9f]")
 
@@ -67,6 +70,25 @@ EXAMPLE_CHARACTERS = 30
 """Characters of context on each side of a word in its example."""
 
 LONGEST_WORD = 64
+
+
+@lru_cache(maxsize=16)
+def _written_date(day: date) -> re.Pattern[str]:
+    """Matches a date in any order of its parts, with any separators, and with a short year."""
+    parts = {
+        "d": f"0?{day.day}(?:st|nd|rd|th)?",
+        "m": f"(?:0?{day.month}|{_ROMAN_MONTHS[day.month - 1]}|{_MONTH})",
+        "y": f"(?:{day.year // 100})?{day.year % 100:02}",
+    }
+    orders = (r"[\W_]{1,4}".join(map(parts.__getitem__, each)) for each in ("dmy", "mdy", "ymd"))
+    return re.compile(rf"(?<!\d)(?:{'|'.join(orders)})(?!\d)", re.VERBOSE | re.IGNORECASE)
+
+
+def without_date(text: str, day: date) -> str:
+    """A text in which each part of a date has become `X`."""
+    if f"{day.year % 100:02}" not in text:
+        return text
+    return _written_date(day).sub(lambda found: re.sub(r"[^\W_]+", "X", found[0]), text)
 
 
 class WordFilter:

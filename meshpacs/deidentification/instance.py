@@ -130,6 +130,8 @@ def clean(data: bytes, job: Cleaning, check: CheckSize) -> bytes:
     if pixels:
         pixels.mask(job.masks)
         new[pixels.tag] = pixels.encoded()
+        if pixels.interpretation == "YBR_FULL_422" and not pixels.is_paired:
+            new |= texts(PhotometricInterpretation="YBR_FULL")
         if job.is_checked:
             methods = [*methods, code("113101", "DCM", "Clean Pixel Data Option")]
             new |= texts(BurnedInAnnotation="NO")

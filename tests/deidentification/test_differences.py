@@ -144,6 +144,15 @@ def test_each_bound_leaves_room_for_real_values_in_its_unit():
     assert {each.unit for each in rules} == least.keys()
 
 
+@pytest.mark.parametrize("keyword", ["SeriesDescription", "ScanOptions", "ImageType"])
+@pytest.mark.parametrize(
+    "written", ["17 4 63", "17_4_63", "63 - 04 - 17", "17 IV 63", "APR 17 63", "17\\04\\63"]
+)
+def test_the_birth_date_does_not_pass_in_any_spelling(keyword, written):
+    data = image(PatientBirthDate="19630417", **{keyword: written})
+    assert not any(map(str.isdigit, str(cleaned(data, is_checked=True)[keyword].value)))
+
+
 def test_scan_options_keep_all_but_the_patients_name_and_id():
     data = image(PatientName="Muster^Eva", PatientID="8834711")
     data.ScanOptions = ["FAST_GEMS", "MUSTER_EVA", "ID_8834711", "EVAMUSTER", "17 04 63"]

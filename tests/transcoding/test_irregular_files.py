@@ -256,7 +256,7 @@ def test_full_chroma_under_the_label_of_halved_chroma_keeps_its_colours():
 
     wrong, right = frames("YBR_FULL_422"), frames("YBR_FULL")
     assert picture(wrong) == picture(right)
-    assert cleaned(wrong, is_checked=True).PixelData == right.PixelData
+    assert (cleaned(wrong, is_checked=True).pixel_array == right.pixel_array).all()
     assert inspected(wrong).series.lost == ()
     read = memory_reader(stored := data_set(wrong))
     index = FrameIndex(read, len(stored), uid.ExplicitVRLittleEndian)
