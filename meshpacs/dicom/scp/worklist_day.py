@@ -41,25 +41,26 @@ class Examination(Frozen):
 
     def studies(
         self, node: NodeService, timeline: Timeline
-    ) -> tuple[str, list[Match], list[Match]]:
+    ) -> tuple[list[str], list[Match], list[Match]]:
         """Sort the patient's studies by their relation to this examination.
 
-        Returns the UID of the examination's own study, which is empty until that has images; the
+        Returns the UIDs of the examination's own studies, normally one once it has images; the
         studies with its attachments; and the priors that are certainly this patient's.
         """
         performed = (each.orders[0].study_uid for each in self.progress.steps)
         uids = {first_text(self.step.record, worklist_files.STUDY_UID), *performed}
-        entry, own, attached, priors = entry_of(self.step), "", list[Match](), list[Match]()
+        entry = entry_of(self.step)
+        own, attached, priors = list[str](), list[Match](), list[Match]()
         for match in timeline.of(Relation.SAME):
             # Some modalities keep only the accession number.
             accession = stripped_text(match.record, worklist_files.ACCESSION_NUMBER)
             is_ordered = node.node in match.holders and entry.accession == accession != ""
             if study_uid_of(match) in uids:
-                own = own or study_uid_of(match)
+                own.append(study_uid_of(match))
             elif is_ordered and has_only_attachments(match):
                 attached.append(match)
             elif is_ordered and not self.shares_accession:
-                own = own or study_uid_of(match)
+                own.append(study_uid_of(match))
             else:
                 priors.append(match)
         return own, attached, priors

@@ -69,7 +69,7 @@ async def day_json(
 async def _row(
     each: Examination, timeline: Timeline | None, node: NodeService, prefetcher: Prefetcher
 ) -> object:
-    own, attached, certain = each.studies(node, timeline) if timeline else ("", [], [])
+    own, attached, certain = each.studies(node, timeline) if timeline else ([], [], [])
     shown = {*map(study_uid_of, certain)}
     return asdict(entry_of(each.step)) | {
         "study_uid": each.step.scheduled.order.study_uid,
@@ -78,7 +78,7 @@ async def _row(
         "has_entry": each.has_entry,
         "performed": [await node.performed_steps.view(step) for step in each.progress.steps],
         "attachments": [*map(study_uid_of, attached)],
-        "priors": prefetched_priors(prefetcher, each, own),
+        "priors": prefetched_priors(prefetcher, each, own[0] if own else ""),
         "timeline": timeline
         and {
             "studies": [

@@ -124,6 +124,14 @@ async def test_a_report_on_one_of_a_studys_two_patients_is_none_on_the_other(two
     assert b"two patients" in (await person.get("/images/1.1/reports/print")).body
 
 
+async def test_a_study_with_another_patients_document_is_not_reported(two, tmp_path):
+    await two[0].service.reports.sign("1.1", "Normal", signer="Eva")
+    other = {"PatientID": "3", "PatientName": "Zander^Udo", "Modality": "DOC"}
+    letter = instance("1.1.3.1", study="1.1", series="1.1.3", **other)
+    await two[0].take_in(tmp_path / "letter", {"1": letter})
+    assert await listed(await browser(two[0].service, tmp_path / "web")) == {"1.1": "unread"}
+
+
 async def test_a_report_that_has_waited_for_the_first_image_covers_the_others(two, tmp_path):
     await two[0].service.reports.receive("1.1", "key", "Normal", lineage=Lineage(has_waited=True))
     await two[0].take_in(tmp_path / "late", {"1": image(3)})

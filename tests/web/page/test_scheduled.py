@@ -85,6 +85,17 @@ def store_irregular_entry(home):
     return entry
 
 
+async def test_an_entry_with_two_studies_is_unread_until_both_are_reported(nord, tmp_path):
+    person = await browser(nord.service, tmp_path)
+    await person.post("/scheduled/new", FORM | {"accession": "B2"})
+    files = {uid: file(uid, "4711", ANNA, accession="B2") for uid in ("1.3", "1.4")}
+    await nord.take_in(tmp_path / "new", files)
+    for uid in files:
+        assert 'class="reading unread"' in await text_of(person, DAY)
+        await nord.service.reports.sign(uid, "Normal", signer="Dr")
+    assert 'class="reading reported"' in await text_of(person, DAY)
+
+
 async def test_the_form_keeps_the_stored_values_that_were_not_touched(nord, tmp_path):
     person, stored = await browser(nord.service, tmp_path), store_irregular_entry(nord.home)
     address = f"/scheduled/{'0' * 32}"

@@ -120,6 +120,7 @@ class ReportViews(Views):
         self._node.audit.note(Event.EXPORTED, values["study"], detail="printed the report")
         lines = config.reports_letterhead or (config.name,)
         values["has_late_images"] = any(each.has_late_images for each in found)
+        values["awaited"] = await awaited(self._node, values["study"])
         return self._writer.page(
             request, "report_letter.html", letterhead=lines, images=images, **values
         )

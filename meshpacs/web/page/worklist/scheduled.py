@@ -30,6 +30,7 @@ from meshpacs.features.practice_software.model.results import ResultState
 from meshpacs.features.prefetch.views import PriorsView
 from meshpacs.features.prefetch.worklist import prefetched_priors
 from meshpacs.features.reports.report_states import ReportStates
+from meshpacs.features.reports.views import ReportState
 from meshpacs.node.patients.patients import InUse
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.patients.timeline import Timeline
@@ -59,7 +60,7 @@ class _Row(Frozen):
     name: str
     """Identifies the examination in URLs; empty if it is from a file in the worklist folder."""
     study_uid: str
-    """The UID of the examination's study, once that has images."""
+    """The UID of the examination's study, once that has images; of several, one to read."""
     key: str
     """Identifies the examination when a file is attached to it."""
     attached: list[StudyRow]
@@ -99,16 +100,17 @@ class ScheduledViews(Views):
         shown = of_day[start : start + PAGE_ROWS]
         await self._node.prefetch.catch_up()
         timelines = await timelines_of(shown, self._node)
-        states = await ReportStates.read(self._node, self._node.reports.store)
+        reports = await ReportStates.read(self._node, self._node.reports.store)
+        states = await reports.of(match for each in timelines for match, _ in each.studies)
         offered = {today, day, *sorted(each for each in counts if each > today)[: DAYS_SHOWN - 1]}
         return self._writer.page(
             request,
             "scheduled.html",
             today=today,
-            states=await states.of(match for each in timelines for match, _ in each.studies),
+            states=states,
             day=day,
             days=[(each, counts[each] + counts[""]) for each in sorted(offered)],
-            rows=[await self._row(*each) for each in zip(shown, timelines, strict=True)],
+            rows=[await self._row(*each, states) for each in zip(shown, timelines, strict=True)],
             previous=max(0, start - PAGE_ROWS) if start else None,
             following=start + PAGE_ROWS if start + PAGE_ROWS < len(of_day) else None,
             missing=sorted(
@@ -120,10 +122,14 @@ class ScheduledViews(Views):
             iso_day=_iso_day,
         )
 
-    async def _row(self, examination: Examination, timeline: Timeline) -> _Row:
+    async def _row(
+        self, examination: Examination, timeline: Timeline, states: Mapping[str, ReportState]
+    ) -> _Row:
         step, progress = examination.step, examination.progress
         entry, names = entry_of(step), self._node.names()
-        own, attached, certain = examination.studies(self._node, timeline)
+        all_own, attached, certain = examination.studies(self._node, timeline)
+        is_done = {uid: states.get(uid) in (ReportState.REPORTED, None) for uid in all_own}
+        own = min(all_own, key=is_done.__getitem__, default="")
         possible = timeline.of(Relation.POSSIBLE)
         prefetched = prefetched_priors(self._node.prefetch, examination, own)
         selected = prefetched.studies if prefetched else ()

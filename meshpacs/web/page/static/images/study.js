@@ -3,7 +3,7 @@
 import { PresentationStates } from "./annotations.js";
 import { items, meaning, ofFrame, referencesIn, text } from "./attributes.js";
 import { keyOf } from "./frames.js";
-import { namesText, titleAndDay } from "./labels.js";
+import { asPerson, namesText, titleAndDay } from "./labels.js";
 import { offer } from "./placing.js";
 import { gapsIn } from "./planes.js";
 import { Thumbnail } from "./thumbnail.js";
@@ -32,7 +32,7 @@ export class Study {
   #known = null; // for each series, its images when the user began to read, or signed
   #hasBegun = false; // whether `#known` is that of a draft or a signing
   #old = new Set(); // the SOP Instance UIDs of the series, from when they had no new images
-  #shown = new Set(); // the keys of the frames in the entries that a pane has shown
+  #shown = new Set(); // the SOP Instance UIDs of the new images that a pane has shown
   #viewer;
   #list;
   #thumbnails = [];
@@ -89,14 +89,29 @@ export class Study {
     return frames.filter(({ instance }) => !this.#old.has(instance.uid));
   }
 
-  /** The entries with new images that no pane has shown since. */
+  /** {series, index} of the first new image that no pane has shown, for each entry that has one. */
   get unseen() {
-    return this.series.filter((entry) => this.#newIn(entry).some((frame) => !this.#shown.has(keyOf(frame))));
+    const isUnseen = ({ instance: { uid } }) => !this.#old.has(uid) && !this.#shown.has(uid);
+    return this.series.map((series) => ({ series, index: series.frames.findIndex(isUnseen) })).filter(({ index }) => index >= 0);
+  }
+
+  /** Note what a pane shows. One new slice stands for the others of its stack, as a reader scrolls through them. */
+  noteShown({ series, frame }) {
+    if (frame && this.#old.has(frame.instance.uid)) return;
+    const isStack = !frame || series.normal.length || SLICED.includes(series.modality);
+    for (const { instance } of isStack ? this.#newIn(series) : [frame]) this.#shown.add(instance.uid);
+  }
+
+  /** The people other than the study's patient whom its loaded images name. */
+  get strangers() {
+    const { frames, texts } = this.#viewer;
+    const found = this.series.flatMap((entry) => entry.frames).flatMap((frame) => frames.strangerIn(frame) ?? []);
+    return [...new Map(found.map((each) => [each.name + each.born, asPerson(each, texts)])).values()];
   }
 
   /** For each series, how many of its images the user has had the chance to look at. A draft keeps that. */
   get seen() {
-    const open = this.unseen.map(({ uid }) => uid);
+    const open = this.unseen.map(({ series }) => series.uid);
     return Object.fromEntries(this.#counts.map(([uid, count]) => [uid, open.includes(uid) ? (this.#known[uid] ?? 0) : count]));
   }
 
@@ -105,6 +120,7 @@ export class Study {
     [this.#known, this.#hasBegun, this.#old] = [seen, true, new Set()];
     this.#noteOld();
     this.#markNew();
+    for (const picture of this.#viewer.pictures) if (picture.series?.study === this) this.noteShown(picture);
     this.#viewer.view.dispatchEvent(new Event("reading-changed"));
   }
 
@@ -224,7 +240,6 @@ export class Study {
   /** Mark the series that the panes show. */
   showChosen(shown) {
     for (const { button, series } of this.#thumbnails) button.setAttribute("aria-pressed", shown.includes(series));
-    for (const entry of shown) if (entry.study === this) for (const frame of this.#newIn(entry)) this.#shown.add(keyOf(frame));
   }
 
   showLoaded(key) {

@@ -161,7 +161,10 @@ export class Viewer {
       study.showChosen(shown);
       if (this.hasFirstPicture && study.contents) study.prepare(shown);
     }
-    for (const picture of this.pictures) picture.paint();
+    for (const picture of this.pictures) {
+      picture.series?.study.noteShown(picture);
+      picture.paint();
+    }
     this.#tools?.show();
     this.view.dispatchEvent(new Event("studies-shown"));
   }
@@ -306,6 +309,7 @@ export class Viewer {
     if (what === "mode") for (const each of this.panes) each.mode = picture.mode;
     if (what === "index" && !this.#isFollowing) this.#follow(picture, this.pictures);
     if (what === "window" && !this.#isFollowing) this.#shareWindow(picture);
+    if (what === "drawn") picture.series?.study.noteShown(picture);
     if (what === "drawn") for (const each of this.pictures) each.paint(); // their reference lines
     if (picture === this.active || what === "look") this.#tools?.show();
   }
