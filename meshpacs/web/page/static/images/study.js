@@ -97,9 +97,10 @@ export class Study {
 
   /** Note what a pane shows. One new slice stands for the others of its stack, as a reader scrolls through them. */
   noteShown({ series, frame }) {
-    if (frame && this.#old.has(frame.instance.uid)) return;
-    const isStack = !frame || series.normal.length || SLICED.includes(series.modality);
-    for (const { instance } of isStack ? this.#newIn(series) : [frame]) this.#shown.add(instance.uid);
+    const isDocument = series.kind !== "image";
+    if (!isDocument && (!frame || this.#old.has(frame.instance.uid))) return;
+    const isWhole = isDocument || series.normal.length || SLICED.includes(series.modality);
+    for (const { instance } of isWhole ? this.#newIn(series) : [frame]) this.#shown.add(instance.uid);
   }
 
   /** The people other than the study's patient whom its loaded images name. */
