@@ -201,6 +201,10 @@ async def _serve_and_close(
 ) -> None:
     try:
         await serve(stream)
+    except Exception:
+        # One connection must not end the node. Inside the connection's cancel scope, an error can
+        # come in one group with a cancellation, which `except Exception` does not catch.
+        log.exception("connection_failed")
     finally:
         await trio.aclose_forcefully(stream)
 

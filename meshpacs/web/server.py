@@ -34,7 +34,6 @@ from meshpacs.common import connection_limits
 from meshpacs.common.addresses import is_loopback, parse_address, write_address
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import ADMIN_TOKEN_TIMEOUT_S
-from meshpacs.common.logger import log
 from meshpacs.common.phrases import phrase
 from meshpacs.web.admin_authentication import ON_TOKEN
 from meshpacs.web.http_connection import (
@@ -141,18 +140,14 @@ class _Server:
         self._config.websocket_permessage_deflate = False  # encrypted images do not compress
 
     async def serve(self, stream: trio.SocketStream) -> None:
-        """Serve one connection. Raises nothing."""
+        """Serve one connection."""
         with self.callers.enter(connection_limits.peer_address(stream)) as caller, caller.scope:
             caller.scope.deadline = trio.current_time() + ADMIN_TOKEN_TIMEOUT_S
-            try:
-                sock = socket.socket(fileno=stream.socket.detach())
-                with self._connection(sock) as connection:
-                    if app := await self._begin(sock, connection):
-                        state = ConnectionState({ON_TOKEN: partial(self._token_received, caller)})
-                        await _Requests(app, self._config, self._context, state, connection).run()
-            except Exception:
-                # An error in one connection must not end the others.
-                log.exception("http_connection_failed")
+            sock = socket.socket(fileno=stream.socket.detach())
+            with self._connection(sock) as connection:
+                if app := await self._begin(sock, connection):
+                    state = ConnectionState({ON_TOKEN: partial(self._token_received, caller)})
+                    await _Requests(app, self._config, self._context, state, connection).run()
 
     @contextmanager
     def _connection(self, sock: socket.socket) -> Iterator[HttpConnection]:

@@ -15,6 +15,7 @@ from starlette.types import Receive, Scope, Send
 
 from meshpacs.common.addresses import parse_address
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.limits import ADMIN_TOKEN_TIMEOUT_S
 from meshpacs.dicom import x509_certificates as certificates
 from meshpacs.web.admin_api import admin_app
 from meshpacs.web.admin_authentication import ON_TOKEN
@@ -255,3 +256,17 @@ async def test_a_client_that_has_closed_its_sending_side_is_answered_in_http_1(h
 async def test_the_preface_of_http_2_is_refused():
     answer = await exchange(slow_answer, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
     assert answer.startswith(b"HTTP/1.1 505")
+
+
+async def test_an_error_while_a_connection_is_cancelled_does_not_stop_the_server(
+    mock_clock, monkeypatch
+):
+    async def run(_self):
+        mock_clock.jump(ADMIN_TOKEN_TIMEOUT_S)
+        try:
+            await trio.sleep_forever()
+        except trio.Cancelled as cancelled:
+            raise BaseExceptionGroup("two tasks", [cancelled, RuntimeError()]) from None
+
+    monkeypatch.setattr("meshpacs.web.server._Requests.run", run)
+    assert await exchange(slow_answer, b"") == b""

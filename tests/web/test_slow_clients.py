@@ -224,5 +224,5 @@ async def test_an_error_in_one_connection_does_not_end_others(
             patch.setattr(TCPServer, "run", fails)
             with suppress(trio.BrokenResourceError):
                 assert await status(address) == b""
-        assert [line["event"] for line in logs] == ["http_connection_failed"]
+        assert [line["event"] for line in logs] == ["connection_failed"]
         assert (await status(address)).startswith(b"HTTP/1.1 200")
