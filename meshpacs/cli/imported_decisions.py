@@ -58,7 +58,8 @@ class ImportedDecisions:
             folder = path.parent if path.name.upper() == "DICOMDIR" else path
             with suppress(OSError):
                 for file in sorted(folder.iterdir()) if folder.is_dir() else ():
-                    self.note_skipped(str(file))
+                    if file.suffix.lower() in SUFFIXES:
+                        self.note_skipped(str(file))
             self.note_skipped(str(path), is_named=path in likely)
 
     def note_skipped(self, name: str, *, is_named: bool = False) -> None:
@@ -68,7 +69,7 @@ class ImportedDecisions:
         """
         outer = Path(name.rpartition("!")[0])  # an import skips the parts of a workbook one by one
         file = outer if outer.suffix.lower() in WORKBOOKS and outer.is_file() else Path(name)
-        if file.suffix.lower() not in SUFFIXES or file.is_dir():
+        if file.is_dir() or (file.suffix.lower() not in SUFFIXES and not file.is_file()):
             return
         if file.resolve() in self._tables or file.resolve() in self._skipped:
             return

@@ -42,6 +42,9 @@ _OBJECTIONS = "restriction", "optout", "withdrawnconsent", "widerspruch", "sperr
 
 _TEXTS_OF_WORKBOOKS = "xl/sharedStrings.xml", "xl/worksheets/sheet1.xml", "content.xml"
 
+_BINARY = re.compile(rb"(?!\xff\xfe|\xfe\xff|\xd0\xcf).{0,512}?[\1-\x08]", re.DOTALL)
+"""Matches an image or a program, but neither a text in UTF-16 nor an old workbook."""
+
 _ZEROS = ["0" * count for count in range(4)]
 
 _APOSTROPHES = re.compile(r"^'|(?<=[,;\t\r\n])'(?=[=+\-@])")
@@ -191,12 +194,12 @@ def _first_cells(file: Path) -> list[str]:
     start = b""
     with suppress(Exception), file.open("rb") as opened:  # zipfile raises many kinds
         start = opened.read(SNIFFED_BYTES)
-        if start[128:132] == b"DICM":
-            return [""]
         if start.startswith(b"PK\3\4"):
             packed = zipfile.ZipFile(opened)
             name = next(filter(packed.namelist().__contains__, _TEXTS_OF_WORKBOOKS))
             start = re.sub(rb"<[^>]*>?", b",", packed.open(name).read(SNIFFED_BYTES))
+    if _BINARY.match(start):
+        return [""]
     text = start.replace(b"\0", b"").decode("latin-1").lower()  # it may be in UTF-16
     return [re.sub("[^a-z]", "", each) for each in re.split(r"[,;|\x01-\x1f]", text)]
 

@@ -255,13 +255,20 @@ def test_a_table_in_a_folder_is_named_once_and_before_the_images(
     assert (result.return_value or 0) == failed
 
 
-def test_a_workbook_deep_in_a_folder_counts_as_not_applied(tmp_path):
+@pytest.mark.parametrize(
+    ("name", "content", "said"),
+    [
+        ("list.xlsx", workbook("decision", "MRN", "opt-out", "7"), "save it as CSV"),
+        ("list", b"decision,MRN\nopt-out,7", "To apply it, run"),
+    ],
+)
+def test_any_table_deep_in_a_folder_counts_as_not_applied(tmp_path, name, content, said):
     home, folder = create_home(tmp_path / "home"), tmp_path / "images"
     (folder / "deep").mkdir(parents=True)
-    (folder / "deep" / "list.xlsx").write_bytes(workbook("decision", "MRN", "opt-out", "7"))
+    (folder / "deep" / name).write_bytes(content)
     decisions = ImportedDecisions(home, [folder], "")
     import_paths(home, [folder], "", decisions.note_skipped)
-    assert "save it as CSV" in str(*decisions.warnings())
+    assert said in str(*decisions.warnings())
     assert not decisions.tally()["complete"]
 
 
