@@ -36,7 +36,6 @@ _NEVER = re.compile(
     | (?<!\d) (?: \d\d? [ _] \d\d? [ _] (?:19|20)\d\d | (?:19|20)\d\d [ _] \d\d? [ _] \d\d? ) (?!\d)
     | \d{{1,4}} [年년]\ ? \d\d? [月월]\ ? \d\d?
     | (?<![\d.]) (?=(?:\d[ ()/-]{{0,2}}){{8}}) \d{{2,}} (?:[ ()/-]{{1,2}} \d{{2,}})+
-    | (?<![\d.]) \d\d [ _] (?:0[1-9]|[12]\d|3[01]) [ _] \d\d (?![\d.])
     """,
     re.VERBOSE | re.IGNORECASE,
 )
@@ -63,6 +62,8 @@ The text of the one regex group that matches never passes.
 
 _ROMAN_MONTHS = "i ii iii iv v vi vii viii ix x xi xii".split()  # noqa: SIM905
 
+_BETWEEN_PARTS = r"(?: [\W_]{1,4} | (?<=[^\W\d_])(?=\d) | (?<=\d)(?=[^\W\d_]) | (?<=\d\d)(?=\d\d) )"
+
 _RUNS = re.compile(r"\d+|\D+")
 _CONTROLS = re.compile("[\0-\x08\x0b\x0e-\x1f\x7f-\x9f]")
 
@@ -80,15 +81,19 @@ def _written_date(day: date) -> re.Pattern[str]:
         "m": f"(?:0?{day.month}|{_ROMAN_MONTHS[day.month - 1]}|{_MONTH})",
         "y": f"(?:{day.year // 100})?{day.year % 100:02}",
     }
-    orders = (r"[\W_]{1,4}".join(map(parts.__getitem__, each)) for each in ("dmy", "mdy", "ymd"))
-    return re.compile(rf"(?<!\d)(?:{'|'.join(orders)})(?!\d)", re.VERBOSE | re.IGNORECASE)
+    orders = [_BETWEEN_PARTS.join(map(parts.__getitem__, each)) for each in ("dmy", "mdy", "ymd")]
+    orders.append(
+        rf"{parts['d']} [\W_]{{1,4}} [^\W\d_]{{3,10}} [\W_]{{1,4}} {parts['y']}"
+    )  # any language
+    return re.compile(rf"(?<!\d)(?<!\bt)(?:{'|'.join(orders)})(?!\d)", re.VERBOSE | re.IGNORECASE)
 
 
 def without_date(text: str, day: date) -> str:
     """A text in which each part of a date has become `X`."""
-    if f"{day.year % 100:02}" not in text:
+    plain = text if text.isascii() else re.sub(r"\d", lambda digit: str(int(digit[0])), text)
+    if f"{day.year % 100:02}" not in plain or not _written_date(day).search(plain):
         return text
-    return _written_date(day).sub(lambda found: re.sub(r"[^\W_]+", "X", found[0]), text)
+    return _written_date(day).sub(lambda found: re.sub(r"[^\W_]+", "X", found[0]), plain)
 
 
 class WordFilter:

@@ -146,7 +146,19 @@ def test_each_bound_leaves_room_for_real_values_in_its_unit():
 
 @pytest.mark.parametrize("keyword", ["SeriesDescription", "ScanOptions", "ImageType"])
 @pytest.mark.parametrize(
-    "written", ["17 4 63", "17_4_63", "63 - 04 - 17", "17 IV 63", "APR 17 63", "17\\04\\63"]
+    "written",
+    [
+        "17 04 63",
+        "APR17_63",
+        "1704 63",
+        "17 avril 63",
+        "17 4 63",
+        "17_4_63",
+        "63 - 04 - 17",
+        "17 IV 63",
+        "APR 17 63",
+        "17\\04\\63",
+    ],
 )
 def test_the_birth_date_does_not_pass_in_any_spelling(keyword, written):
     data = image(PatientBirthDate="19630417", **{keyword: written})
@@ -155,5 +167,5 @@ def test_the_birth_date_does_not_pass_in_any_spelling(keyword, written):
 
 def test_scan_options_keep_all_but_the_patients_name_and_id():
     data = image(PatientName="Muster^Eva", PatientID="8834711")
-    data.ScanOptions = ["FAST_GEMS", "MUSTER_EVA", "ID_8834711", "EVAMUSTER", "17 04 63"]
-    assert cleaned(data).ScanOptions == ["FAST_GEMS", "X_X", "ID_X", "X", "X X X"]
+    data.ScanOptions = ["FAST_GEMS", "MUSTER_EVA", "ID_8834711", "EVAMUSTER"]
+    assert cleaned(data).ScanOptions == ["FAST_GEMS", "X_X", "ID_X", "X"]
