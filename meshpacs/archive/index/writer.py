@@ -9,7 +9,8 @@ patients, because wrongly merged patients hide one of them and wrongly split one
 of one study with the same PatientID and issuer are one study, even if the name is spelled in two
 ways or one of them lacks PatientID or issuer. Each patient and study attribute comes from the first
 instance that has it, the series attributes from the series' first instance. A study whose instances
-have two PatientIDs is two rows. Without a PatientID every study has its own patient.
+have two PatientIDs, or differ in both name and birth date, is two rows.
+Without a PatientID every study has its own patient.
 """
 
 from contextlib import suppress
@@ -32,6 +33,7 @@ from meshpacs.dataset.attributes import Level, Record, first_text
 from meshpacs.dataset.dates import DAY_US, parse_da
 from meshpacs.dataset.person_names import fold_name
 from meshpacs.dataset.uids import KEY_OBJECT_SELECTION
+from meshpacs.query.merge import are_two_under_one_id
 
 STUDY_DATE = 0x0008_0020
 BIRTH_DATE = 0x0010_0030
@@ -285,9 +287,10 @@ def _find_study(tx: IndexTransaction, header: Header) -> tuple[int, int | None, 
         header.series_uid, header.study_uid, _joined(header.record, attributes.PATIENT_ID),
         _joined(header.record, attributes.ISSUER_OF_PATIENT_ID),
     )  # fmt: skip
-    found = tx.con.execute(f"{_STUDY} AND key_id = ?3 AND key_issuer = ?4", key).fetchone()
-    if found is None:
-        found = tx.con.execute(_SIMILAR_STUDY, key).fetchone()
+    rows = (
+        row for sql in (_SAME_STUDY, _SIMILAR_STUDY) for row in tx.con.execute(sql, key).fetchall()
+    )
+    found = next((row for row in rows if not _is_another_persons(row[-1], header.record)), None)
     if found is None:
         return _add_study(tx, header), None, "", ""
     study, series, modalities, classes, packed = found
@@ -302,10 +305,11 @@ _STUDY = (
     " modalities, sop_classes, studies.record"
     " FROM studies JOIN patients USING (patient) WHERE study_uid = ?2"
 )
+_SAME_STUDY = f"{_STUDY} AND key_id = ?3 AND key_issuer = ?4 ORDER BY study"
 _SIMILAR_STUDY = (
     f"{_STUDY} AND (key_id = ?3 OR '' IN (key_id, ?3))"
     " AND (key_issuer = ?4 OR '' IN (key_issuer, ?4))"
-    " ORDER BY (key_id > '') + (key_issuer > '') DESC, study LIMIT 1"
+    " ORDER BY (key_id > '') + (key_issuer > '') DESC, study"
 )
 """SQL condition: Patient ID and issuer are the same, or missing on one side."""
 
@@ -316,6 +320,13 @@ STUDY_TAGS = TAGS[Level.PATIENT] | TAGS[Level.STUDY]
 def _present(packed: bytes) -> frozenset[int]:
     """The attributes of a record that have a value."""
     return frozenset(tag for tag, value in unpack(packed).items() if value)
+
+
+def _is_another_persons(study: bytes, instance: Record) -> bool:
+    """Whether a study's packed record is of another person than an instance with its Patient ID."""
+    if pack({BIRTH_DATE: instance.get(BIRTH_DATE, ())})[1:] in study:  # nearly always
+        return False
+    return are_two_under_one_id(unpack(study), instance)
 
 
 def _completed(packed: bytes, found: Record) -> Record:

@@ -6,6 +6,7 @@ from meshpacs.archive.deletion import recount_study
 from meshpacs.archive.index.database import IndexDatabase, IndexTransaction
 from meshpacs.archive.index.instance_header import unpack
 from meshpacs.archive.index.writer import complete_study
+from meshpacs.query.merge import are_two_under_one_id
 
 
 def join_split_studies(index: IndexDatabase) -> int:
@@ -24,26 +25,32 @@ _MAY_BE_SAME = (
     "(p.key_id = q.key_id OR '' IN (p.key_id, q.key_id))"
     " AND (p.key_issuer = q.key_issuer OR '' IN (p.key_issuer, q.key_issuer))"
 )
-"""The rule by which `writer.py` finds the study of a new instance."""
+"""The rule by which `writer.py` finds the study of a new instance, if they are of one person."""
 
 
 def _join(tx: IndexTransaction, study_uid: str) -> int:
     """Merge a study's rows pairwise, the less complete into the other; returns the count."""
     joined = 0
-    while row := tx.con.execute(
-        "SELECT a.study, a.record, b.study, b.record"  # noqa: S608
-        " FROM studies a JOIN studies b USING (study_uid)"
-        " JOIN patients p ON p.patient = a.patient JOIN patients q ON q.patient = b.patient"
-        f" WHERE study_uid = ? AND a.study <> b.study AND {_MAY_BE_SAME}"
-        " ORDER BY (p.key_id > '') + (p.key_issuer > '') DESC, a.study LIMIT 1",
-        (study_uid,),
-    ).fetchone():
+    while row := _next_pair(tx, study_uid):
         study, packed, other, record = row
         _move_series(tx, other, study)
         recount_study(tx, study_uid)  # removes the empty row
         complete_study(tx, study, study_uid, packed, unpack(record))
         joined += 1
     return joined
+
+
+def _next_pair(tx: IndexTransaction, study_uid: str) -> tuple[int, bytes, int, bytes] | None:
+    """The numbers and records of two rows that may be one person's, the more complete one first."""
+    rows = tx.con.execute(
+        "SELECT a.study, a.record, b.study, b.record"  # noqa: S608
+        " FROM studies a JOIN studies b USING (study_uid)"
+        " JOIN patients p ON p.patient = a.patient JOIN patients q ON q.patient = b.patient"
+        f" WHERE study_uid = ? AND a.study <> b.study AND {_MAY_BE_SAME}"
+        " ORDER BY (p.key_id > '') + (p.key_issuer > '') DESC, a.study",
+        (study_uid,),
+    ).fetchall()
+    return next((e for e in rows if not are_two_under_one_id(unpack(e[1]), unpack(e[3]))), None)
 
 
 def _move_series(tx: IndexTransaction, source: int, target: int) -> None:

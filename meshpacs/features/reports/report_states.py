@@ -13,6 +13,7 @@ from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
     PATIENT_ID,
+    PATIENT_NAME,
     STUDY_INSTANCE_UID,
     Level,
     stripped_text,
@@ -57,13 +58,13 @@ class ReportStates(Frozen):
         """
         states: dict[str, ReportState] = {}
         oldest = f"{datetime.now(UTC).astimezone() - timedelta(days=PRIOR_DAYS):%Y%m%d}"
-        old, numbers = [], dict[str, str]()
+        old, patients = [], dict[str, object]()
         for match in matches:
             uid, modalities = study_uid_of(match), {*match.record.get(MODALITIES, ())}
             if states.get(uid) in (ReportState.UNREAD, ReportState.INCOMPLETE):
                 continue  # the study has two patients, and a report on one is none on the other
-            number = stripped_text(match.record, PATIENT_ID)
-            if numbers.setdefault(uid, number) != number and uid not in self._drafted:
+            patient = match.record.get(PATIENT_ID), match.record.get(PATIENT_NAME)
+            if patients.setdefault(uid, patient) != patient and uid not in self._drafted:
                 states[uid] = ReportState.UNREAD  # even if one of the two has only a document
             elif match.has_late_images and uid not in self._signed:
                 states[uid] = ReportState.INCOMPLETE

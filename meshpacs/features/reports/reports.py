@@ -195,7 +195,8 @@ class Reports(Component):
         async with self._finder.find_pages(query, None, budget_us=PATIENT_WAIT_S * SECOND) as pages:
             instances = await all_matches(pages.next)
         here = await self._finder.list_here(study_uid, STUDY_TAGS)
-        check_unchanged(digest, instances, here.matches)
+        correction = await self._context.executor.read(self._context.archive.correction, study_uid)
+        check_unchanged(digest, instances, here.matches, is_corrected=bool(correction))
         return instances.matches
 
     async def _submitted(self, report: ReportView) -> ReportView:

@@ -1,10 +1,16 @@
 """Digests by which an open view and *Sign* notice that a study has changed since it was shown."""
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 from hashlib import sha256
 
 from meshpacs.common.errors import LocalFault
-from meshpacs.dataset.attributes import SERIES_INSTANCE_UID, SOP_INSTANCE_UID, stripped_text, tag_of
+from meshpacs.dataset.attributes import (
+    PATIENT_ID,
+    SERIES_INSTANCE_UID,
+    SOP_INSTANCE_UID,
+    stripped_text,
+    tag_of,
+)
 from meshpacs.query.coverage import NO_IMAGES
 from meshpacs.query.merge import Match, QueryResult
 
@@ -22,9 +28,9 @@ def patient_digest(matches: Iterable[Match]) -> str:
     return _digest(_patients(matches))
 
 
-def _patients(matches: Iterable[Match]) -> set[tuple[str, ...]]:
-    records = {tuple(map(each.record.get, PATIENT_TAGS)): each.record for each in matches}
-    return {tuple(stripped_text(each, tag) for tag in PATIENT_TAGS) for each in records.values()}
+def _patients(matches: Iterable[Match], tags: Sequence[int] = PATIENT_TAGS) -> set[tuple[str, ...]]:
+    records = {tuple(map(each.record.get, tags)): each.record for each in matches}
+    return {tuple(stripped_text(each, tag) for tag in tags) for each in records.values()}
 
 
 def study_digest(instances: Collection[Match]) -> str:
@@ -43,15 +49,20 @@ def series_and_modalities(instances: Iterable[Match]) -> list[tuple[str, str]]:
     return [(stripped_text(e, SERIES_INSTANCE_UID), stripped_text(e, MODALITY)) for e in records]
 
 
-def check_unchanged(seen: str, instances: QueryResult, here: Iterable[Match]) -> None:
+def check_unchanged(
+    seen: str, instances: QueryResult, here: Iterable[Match], *, is_corrected: bool = True
+) -> None:
     """Raise `LocalFault` unless a study's instances still have the `study_digest` that was seen.
 
     Images may be missing while a clinic does not answer: that must not stop a doctor's work. `here`
     are the instances in this archive: they may have a correction that another holder still lacks.
+    Without one only their Patient ID counts: a holder has the spelling of the image that it got
+    first.
     """
     patient, count, _ = (now := study_digest(instances.matches)).split("-")
     seen_patient, seen_count, *_ = (*seen.split("-"), "")
-    if patient != seen_patient or not _patients(here) <= _patients(instances.matches):
+    tags = PATIENT_TAGS if is_corrected else (PATIENT_ID,)
+    if patient != seen_patient or not _patients(here, tags) <= _patients(instances.matches, tags):
         raise LocalFault(
             "The study's patient has changed since you opened it. Nothing was signed.",
             "Check the name, the images and your text. Then sign again.",

@@ -38,7 +38,7 @@ from meshpacs.node.patients.patients import (
     may_be,
     parse_patient_id,
 )
-from meshpacs.node.patients.person import BIRTH_DATE, PERSON_TAGS, patient_id_in
+from meshpacs.node.patients.person import BIRTH_DATE, PERSON_TAGS, patient_id_in, patient_in
 from meshpacs.node.restrictions.opt_outs import OptOuts
 from meshpacs.node.restrictions.restrictions import Restrictions
 from meshpacs.node.worklist.entry_files import entry_files
@@ -237,14 +237,14 @@ class PatientCorrections(Component):
             tags = (*query.returns, attributes.SERIES_INSTANCE_UID, attributes.SOP_INSTANCE_UID)
             query = replace(query, level=Level.IMAGE, returns=tuple(sorted(tags)))
             images = (await self._search(query, local_only=True)).matches
-            chosen = {patient_id_in(m.record) for m in images if _is_selected(None, part, m.record)}
-            in_study = tuple(m for m in in_study if patient_id_in(m.record) in chosen)
+            chosen = {patient_in(m.record) for m in images if _is_selected(None, part, m.record)}
+            in_study = tuple(m for m in in_study if patient_in(m.record) in chosen)
         matches = tuple(
             match
             for match in in_study
             if patient_id is None or may_be(patient_id_in(match.record), patient_id)
         )
-        if not matches or (one_patient and len(matches) > 1):
+        if not matches or (one_patient and len({patient_id_in(m.record) for m in matches}) > 1):
             patients = "; ".join(describe_patient(match.record) for match in found.matches)
             raise LocalFault(
                 "The study {uid} has images of {patients}.",

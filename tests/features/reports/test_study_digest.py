@@ -44,3 +44,11 @@ def test_a_correction_here_counts_although_another_holder_lacks_it():
     )
     with pytest.raises(LocalFault, match="patient"):
         check_unchanged(study_digest(SEEN), merged, here)
+
+
+@pytest.mark.parametrize("number", ["", "8"])
+def test_without_a_correction_holders_may_differ_in_the_name_but_not_in_the_id(number):
+    merged = SimpleNamespace(matches=SEEN, complete=True)
+    here = [instance("1", PatientName="Muster^Eva Maria", PatientID=number)]
+    with pytest.raises(LocalFault, match="patient") if number else nullcontext():
+        check_unchanged(study_digest(SEEN), merged, here, is_corrected=False)

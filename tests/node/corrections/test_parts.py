@@ -11,8 +11,9 @@ from meshpacs.dataset.attributes import (
     first_text,
 )
 from meshpacs.mesh.signed_notes.study_notes import Act
-from meshpacs.node.corrections.patient_corrections import StudyPart
+from meshpacs.node.corrections.patient_corrections import StudyPart, typed_values
 from meshpacs.query.query import Query
+from tests.dataset.small_files import instance
 from tests.node.whole_nodes import local_mesh
 from tests.waiting import until
 from tests.web.sharing.clinic import file_of
@@ -123,3 +124,50 @@ async def test_a_holder_that_has_lost_its_index_shows_the_correction_again(mesh,
         file.unlink()
     await other.start()
     await until(lambda: shown(other) == ["8", "8", "8"])
+
+
+async def people(node):
+    found = await node.service.patients.people_in("1.7")
+    return sorted(each.patient.patient_name for each in found)
+
+
+def of_one_study(series, name, born):
+    person = {"PatientID": "70", "PatientName": name, "PatientBirthDate": born}
+    return {series: instance(f"1.7.{series}.1", study="1.7", series=f"1.7.{series}", **person)}
+
+
+@pytest.mark.parametrize(
+    ("name", "born", "count"),
+    [
+        ("Fremd^Karl", "19400101", 2),
+        ("Fremd^Karl", "19700214", 1),
+        ("MUELLER^EVA^^DR.", "19700215", 1),
+        ("Unknown^Female", "19000101", 1),
+    ],
+)
+async def test_another_name_and_birth_date_under_one_id_are_two_patients_at_all_holders(
+    mesh, node, tmp_path, name, born, count
+):
+    await node.take_in(tmp_path / "a", of_one_study("2", "Müller^Eva", "19700214"))
+    await node.take_in(tmp_path / "b", of_one_study("1", name, born))
+    other = await mesh.member("Ost", node)
+    await other.fetch("1.7")
+    assert node.service.context.archive.join_split_studies() == 0
+    assert len(await people(node)) == len(await people(other)) == count
+
+
+@pytest.mark.parametrize(
+    ("part", "number", "after"),
+    [
+        (StudyPart(("1.7.1",)), "71", ["Alt^Eva", "Neu^Eva"]),
+        (StudyPart(), None, ["Neu^Eva"]),
+    ],
+)
+async def test_one_or_both_of_two_patients_with_one_id_are_corrected(
+    node, tmp_path, part, number, after
+):
+    await node.take_in(tmp_path / "a", of_one_study("2", "Alt^Eva", "19700214"))
+    await node.take_in(tmp_path / "b", of_one_study("1", "Fremd^Karl", "19400101"))
+    values = typed_values("Neu, Eva", number, "1950-05-05", None)
+    await node.service.patient_corrections.correct("1.7", "", values, part, confirmed=True)
+    assert await people(node) == after

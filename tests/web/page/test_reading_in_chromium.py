@@ -169,31 +169,6 @@ def test_each_late_still_is_shown_before_a_report_covers_it(clinics, doctor, tmp
     expect(page.locator(".signed-report")).to_have_count(1)
 
 
-def test_another_persons_image_under_the_patients_id_is_named_and_not_printed(
-    clinics, doctor, tmp_path
-):
-    study, questions = Study(tmp_path, PatientBirthDate="19700101"), []
-    study.add("CT", **pixels(90))
-    clinics[0].import_files(tmp_path)
-    study.common |= {"PatientName": "Fremd^Karl", "PatientBirthDate": "19400101"}
-    study.add("CT", 2, **pixels(90), SeriesDescription="second")
-    clinics[0].import_files(tmp_path)
-    page = doctor(f"/images/{study.uid}")
-    page.locator("#report-toggle").click()
-    page.on("dialog", lambda dialog: questions.append(dialog.message))
-    expect(page.locator("[data-part=who]")).to_contain_text("1970-01-01")
-    page.locator(".series button", has_text="second").click()
-    expect(page.locator("[data-part=who]")).to_contain_text("⚠ Fremd, Karl 1940-01-01")
-    page.get_by_role("button", name="Add key image").click()
-    page.locator("#report-text").fill("Normal")
-    page.locator("#report-sign").click()
-    expect(page.locator(".signed-report")).to_have_count(1)
-    assert "Fremd, Karl" in questions[0]
-    page.goto(f"/images/{study.uid}/reports/print")
-    expect(page.locator("figcaption")).to_contain_text("not printed")
-    expect(page.locator(".key-image")).to_have_count(0)
-
-
 def test_a_key_image_keeps_its_look_at_the_owner_and_on_the_letter(clinics, doctor, tmp_path):
     study, values = Study(tmp_path, ReferringPhysicianName="Weber^Jan"), np.full((64, 64), 100)
     values[:4] = 2000

@@ -312,17 +312,3 @@ export function overlays(document, frame) {
   }
   return found;
 }
-
-const wordsOf = (name) => String(name.normalize("NFD").toLowerCase().replace(/\p{M}/gu, "").match(/\p{L}+/gu)?.sort());
-
-/**
- * The patient that an image itself names, {name, born}, if both differ from those of `person`.
- * An archive has one patient for a study's Patient ID, even if a modality has used both for two people.
- */
-export function strangerIn(document, person) {
-  const [name, born] = [text(document, "00100010"), text(document, "00100030")];
-  const day = person?.born?.match(/\d+/g) ?? [];
-  const isOtherDay = /^[12]\d{7}$/.test(born) && day.length === 3 && ![day.join(""), day.toReversed().join("")].includes(born);
-  const isOtherName = () => name && !person.names.some((each) => wordsOf(each) === wordsOf(name));
-  return isOtherDay && isOtherName() ? { name, born } : undefined;
-}

@@ -23,7 +23,6 @@ export class Frames {
   #wanted = new Map(); // by who wants them, in the order of importance
   #later = new Map(); // single frames, by their key
   #listeners = new Set();
-  #strangers = new Map(); // by SOP Instance UID: {stranger, person}
 
   constructor(source) {
     this.source = source;
@@ -37,12 +36,6 @@ export class Frames {
   /** The frame if it is loaded: {pixels, samples, format, look, document}, {isVideo} or {error}. */
   get(frame) {
     return this.#loaded.get(keyOf(frame));
-  }
-
-  /** Whom a loaded image names instead of its study's patient; see `strangerIn`. A correction ends that. */
-  strangerIn({ instance, person }) {
-    const found = this.#strangers.get(instance.uid);
-    return found && found.person === JSON.stringify(person) ? found.stranger : undefined;
   }
 
   /** Load the frame at an index of a stack, then those around it. `who` replaces its last wish. */
@@ -121,8 +114,6 @@ export class Frames {
     const requested = frame.isSingle && this.source.frame(frame.instance, frame.number, signal);
     if (frame.isElsewhere) await requested; // then the node has its metadata without asking others
     const [document] = await Promise.all([this.source.metadata(frame.instance), requested]);
-    const stranger = attributes.strangerIn(document, frame.person);
-    if (stranger) this.#strangers.set(frame.instance.uid, { stranger, person: JSON.stringify(frame.person) });
     if (VIDEO.test(attributes.text(document, "00083002"))) return { isVideo: true, document };
     const { data, syntax } =
       (await requested) || (await this.source.frame(frame.instance, frame.number, signal));

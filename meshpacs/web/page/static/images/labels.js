@@ -37,13 +37,6 @@ export function titleAndDay({ title, day }) {
 export const patientsIn = ({ people }) =>
   people.map(({ names, born, number }) => joined(" · ", isolate(names[0]), born, number)).join("; ");
 
-/** A result of `strangerIn` as a person whose Patient ID is replaced by a warning. */
-export function asPerson({ name, born }, texts) {
-  const parts = { year: born.slice(0, 4), month: born.slice(4, 6), day: born.slice(6) };
-  const day = texts.date.replace(/\{(\w+)\}/g, (_, part) => parts[part]);
-  return { names: [`⚠ ${joined(", ", ...name.split("^"))}`], born: day, number: texts.stranger };
-}
-
 /** What tells a part of a series or a volume from the others, such as "TE 80 ms". */
 export const namesText = (names = [], texts) =>
   names.map(([name, value]) => texts[`by_${name}`].replace("{n}", typeof value === "number" ? short(value) : value)).join(" · ");

@@ -1,7 +1,7 @@
 /** Draws the key images of a printed report as their signer saw them, with the letters of their sides. */
 
 import { draw, element } from "./annotations.js";
-import { edgeLetters, sideAndView, spacing, strangerIn, suggestedWindows, turnedEdges } from "./attributes.js";
+import { edgeLetters, sideAndView, spacing, suggestedWindows, turnedEdges } from "./attributes.js";
 import { fullWindow, render } from "./drawing.js";
 import { Frames, keyOf } from "./frames.js";
 import { DicomWebSource } from "./source.js";
@@ -10,7 +10,7 @@ const SIZE = 400; // the units of a figure's annotations
 const SHARPNESS = 3;
 const CAVEAT = / · [^·]+\.$/; // the sentence after a measurement, which would hide the image
 
-const { study, dicomweb, person, absent, stranger, flipped } = document.querySelector(".letter").dataset;
+const { study, dicomweb, absent, flipped } = document.querySelector(".letter").dataset;
 const frames = new Frames(new DicomWebSource(dicomweb));
 
 /** The frame as `Frames` has loaded it, or with its `error`. */
@@ -42,8 +42,8 @@ function sides(view, document) {
 async function show(figure) {
   const { series, image, frame, view: written } = figure.dataset;
   const loaded = await load({ instance: { study, series, uid: image }, number: Number(frame) || 1, isSingle: frame === "0" });
-  if (!loaded?.pixels || strangerIn(loaded.document, JSON.parse(person))) {
-    figure.nextElementSibling.append(`, ${loaded?.pixels ? stranger : absent}`);
+  if (!loaded?.pixels) {
+    figure.nextElementSibling.append(`, ${absent}`);
     return figure.remove();
   }
   const { columns, rows, photometric } = loaded.format;

@@ -6,7 +6,7 @@ import { Cine } from "./cine.js";
 import { fullWindow, render } from "./drawing.js";
 import { keyOf } from "./frames.js";
 import { Input } from "./input.js";
-import { asPerson, Labels } from "./labels.js";
+import { Labels } from "./labels.js";
 import { marksOf, Measurements } from "./measurements.js";
 import { referenceLine } from "./planes.js";
 import { ScrollBar } from "./scroll_bar.js";
@@ -226,9 +226,7 @@ export class Picture {
       this.#drawn = null; // never one person's image with another one's name
     }
     this.element.classList.toggle("waiting", !loaded);
-    const frame = this.#drawn?.frame ?? this.frame;
-    const stranger = this.#frames.strangerIn(frame);
-    this.#labels.describe(stranger ? asPerson(stranger, this.#texts) : frame.person, this.series);
+    this.#labels.describe((this.#drawn?.frame ?? this.frame).person, this.series);
     this.onChange("drawn");
   }
 

@@ -230,7 +230,7 @@ export class ReportPanel {
       this.#draft.seen_patient = patientOf(contents);
       return this.#say(this.#texts.other_patient);
     }
-    const { unseen: [unseen], awaited, strangers } = study;
+    const { unseen: [unseen], awaited } = study;
     if (unseen) {
       this.#viewer.choose(unseen);
       return this.#say(this.#texts.unseen);
@@ -238,7 +238,6 @@ export class ReportPanel {
     const values = { name: signer, patient: patientsIn(contents) };
     const counts = [[this.#texts.covers_new, sum(study.arrived.values())], [this.#viewer.texts.awaited, awaited]];
     const warnings = counts.flatMap(([text, n]) => (n ? [text.replace("{n}", n)] : []));
-    if (strangers.length) warnings.unshift(patientsIn({ people: strangers }));
     const question = this.#texts.sign_sure.replace(/\{(\w+)\}/g, (_, key) => values[key]);
     if (!confirm([...warnings, question].join("\n\n"))) return;
     part("editor").disabled = true;

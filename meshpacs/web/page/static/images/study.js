@@ -3,7 +3,7 @@
 import { PresentationStates } from "./annotations.js";
 import { items, meaning, ofFrame, referencesIn, text } from "./attributes.js";
 import { keyOf } from "./frames.js";
-import { asPerson, namesText, titleAndDay } from "./labels.js";
+import { namesText, titleAndDay } from "./labels.js";
 import { offer } from "./placing.js";
 import { gapsIn } from "./planes.js";
 import { Thumbnail } from "./thumbnail.js";
@@ -101,13 +101,6 @@ export class Study {
     if (!isDocument && (!frame || this.#old.has(frame.instance.uid))) return;
     const isWhole = isDocument || series.normal.length || SLICED.includes(series.modality);
     for (const { instance } of isWhole ? this.#newIn(series) : [frame]) this.#shown.add(instance.uid);
-  }
-
-  /** The people other than the study's patient whom its loaded images name. */
-  get strangers() {
-    const { frames, texts } = this.#viewer;
-    const found = this.series.flatMap((entry) => entry.frames).flatMap((frame) => frames.strangerIn(frame) ?? []);
-    return [...new Map(found.map((each) => [each.name + each.born, asPerson(each, texts)])).values()];
   }
 
   /** For each series, how many of its images the user has had the chance to look at. A draft keeps that. */
