@@ -95,7 +95,10 @@ def correct(
     if yes:
         yield from _change_lines(done)
     elif done["studies"]:
+        from meshpacs.node.corrections.findings import two_patients_finding
+
         yield f"{count_studies(len(done['studies']))} changed."
+        yield from map(two_patients_finding, done.get("two_patients", ()))
 
 
 def _move(client: Client, body: Json, *, yes: bool) -> Output:

@@ -48,6 +48,7 @@ from meshpacs.node.decisions.node_decisions import NodeDecisions
 from meshpacs.node.outgoing.gate import Gate, LocalUser, Withheld
 from meshpacs.node.outgoing.retrievals import Retrievals
 from meshpacs.node.ownership.ownership import Ownership
+from meshpacs.node.patients.patients import check_one_patient
 from meshpacs.node.search.finder import PATIENT_WAIT_S, Finder
 from meshpacs.node.search.match_pages import all_matches
 from meshpacs.query.coverage import NO_IMAGES, NOT_READ, NOTES, REPORT_MODALITIES, coverage_of
@@ -184,7 +185,9 @@ class Reports(Component):
                     "The clinic that owns this study has left the mesh.",
                     "A clinic must first take over its studies.",
                 )
-            else:
+            else:  # the owner would refuse it, and accept it once a patient's images are gone
+                query = Query(Level.STUDY, ((STUDY_INSTANCE_UID, (study_uid,)),))
+                check_one_patient(await self._finder.find_quickly(query))
                 await self.store.sign(report, acting_user().name, origin)
         self._audit.note(Event.IMPORTED, study_uid, detail=SIGNED)
         return await (self._archived.get(study_uid, uid) if is_ours else self._submitted(report))

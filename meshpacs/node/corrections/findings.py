@@ -19,6 +19,7 @@ def correction_findings(view: PatientCorrectionView) -> Iterator[str]:
             "{others} another name or birth date with this Patient ID. --patient corrects all.",
             others=counted(view.differing, "other study keeps", "other studies keep"),
         )
+    yield from map(two_patients_finding, view.two_patients)
     if view.entries_detached:
         yield phrase(
             "The former patient keeps these worklist entries, each with a new study: {entries}. "
@@ -32,6 +33,15 @@ def correction_findings(view: PatientCorrectionView) -> Iterator[str]:
             "The practice software has received results with the former data. They are withdrawn "
             "only if no image stays with that patient and Patient ID."
         )
+
+
+def two_patients_finding(study_uid: str) -> str:
+    """The sentence about a study that has two patients after a correction."""
+    return phrase(
+        "The study {uid} now has two patients, so no report on it can be signed or printed. If "
+        "they are one person, correct the other one too.",
+        uid=study_uid,
+    )
 
 
 def version_findings(view: VersionsView) -> Iterator[str]:

@@ -192,7 +192,12 @@ class PatientCorrections(Component):
             entries_detached=tuple(sorted(entries)),
             has_results=sent.studies > 0,
             results_withdrawn=now.withdrawals > sent.withdrawals,
+            two_patients=await self._with_two_patients(views) if is_by_staff else (),
         )
+
+    async def _with_two_patients(self, studies: Collection[CorrectedStudyView]) -> tuple[str, ...]:
+        uids = [each.study_uid for each in studies]
+        return tuple([uid for uid in uids if (await self._patients.people_in(uid))[1:]])
 
     def _note(
         self, study: CorrectedStudyView, part: StudyPart, *, is_undone: bool, is_listed: bool

@@ -84,6 +84,8 @@ class PatientCorrectionView(Frozen):
     has_results: bool = False
     """Whether practice software had got results of the studies."""
     results_withdrawn: bool = False
+    two_patients: tuple[str, ...] = ()
+    """The corrected studies that now have two patients."""
 
 
 class MoveView(Frozen):

@@ -212,7 +212,7 @@ class Patients(Component):
         Raises:
             LocalFault: the study has images of two patients.
         """
-        _check_one_patient(await self.search(_query((STUDY_INSTANCE_UID, (study_uid,)))))
+        check_one_patient(await self.search(_query((STUDY_INSTANCE_UID, (study_uid,)))))
 
     async def _search_patient(self, study_uid: str) -> Match:
         self._searches[study_uid] = search = _PatientSearch()
@@ -237,7 +237,7 @@ class Patients(Component):
         ):
             # The clinic that issued the Patient ID may know more than a copy of the study.
             found = await self.search(query)
-        _check_one_patient(found)
+        check_one_patient(found)
         if not found.matches:
             silent = _silent(found)
             if found.withholding:
@@ -582,7 +582,8 @@ def has_same_name(one: Record, other: Record) -> bool:
     return are_same_name(first_text(one, PATIENT_NAME), first_text(other, PATIENT_NAME))
 
 
-def _check_one_patient(study: QueryResult) -> None:
+def check_one_patient(study: QueryResult) -> None:
+    """Raise `LocalFault` if a search for one study has found it under several patients."""
     if len(study.matches) > 1:
         raise LocalFault(
             "The study has images of two patients.",

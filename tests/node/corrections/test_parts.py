@@ -1,5 +1,7 @@
 """Corrections of single series and instances."""
 
+from contextlib import nullcontext
+
 import pytest
 
 from meshpacs.common.errors import LocalFault
@@ -9,6 +11,7 @@ from meshpacs.dataset.attributes import (
     SOP_INSTANCE_UID,
     Level,
     first_text,
+    tag_of,
 )
 from meshpacs.mesh.signed_notes.study_notes import Act
 from meshpacs.node.corrections.patient_corrections import StudyPart, typed_values
@@ -154,6 +157,11 @@ async def test_another_name_and_birth_date_under_one_id_are_two_patients_at_all_
     await other.fetch("1.7")
     assert node.service.context.archive.join_split_studies() == 0
     assert len(await people(node)) == len(await people(other)) == count
+    found = await other.service.finder.find_quickly(Query(Level.STUDY, ((PATIENT_ID, ("70",)),)))
+    sizes = [each.record[tag_of("NumberOfStudyRelatedInstances")] for each in found.matches]
+    assert sizes == [(str(2 // count),)] * count
+    with pytest.raises(LocalFault, match="two patients") if count > 1 else nullcontext():
+        await other.service.reports.sign("1.7", "Normal", signer="Dr")
 
 
 @pytest.mark.parametrize(
@@ -169,5 +177,6 @@ async def test_one_or_both_of_two_patients_with_one_id_are_corrected(
     await node.take_in(tmp_path / "a", of_one_study("2", "Alt^Eva", "19700214"))
     await node.take_in(tmp_path / "b", of_one_study("1", "Fremd^Karl", "19400101"))
     values = typed_values("Neu, Eva", number, "1950-05-05", None)
-    await node.service.patient_corrections.correct("1.7", "", values, part, confirmed=True)
+    done = await node.service.patient_corrections.correct("1.7", "", values, part, confirmed=True)
+    assert done.two_patients == ("1.7",) * (len(after) - 1)
     assert await people(node) == after
