@@ -82,9 +82,8 @@ def _written_date(day: date) -> re.Pattern[str]:
         "y": f"(?:{day.year // 100})?{day.year % 100:02}",
     }
     orders = [_BETWEEN_PARTS.join(map(parts.__getitem__, each)) for each in ("dmy", "mdy", "ymd")]
-    orders.append(
-        rf"{parts['d']} [\W_]{{1,4}} [^\W\d_]{{3,10}} [\W_]{{1,4}} {parts['y']}"
-    )  # any language
+    in_words = r"(?: [\W_]{1,4} [^\W\d_]{2,10} ){1,3} [\W_]{1,4}"  # as in 17 de abril de 63
+    orders.append(parts["d"] + in_words + parts["y"])
     return re.compile(rf"(?<!\d)(?<!\bt)(?:{'|'.join(orders)})(?!\d)", re.VERBOSE | re.IGNORECASE)
 
 

@@ -151,7 +151,7 @@ def test_each_bound_leaves_room_for_real_values_in_its_unit():
         "17 04 63",
         "APR17_63",
         "1704 63",
-        "17 avril 63",
+        "17 de abril de 63",
         "17 4 63",
         "17_4_63",
         "63 - 04 - 17",
