@@ -325,6 +325,9 @@ A larger value is dropped.
 CACHED_VENDOR_HEADERS = 8
 """Long private values whose de-identified form a process remembers."""
 
+CACHED_CLEANED_VALUES = 8192
+"""Short standard values of one series whose de-identified form a process remembers."""
+
 CACHED_VENDOR_ENTRIES = 512
 """Short private values and CSA header entries whose de-identified form a process remembers."""
 

@@ -6,12 +6,13 @@ tag, whatever the file claims, and passes only if it can be brought into the for
 
 import re
 import struct
-from collections.abc import Collection
+from collections.abc import Collection, Hashable
 from functools import lru_cache
 
 from pydicom.datadict import dictionary_has_tag, keyword_for_tag
 from pydicom.uid import UID
 
+from meshpacs.common.limits import CACHED_CLEANED_VALUES
 from meshpacs.common.patient_id import PatientId
 from meshpacs.dataset import encoding
 from meshpacs.dataset.character_sets import charset
@@ -58,6 +59,8 @@ _SNOMED_ID = re.compile("[0-9]{3,15}[01]0[0-9]")
 _CODE = rules.tags("CodeValue LongCodeValue CodingSchemeDesignator")
 _DEPENDS_ON_ITEM = _CODE | {TAG["CodeMeaning"]}
 _STUDY_DATES = ("StudyDate", "SeriesDate", "AcquisitionDate", "ContentDate")
+_FACTS = (*_STUDY_DATES, "PatientBirthDate", "PatientAge")
+"""The attributes on which the cleaning of others depends, beside the patient's names and IDs."""
 _EXACT_NUMBERS = rules.tags("FloatingPointValue RationalNumeratorValue RationalDenominatorValue")
 _BIRTH = re.compile(r"birth ?(date|day|year)|(date|year) of birth|\bdob\b|geburts(dat|tag|jahr)")
 _AGE = re.compile(r"\b(age|(patienten|lebens)?alter)\b")
@@ -92,15 +95,18 @@ class Cleaner:
         self._is_inspecting = False
         self.lost: set[str] = set()
         """The keywords of the attributes that differ although no rule of the profile says so."""
-        self._repeated: dict[tuple[int, str, bytes], bytes] = {}
+        words = frozenset(ticked), unticked if unticked is None else frozenset(unticked)
+        facts = (*map(source.text, _FACTS), self._is_signed, self._charset, *own)
+        self._repeated = _cleaned_values((key, patient, words, facts))
         self.is_ascii = True
         """Whether all text so far is ASCII. Other text is written as UTF-8."""
 
     def inspect(self, source: Attributes) -> None:
         """Only find `words.found` and the losses, which is faster than cleaning."""
-        self._is_inspecting = True
+        # Each instance must report its own words and losses.
+        shared, self._repeated, self._is_inspecting = self._repeated, {}, True
         self.clean(source)
-        self._is_inspecting = False
+        self._repeated, self._is_inspecting = shared, False
 
     def clean(self, source: Attributes, parent: int = 0) -> dict[int, bytes]:
         """The new elements of a data set or item, in explicit VR little endian.
@@ -108,7 +114,7 @@ class Cleaner:
         During `inspect` none are returned.
         """
         new = self.vendor.clean(source, self.clean, self.dates.shifted) if source.listed else {}
-        encode = self._element_of_item if parent else self._element
+        encode = self._element if self._is_inspecting and not parent else self._repeated_element
         remove, empty = Action.REMOVE, Action.EMPTY  # each access to an enum is a call
         for tag, value in source.items():
             if tag >> 16 & 1:
@@ -173,13 +179,16 @@ class Cleaner:
         if tag in new:
             new[tag] = sequence(tag, cleaned)
 
-    def _element_of_item(self, item: Attributes, tag: int, value: Value, action: Action) -> bytes:
-        """Like `_element`, but a value that each frame repeats is cleaned once."""
+    def _repeated_element(self, item: Attributes, tag: int, value: Value, action: Action) -> bytes:
+        """Like `_element`, but a value that frames or instances repeat is cleaned once."""
         if tag in _DEPENDS_ON_ITEM or len(value.raw) > 128 or item.charset is not self._charset:
             return self._element(item, tag, value, action)
         key = tag, value.vr, bytes(value.raw)
         if (encoded := self._repeated.get(key)) is None:
-            encoded = self._repeated[key] = self._element(item, tag, value, action)
+            encoded = self._element(item, tag, value, action)
+            needs_utf_8 = value.vr in TEXTS and not encoded[8:].isascii()  # noted each time
+            if not needs_utf_8 and len(self._repeated) < CACHED_CLEANED_VALUES:
+                self._repeated[key] = encoded
         return encoded
 
     def _element(self, source: Attributes, tag: int, value: Value, action: Action) -> bytes:
@@ -340,6 +349,12 @@ def _as_text(numbers: Value) -> str:
     size = len(numbers.raw)
     texts = encoding.texts(numbers.vr, bytes(numbers.raw), "<", charset((), "ascii"), most=size)
     return "\\".join(map(str, texts))
+
+
+@lru_cache(maxsize=2)
+def _cleaned_values(_circumstances: Hashable) -> dict[tuple[int, str, bytes], bytes]:
+    """The new element for each tag, VR and value, shared by instances that are cleaned alike."""
+    return {}
 
 
 _keyword = lru_cache(maxsize=4096)(keyword_for_tag)

@@ -63,6 +63,7 @@ The text of the one regex group that matches never passes.
 _ROMAN_MONTHS = "i ii iii iv v vi vii viii ix x xi xii".split()  # noqa: SIM905
 
 _BETWEEN_PARTS = r"(?: [\W_]{1,4} | (?<=[^\W\d_])(?=\d) | (?<=\d)(?=[^\W\d_]) | (?<=\d\d)(?=\d\d) )"
+"""Separators, a change between letters and digits, or nothing between two pairs of digits."""
 
 _RUNS = re.compile(r"\d+|\D+")
 _CONTROLS = re.compile("[\0-\x08\x0b\x0e-\x1f\x7f-\x9f]")
@@ -84,7 +85,8 @@ def _written_date(day: date) -> re.Pattern[str]:
     orders = [_BETWEEN_PARTS.join(map(parts.__getitem__, each)) for each in ("dmy", "mdy", "ymd")]
     in_words = r"(?: [\W_]{1,4} [^\W\d_]{2,10} ){1,3} [\W_]{1,4}"  # as in 17 de abril de 63
     orders.append(parts["d"] + in_words + parts["y"])
-    return re.compile(rf"(?<!\d)(?<!\bt)(?:{'|'.join(orders)})(?!\d)", re.VERBOSE | re.IGNORECASE)
+    start = r"(?<!\d) (?<!\bt)"  # the 1 of T1 is no day
+    return re.compile(rf"{start}(?:{'|'.join(orders)})(?!\d)", re.VERBOSE | re.IGNORECASE)
 
 
 def without_date(text: str, day: date) -> str:

@@ -169,3 +169,12 @@ def test_scan_options_keep_all_but_the_patients_name_and_id():
     data = image(PatientName="Muster^Eva", PatientID="8834711")
     data.ScanOptions = ["FAST_GEMS", "MUSTER_EVA", "ID_8834711", "EVAMUSTER"]
     assert cleaned(data).ScanOptions == ["FAST_GEMS", "X_X", "ID_X", "X"]
+
+
+def test_a_value_that_instances_repeat_is_cleaned_for_each_ones_patient_and_ticks():
+    def description(name, *ticked):
+        data = image(PatientName=name, SeriesDescription="Quellberg")
+        return cleaned(data, ticked=frozenset(ticked)).SeriesDescription
+
+    assert description("Muster^Eva", "quellberg") == "Quellberg"
+    assert description("Quellberg^Eva", "quellberg") == description("Muster^Eva") == "X"
