@@ -166,6 +166,8 @@ def is_decision_table(file: Path) -> bool:
     """
     if file.name.startswith("decisions") and is_in_export(file):
         return True
+    if file.name in ("README.txt", "contents.csv", "left-out.csv") and is_in_export(file):
+        return False
     cells = _first_cells(file)
     columns = {_HEADINGS.get(each) for each in cells} & {"decision", "patient_id", "study_uid"}
     kinds = [re.sub("[^a-z]", "", kind) for kind in Kind]

@@ -9,8 +9,8 @@ patients, because wrongly merged patients hide one of them and wrongly split one
 of one study with the same PatientID and issuer are one study, even if the name is spelled in two
 ways or one of them lacks PatientID or issuer. Each patient and study attribute comes from the first
 instance that has it, the series attributes from the series' first instance. A study whose instances
-have two PatientIDs, or differ in both name and birth date, is two rows.
-Without a PatientID every study has its own patient.
+have two PatientIDs, or differ in both name and birth date, is two rows. Without a PatientID every
+study has its own patient.
 """
 
 from contextlib import suppress

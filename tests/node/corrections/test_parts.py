@@ -145,7 +145,9 @@ def of_one_study(series, name, born):
         ("Fremd^Karl", "19400101", 2),
         ("Fremd^Karl", "19700214", 1),
         ("MUELLER^EVA^^DR.", "19700215", 1),
-        ("Unknown^Female", "19000101", 1),
+        ("Unknown^Female", "19500101", 1),
+        ("Neu^Eva", "19000101", 1),
+        ("^^", "19400101", 1),
     ],
 )
 async def test_another_name_and_birth_date_under_one_id_are_two_patients_at_all_holders(
