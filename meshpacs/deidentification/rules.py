@@ -77,7 +77,7 @@ TYPED_NUMBERS = tags(
 """Numbers that staff type, and so may have mixed up with an ID."""
 
 TYPED_DECIMALS = 4
-"""The decimals that stay of an irregular one of `TYPED_NUMBERS`: a tenth of a gram."""
+"""The decimal places that a typed number keeps if its form is irregular: a tenth of a gram."""
 
 BIRTH_CODES = frozenset({"121031", "21112-8", "184099003"})
 """Concept names of a report's item with a birth date, in DCM, LN and SCT."""

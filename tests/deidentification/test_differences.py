@@ -160,7 +160,7 @@ def test_each_bound_leaves_room_for_real_values_in_its_unit():
         "17\\04\\63",
     ],
 )
-def test_the_birth_date_does_not_pass_in_any_spelling(keyword, written):
+def test_the_birth_date_does_not_pass_in_usual_spellings(keyword, written):
     data = image(PatientBirthDate="19630417", **{keyword: written})
     assert not any(map(str.isdigit, str(cleaned(data, is_checked=True)[keyword].value)))
 

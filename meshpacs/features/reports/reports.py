@@ -185,7 +185,8 @@ class Reports(Component):
                     "The clinic that owns this study has left the mesh.",
                     "A clinic must first take over its studies.",
                 )
-            else:  # the owner would refuse it, and accept it once a patient's images are gone
+            else:
+                # A report on two patients would wait, and the owner would accept it later.
                 query = Query(Level.STUDY, ((STUDY_INSTANCE_UID, (study_uid,)),))
                 check_one_patient(await self._finder.find_quickly(query))
                 await self.store.sign(report, acting_user().name, origin)
