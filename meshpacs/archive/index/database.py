@@ -23,6 +23,7 @@ from typing import Any, Generic, TypeVar
 
 from meshpacs.archive.index.reports import REPORT_INDEX
 from meshpacs.archive.index.sort_keys import SEVERAL_INDEX, add_missing_sort_keys
+from meshpacs.archive.index.study_ids import STUDY_ID_INDEX
 from meshpacs.common.disk import FULL_FLUSH, IndexDamaged, disk_fault
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.structs import Frozen, Mutable, field
@@ -188,7 +189,7 @@ class IndexDatabase:
         self._writer.execute(f"PRAGMA wal_autocheckpoint = {WAL_PAGES}")
         schema = resources.files("meshpacs.archive.index").joinpath("schema.sql").read_text("utf-8")
         # One transaction: one fsync instead of one for each table.
-        indexes = f"{REPORT_INDEX}\n{SEVERAL_INDEX}"
+        indexes = f"{REPORT_INDEX}\n{SEVERAL_INDEX}\n{STUDY_ID_INDEX}"
         self._writer.executescript(f"BEGIN IMMEDIATE;\n{schema}\n{indexes}\nCOMMIT;")
         add_missing_sort_keys(self._writer)
         self._writer.execute(f"PRAGMA user_version = {version or SCHEMA_VERSION}")

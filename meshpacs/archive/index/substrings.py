@@ -19,6 +19,7 @@ from collections.abc import Iterator
 from meshpacs.archive.index.conditions import Condition, key_texts, name_part
 from meshpacs.archive.index.database import IndexTransaction
 from meshpacs.archive.index.instance_header import unpack
+from meshpacs.archive.index.study_ids import STUDY_ID, STUDY_ID_VALUE
 from meshpacs.archive.index.writer import NOT_COMPARABLE
 from meshpacs.dataset.attributes import PATIENT_ID, PATIENT_NAME, Level, Record
 from meshpacs.dataset.person_names import fold_groups, fold_text
@@ -28,8 +29,15 @@ from meshpacs.query.query import Query
 KINDS = {PATIENT_NAME: "n", DESCRIPTION: "d", REFERRER: "r"}
 """The first character of each attribute's terms and suffixes."""
 
-NUMBERS = {PATIENT_ID: "patient_id", ACCESSION: "accession"}
-"""Columns that have an index of their own, which finds the beginnings of their values."""
+NUMBERS = {
+    PATIENT_ID: ("studies_patient_id", "patient_id"),
+    ACCESSION: ("studies_accession", "accession"),
+    STUDY_ID: ("studies_study_id", STUDY_ID_VALUE),
+}
+"""Attributes with an index of their own, which finds values and their beginnings: its name and key.
+
+A whole Study ID is not an exact condition like the other two: some modalities always write 1.
+"""
 
 PENDING, TOO_LONG = 0, -1
 """The terms of studies that are not indexed yet, and of those with a text that is too long."""
@@ -40,6 +48,9 @@ EDGE = "\n"
 """Stands before and after a name, so that a key's beginning finds only beginnings."""
 
 LAST = "\U0010ffff"
+
+MOST_SELECTS = 500
+"""The parts of a UNION that SQLite allows (SQLITE_MAX_COMPOUND_SELECT)."""
 
 FEW = 500
 """A number of candidates that is always cheap to read."""
@@ -87,6 +98,8 @@ def listed(con: sqlite3.Connection, selection: Condition, most: int) -> Conditio
 
 def _selection(tag: int, texts: list[str]) -> Condition | None:
     """A statement that selects the candidates for one key by an index, if there is one."""
+    if len(texts) >= MOST_SELECTS:
+        return None
     selections: list[Condition] = []
     if tag in KINDS:
         selections.append((_UNINDEXED, ()))
@@ -95,12 +108,14 @@ def _selection(tag: int, texts: list[str]) -> Condition | None:
                 return None
             first = KINDS[tag] + part[:SUFFIX_CHARACTERS]
             selections.append((_WITH_PART, (first, first + LAST, part)))
-    elif tag in NUMBERS and re.search("[*?]", "".join(texts)):
-        column = NUMBERS[tag]
-        select = f"SELECT study FROM studies INDEXED BY studies_{column} WHERE"  # noqa: S608
+    elif tag in NUMBERS:
+        index, column = NUMBERS[tag]
+        select = f"SELECT study FROM studies INDEXED BY {index} WHERE"  # noqa: S608
         selections.append((f"{select} {column} = ?", (NOT_COMPARABLE,)))
         for head, *others in (re.split("[*?]", text) for text in texts):
-            if head:
+            if not others:
+                selections.append((f"{select} {column} = ?", (head,)))
+            elif head:
                 selections.append((f"{select} {column} BETWEEN ? AND ?", (head, head + LAST)))
             elif part := max(others, key=len):  # this reads the whole index, but not the table
                 selections.append((f"{select} {column} > '' AND instr({column}, ?)", (part,)))

@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 from meshpacs.archive.archive import INDEX_FILE, Archive
 from meshpacs.archive.index.database import IndexTransaction
 from meshpacs.archive.index.instance_header import header_of
+from meshpacs.archive.index.substrings import few_candidates
 from meshpacs.archive.index.writer import add_row
 from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import Level, tag_of
@@ -33,6 +34,7 @@ VALUES = {
     "ReferringPhysicianName": ("Lührs^Okka", "Behn", ""),
     "PatientID": ("P1", "P10", "p1", "Ä7", "12\\34", ""),
     "AccessionNumber": ("A9", "A10", "1\\2", ""),
+    "StudyID": ("1", "10", " 7 ", "7\0", "Ä7", "1\\2", "山" * 16, "x" * 31, " ", ""),
     "StudyDate": ("20240105", "20240105", "2024.01.06", "20200101\\20250101", "none", ""),
     "StudyTime": ("1015", "101500.5", "09:00", ""),
     "Modality": ("CT", "MR"),
@@ -68,7 +70,7 @@ def archive(tmp_path_factory):
 @st.composite
 def keys(draw):
     found = {}
-    for keyword in draw(st.sets(st.sampled_from([*VALUES][:5]), max_size=2)):
+    for keyword in draw(st.sets(st.sampled_from([*VALUES][:6]), max_size=2)):
         texts = []
         for value in draw(st.lists(st.sampled_from(VALUES[keyword]), min_size=1, max_size=2)):
             text = draw(st.sampled_from(value.split("\\")))
@@ -122,6 +124,30 @@ def test_sorted_pages_list_each_match_once_in_order(archive, keys, order, few):
             if not page.truncated:
                 break
     assert listed == sorted(expected, reverse=order.descending)
+
+
+@pytest.mark.parametrize("key", ["1", "1*", "2", "7", "*7", "Ä7", "山" * 16, "x" * 31])
+def test_a_study_id_is_found_in_any_form(archive, key):
+    query = Query(Level.STUDY, ((tag_of("StudyID"), (key,)),))
+    expected = [r for r in records(archive, Query(Level.STUDY)) if matches(query, r, Rules())]
+    assert records(archive, query) == expected != []
+
+
+def test_a_study_id_is_looked_up_and_not_scanned_for(archive):
+    query, statements = Query(Level.STUDY, ((tag_of("StudyID"), ("10",)),)), []
+    with archive._storage.index.reader() as con:
+        con.set_trace_callback(statements.append)
+        _, (candidates,) = few_candidates(con, query, Level.STUDY, 10)
+        con.set_trace_callback(None)
+        plan = str(con.execute(f"EXPLAIN QUERY PLAN {statements[-1]}").fetchall())
+    assert "studies_study_id (<expr>=?)" in plan
+    assert "SCAN studies" not in plan
+    assert candidates.count(",") < STUDIES / 2
+
+
+@pytest.mark.parametrize("count", [499, 512])
+def test_a_key_may_have_many_values(archive, count):
+    assert records(archive, Query(Level.STUDY, ((tag_of("StudyID"), (*map(str, range(count)),)),)))
 
 
 def names(archive, key):
