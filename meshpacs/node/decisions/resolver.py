@@ -206,23 +206,31 @@ class Resolver(Component):
         return max((each.at_s for each in notes), default=0)
 
     def _is_reassigned(self, subject: Subject) -> bool:
-        """Whether a corrected study has only people who are certainly not the row's patient."""
+        """Whether a corrected study has only other people than the row's patient.
+
+        It is enough that a correction replaces the row's Patient ID, since it would do so in the
+        patient's next images, too. A row already has any ID that practice software has announced.
+        """
         uid, store, archive = subject.study_uid, self._store, self._context.archive
         notes = store.table.notes
         corrections = [e for e in notes.about(store.digest(uid), Act.CORRECT) if not notes.ends(e)]
         if not corrections:
             return False
         if here := archive.study_patients([uid]).get(uid):
-            records = here.records
+            records, rules = here.records, [*archive.correction(uid)]
         else:  # the home may be older than the study
             own = (
                 e.note for e in corrections if e.by_founder or self._ownership.is_ours(e.note.by)
             )
-            rules = (read_rule(store.unseal(uid, each.sealed) or b"") for each in own)
-            records = [{**rule.old_values, **rule.values} for rule in rules if rule is not None]
-        people = [*map(patient_in, records)]
+            read = (read_rule(store.unseal(uid, each.sealed) or b"") for each in own)
+            rules = [rule for rule in read if rule is not None]
+            records = [{**rule.old_values, **rule.values} for rule in rules]
+        named, people = subject.patient, [*map(patient_in, records)]
+        replaced_ids = {patient_in({**rule.old_values}).number for rule in rules}
+        replaced_ids -= {"", *(each.number for each in people)}
         return bool(people) and all(
-            is_another_person(subject.patient, each) and not self._is_same(subject.patient, each)
+            (named.number in replaced_ids or is_another_person(named, each))
+            and not self._is_same(named, each)
             for each in people
         )
 

@@ -107,7 +107,7 @@ async def test_a_patient_with_a_further_study_keeps_the_rows_that_name_no_study(
         ("Other, Otto", "4712", "1955-11-03", True),
         ("HiddenA, Lena", "4712", None, True),
         ("Married, Erika", None, None, False),
-        (None, "4712", None, False),
+        (None, "4712", None, True),
     ],
 )
 async def test_only_a_correction_to_another_person_detaches(mesh, name, number, born, is_detached):
@@ -119,6 +119,20 @@ async def test_only_a_correction_to_another_person_detaches(mesh, name, number, 
     assert view.entries_detached == (entry.accession,) * is_detached
     assert entry.study_uid == order.study_uid == (await items(node))["1.1"]
     assert (entry.study_uid != STUDY, entry.patient) == (is_detached, ERIKA.patient)
+
+
+async def test_an_announced_id_detaches_nothing_from_a_corrected_study(mesh):
+    node = await with_order(mesh)
+    service, values = node.service, typed_values("Married, Erika", None, None, None)
+    change = PatientChange(
+        RIS, ERIKA.patient, {"patient_id": "9000", "patient_name": "Married^Erika"}, is_merge=False
+    )
+    await service.patient_corrections.correct(STUDY, "", values, confirmed=True)
+    await update_worklist(service, change)
+    await propose(service, change)
+    await service.decisions.reconcile([STUDY])
+    await confirm(service, (await service.practice_store.proposals())[0].name)
+    assert [each.study_uid for each in entry_files(node.home)] == [STUDY]
 
 
 async def test_a_merge_names_the_survivor_first_and_keeps_a_restriction(mesh):
