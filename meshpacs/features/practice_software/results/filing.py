@@ -174,9 +174,14 @@ class Filing(Component):
         has_own_id = is_ordered or any(each.number != patient.number for each in former)
         is_from_elsewhere = not has_own_id and await self._is_from_elsewhere(study)
         others = [each.patient for each in await store.orders_of(patient.number)]
-        if is_from_elsewhere:
+        if not is_ordered:
             found = await own_studies_with(self._node, PATIENT_ID, patient.number)
-            others += (patient_in(each.record) for each in found)
+            # An ID of another issuer casts no doubt on an examination of this clinic.
+            others += [
+                other
+                for other in {patient_in(each.record) for each in found}
+                if is_from_elsewhere or not await self._has_foreign_issuer(other)
+            ]
         return charts.reason_to_wait(
             Provenance(
                 is_ordered=is_ordered,

@@ -165,6 +165,19 @@ async def test_a_study_from_elsewhere_is_not_sent_under_its_own_id(practice, tit
     assert (await send_first(practice), sent(practice, "PID", 3)[-1]) == ([], "5")
 
 
+@pytest.mark.parametrize(("issuer", "waits"), [("", True), ("ELSEWHERE", False)])
+async def test_a_new_study_is_not_sent_under_the_id_of_another_persons_study(
+    practice, issuer, waits
+):
+    await practice.order("1.9")
+    otto = {"PatientID": "5", "PatientName": "Fremd^Otto", "PatientBirthDate": "19551103"}
+    await practice.store("1.8", StudyDate="20190101", IssuerOfPatientID=issuer, **otto)
+    await practice.store(ONE, StudyDate=today(), PatientID="5")
+    await practice.settle()
+    assert [e.reason for e in await practice.results.unsent()] == [charts.ID_OF_ANOTHER] * waits
+    assert sent(practice, "PID", 3) == ([] if waits else ["5"])
+
+
 async def test_a_result_that_0_4_0_has_queued_needs_no_staff(practice):
     outbox = practice.results.outbox
     await send(practice.node, image(ONE, StudyDate="20010203"))
