@@ -501,6 +501,19 @@ def test_down_waits_until_the_node_has_stopped(node: Served) -> None:
     assert "No node is running" in node.run("down").stdout
 
 
+def test_down_stops_a_release_that_cannot_wait_for_copies(
+    node: Served, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def post(_client: object, _path: str, body: object = None, **_: object) -> object:
+        if body:
+            raise LocalFault("The request has an unknown key.")
+        node.home.running_file.unlink()
+        return {"stopping": True}
+
+    monkeypatch.setattr("meshpacs.cli.client.Client.post", post)
+    assert node.run("down").stdout == "Stopped.\n"
+
+
 def test_down_reports_a_node_that_does_not_stop(
     node: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
