@@ -201,15 +201,41 @@ def moment_of(found: Found, header: Segment) -> datetime | None:
     if not found.text:
         return None
     if parts := _MOMENT.fullmatch(found.text):
-        digits = parts[1].ljust(14, "0")
         with suppress(ValueError, OverflowError, OSError):
-            usual = _MOMENT.fullmatch(header.text(7))
-            zone = (parts[2] or (usual and usual[2]) or "") if len(parts[1]) > 8 else ""
-            return datetime.fromisoformat(f"{digits[:8]}T{digits[8:]}{zone}").astimezone()
+            has_time = len(parts[1]) > 8
+            moment = _parse_moment(parts[1], parts[2] if has_time else None)
+            if has_time and not moment.tzinfo:
+                moment = _in_senders_zone(moment, header)
+            return moment.astimezone()
     fault = LocalFault("{text!r} is not a date and time.", "Write it like 202701310930.").format(
         text=found.text
     )
     raise Refusal(found.place, Code.DATA_TYPE_ERROR, fault)
+
+
+def _parse_moment(digits: str, offset: str | None) -> datetime:
+    return datetime.fromisoformat(f"{digits[:8]}T{digits[8:]:0<6}{offset or ''}")
+
+
+def _in_senders_zone(moment: datetime, header: Segment) -> datetime:
+    """A time with the offset of MSH-7, unless the clocks change between the two.
+
+    A sender with the node's offset is taken to be in the node's zone. The time stays without an
+    offset, and so is local, if that zone then has another one, or if MSH-7 gives none.
+    """
+    parts = _MOMENT.fullmatch(header.text(7))
+    if not (parts and parts[2]):
+        return moment
+    try:
+        sent = _parse_moment(parts[1], parts[2])
+    except ValueError:
+        return moment
+    with_offset = moment.replace(tzinfo=sent.tzinfo)
+    return moment if _is_local(sent) and not _is_local(with_offset) else with_offset
+
+
+def _is_local(moment: datetime) -> bool:
+    return moment.utcoffset() == moment.astimezone().utcoffset()
 
 
 def sent_s(header: Segment, received_s: float) -> float:
