@@ -46,6 +46,17 @@ class Order(Frozen):
     """Values of the request that a result repeats."""
 
 
+async def related_orders(
+    node: NodeService, source: Source, numbers: OrderNumbers
+) -> list[PlacedOrder]:
+    """A sender's examinations with these order numbers, including cancelled ones."""
+    return [
+        each
+        for each in await node.practice_store.orders_with(numbers)
+        if (each.source, each.numbers.of_appointment) == (source, numbers.of_appointment)
+    ]
+
+
 async def known_orders(node: NodeService, mention: Mention) -> list[PlacedOrder]:
     """The examinations that a message is about.
 
@@ -53,11 +64,7 @@ async def known_orders(node: NodeService, mention: Mention) -> list[PlacedOrder]
         LocalFault: its order is of another patient, or a later message has changed one.
     """
     numbers, patient, received_s = mention.numbers, mention.patient, mention.received_s
-    related = [
-        each
-        for each in await node.practice_store.orders_with(numbers)
-        if (each.source, each.numbers.of_appointment) == (mention.source, numbers.of_appointment)
-    ]
+    related = await related_orders(node, mention.source, numbers)
     if patient and not all([await _is_for(node, each, patient) for each in related]):
         fault = LocalFault(
             "The order with this number is for another patient.",

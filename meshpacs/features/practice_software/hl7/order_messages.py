@@ -3,7 +3,7 @@
 All orders of a message are read and checked before the first one is applied.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from datetime import UTC, datetime
 
 import trio
@@ -23,6 +23,7 @@ from meshpacs.features.practice_software.hl7 import fields, order_attributes, se
 from meshpacs.features.practice_software.hl7.codec import Code, Message, Place, Refusal, Segment
 from meshpacs.features.practice_software.hl7.fields import Arrival, Found, at, first_of, name_in
 from meshpacs.features.practice_software.hl7.order_attributes import PRIORITIES
+from meshpacs.features.practice_software.hl7.services import Purpose
 from meshpacs.features.practice_software.model.examinations import (
     Intent,
     fitted_description,
@@ -78,10 +79,18 @@ class _Request(Frozen):
         return self.intent is Intent.CANCEL
 
 
+class _Other(Frozen):
+    """An order or appointment that is not for imaging, unless it is in the worklist already."""
+
+    numbers: OrderNumbers
+    intent: Intent
+    doubt: Place | None
+    """The field at which it is refused, if it may be for imaging after all."""
+
+
 class _Requests(Frozen):
     imaging: list[_Request] = field(default_factory=list)
-    others: list[OrderNumbers] = field(default_factory=list)
-    """The orders and appointments that are for something else."""
+    others: list[_Other] = field(default_factory=list)
 
 
 async def apply_orders(node: NodeService, message: Message, arrival: Arrival) -> str:
@@ -90,11 +99,11 @@ async def apply_orders(node: NodeService, message: Message, arrival: Arrival) ->
     Returns why the message needs no action; "" if it has had an effect.
     """
     header, pid, store = message.first("MSH"), message.first("PID"), node.practice_store
-    source, config = fields.source_of(header), node.context.config.config
+    source = fields.source_of(header)
     sent_s = fields.sent_s(header, arrival.received_s or store.now_s())
-    requests = await trio.to_thread.run_sync(_requests, message, config)
+    requests = await _read_requests(node, source, message)
     patients, checked = fields.patients_of(pid, node.patients.own_issuer), []
-    others = requests.others
+    others = [each.numbers for each in requests.others]
     for request in requests.imaging:
         related = await store.orders_with(request.numbers)
         if (
@@ -131,6 +140,42 @@ async def apply_orders(node: NodeService, message: Message, arrival: Arrival) ->
     if others:
         await store.note_handled(*(digest for each in others for digest in _digests(source, each)))
     return "" if checked else fields.NOT_FOR_IMAGING if others else fields.ONLY_NEWS
+
+
+async def _read_requests(node: NodeService, source: Source, message: Message) -> _Requests:
+    """The requests of a message. One about a stored order is for imaging, whatever it looks like.
+
+    Raises `Refusal`, also for any other one with signs both of imaging and of something else.
+    """
+    config = node.context.config.config
+    requests = await trio.to_thread.run_sync(_requests, message, config, ())
+    stored = [e.numbers for e in requests.others if await _is_stored(node, source, e, requests)]
+    if stored:
+        requests = await trio.to_thread.run_sync(_requests, message, config, stored)
+    for each in requests.others:
+        if each.doubt:
+            fault = LocalFault(
+                "It is not certain that this is an order for imaging.",
+                "If it is, change the worklist by hand, and have the sender name the modality.",
+            )
+            raise Refusal(each.doubt, Code.TABLE_VALUE_NOT_FOUND, fault)
+    return requests
+
+
+async def _is_stored(node: NodeService, source: Source, other: _Other, among: _Requests) -> bool:
+    """Whether a request is about a stored examination, and not a test or drug under its number."""
+    numbers = other.numbers
+    related = await orders.related_orders(node, source, numbers)
+    if not related:
+        return False
+    known = {e.numbers.service or e.details.get("service") or e.description for e in related}
+    if numbers.service in known or (numbers.of_appointment and not numbers.service):
+        return True
+    beside = [each.numbers for each in among.imaging]
+    beside += (each.numbers for each in among.others if each is not other)
+    if other.intent is Intent.NEW or any(map(numbers.agree_with, beside)):
+        return False
+    return not await _is_of_other_order(node, source, numbers)
 
 
 async def _patient_of(
@@ -196,11 +241,11 @@ async def _order(
     return orders.Order(mention, entry, request.identifiers, details)
 
 
-def _requests(message: Message, config: Config) -> _Requests:
-    """The examinations of a message, each with numbers of its own."""
+def _requests(message: Message, config: Config, stored: Collection[OrderNumbers]) -> _Requests:
+    """The examinations of a message, each with numbers of its own. `stored` ones always count."""
     is_siu = message.first("MSH").text(9) == "SIU"
-    read = [*(_appointments if is_siu else _orders)(message, config)]
-    found = _Requests(others=[each for each in read if isinstance(each, OrderNumbers)])
+    read = [*(_appointments if is_siu else _orders)(message, config, stored)]
+    found = _Requests(others=[each for each in read if isinstance(each, _Other)])
     requests = _by_step([each for each in read if isinstance(each, _Request)])
     if len(requests) > limits.MAX_HL7_GROUPS:
         raise fields.too_many(requests[-1].place, limits.MAX_HL7_GROUPS)
@@ -242,8 +287,10 @@ def _by_step(requests: list[_Request]) -> list[_Request]:
     return [*found.values()]
 
 
-def _orders(message: Message, config: Config) -> Iterator[_Request | OrderNumbers]:
-    """The examinations of an order message, and the numbers of its other orders."""
+def _orders(
+    message: Message, config: Config, stored: Collection[OrderNumbers]
+) -> Iterator[_Request | _Other]:
+    """The examinations of an order message, and its other orders."""
     if not (groups := message.groups("ORC")):
         raise fields.missing(Place("ORC"))
     has_children = any(each.text(1).upper() == "CH" for each in message.all("ORC"))
@@ -256,9 +303,11 @@ def _orders(message: Message, config: Config) -> Iterator[_Request | OrderNumber
         intent = Intent.CANCEL if cancels else Intent.NEW if control in NEW else Intent.CHANGE
         only_changes = not cancels and control in CHANGES and state != "SC"
         for part in group.groups("OBR") or [group]:
-            if services.is_other_order(part):
-                placer, filler = (first_of(at(orc, n), at(part.first("OBR"), n)) for n in (2, 3))
-                yield OrderNumbers(placer.text, filler.text)
+            obr, purpose = part.first("OBR"), services.purpose_of(part)
+            numbers, _ = _numbers_in(orc, obr, Segment("IPC"), config.hl7_accession_field)
+            if purpose is not Purpose.IMAGING and numbers not in stored:
+                is_doubtful = purpose is Purpose.DOUBTFUL and (cancels or is_due)
+                yield _Other(numbers, intent, obr.at(24) if is_doubtful else None)
             elif not cancels and (state == "HD" or control in HOLDING):
                 fault = LocalFault(
                     "The order is on hold.", "Cancel its entry, or tell the technician."
@@ -272,17 +321,25 @@ def _orders(message: Message, config: Config) -> Iterator[_Request | OrderNumber
                     yield replace(request, intent=intent, only_changes=only_changes)
 
 
+def _numbers_in(
+    orc: Segment, obr: Segment, ipc: Segment, accession_field: str
+) -> tuple[OrderNumbers, Place]:
+    """Like `fields.numbers_in`. The accession number stands in for missing order numbers."""
+    numbers, of_accession = fields.numbers_in(orc, obr, ipc, accession_field)
+    if not (numbers.placer or numbers.filler):
+        numbers = replace(numbers, filler=numbers.accession)
+    return numbers, of_accession
+
+
 def _examination(
     message: Message, order: Message, part: Message, ipc: Segment, accession_field: str
 ) -> _Request:
     orc, obr, study = order.first("ORC"), part.first("OBR"), fields.study_in(part, ipc)
-    numbers, of_accession = fields.numbers_in(orc, obr, ipc, accession_field)
+    numbers, of_accession = _numbers_in(orc, obr, ipc, accession_field)
     numbers = replace(numbers, study_uid=study.text)
     if {fields.coded_side(obr), fields.described_side(obr)} == {"left", "right"}:
         fault = LocalFault("The description and the code name different sides.")
         raise Refusal(obr.at(4), Code.DATA_TYPE_ERROR, fault)
-    if not (numbers.placer or numbers.filler):
-        numbers = replace(numbers, filler=numbers.accession)
     timing = part.first("TQ1") or order.first("TQ1")
     start = first_of(
         at(timing, 7), at(orc, 7, 4), at(obr, 27, 4), at(obr, 36), at(obr, 7), at(obr, 6)
@@ -316,7 +373,9 @@ def _examination(
     )
 
 
-def _appointments(message: Message, config: Config) -> Iterator[_Request | OrderNumbers]:
+def _appointments(
+    message: Message, config: Config, stored: Collection[OrderNumbers]
+) -> Iterator[_Request | _Other]:
     """Like `_orders`. An appointment for an order is that order, and makes no second entry."""
     sch, aig, ail = map(message.first, ("SCH", "AIG", "AIL"))
     event, study = fields.event_of(message).text, fields.study_in(message)
@@ -335,6 +394,8 @@ def _appointments(message: Message, config: Config) -> Iterator[_Request | Order
         allergies=order_attributes.allergies_in(message, "IAM"),
         step_attributes={"CommentsOnTheScheduledProcedureStep": notes} if notes else {},
     )
+    intent = Intent.CANCEL if cancels else Intent.NEW if event == "S18" else Intent.CHANGE
+    resources = " ".join(each.text(3, n) for each in (aig, ail) for n in (1, 2))
     for ais in (listed := message.all("AIS")) or [Segment("AIS")]:
         start = first_of(
             at(ais, 4), at(sch, 11, 4), at(message.first("TQ1"), 7), at(aig, 8), at(ail, 6)
@@ -343,11 +404,13 @@ def _appointments(message: Message, config: Config) -> Iterator[_Request | Order
         modality = services.modality_in(
             aig.text(4), aig.text(3), ais.text(3), described.text, ail.text(3)
         )
-        is_other = services.is_other_appointment(
-            described.text, has_default=bool(config.hl7_modality)
+        purpose = services.purpose_of_appointment(
+            described.text, resources=resources, has_default=bool(config.hl7_modality)
         )
-        if is_other and numbers.of_appointment and not (modality or study.text or cancels):
-            yield numbers
+        named = replace(numbers, service=first_of(at(ais, 3), at(ais, 3, 2)).text)
+        is_imaging = purpose is Purpose.IMAGING or modality or study.text or named in stored
+        if numbers.of_appointment and not (is_imaging or cancels):
+            yield _Other(named, intent, ais.at(3) if purpose is Purpose.DOUBTFUL else None)
             continue
         values = {
             "modality": Found(modality, ais.at(3)),
@@ -357,6 +420,5 @@ def _appointments(message: Message, config: Config) -> Iterator[_Request | Order
         own, service = numbers, at(ais, 3).text
         if not cancels and (numbers.of_appointment or listed[1:]):
             own = replace(numbers, service=service or described.text, side=side_in(described.text))
-        intent = Intent.CANCEL if cancels else Intent.NEW if event == "S18" else Intent.CHANGE
         details = {"service": service}
         yield _Request(intent, own, sch.at(1), start, values, details, study.place, identifiers)

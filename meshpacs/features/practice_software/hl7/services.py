@@ -4,6 +4,7 @@ Only clear evidence makes a message one that is not for imaging, since it then h
 """
 
 import re
+from enum import Enum, auto
 
 from meshpacs.features.practice_software.hl7.codec import Message
 from meshpacs.typed.modalities import codes_of
@@ -23,8 +24,14 @@ OTHER_SECTIONS = frozenset({
 OTHER_DOCUMENTS = "AR", "CD", "CN", "DS", "ED", "HP", "OP", "PC", "PH", "PN", "PR", "SP", "TS"
 """The types of documents in HL7 table 0270, other than diagnostic imaging."""
 
-OTHER_SEGMENTS = frozenset({"RXO", "RXE", "RXA", "ODS", "ODT", "RQD", "SPM", "SAC", "BPO"})
-"""Segments of drugs, diets, supplies, specimens and blood products."""
+CARE_SECTIONS = "ICU", "NRS", "PHY", "RT"
+"""The other sections that may have modalities. In a laboratory, `CT` and `MG` are tests."""
+
+OTHER_SEGMENTS = frozenset({"ODS", "ODT", "SPM", "SAC", "BPO"})
+"""Segments of diets, specimens and blood products."""
+
+SUPPLY_SEGMENTS = frozenset({"RXO", "RXE", "RXA", "RQD"})
+"""Segments of drugs and supplies. Beside an OBR they may name its contrast agent."""
 
 SPECIMENS = ("BLD", "BLDA", "BLDV", "BLOOD", "CSF", "PLAS", "SER", "SERUM", "STL", "UR", "URINE")
 """The usual specimens of HL7 table 0070. Imaging orders have a body part or a side in OBR-15."""
@@ -44,6 +51,15 @@ _VISIT = re.compile(
 )
 
 
+class Purpose(Enum):
+    """What an order is for, as far as its message says."""
+
+    IMAGING = auto()
+    OTHER = auto()
+    DOUBTFUL = auto()
+    """The message has signs of both."""
+
+
 def modality_of(section: str) -> str:
     """The modality for a code of OBR-24 or IPC-5; empty if that names none."""
     return "" if section.upper() in OTHER_SECTIONS else SECTIONS.get(section.upper(), section)
@@ -58,36 +74,45 @@ def modality_in(*texts: str) -> str:
     return ""
 
 
-def is_other_order(part: Message) -> bool:
-    """Whether an ORC or OBR, with its segments, is clearly about something else than imaging."""
+def purpose_of(part: Message) -> Purpose:
+    """The purpose of an ORC or OBR, with its segments."""
     obr, names = part.first("OBR"), {each.name for each in part.segments}
     section, described = obr.text(24).upper(), obr.text(4, 2) or obr.text(4)
+    accession = obr.text(18)
     if names & {"ZDS", "IPC"} or modality_in(obr.text(4), described):
-        return False
+        return Purpose.IMAGING
+    if (section in CARE_SECTIONS and _names_imaging(described)) or (section == "RT" and accession):
+        return Purpose.DOUBTFUL
     if section in OTHER_SECTIONS or (section in ("PT", "OT") and "therap" in described.casefold()):
-        return True
+        return Purpose.OTHER
     if section or _names_imaging(described):
-        return False
-    has_specimen = obr.text(15).upper() in SPECIMENS and not obr.text(18)
-    return bool(names & OTHER_SEGMENTS or has_specimen or _OTHER_SERVICE.match(described))
+        return Purpose.IMAGING
+    has_specimen = obr.text(15).upper() in SPECIMENS and not accession
+    if names & OTHER_SEGMENTS or has_specimen or _OTHER_SERVICE.match(described):
+        return Purpose.OTHER
+    if names & SUPPLY_SEGMENTS and not accession:
+        return Purpose.DOUBTFUL if described else Purpose.OTHER
+    return Purpose.IMAGING
 
 
 def is_other_result(part: Message) -> bool:
-    """Like `is_other_order`, for a result or a document."""
+    """Whether a result or a document is clearly about something else than imaging."""
     if kind := part.first("TXA").text(2).upper():
         return kind in OTHER_DOCUMENTS and not _names_imaging(part.first("TXA").text(2, 2))
     observed, obr = part.all("OBX"), part.first("OBR")
     is_measured = bool(observed) and all(each.text(2) in ("NM", "SN") for each in observed)
-    return is_other_order(part) or (is_measured and not (obr.text(18) or obr.text(24)))
+    return purpose_of(part) is Purpose.OTHER or (is_measured and not (obr.text(18) or obr.text(24)))
 
 
-def is_other_appointment(described: str, *, has_default: bool) -> bool:
-    """Whether an appointment that names no modality is clearly for something else.
+def purpose_of_appointment(described: str, *, resources: str, has_default: bool) -> Purpose:
+    """The purpose of an appointment that names no modality. `resources` are its device and room.
 
     If `hl7.modality` gives a default, the practice examines patients during their visits.
     """
     is_visit = not has_default and _VISIT.search(described)
-    return bool(is_visit or _OTHER_SERVICE.match(described)) and not _names_imaging(described)
+    if _names_imaging(described) or not (is_visit or _OTHER_SERVICE.match(described)):
+        return Purpose.IMAGING
+    return Purpose.DOUBTFUL if _names_imaging(resources) else Purpose.OTHER
 
 
 def _names_imaging(text: str) -> bool:

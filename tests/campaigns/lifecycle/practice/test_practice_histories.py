@@ -58,7 +58,11 @@ def test_a_history_that_has_found_a_fault_holds(runner, steps):
             "send_report 1 F later; send_report 1 C now; catch_up",
             Rule.VERSIONS,
         ),
-        ((services, "is_other_order", lambda _: False), "send_other_messages 1", Rule.NO_STAFF),
+        (
+            (services, "purpose_of", lambda _: services.Purpose.IMAGING),
+            "send_other_messages 1",
+            Rule.NO_STAFF,
+        ),
         ((examinations, "_agree", lambda *_: False), "change_order 1 now", Rule.NOTHING_MISSING),
     ],
 )
