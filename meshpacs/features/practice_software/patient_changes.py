@@ -157,7 +157,7 @@ async def propose(node: NodeService, change: PatientChange) -> None:
     store, own = node.practice_store, node.patients.own_issuer
     issuer = change.old.issuer or own
     found = dict.fromkeys(
-        map(_spelling, await own_studies_with(node, PATIENT_ID, change.old.number))
+        map(spelling_in, await own_studies_with(node, PATIENT_ID, change.old.number))
     )
     await _follow_proposals(node, change)
     if change.is_merge and not found:  # an earlier merge may have linked studies with this ID
@@ -203,7 +203,7 @@ async def confirm(node: NodeService, name: str) -> Proposal:
     uids = {
         study_uid_of(each)
         for each in await own_studies_with(node, PATIENT_ID, old.number)
-        if _spelling(each) == (old, proposal.old_sex)
+        if spelling_in(each) == (old, proposal.old_sex)
     }
     if not uids and not (proposal.kind == "link" and node.decisions.known_as(old)[1:]):
         raise LocalFault("No study still has this patient's former data.", "Dismiss this one.")
@@ -225,7 +225,8 @@ async def confirm(node: NodeService, name: str) -> Proposal:
     return proposal
 
 
-def _spelling(study: Match) -> tuple[StudyPatient, str]:
+def spelling_in(study: Match) -> tuple[StudyPatient, str]:
+    """The patient of a study, and its Patient's Sex."""
     return patient_in(study.record), stripped_text(study.record, SEX)
 
 

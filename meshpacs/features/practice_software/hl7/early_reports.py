@@ -32,7 +32,8 @@ class EarlyReports:
         if changed and (waiting := await self._receiver.refused_reports()):
             context = self._node.context
             studies = await context.executor.read(context.archive.study_patients, [*changed])
-            numbers = {patient_in(r).number for each in studies.values() for r in each.records}
+            patients = {patient_in(r) for each in studies.values() for r in each.records}
+            numbers = {e.number for each in patients for e in self._node.decisions.known_as(each)}
             await self._retry(await messages_about(self._node.practice_store, waiting, numbers))
 
     async def _retry(self, messages: Iterable[RefusedMessage]) -> None:

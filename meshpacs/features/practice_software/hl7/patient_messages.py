@@ -31,7 +31,8 @@ async def apply_patients(node: NodeService, message: Message, arrival: fields.Ar
     event, own_issuer = fields.event_of(message), node.patients.own_issuer
     if event.text in MOVES:
         for mrg in message.all("MRG"):
-            if await patient_changes.is_known(node, fields.patient_of(mrg, own_issuer).number):
+            named = fields.patients_of(mrg, own_issuer)
+            if any([await patient_changes.is_known(node, each.number) for each in named]):
                 moved = LocalFault(
                     "A visit or an ID of a patient of this clinic was moved to another patient.",
                     "Check the studies and worklist entries of both. Then dismiss this message.",

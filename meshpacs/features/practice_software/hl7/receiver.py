@@ -22,6 +22,7 @@ from meshpacs.common.workers import fault_of, log_fault, logged
 from meshpacs.features.practice_software.hl7 import codec, fields
 from meshpacs.features.practice_software.hl7.codec import Code, Message, Place, Refusal, Segment
 from meshpacs.features.practice_software.hl7.fields import Arrival, at
+from meshpacs.features.practice_software.hl7.former_ids import join_former_ids
 from meshpacs.features.practice_software.hl7.mllp import END, Frame
 from meshpacs.features.practice_software.hl7.order_messages import BOOKING, UNBOOKING, apply_orders
 from meshpacs.features.practice_software.hl7.patient_messages import EVENTS, apply_patients
@@ -167,6 +168,7 @@ class Receiver:
         if is_used and await known(exact if await known(reused) else content):
             return ""
         subject, _ = TYPES[header.text(9)]
+        await join_former_ids(self._node, message)
         if unused := await self._appliers[subject](message, arrival):
             self._store.ignored[_kind_of(message)] += 1
         else:

@@ -4,7 +4,16 @@ import time
 
 import pytest
 
-from tests.features.practice_software.hl7.messages import ANNA, message, order
+from meshpacs.common.patient_id import PatientId
+from meshpacs.features.practice_software.hl7 import former_ids
+from meshpacs.features.practice_software.hl7.early_reports import EarlyReports
+from meshpacs.features.practice_software.patient_changes import confirm
+from meshpacs.node.patients.views import Relation
+from tests.features.practice_software.hl7.messages import ANNA, message, order, result
+from tests.web.page.test_patients import ANNA as STORED
+
+TWO_IDS = "PID||E9|4711^^^PRAXIS^MRN||Muster^Anna||19700101|F"
+"""0.4.0 chose E9."""
 
 
 def appointment(event, *more, start="203707010930", pid=ANNA, **header):
@@ -76,3 +85,96 @@ async def test_a_blood_test_under_the_number_of_an_examination_leaves_that_alone
 async def test_a_new_order_with_a_sign_of_imaging_is_not_dropped(clinic, sent, answer, entries):
     await clinic.node.change_settings({"hl7.modality": "CT"})
     assert (await clinic.send(sent), len(clinic.entries())) == (answer, entries)
+
+
+async def assert_one_patient(clinic):
+    assert (await clinic.node.patients.match("1.1", "1.2")).relation is Relation.SAME
+    await clinic.node.restrictions.restrict("4711")
+    assert (await clinic.node.restrictions.coverage()).studies.keys() == {"1.1", "1.2"}
+
+
+@pytest.mark.parametrize("issuer", ["", "PRAXIS"])
+async def test_a_returning_patient_stays_one_person(clinic, issuer):
+    await clinic.add_study("1.1", "E9")
+    await clinic.accept(appointment("S12", "AIS|1||CT", pid=TWO_IDS))
+    await clinic.add_study("1.2", person=STORED | {"IssuerOfPatientID": issuer})
+    await assert_one_patient(clinic)
+
+
+async def test_an_order_under_the_former_id_counts_before_its_images_arrive(clinic):
+    await clinic.accept(order(pid=ANNA.replace("4711^^^PRAXIS", "E9")))
+    await clinic.accept(order("NW", "P2", pid=TWO_IDS))
+    await clinic.add_study("1.1", "E9")
+    await clinic.add_study("1.2")
+    await assert_one_patient(clinic)
+
+
+@pytest.mark.parametrize(
+    "sent", [message("ADT^A31", TWO_IDS), result(pid=TWO_IDS)], ids=["ADT", "ORU"]
+)
+async def test_any_message_joins_a_patient_who_has_both_ids_already(clinic, sent):
+    await clinic.add_study("1.1", "E9")
+    await clinic.add_study("1.2", accession="A2")
+    await clinic.accept(sent)
+    await assert_one_patient(clinic)
+
+
+async def test_one_id_that_has_got_an_issuer_is_linked_once_studies_differ(clinic):
+    pid = TWO_IDS.replace("E9", "4711")
+    await clinic.add_study("1.1")
+    await clinic.accept(order(pid=pid))
+    assert clinic.node.patients.decisions.all() == ()
+    await clinic.add_study("1.2", person=STORED | {"IssuerOfPatientID": "PRAXIS"})
+    await clinic.accept(order("SC", pid=pid))
+    await assert_one_patient(clinic)
+
+
+async def test_a_former_id_that_the_patient_never_had_changes_nothing(clinic):
+    await clinic.accept(order(pid=TWO_IDS))
+    await clinic.add_study("1.1", "E9", {"PatientName": "Fremd^Otto"})
+    await clinic.accept(order("NW", "P2", pid=TWO_IDS))
+    assert {each.patient_id for each in clinic.entries()} == {"4711"}
+    assert (clinic.node.patients.decisions.all(), await clinic.store.proposals()) == ((), [])
+
+
+@pytest.mark.parametrize("obstacle", ["twin", "limit"])
+async def test_staff_decide_where_a_link_is_unsafe_or_impossible(clinic, monkeypatch, obstacle):
+    await clinic.add_study("1.1", "E9")
+    if obstacle == "twin":
+        await clinic.add_study("1.3", "E9", STORED | {"PatientName": "Muster^Berta"})
+    else:
+        monkeypatch.setattr(former_ids, "MOST_LINKS", 0)
+    await clinic.accept(order(pid=TWO_IDS))
+    assert clinic.node.patients.decisions.all() == ()
+    (own,) = (e for e in await clinic.store.proposals() if "Anna" in e.old.patient_name)
+    await confirm(clinic.node, own.name)
+    await clinic.add_study("1.2")
+    await assert_one_patient(clinic)
+
+
+@pytest.mark.parametrize("decision", ["unlink", "reject"])
+async def test_a_message_overrules_no_decision_of_staff(clinic, decision):
+    patients = clinic.node.patients
+    await clinic.add_study("1.1", "E9")
+    await clinic.add_study("1.2")
+    if decision == "unlink":
+        await clinic.accept(order(pid=TWO_IDS))
+        await patients.unlink(PatientId("E9", ""), "staff")
+    else:
+        await patients.decide("1.1", "1.2", "staff", same=False)
+    await clinic.accept(order("NW", "P2", pid=TWO_IDS))
+    assert (patients.decisions.all(), await clinic.store.proposals()) == ((), [])
+
+
+async def test_an_invalid_birth_date_is_not_proposed(clinic):
+    await clinic.add_study("1.1", "E9")
+    await clinic.accept(message("ADT^A02", TWO_IDS.replace("19700101", "19701301")))
+    assert await clinic.store.proposals() == []
+
+
+async def test_an_early_report_is_filed_when_images_with_the_former_id_arrive(clinic):
+    await clinic.accept(order(pid=ANNA.replace("4711^^^PRAXIS", "E9"), obr={18: "A1"}))
+    assert await clinic.send(result(pid=TWO_IDS)) == "AE OBR-18"
+    await clinic.add_study("1.1", "E9")
+    await EarlyReports(clinic.node, clinic.receiver)._retry_for({"1.1": 1})
+    assert len(await clinic.node.reports.stored("1.1")) == 1
