@@ -71,11 +71,12 @@ def _agree(one: OrderNumbers, other: OrderNumbers, names: Iterable[str]) -> bool
 
 
 def _given(order: PlacedOrder) -> OrderNumbers:
-    """The values that an order's sender has given. 0.4.0 has stored two of them elsewhere."""
+    """The values that an order's sender has given. 0.4.0 has stored three of them elsewhere."""
     numbers = order.numbers
     accession = "" if _MADE_UP.fullmatch(order.accession) else order.accession
     service = numbers.service or order.details.get("service", "")
-    return replace(numbers, accession=numbers.accession or accession, service=service)
+    side = numbers.side or side_in(order.description)
+    return replace(numbers, accession=numbers.accession or accession, service=service, side=side)
 
 
 def meant(sent: OrderNumbers, orders: Sequence[PlacedOrder], intent: Intent) -> list[PlacedOrder]:

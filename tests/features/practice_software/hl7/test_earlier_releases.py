@@ -5,6 +5,7 @@ import time
 import pytest
 
 from meshpacs.common.patient_id import PatientId
+from meshpacs.common.structs import replace
 from meshpacs.features.practice_software.hl7 import former_ids
 from meshpacs.features.practice_software.hl7.early_reports import EarlyReports
 from meshpacs.features.practice_software.patient_changes import confirm
@@ -178,3 +179,11 @@ async def test_an_early_report_is_filed_when_images_with_the_former_id_arrive(cl
     await clinic.add_study("1.1", "E9")
     await EarlyReports(clinic.node, clinic.receiver)._retry_for({"1.1": 1})
     assert len(await clinic.node.reports.stored("1.1")) == 1
+
+
+async def test_the_other_side_does_not_overwrite_an_order_of_0_4_0(clinic):
+    await clinic.accept(order(obr={4: "K1^Knee left"}))
+    (placed,) = await clinic.store.orders()
+    await clinic.store.save_order(replace(placed, numbers=replace(placed.numbers, side="")))
+    await clinic.accept(order(obr={4: "K1^Knee right"}))
+    assert [each.description for each in clinic.entries()] == ["Knee left", "Knee right"]
