@@ -31,7 +31,8 @@ from meshpacs.node.signed_notes.store import NoteStore
 from meshpacs.node.storage_commitment import CommitmentStore
 from meshpacs.node.worklist.work_items import WorkItems
 
-# A stop takes less than 5 s: these limits, `ROSTER_WRITE_S`, and 1 s in which links are closed.
+# After its last copies, a stop takes less than 5 s: these limits, `ROSTER_WRITE_S`, and 1 s in
+# which links are closed.
 
 ARCHIVE_CLOSE_S = 2.5
 """Seconds to close the archive: `CLOSE_S` of `archive/executor.py` and an SQLite checkpoint."""

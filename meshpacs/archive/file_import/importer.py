@@ -35,7 +35,7 @@ GROUP_BYTES = 4 * 1024 * 1024
 CLOSE_S = 3.0
 """Seconds that the current files are given to finish when an import is stopped.
 
-The node may take 5 s to stop. Files that are not finished by then are not stored.
+After its last copies, the node may take 5 s to stop. Files not finished by then are not stored.
 """
 
 SKIPPED = frozenset({Reason.NOT_DICOM, Reason.DICOMDIR, Reason.LEFT_OUT})

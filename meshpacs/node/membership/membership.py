@@ -46,7 +46,7 @@ RECORD_CHECK_S = 30.0
 
 ENGINE_S = 4.0
 """Seconds in which a stored founder's entry must reach the engine, even if the caller is cancelled.
-Below the 5 s that a stop may take."""
+Below the 5 s that a stop may take after its last copies."""
 
 
 Decision = Revoke | Retire | Founder | Close
