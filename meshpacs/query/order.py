@@ -7,7 +7,7 @@ import re
 
 from meshpacs.common.structs import replace
 from meshpacs.dataset import attributes
-from meshpacs.dataset.attributes import Record, Value, stripped_text, tag_of
+from meshpacs.dataset.attributes import Record, Value, first_text, stripped_text, tag_of
 from meshpacs.dataset.dates import parse_da, parse_tm
 from meshpacs.dataset.person_names import fold_name, fold_text
 from meshpacs.query.matching import Matcher, Predicate
@@ -16,6 +16,7 @@ from meshpacs.query.query import Order, Position, Query
 STUDY_DATE, STUDY_TIME = tag_of("StudyDate"), tag_of("StudyTime")
 DESCRIPTION, REFERRER = tag_of("StudyDescription"), tag_of("ReferringPhysicianName")
 ACCESSION = tag_of("AccessionNumber")
+SERIES_NUMBER, INSTANCE_NUMBER = tag_of("SeriesNumber"), tag_of("InstanceNumber")
 
 COLUMNS = ("date", "patient", "description", "accession", "referrer")
 
@@ -23,6 +24,9 @@ NEWEST_FIRST = Order("date", descending=True)
 
 AGE = "age"
 """The column by which QIDO-RS sorts: the newest first, but studies of one time by rising UIDs."""
+
+AGE_AND_NUMBER = "age-number"
+"""The column by which QIDO-RS sorts series and instances; its sort key is `order_key`."""
 
 KEY_CHARACTERS = 256
 """Maximum characters of a text in a sort key. The standard allows 64 per value or name group."""
@@ -58,6 +62,8 @@ def sort_key(record: Record, column: str) -> str:
     Case and accents do not count, A9 comes before A10, and empty values come last. Among studies
     with equal values, the newest comes first.
     """
+    if column == AGE_AND_NUMBER:
+        return order_key(record)
     moment = moment_of(record)
     if column == "date":
         return moment
@@ -75,6 +81,28 @@ def sort_key(record: Record, column: str) -> str:
         text = re.sub("[0-9]+", lambda digits: digits[0].zfill(16), accession)
     text = text[:KEY_CHARACTERS].replace("\0", " ") or "\U0010ffff"
     return f"{text}\1{backwards(moment)}"
+
+
+def order_key(record: Record) -> str:
+    """A sort key that puts the newest studies first, then orders by series and instance number."""
+    return " ".join(
+        (
+            sort_key(record, AGE),
+            first_text(record, attributes.STUDY_INSTANCE_UID),
+            _ascending(first_text(record, SERIES_NUMBER)),
+            first_text(record, attributes.SERIES_INSTANCE_UID),
+            _ascending(first_text(record, INSTANCE_NUMBER)),
+            first_text(record, attributes.SOP_INSTANCE_UID),
+        )
+    )
+
+
+def _ascending(text: str) -> str:
+    """A sort key for a text that holds an integer, which sorts in numerical order."""
+    if not text:
+        return ""
+    number = int(text) if re.fullmatch(r"\s*[+-]?[0-9]{1,12}\s*", text) else 0
+    return f"{number + 10**12:013}"
 
 
 def position_of(record: Record, order: Order) -> Position:

@@ -40,7 +40,7 @@ class Order(Frozen):
     """Asks each holder for the next studies of a sorted list (5.10)."""
 
     column: str
-    """One of `order.COLUMNS`, or `order.AGE`. A holder ignores an order that it does not know."""
+    """A column that `order.py` defines. A holder ignores an order that it does not know."""
     descending: bool
     after: Position | None = None
     count: int = 100

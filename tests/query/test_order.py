@@ -5,7 +5,9 @@ import pytest
 from meshpacs.dataset.attributes import Level, tag_of
 from meshpacs.query.order import (
     AGE,
+    AGE_AND_NUMBER,
     NEWEST_FIRST,
+    SERIES_NUMBER,
     STUDY_DATE,
     STUDY_TIME,
     comes_after,
@@ -74,3 +76,9 @@ def test_usual_and_unusual_dates_and_times_have_keys_of_one_form(day, time, digi
     record = {STUDY_DATE: (day,), STUDY_TIME: (time,)}
     assert sort_key(record, "date") == day + digits
     assert int(sort_key(record, AGE)) == 10**14 - 1 - int(day + digits)
+
+
+def test_the_series_of_a_study_are_sorted_by_number_and_those_without_one_come_first():
+    numbers = ["", "-1", "x", "9", "10"]
+    keys = [sort_key({SERIES_NUMBER: (number,)}, AGE_AND_NUMBER) for number in numbers]
+    assert keys == sorted({*keys})

@@ -5,9 +5,13 @@ unless the query has an order. A page has them in the order of their unique keys
 of several archives can be merged while they are read.
 """
 
+import heapq
+import json
 import re
 import sqlite3
 from collections.abc import Collection, Iterator, Mapping
+from itertools import groupby, islice
+from operator import itemgetter
 from typing import Protocol
 
 from meshpacs.archive.index.conditions import (
@@ -36,7 +40,15 @@ from meshpacs.dataset import attributes
 from meshpacs.dataset.attributes import Level, Record, Value, attributes_to, levels_to, tag_of
 from meshpacs.query.matching import Matcher, search_level, universal
 from meshpacs.query.naming import is_for_upkeep
-from meshpacs.query.order import AGE, DESCRIPTION, REFERRER, folding_matcher
+from meshpacs.query.order import (
+    AGE,
+    AGE_AND_NUMBER,
+    DESCRIPTION,
+    REFERRER,
+    comes_after,
+    folding_matcher,
+    position_of,
+)
 from meshpacs.query.order import COLUMNS as SORT_COLUMNS
 from meshpacs.query.query import Order, Query, Row, Snippet
 
@@ -108,7 +120,10 @@ Compared with sorting their rows, that takes 107 ms instead of 297 for a year th
 
 OF_PATIENT = "EXISTS (SELECT 1 FROM studies t WHERE t.patient = p.patient AND {})"
 
-HAS_TEXT = "t.study IN (SELECT value FROM json_each(?))"
+IN_STUDIES = "t.study IN (SELECT value FROM json_each(?))"
+
+STUDIES_TOGETHER = 64
+"""Most studies whose series or instances are read with one statement, for a sorted list."""
 
 SORTED_TEXT_MATCHES = 2_000
 """The number of text matches above which a sorted page is read without selecting them first.
@@ -228,6 +243,10 @@ class Search:
         of_studies = self._query.level is self._match_level is Level.STUDY
         if order is not None and order.column in (*SORT_COLUMNS, AGE) and of_studies:
             return self._sorted(order, limit)
+        level = self._query.level
+        within_studies = level is self._match_level and level in (Level.SERIES, Level.IMAGE)
+        if order and order.column == AGE_AND_NUMBER and not order.descending and within_studies:
+            return self._sorted_within_studies(order, limit)
         rows: list[Row] = []
         seen: set[int] = set()
         for (_, number), study, candidate in self._candidates():
@@ -269,6 +288,41 @@ class Search:
             rows.append(found)
         return SearchResult(tuple(rows), truncated=False)
 
+    def _sorted_within_studies(self, order: Order, limit: int) -> SearchResult:
+        """The next series or instances of a sorted list. Rows of one position stay together."""
+        rows: list[Row] = []
+        last = None
+        for studies in self._studies_by_age(order):
+            matches = (
+                (position, self._row(number, study, record))
+                for (_, number), study, record in self._candidates(studies=studies)
+                if self._matcher.matches(record)
+                and not self._hides(study, record)
+                and comes_after(position := position_of(record, order), order.after, order)
+            )
+            for place, row in heapq.nsmallest(limit + 1, matches, key=itemgetter(0)):
+                if len(rows) >= limit or (len(rows) >= order.count and place != last):
+                    return SearchResult(tuple(rows), truncated=True)
+                last = place
+                rows.append(row)
+        return SearchResult(tuple(rows), truncated=False)
+
+    def _studies_by_age(self, order: Order) -> Iterator[list[int]]:
+        """The rows of the studies in which a list of series or instances continues, in batches.
+
+        The batches grow: one study may fill the page, or thousands may have no match.
+        """
+        by_age = replace(order, column=AGE)
+        if order.after is not None:  # a UID's beginning sorts before it, so its study is included
+            key, uid = order.after
+            by_age = replace(by_age, after=(key.partition(" ")[0], uid[:-1]))
+        conditions, selective = self._sorted_conditions(by_age)
+        found = sorted_studies(self._con, by_age, conditions, selective=selective)
+        studies, count = groupby(found, itemgetter(0, 1)), 1  # a study has a row for each patient
+        while batch := [study for _, rows in islice(studies, count) for _, _, study in rows]:
+            yield batch
+            count = min(2 * count, STUDIES_TOGETHER)
+
     def _sorted_conditions(self, order: Order) -> tuple[list[Condition], bool]:
         """The conditions of a sorted list, and whether they leave few enough studies to sort."""
         con, keys = self._con, dict(self._query.keys)
@@ -277,7 +331,7 @@ class Search:
         conditions = conditions_of(replace(self._query, keys=tuple(keys.items())), Level.STUDY)
         conditions += in_sort_keys(folded)
         if self._text is not None and len(self._text.studies) <= SORTED_TEXT_MATCHES:
-            conditions.append((HAS_TEXT, (self._text.as_json,)))
+            conditions.append((IN_STUDIES, (self._text.as_json,)))
         if conditions and not is_exact(conditions):
             tests = " AND ".join(text for text, _ in conditions)
             statement = (
@@ -397,17 +451,21 @@ class Search:
         return Row(kept, self._study_states(*study), self._origin, snippet)
 
     def _candidates(
-        self, after: Position | None = None
+        self, after: Position | None = None, studies: list[int] | None = None
     ) -> Iterator[tuple[Position, tuple[int, str, int], Record]]:
         """Each candidate's position, the arguments of `_study_states`, and its record.
 
         With `after`, the candidates are ordered by position. Otherwise they come in the order in
-        which they were stored, and their positions have an empty key.
+        which they were stored, and their positions have an empty key. `studies` are the rows of
+        the only studies to read.
         """
         level = self._match_level
         conditions = conditions_of(self._query, level)
+        if studies is not None:  # the plus rules out other indexes
+            conditions = [(f"+({text})", bound) for text, bound in conditions]
+            conditions.append((IN_STUDIES, (json.dumps(studies),)))
         if self._text is not None:
-            conditions.append((HAS_TEXT, (self._text.as_json,)))
+            conditions.append((IN_STUDIES, (self._text.as_json,)))
         if conditions and not is_exact(conditions):
             rows = min(self._query.limit, MAX_ROWS_PER_HOLDER)
             conditions += filter(None, [few_candidates(self._con, self._query, level, rows)])

@@ -13,7 +13,7 @@ from meshpacs.common.structs import Frozen, replace
 from meshpacs.mesh.pending_query import AskHolders, merge_answers
 from meshpacs.query.matching import Predicate
 from meshpacs.query.merge import Match
-from meshpacs.query.order import STUDY_DATE, comes_after, position_of
+from meshpacs.query.order import AGE_AND_NUMBER, STUDY_DATE, comes_after, position_of
 from meshpacs.query.query import (
     MemberAnswer,
     Order,
@@ -110,7 +110,7 @@ class SortedPage:
             self._asked = len(members)
             for member in members:
                 sent, has_more = rows.get(member.node, ()), member.status is Status.TRUNCATED
-                if has_more and 0 < len(sent) <= 2 * order.count:
+                if has_more and _is_sorted_page(sent, order):
                     horizons.append(self._end([position_of(row.record, order) for row in sent]))
                     member = replace(member, status=Status.ANSWERED)  # noqa: PLW2901
                 lacks = member.status is not Status.ANSWERED or member.lost or member.unindexed
@@ -180,3 +180,14 @@ class SortedPage:
         covered = tuple(each for each in self._missing.values() if each.is_covered)
         matches = await self.matches(holdings)
         return FoundStudies(matches, after, (), self._asked, missing, covered=covered)
+
+
+def _is_sorted_page(rows: Sequence[Row], order: Order) -> bool:
+    """Whether a member that has more rows has obeyed the order, which older releases ignore."""
+    if not 0 < len(rows) <= 2 * order.count:
+        return False
+    if order.column != AGE_AND_NUMBER:
+        return True
+    # Rows of instances can be so large that an unsorted answer ends early, too (PROTOCOL 5.2).
+    positions = [position_of(row.record, order) for row in rows]
+    return len({*positions}) == order.count and positions == sorted(positions)

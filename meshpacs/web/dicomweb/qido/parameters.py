@@ -19,7 +19,7 @@ from meshpacs.dataset.dicom_json import JsonAttribute, dicom_json
 from meshpacs.query.fuzzy_names import fuzzy_query
 from meshpacs.query.matching import Predicate
 from meshpacs.query.merge import QueryResult
-from meshpacs.query.order import AGE, sort_key
+from meshpacs.query.order import INSTANCE_NUMBER, SERIES_NUMBER, STUDY_DATE, STUDY_TIME
 from meshpacs.query.parser import parse_keys, parse_query
 from meshpacs.query.query import Query, Rules
 from meshpacs.web.dicomweb.http.responses import missing_members, quoted
@@ -56,10 +56,6 @@ RETURNED: Mapping[Level, tuple[int, ...]] = {
 """Attributes that a match always has: PS3.18 tables 10.6.3-3 to 10.6.3-5, the study's description,
 and the issuer of its Patient ID. It also has those of upper levels whose UID is not in the address,
 and Timezone Offset From UTC if that is known."""
-
-STUDY_DATE, STUDY_TIME, SERIES_NUMBER, INSTANCE_NUMBER = _tags(
-    "StudyDate", "StudyTime", "SeriesNumber", "InstanceNumber"
-)
 
 
 class SearchRequest(Frozen):
@@ -159,28 +155,6 @@ def _number(options: Mapping[str, str], name: str, default: int) -> int:
 
 
 # ---------------------------------------------------------------- answers
-
-
-def order_key(record: Record) -> str:
-    """A sort key that puts the newest studies first, then orders by series and instance number."""
-    return " ".join(
-        (
-            sort_key(record, AGE),
-            first_text(record, attributes.STUDY_INSTANCE_UID),
-            _ascending(first_text(record, SERIES_NUMBER)),
-            first_text(record, attributes.SERIES_INSTANCE_UID),
-            _ascending(first_text(record, INSTANCE_NUMBER)),
-            first_text(record, attributes.SOP_INSTANCE_UID),
-        )
-    )
-
-
-def _ascending(text: str) -> str:
-    """A sort key for a text that holds an integer, which sorts in numerical order."""
-    if not text:
-        return ""
-    number = int(text) if re.fullmatch(r"\s*[+-]?[0-9]{1,12}\s*", text) else 0
-    return f"{number + 10**12:013}"
 
 
 def write_match(

@@ -15,13 +15,14 @@ from meshpacs.common.errors import only_fault
 from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import UNIQUE_KEYS, Level
 from meshpacs.node.patients.person import Person
+from meshpacs.query.order import order_key
 from meshpacs.web.admin_json import cancel_on_disconnect
 from meshpacs.web.callers import CALLER
 from meshpacs.web.dicomweb.http import data_sets, responses
 from meshpacs.web.dicomweb.patient_root import person_in
 from meshpacs.web.dicomweb.qido.mesh_search import search_up_to
 from meshpacs.web.dicomweb.qido.page_cache import Bookmark, PageCache, SearchAnswer, unpack_match
-from meshpacs.web.dicomweb.qido.parameters import SearchRequest, order_key, read_search, write_match
+from meshpacs.web.dicomweb.qido.parameters import SearchRequest, read_search, write_match
 from meshpacs.web.dicomweb.served import Served
 
 T = TypeVar("T")

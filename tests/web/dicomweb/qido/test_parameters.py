@@ -6,7 +6,8 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import MAX_WEB_MATCHES
 from meshpacs.dataset.attributes import UNIQUE_KEYS, Level
 from meshpacs.query.matching import matches
-from meshpacs.web.dicomweb.qido.parameters import order_key, read_search, write_match
+from meshpacs.query.order import order_key
+from meshpacs.web.dicomweb.qido.parameters import read_search, write_match
 
 STUDY_UID, SERIES_UID = UNIQUE_KEYS[Level.STUDY], UNIQUE_KEYS[Level.SERIES]
 PATIENT_ID, ISSUER, PATIENT_COMMENTS = 0x0010_0020, 0x0010_0021, 0x0010_4000

@@ -7,6 +7,7 @@ import pytest
 from meshpacs.archive.index.search import Search
 from meshpacs.common.cache import Cache
 from meshpacs.common.structs import replace
+from meshpacs.web.dicomweb.qido import mesh_search
 from meshpacs.web.dicomweb.qido.mesh_search import READ_AHEAD_ONE_IN
 from meshpacs.web.dicomweb.qido.page_cache import Bookmark
 from tests.dataset.small_files import instance
@@ -199,3 +200,73 @@ async def test_both_patients_of_a_study_are_listed_on_their_pages(tmp_path):
         await west.take_in(tmp_path / "other", {"1": other})
         listed = await all_pages(web, "StudyDate=-20240102", 1)
         assert listed == [*expected(range(6, 12)), "1.4", "1.5", "1.9"]
+
+
+# Series and instances
+
+
+async def add_series(folder, west, sued):
+    """Add series that are split between two clinics, and numbered against their UIDs."""
+    for node, numbers in ((west, (1, 2)), (sued, (2, 10))):
+        files = {
+            f"{n}-{k}-{i}": instance(
+                f"1.{n}.{k}.{i}", study=f"1.{n}", series=f"1.{n}.{k}", PatientID=f"P{n}",
+                StudyDate=day(n), PatientName=NAMES[n % 3], Modality="US",
+                SeriesNumber=str(12 - k), InstanceNumber=str(i),
+            )
+            for n in (1, 37) for k in (2, 3, 4) for i in numbers
+        }  # fmt: skip
+        await node.take_in(folder / f"series-{numbers[0]}", files)
+
+
+async def all_rows(web, path, limit):
+    rows, warning = [], "additional results"
+    while warning:
+        assert "additional results" in warning
+        response = await web.get(f"{path}&limit={limit}&offset={len(rows)}", "application/json")
+        rows += response.json()
+        warning = response.headers.get("Warning", "")
+    return rows
+
+
+LISTS = (
+    "/series?", "/instances?", "/series?Modality=US", "/studies/1.37/instances?",
+    "/instances?InstanceNumber=2&StudyDate=20240102-", "/series?PatientName=Mue*",
+)  # fmt: skip
+
+
+@pytest.mark.parametrize("member", ["sorts", "cannot sort", "cannot sort, and has large rows"])
+async def test_pages_of_series_and_instances_are_those_of_the_whole_list(
+    tmp_path, monkeypatch, sent, member
+):
+    async with three_clinics(tmp_path) as (web, (west, sued)):
+        await add_series(tmp_path, west, sued)
+        with monkeypatch.context() as patch:
+            patch.setattr(mesh_search, "_gains_from_pages", lambda _: False)
+            whole = {path: await all_rows(web, path, 1000) for path in LISTS}
+        search = west.context.archive.search
+
+        def unsorted(query, withheld):
+            limit = min(query.limit, 5) if "large" in member else query.limit
+            return search(replace(query, order=None, limit=limit), withheld)
+
+        if member != "sorts":
+            monkeypatch.setattr(west.context.archive, "search", unsorted)
+        for path, rows in whole.items():
+            sent.clear()
+            assert await all_rows(web, path, 4) == rows != [], path
+            assert member != "sorts" or max(sent) <= max(4, len(rows) // READ_AHEAD_ONE_IN)
+
+
+async def test_pages_of_instances_tell_no_member_of_a_restricted_study(tmp_path, monkeypatch):
+    async with three_clinics(tmp_path) as (other, (west, sued)):
+        await west.service.restrictions.restrict("P36")
+        search, queries = sued.context.archive.search, []
+        monkeypatch.setattr(
+            sued.context.archive, "search", lambda q, w: queries.append(q) or search(q, w)
+        )
+        path = "/instances?StudyDate=20240106-"
+        async with web_client(west.service, tmp_path / "west") as web:
+            assert len(await all_rows(web, path, 1)) == 10
+        assert len(await all_rows(other, path, 1)) == 9
+        assert "1.36" not in repr([each.order for each in queries])
