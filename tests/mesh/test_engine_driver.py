@@ -12,7 +12,7 @@ import trio.testing
 from meshpacs.common.errors import Damaged, LocalFault, Unavailable
 from meshpacs.common.ids import NodeId
 from meshpacs.dataset.attributes import Level
-from meshpacs.mesh.engine_driver import Clock, EngineDriver
+from meshpacs.mesh.engine_driver import OWN_SEARCH_S, Clock, EngineDriver
 from meshpacs.mesh.pending_query import PendingQuery
 from meshpacs.mesh.protocol.effects import (
     DeliverFinal,
@@ -298,3 +298,34 @@ async def test_a_search_does_not_inherit_the_variables_of_a_caller(parts: Parts)
     await parts.driver.tell(lambda engine, now: [SearchLocal(Q1, QUERY)])
     await trio.testing.wait_all_tasks_blocked()
     assert seen == ["nobody"]
+
+
+async def ask_a_slow_archive(parts: Parts, status: Status = Status.FAILED) -> PendingQuery:
+    """A query whose budget has ended before this node's search."""
+    parts.archive.gate, asked = trio.Event(), pending()
+    members = MemberAnswer(ANNA, status), MemberAnswer(BERT, Status.UNREACHABLE)
+    final = DeliverFinal(Q1, CompletenessReport(Q1, members, 1000))
+    parts.engine.says["ask"] = [SearchLocal(Q1, QUERY), final]
+    await parts.driver.ask(asked, None, None)
+    return asked
+
+
+async def test_the_budget_does_not_limit_the_search_of_the_own_archive(parts, autojump_clock):
+    asked = await ask_a_slow_archive(parts)
+    await trio.sleep(OWN_SEARCH_S - 1)
+    parts.archive.gate.set()
+    rows, report = await asked.answers()
+    assert rows == {ANNA: (Row({}, ()),)}
+    assert [each.status for each in report.members] == [Status.TRUNCATED, Status.UNREACHABLE]
+
+
+@pytest.mark.parametrize(("status", "wait_s"), [(Status.FAILED, OWN_SEARCH_S), (Status.HUNG, 0)])
+async def test_a_query_ends_although_the_own_archive_hangs(parts, autojump_clock, status, wait_s):
+    rows, report = await (await ask_a_slow_archive(parts, status)).answers()
+    assert (rows, report.members[0].status, trio.current_time()) == ({}, status, wait_s)
+
+
+async def test_an_abandoned_query_ends_the_search_of_the_own_archive(parts, autojump_clock):
+    await parts.driver.abandon(await ask_a_slow_archive(parts))
+    await parts.engine.until("local_failed", Q1)
+    assert trio.current_time() == 0
