@@ -1,8 +1,8 @@
 """Runs the archive in worker threads, so that a slow disk never blocks the event loop.
 
 Searches, other reads and writes have separate limits: a search never waits for an import or a
-fetch. A cancelled read is left to finish in the background. A cancelled write is waited for, as its
-caller must know whether it has happened.
+fetch. A cancelled search is interrupted, and another read is left to finish in the background. A
+cancelled write is waited for, as its caller must know whether it has happened.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping
@@ -16,6 +16,7 @@ import trio
 from meshpacs.archive.archive import Archive
 from meshpacs.archive.context import CorrectionPolicy
 from meshpacs.archive.files.folder_id import ArchiveMissing, FolderId
+from meshpacs.archive.index.interruption import Interruption
 from meshpacs.archive.index.search import Page, Position
 from meshpacs.common.ids import NodeId
 from meshpacs.common.logger import log
@@ -137,9 +138,7 @@ class ArchiveExecutor:
 
         The result reveals nothing about the `withheld` studies.
         """
-        result = await trio.to_thread.run_sync(
-            self.archive.search, query, withheld, limiter=self._searches, abandon_on_cancel=True
-        )
+        result = await self._search(partial(self.archive.search, query, withheld))
         return result.rows, result.truncated
 
     async def unindexed(self, query: Query, withheld: Collection[str] = ()) -> int:
@@ -160,8 +159,20 @@ class ArchiveExecutor:
         self, query: Query, after: Position, withheld: Collection[str] = ()
     ) -> Page:
         """The next matches after a position, in the order of their unique keys."""
-        search = partial(self.archive.search_page, query, after, withheld)
-        return await trio.to_thread.run_sync(search, limiter=self._searches, abandon_on_cancel=True)
+        return await self._search(partial(self.archive.search_page, query, after, withheld))
+
+    async def _search(self, search: Callable[[], T]) -> T:
+        """Run a search in a thread, and interrupt it if the caller is cancelled."""
+        interruption = Interruption()
+        try:
+            found = await trio.to_thread.run_sync(
+                interruption.run, search, limiter=self._searches, abandon_on_cancel=True
+            )
+        except trio.Cancelled:
+            interruption.request()
+            raise
+        assert found is not None
+        return found
 
     async def read(self, work: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
         """Run a read in a thread.

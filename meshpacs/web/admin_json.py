@@ -44,6 +44,9 @@ async def read_json(request: Request, body_type: type[T], limit: int = MAX_HTTP_
         ) from error
 
 
+T = TypeVar("T")
+
+
 def commitment_json(title: str, uid: str, report: CommitmentReport | None) -> Json:
     """Return another archive's report of storage commitment; None if it has not reported."""
     failed = report.failed if report is not None else ()
@@ -207,3 +210,16 @@ async def cancel_on_disconnect(receive: Receive, scope: trio.CancelScope) -> Non
     while (await receive())["type"] != "http.disconnect":
         pass
     scope.cancel()
+
+
+async def until_disconnect(receive: Receive, work: Callable[[], Awaitable[T]]) -> T | None:
+    """Do the work, or cancel it and return None when the client disconnects."""
+    result = None
+    try:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(cancel_on_disconnect, receive, nursery.cancel_scope)
+            result = await work()
+            nursery.cancel_scope.cancel()
+    except ExceptionGroup as error:
+        raise only_fault(error) or error from None
+    return result

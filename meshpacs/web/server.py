@@ -11,7 +11,7 @@ import re
 import socket
 import ssl
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any
@@ -39,6 +39,7 @@ from meshpacs.web.admin_authentication import ON_TOKEN
 from meshpacs.web.http_connection import (
     BODY_FOLLOWS,
     EVENTS,
+    RECEIVE_BYTES,
     THREAD_BODY,
     HttpConnection,
     ThreadBody,
@@ -61,6 +62,9 @@ SEND_FILE = "http.response.zerocopysend"
 
 RESET_S = 0.05
 """Seconds between two looks whether a client that no longer sends is still there."""
+
+FIRST_BYTES = b"HTTP/1.1 "
+"""The beginning of every response."""
 
 BACKLOG = 128
 """Connections that the system holds until they are accepted."""
@@ -214,6 +218,10 @@ class _Requests(TCPServer):
         self._sends_events = False
         self._head: bytes | None = None
         """The head of a response that waits for its body; empty until anycorn has written it."""
+        self._has_written = False
+        """Whether the client has been sent anything since its current request began."""
+        self._sent_ahead = b""
+        """The bytes of the next write that the client has already."""
         self.send_lock = anyio.Lock(fast_acquire=True)
         self._idle_until_s = trio.current_time() + config.keep_alive_timeout
         """When the idle connection is closed; infinite during a request."""
@@ -232,6 +240,7 @@ class _Requests(TCPServer):
         # anycorn has no setting against HTTP/2, for which these limits and timeouts are not made.
         http: Any = self.protocol.protocol
         http._check_protocol = _ignore_http_2  # noqa: SLF001
+        http.can_read = _Pipeline(partial(self._watch_client, http.connection))
         with suppress(anyio.BrokenResourceError):
             with suppress(anyio.EndOfStream):
                 while True:
@@ -241,15 +250,26 @@ class _Requests(TCPServer):
         await self.protocol.handle(Closed())
         await self.idle_task.stop()
 
+    async def _watch_client(self, parser: h11.Connection) -> None:
+        """Read ahead while a pipelined request waits for its turn, until the client has left."""
+        with suppress(anyio.EndOfStream):
+            while len(parser.trailing_data[0]) < RECEIVE_BYTES:
+                parser.receive_data(await self._connection.receive())
+        await self._finish_response()
+
     async def _finish_response(self) -> None:
         """Wait for the response to a client that has closed its sending side (RFC 9112 9.6).
 
-        A client that has left looks the same until a write resets the connection. A stream of
-        events may write nothing for long, so its client counts as gone once the stream has begun.
+        A client that has left looks the same until a write resets the connection, so the
+        first bytes of a late response are sent ahead. A stream of events may write nothing for
+        long, so its client counts as gone once the stream has begun.
         """
         if not self._sends_events:
             while self._idle_until_s == math.inf and self._connection.is_open:
                 await trio.sleep(RESET_S)  # the system wakes no task for a reset after the end
+                if not self._has_written:
+                    self._has_written, self._sent_ahead = True, FIRST_BYTES
+                    await self._write(FIRST_BYTES)
 
     async def _answer(self, app: ASGIApp, scope: Scope, receive: Receive, send: Send) -> None:
         extensions = scope.setdefault("extensions", {})
@@ -280,6 +300,8 @@ class _Requests(TCPServer):
     async def protocol_send(self, event: Event) -> None:
         if isinstance(event, Updated):
             self._sends_events = False
+            if not event.idle:
+                self._has_written = False
             idle_s = self.config.keep_alive_timeout if event.idle else math.inf
             self._idle_until_s = trio.current_time() + idle_s
             return
@@ -295,15 +317,44 @@ class _Requests(TCPServer):
             await super().protocol_send(event)
             return
         try:
-            async with self.send_lock:
-                if isinstance(event, SendFile):
-                    assert self._body is not None
+            if isinstance(event, SendFile):
+                assert self._body is not None
+                async with self.send_lock:
                     await self._connection.send_body(self._body)
-                else:
-                    with trio.CancelScope(shield=True):  # as anycorn does, but without anyio
-                        await self._connection.send(event.data)
+            else:
+                data = event.data[len(self._sent_ahead) :]
+                self._has_written, self._sent_ahead = True, b""
+                await self._write(data)
         except anyio.BrokenResourceError:
             await self.protocol.handle(Closed())
+
+    async def _write(self, data: bytes) -> None:
+        async with self.send_lock:
+            with trio.CancelScope(shield=True):  # as anycorn does, but without anyio
+                await self._connection.send(data)
+
+
+class _Pipeline:
+    """Replaces the event for which anycorn waits while a pipelined request is not yet in turn.
+
+    With its own, nobody reads the connection meanwhile, and it is never set if the client leaves.
+    """
+
+    def __init__(self, watch_client: Callable[[], Awaitable[None]]) -> None:
+        self._watch_client = watch_client
+        self._waiting = trio.CancelScope()
+
+    async def clear(self) -> None:
+        self._waiting = trio.CancelScope()
+
+    async def set(self) -> None:
+        self._waiting.cancel()
+
+    async def wait(self) -> None:
+        with self._waiting:
+            await self._watch_client()
+        if not self._waiting.cancel_called:
+            raise anyio.BrokenResourceError
 
 
 async def _ignore_http_2(_request: h11.Request) -> None:

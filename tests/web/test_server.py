@@ -14,13 +14,17 @@ from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
 from meshpacs.common.addresses import parse_address
+from meshpacs.common.connection_limits import ConnectionLimiter
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import ADMIN_TOKEN_TIMEOUT_S
 from meshpacs.dicom import x509_certificates as certificates
 from meshpacs.web.admin_api import admin_app
 from meshpacs.web.admin_authentication import ON_TOKEN
+from meshpacs.web.admin_json import EventStream, until_disconnect
+from meshpacs.web.http_connection import HttpConnection
 from meshpacs.web.server import serve_http
 from tests.node.fake_node_service import FakeNodeService
+from tests.waiting import until
 from tests.web.asgi_client import TOKEN, no_such_host
 
 
@@ -270,3 +274,56 @@ async def test_an_error_while_a_connection_is_cancelled_does_not_stop_the_server
 
     monkeypatch.setattr("meshpacs.web.server._Requests.run", run)
     assert await exchange(slow_answer, b"") == b""
+
+
+GET = b"GET / HTTP/1.1\r\nHost: a\r\n\r\n"
+
+
+@pytest.mark.parametrize("requests", [1, 2, 3000])
+@pytest.mark.parametrize("response", ["none yet", "events", "broken off"])
+async def test_a_client_that_leaves_ends_its_work_and_its_socket(requests, response, monkeypatch):
+    begun, closed, close = trio.Event(), trio.Event(), HttpConnection.close
+    monkeypatch.setattr(HttpConnection, "close", lambda self: (close(self), closed.set()))
+
+    async def events(send):
+        await send({"event": "progress"})
+        await trio.sleep_forever()
+
+    async def app(scope, receive, send):
+        scope["state"][ON_TOKEN]()
+        begun.set()
+        if response == "events":
+            await EventStream(events)(scope, receive, send)
+        elif response == "none yet":
+            await until_disconnect(receive, trio.sleep_forever)
+        else:
+            await send({"type": "http.response.start", "status": 200, "headers": []})
+
+    async with trio.open_nursery() as nursery:
+        callers = ConnectionLimiter(1, 1)
+        serve = partial(serve_http, callers=callers)
+        bound = await nursery.start(serve, app, "127.0.0.1:0", trio.Event())
+        async with await trio.open_tcp_stream(*parse_address(bound)) as stream:
+            await stream.send_all(GET * requests)
+            await begun.wait()
+        await until(lambda: closed.is_set() and not callers._identified)
+        nursery.cancel_scope.cancel()
+
+
+async def test_pipelined_requests_are_answered_in_turn_although_bytes_are_sent_ahead(nursery):
+    may_answer = trio.Semaphore(0)
+
+    async def late(scope, receive, send):
+        await may_answer.acquire()
+        await Response(b"end")(scope, receive, send)
+
+    bound = await nursery.start(serve_http, late, "127.0.0.1:0", trio.Event())
+    received = b""
+    async with await trio.open_tcp_stream(*parse_address(bound)) as stream:
+        await stream.send_all(GET * 3)
+        await stream.send_eof()
+        async for piece in stream:
+            received += piece
+            if received.endswith(b"HTTP/1.1 "):
+                may_answer.release()
+    assert [each[:12] for each in received.split(b"end")] == [*[b"HTTP/1.1 200"] * 3, b""]

@@ -21,6 +21,7 @@ from importlib import resources
 from pathlib import Path
 from typing import Any, Generic, TypeVar
 
+from meshpacs.archive.index import interruption
 from meshpacs.archive.index.reports import REPORT_INDEX
 from meshpacs.archive.index.sort_keys import SEVERAL_INDEX, add_missing_sort_keys
 from meshpacs.archive.index.study_ids import STUDY_ID_INDEX
@@ -282,10 +283,15 @@ class IndexDatabase:
             con = self._idle.pop() if self._idle else None
         try:
             con = con or self._connect()
+            if (current := interruption.CURRENT.get()) is not None:
+                current.add(con)
             try:
                 yield con
             finally:
-                self._release(con)
+                if current is not None and current.remove(con):
+                    con.close()
+                else:
+                    self._release(con)
         except sqlite3.Error as error:
             raise self._fault(error) from error
 

@@ -31,7 +31,7 @@ from meshpacs.node.membership.findings import departure_findings
 from meshpacs.node.restrictions.findings import restriction_doubts, restriction_findings
 from meshpacs.typed.days import read_day
 from meshpacs.web.admin_authentication import read_body
-from meshpacs.web.admin_json import EventStream
+from meshpacs.web.admin_json import EventStream, until_disconnect
 from meshpacs.web.callers import CALLER, SAFE_METHODS, Caller, Callers, is_from_other_site
 from meshpacs.web.error_responses import error_response
 from meshpacs.web.page.advice import advice_html, advice_text
@@ -357,8 +357,13 @@ class ViewHandler:
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         caller = self._writer.callers.find(scope)
         request = Request({**scope, CALLER: caller}, receive)
-        response = self._refusal(request, caller) or await self._answer(request)
-        await response(scope, receive, send)
+        response: ASGIApp | None = self._refusal(request, caller)
+        if response is None and request.method == "GET":  # many views search the mesh
+            response = await until_disconnect(receive, partial(self._answer, request))
+        elif response is None:  # a change is completed even if its client leaves
+            response = await self._answer(request)
+        if response is not None:
+            await response(scope, receive, send)
 
     def _refusal(self, request: Request, caller: Caller | None) -> Response | None:
         role = self._view.role

@@ -1,22 +1,20 @@
 """QIDO-RS: searches the archives of all members (PS3.18 10.6)."""
 
 from bisect import bisect_right
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Sequence
 from functools import partial
 from hashlib import sha256
-from typing import TypeVar
 
 import msgspec
 import trio
 from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 
-from meshpacs.common.errors import only_fault
 from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import UNIQUE_KEYS, Level
 from meshpacs.node.patients.person import Person
 from meshpacs.query.order import order_key
-from meshpacs.web.admin_json import cancel_on_disconnect
+from meshpacs.web.admin_json import until_disconnect
 from meshpacs.web.callers import CALLER
 from meshpacs.web.dicomweb.http import data_sets, responses
 from meshpacs.web.dicomweb.patient_root import person_in
@@ -24,8 +22,6 @@ from meshpacs.web.dicomweb.qido.mesh_search import search_up_to
 from meshpacs.web.dicomweb.qido.page_cache import Bookmark, PageCache, SearchAnswer, unpack_match
 from meshpacs.web.dicomweb.qido.parameters import SearchRequest, read_search, write_match
 from meshpacs.web.dicomweb.served import Served
-
-T = TypeVar("T")
 
 MATCHES_PER_WRITE = 100
 """Matches written without a pause, which takes about 5 ms."""
@@ -82,7 +78,7 @@ async def _find_page(node: Served, request: Request, asked: SearchRequest) -> Se
         work = partial(
             _search, node, replace(asked, offset=first), person_in(request), known, follows
         )
-        if (found := await _until_disconnect(request, work)) is None:
+        if (found := await until_disconnect(request.receive, work)) is None:
             return None
         answer, first = found
         if answer.total > first + asked.limit or answer.after is not None:
@@ -135,19 +131,6 @@ async def _search(
 
 def _order_key(match: bytes) -> str:
     return order_key(unpack_match(match)[0])
-
-
-async def _until_disconnect(request: Request, work: Callable[[], Awaitable[T]]) -> T | None:
-    """Do the work, or cancel it and return None when the client disconnects."""
-    result = None
-    try:
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(cancel_on_disconnect, request.receive, nursery.cancel_scope)
-            result = await work()
-            nursery.cancel_scope.cancel()
-    except ExceptionGroup as error:
-        raise only_fault(error) or error from None
-    return result
 
 
 async def _write_matches(
