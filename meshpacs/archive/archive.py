@@ -503,6 +503,11 @@ class Archive:
         with self._storage.index.reading() as con:
             return index_reader.entries(con, study_uid, series_uid=series_uid)
 
+    def arrivals(self, study_uid: str) -> list[index_reader.InstanceArrival]:
+        """The arrivals of a study's visible instances, the earliest first."""
+        with self._storage.index.reading() as con:
+            return index_reader.arrivals(con, study_uid)
+
     def compare_study(self, study_uid: str) -> None:
         """Compare one study with its files on demand, while the full comparison is not done."""
         if not self.is_checked:

@@ -127,6 +127,11 @@ class PendingQuery(Component):
         """The rows that have arrived so far, of each member that has answered."""
         return self._rows
 
+    @property
+    def report(self) -> CompletenessReport | None:
+        """The report, once the query has ended. `answers` adds what the absent members hide."""
+        return self._report
+
     # Not a generator, which would have to be closed when a caller stops iterating early.
 
     def __aiter__(self) -> AsyncIterator[Progress]:

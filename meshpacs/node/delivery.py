@@ -465,19 +465,25 @@ class _ProgressReporter:
         """Send the last counts and the result, and let the other member read them."""
         self._work_done.set()
         await self._progress_ended.wait()
+        self.tally.may_grow = False
         await self._send_progress()
         await self._send(messages.Delivered(result))
         with trio.move_on_after(RESULT_READ_S):
             await self._link_closed.wait()
 
+    @property
+    def _reportable(self) -> SubOperationCounts:
+        """The counts, or zeros while the total may grow: a reported total is fixed."""
+        return SubOperationCounts(0) if self.tally.may_grow else self.tally
+
     def _has_changed(self) -> bool:
-        tally = self.tally
+        tally = self._reportable
         counts = (tally.total, tally.completed, tally.warning)
         return counts != self._reported_counts or len(tally.failed) > self._reported_failures
 
     async def _send_progress(self) -> None:
         """Send all changes, in as many messages as the failed instances need."""
-        tally = self.tally
+        tally = self._reportable
         while True:
             start = self._reported_failures
             failed = tuple(tally.failed[start : start + limits.MAX_FAILED_PER_MESSAGE])

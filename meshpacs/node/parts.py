@@ -72,6 +72,8 @@ from meshpacs.node.membership.retirement import Retirement, retirement_note
 from meshpacs.node.network import Network
 from meshpacs.node.outgoing.answers import QueryAnswers
 from meshpacs.node.outgoing.gate import Gate, LinkVisitor, Rules
+from meshpacs.node.outgoing.holder_checks import HolderChecks
+from meshpacs.node.outgoing.local_studies import LocalStudies
 from meshpacs.node.outgoing.member_source import MemberSources
 from meshpacs.node.outgoing.metadata_preparation import MetadataPreparation
 from meshpacs.node.outgoing.retrievals import Retrievals
@@ -276,7 +278,9 @@ class NodeParts:
         self.gate = Gate(
             context.executor, self.transcoder, self.audit, context.names, self.access, self.activity
         )
-        self.retrievals = Retrievals(self.finder, self.gate, self.fetcher)
+        local_studies = LocalStudies(context, self._services)
+        checks = HolderChecks(self.finder, local_studies, lambda: network.nursery)
+        self.retrievals = Retrievals(self.finder, self.gate, self.fetcher, local_studies, checks)
         self.performed_steps = PerformedSteps(context, notes, self.audit, self.gate.wait_hidden)
         self.practice_store = PracticeStore(context)
         self.member_sources = MemberSources(

@@ -59,7 +59,7 @@ class SubOperationCounts(Mutable):
     """Counts the C-STORE sub-operations of one retrieval, as its responses report them."""
 
     total: int
-    """Number of sub-operations, known before the first one starts; 0 until then."""
+    """Number of sub-operations; 0 until the first are known."""
     completed: int = 0
     warning: int = 0
     failed: list[str] = field(default_factory=list)
@@ -68,6 +68,10 @@ class SubOperationCounts(Mutable):
     """Further failures, whose UIDs are unknown because the member that sent them is gone."""
     reasons: Counter[str] = field(default_factory=Counter)
     """Number of failures by reason, so that the log needs only one line for a retrieval."""
+    may_grow: bool = False
+    """Whether `total` counts only the local instances, while other members are being asked."""
+    doubt: str = ""
+    """Why the receiver may lack instances that `total` does not count, as an Error Comment."""
 
     @property
     def failures(self) -> int:
@@ -78,6 +82,11 @@ class SubOperationCounts(Mutable):
     def remaining(self) -> int:
         """Number of sub-operations that were not tried yet."""
         return self.total - self.completed - self.warning - self.failures
+
+    @property
+    def is_done(self) -> bool:
+        """Whether all sub-operations are known, and each was tried."""
+        return bool(self.total) and not self.may_grow and not self.remaining
 
     def fail(self, sop_uid: str, reason: str) -> None:
         """Count an instance that could not be sent."""

@@ -195,7 +195,7 @@ class FakeInstanceReceiver:
 class FakeRetrieving:
     """Gives the instances in `FakeNodeService.held`. An entry whose data is None never arrives."""
 
-    has_correction = is_lost = False
+    has_correction = is_lost = may_lack = False
 
     def __init__(self, mesh: "FakeNodeService") -> None:
         self._mesh = mesh
@@ -206,6 +206,9 @@ class FakeRetrieving:
         if self._mesh.late_fault is not None:
             raise self._mesh.late_fault
         return tuple(self._mesh.held)
+
+    def leave_out(self, entries) -> None:
+        assert not entries
 
     async def is_corrected(self) -> bool:
         return self.has_correction
@@ -535,12 +538,17 @@ class FakeNodeService:
         instances: frozenset[str] = frozenset(),
         viewing: bool = False,
         export: bool = False,
+        can_warn: bool = False,
     ) -> AsyncIterator[FakeRetrieving]:
         self._remember("retrieve", study_uid, series, instances)
         try:
             yield FakeRetrieving(self)
         finally:
             self.left.set()
+
+    @asynccontextmanager
+    async def retrieve_local(self, study_uid, *, series=frozenset(), instances=frozenset()):
+        yield None
 
     def receive_instance(
         self, sop_class: str, sop_uid: str, transfer_syntax: str, calling_ae: str

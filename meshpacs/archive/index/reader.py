@@ -9,6 +9,7 @@ import threading
 from bisect import bisect_left
 from collections import OrderedDict
 from collections.abc import Iterable, Sequence
+from typing import NamedTuple
 
 from meshpacs.archive.files.blob_store import BlobName
 from meshpacs.archive.index.instance_header import header_of, unpack
@@ -104,6 +105,16 @@ class Image(Frozen):
         return NotDone(self.study_uid, reason, item=self.sop_uid)
 
 
+class InstanceArrival(NamedTuple):
+    """When a visible instance was stored here."""
+
+    sop_uid: str
+    series_uid: str
+    is_own: bool
+    """Whether it was received directly, and not from another member."""
+    arrived_us: Micros
+
+
 ChangePosition = tuple[int, int]
 """A position in the order of changes: a study's `changed` column and its row number."""
 
@@ -148,6 +159,16 @@ def entries(
         (study_uid, since_us, series_uid, until_us),
     ).fetchall()
     return tuple(sorted(map(InstanceEntry._make, rows)))
+
+
+def arrivals(con: sqlite3.Connection, study_uid: str) -> list[InstanceArrival]:
+    """The arrivals of a study's visible instances, the earliest first."""
+    rows = con.execute(
+        "SELECT sop_uid, series_uid, own, arrived_us FROM studies JOIN series USING (study)"
+        " JOIN instances USING (series) WHERE study_uid = ? ORDER BY arrived_us, instance",
+        (study_uid,),
+    )
+    return list(map(InstanceArrival._make, rows))
 
 
 def entries_of(

@@ -11,6 +11,7 @@ Responses have the Number of Remaining Sub-operations only while pending and aft
 
 import unicodedata
 from contextlib import nullcontext
+from functools import partial
 from typing import Generic, TypeVar
 
 import trio
@@ -38,13 +39,14 @@ from meshpacs.dicom.scp.accepted_association import (
     ReceivedQuery,
     destination_comment,
 )
-from meshpacs.dicom.scp.retrieved_studies import find_studies
+from meshpacs.dicom.scp.retrieved_studies import confirm_studies, find_local_studies, find_studies
 from meshpacs.dicom.scp.sub_operations import (
     OpenDestination,
     RetrievalFailed,
     SubOperations,
     connect_to,
     log_failures,
+    selections_of,
 )
 from meshpacs.dicom.scu.c_store import SUB_OPERATION_S, Originator, context_for, send_instance
 from meshpacs.dicom.scu.c_store_thread import CStoreThread, SentInstance
@@ -97,8 +99,6 @@ class _Retrieval(Generic[R]):
         self._request = request
         self._response = kind(responded_id=request.message_id, sop_class=request.sop_class)
         self._tally = SubOperationCounts(0)
-        self._may_lack = False
-        """Whether a lost study may belong to the selected patient."""
 
     async def _perform(self, selected: RetrieveIdentifier) -> None:
         """Send the selected instances.
@@ -157,7 +157,7 @@ class _Retrieval(Generic[R]):
                 return
             pending = self._with_counts(self._response, remaining=True)
             pending = replace(pending, status=statuses.PENDING)
-            if not self._tally.total:
+            if not self._tally.remaining and not self._tally.is_done:
                 # PS3.4 C.4.2.1.6 requires a number before it is known. 0 would mean the end.
                 pending = replace(pending, remaining=1)
             await self._association.connection.send(self._context.id, pending)
@@ -177,10 +177,10 @@ class _Retrieval(Generic[R]):
     def _final_status(self) -> tuple[int, str]:
         """Status and Error Comment after sub-operations (PS3.4 tables C.4-2 and C.4-3)."""
         tally = self._tally
-        if self._operation.cancelled and (tally.remaining or not tally.total):
+        if self._operation.cancelled and not tally.is_done:
             return statuses.CANCELLED, ""
-        if self._may_lack and not tally.failures:
-            return statuses.SUB_OPERATIONS_WARNING, "LOST STUDIES MAY MATCH"
+        if tally.doubt and not tally.failures:
+            return statuses.SUB_OPERATIONS_WARNING, tally.doubt
         if not tally.failures:
             return (statuses.SUB_OPERATIONS_WARNING if tally.warning else statuses.SUCCESS), ""
         if tally.completed or tally.warning:
@@ -193,19 +193,28 @@ class _Retrieval(Generic[R]):
     async def _studies(self, selected: RetrieveIdentifier) -> tuple[str, ...]:
         """The selected studies; none after a C-CANCEL."""
         with self._operation.cancellable():
-            studies, self._may_lack = await find_studies(self._association, selected)
+            studies, may_be_lost = await find_studies(self._association, selected)
+            if may_be_lost:
+                self._tally.doubt = "LOST STUDIES MAY MATCH"
             return studies
         return ()
 
     async def _send(self, selected: RetrieveIdentifier, open_destination: OpenDestination) -> None:
         """Send the selected instances from this node."""
         association = self._association
-        studies = await self._studies(selected)
-        if not self._operation.cancelled:
-            sub_operations = SubOperations(
-                association.node_service, self._operation, self._tally, association.calling_title
-            )
-            await sub_operations.run(studies, *_series_and_instances(selected), open_destination)
+        confirm = None
+        if studies := await find_local_studies(association, selected):
+            confirm = partial(confirm_studies, association, selected, studies)
+        else:
+            studies = await self._studies(selected)
+        sub_operations = SubOperations(
+            association.node_service,
+            self._operation,
+            self._tally,
+            association.calling_title,
+            open_destination,
+        )
+        await sub_operations.run(selections_of(studies, *_series_and_instances(selected)), confirm)
 
 
 def _series_and_instances(selected: RetrieveIdentifier) -> tuple[tuple[str, ...], tuple[str, ...]]:

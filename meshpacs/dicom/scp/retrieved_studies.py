@@ -46,12 +46,52 @@ async def find_studies(
     (patient_id,) = patient_ids
     if selected.level is Level.PATIENT:
         return await _studies_of_patient(association, patient_id, selected.issuer)
+    return await _named_studies(association, selected, local_only=False), False
+
+
+async def find_local_studies(
+    association: AcceptedAssociation, selected: RetrieveIdentifier
+) -> tuple[str, ...]:
+    """The studies that a request names beside a Patient ID, if all are here and that patient's.
+
+    Otherwise the result is empty, and `find_studies` must decide. Call `confirm_studies` before
+    fetching other members' instances of these studies.
+    """
+    if Level.PATIENT not in selected.keys or selected.level is Level.PATIENT:
+        return ()
+    try:
+        studies = await _named_studies(association, selected, local_only=True)
+    except RetrievalFailed:
+        return ()
+    return studies if {*studies} == {*selected.keys[Level.STUDY]} else ()
+
+
+async def confirm_studies(
+    association: AcceptedAssociation, selected: RetrieveIdentifier, studies: tuple[str, ...]
+) -> None:
+    """Raise `RetrievalFailed` unless these studies are the selected patient's at all members."""
+    if await _named_studies(association, selected, local_only=False) != studies:
+        raise _two_patients()
+
+
+def _two_patients() -> RetrievalFailed:
+    comment = "A study has instances of two patients."
+    return RetrievalFailed(statuses.UNABLE_TO_PROCESS, comment, (STUDY_INSTANCE_UID,))
+
+
+async def _named_studies(
+    association: AcceptedAssociation, selected: RetrieveIdentifier, *, local_only: bool
+) -> tuple[str, ...]:
+    """The studies that a request names, and that belong to the patient whom it names."""
+    (patient_id,) = selected.keys[Level.PATIENT]
     studies = tuple(dict.fromkeys(selected.keys[Level.STUDY]))
     found: list[str] = []
     for at in range(0, len(studies), STUDIES_IN_QUERY):
         batch = studies[at : at + STUDIES_IN_QUERY]
-        found += await _studies_with_patient(association, patient_id, selected.issuer, batch)
-    return tuple(found), False
+        found += await _studies_with_patient(
+            association, patient_id, selected.issuer, batch, local_only=local_only
+        )
+    return tuple(found)
 
 
 async def _studies_of_patient(
@@ -77,19 +117,22 @@ async def _studies_of_patient(
 
 
 async def _studies_with_patient(
-    association: AcceptedAssociation, patient_id: str, issuer: str, studies: Sequence[str]
+    association: AcceptedAssociation,
+    patient_id: str,
+    issuer: str,
+    studies: Sequence[str],
+    *,
+    local_only: bool,
 ) -> tuple[str, ...]:
     """The given studies that belong to this patient."""
     key = STUDY_INSTANCE_UID, tuple(studies)
-    found, doubt = await _find_matches(association, key, local_only=False)
+    found, doubt = await _find_matches(association, key, local_only=local_only)
     matches: dict[str, set[bool]] = {}
     for record in (each.record for each in found):
         match = stripped_text(record, PATIENT_ID) == patient_id and issuer in ("", _issuer(record))
         matches.setdefault(stripped_text(record, STUDY_INSTANCE_UID), set()).add(match)
     if any(len(each) > 1 for each in matches.values()):
-        # A study can only be retrieved as a whole.
-        comment = "A study has instances of two patients."
-        raise RetrievalFailed(statuses.UNABLE_TO_PROCESS, comment, (STUDY_INSTANCE_UID,))
+        raise _two_patients()  # a study can only be retrieved as a whole
     if doubt and any(study not in matches for study in studies):
         raise doubt
     return tuple(study for study in studies if matches.get(study) == {True})

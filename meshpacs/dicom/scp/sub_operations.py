@@ -1,15 +1,20 @@
 """C-STORE sub-operations: sends instances of the mesh to one destination (PS3.4 C.4.2, C.4.3).
 
-Their total is known from the holders' manifests before the first one. Each instance is sent as soon
-as it has arrived here and was verified.
+The instances that are here are sent at once, while the other members are asked whether they have
+more. Each further instance is sent as soon as it has arrived here and was verified.
 
 `SubOperations` serves a C-GET or C-MOVE of this node's callers. `DeliverySender` uses it for other
 members, which cannot reach a destination themselves (PROTOCOL 12.4).
 """
 
-from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
-from functools import partial
+import math
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
+from contextlib import (
+    AbstractAsyncContextManager,
+    AsyncExitStack,
+    asynccontextmanager,
+    contextmanager,
+)
 from typing import Protocol
 
 import trio
@@ -29,6 +34,7 @@ from meshpacs.dicom.scu.c_store import CannotSend, InstanceSender, Originator
 from meshpacs.dicom.scu.c_store_thread import CStoreThread
 from meshpacs.dicom.scu.requestor import AeEndpoint, endpoint_of, open_association, verify
 from meshpacs.dicom.tls_key_store import TlsCredentials
+from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.node.outgoing.gate import Withheld
 from meshpacs.node.outgoing.instance_stream import InstanceStream
 from meshpacs.node.service import NodeService
@@ -42,6 +48,8 @@ COMMENT_CHARACTERS = 200
 """Length of a comment for another member. An Error Comment has 64."""
 
 LOST = "THE STUDY IS LOST: RESTORE IT FROM A BACKUP"
+UNCHECKED = "ANOTHER CLINIC MAY HAVE MORE INSTANCES: RETRIEVE AGAIN"
+REPLACED = "SOME INSTANCES WERE SENT AGAIN IN A NEWER VERSION"
 
 
 class Destination(Protocol):
@@ -62,7 +70,7 @@ OpenDestination = Callable[[Sequence[InstanceEntry]], AbstractAsyncContextManage
 
 
 class RetrievalFailed(Exception):
-    """A retrieval ends with this status, without any sub-operation."""
+    """A retrieval ends with this status, without any further sub-operation."""
 
     def __init__(self, status: int, comment: str = "", offending: tuple[int, ...] = ()) -> None:
         """`comment` is the Error Comment, `offending` are the tags at fault."""
@@ -82,7 +90,14 @@ def not_named() -> RetrievalFailed:
     return RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, comment)
 
 
-class SubOperations(Frozen):
+class _Part(Frozen):
+    """The local or the further instances of one study."""
+
+    source: InstanceStream
+    entries: tuple[InstanceEntry, ...]
+
+
+class SubOperations(Component):
     """All sub-operations of one retrieval."""
 
     _node_service: NodeService
@@ -90,62 +105,140 @@ class SubOperations(Frozen):
     _tally: SubOperationCounts
     _calling_title: str
     """The AE that has requested the retrieval."""
+    _open_destination: OpenDestination
+    _limit: float = math.inf
+    """The maximum number of instances."""
+
+    def __post_init__(self) -> None:
+        self._local: dict[str, _Part] = {}
+        self._further: dict[str, _Part] = {}
+        self._searched = trio.Event()
+        self._failure: RetrievalFailed | None = None
+        self._streams = AsyncExitStack()
 
     async def run(
-        self,
-        studies: Sequence[str],
-        series: Sequence[str],
-        instances: Sequence[str],
-        open_destination: OpenDestination,
+        self, selections: Sequence[Selection], confirm: Callable[[], Awaitable[None]] | None = None
     ) -> None:
-        """Send these studies, or only these series or instances of them.
+        """Send the selected instances of these studies.
+
+        `confirm` is called before anything is fetched, and prevents that by `RetrievalFailed`.
 
         Raises:
-            RetrievalFailed: nothing was sent.
+            RetrievalFailed: nothing was sent, or only local instances.
         """
-        operation = self._operation
-        async with AsyncExitStack() as stack:
-            selected: list[tuple[InstanceStream, tuple[InstanceEntry, ...]]] = []
-            with operation.cancellable():
-                for at in range(0, len(studies), STUDIES_AT_ONCE):
-                    batch = studies[at : at + STUDIES_AT_ONCE]
-                    selected += await self._search(batch, series, instances, stack)
-            entries = [entry for _, of_study in selected for entry in of_study]
-            if operation.cancelled or not entries:
+        tally = self._tally
+        async with self._streams:
+            with self._operation.cancellable(), _as_status(self._calling_title):
+                for selection in selections:
+                    await self._find_local(selection)
+            if self._operation.cancelled:
                 return
-            async with open_destination(entries) as destination:
-                self._tally.total = len(entries)
-                for source, of_study in selected:
-                    async with trio.open_nursery() as nursery:
-                        nursery.start_soon(source.read_ahead)
-                        await self._send_study(source, of_study, destination)
-                        nursery.cancel_scope.cancel()
-            if self._tally.failures and all(source.is_lost for source, _ in selected):
+            self._add_to_total(self._local.values())
+            tally.may_grow = True
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._search_mesh, selections, confirm)
+                try:
+                    await self._send_all(selections)
+                except RetrievalFailed as failure:
+                    self._failure = failure
+                nursery.cancel_scope.cancel()
+            if self._failure is not None:
+                raise self._failure
+            sources = [part.source for part in self._further.values()]
+            if tally.failures and sources and all(source.is_lost for source in sources):
                 raise RetrievalFailed(
                     statuses.CANNOT_PERFORM_SUB_OPERATIONS, LOST
                 )  # but its list is here
 
-    async def _search(
-        self,
-        studies: Sequence[str],
-        series: Sequence[str],
-        instances: Sequence[str],
-        stack: AsyncExitStack,
-    ) -> list[tuple[InstanceStream, tuple[InstanceEntry, ...]]]:
-        """Start the retrieval of all these studies, then wait for the entries of each."""
-        retrieve = partial(
-            self._node_service.retrievals.retrieve,
-            series=frozenset(series),
-            instances=frozenset(instances),
+    async def _find_local(self, selection: Selection) -> None:
+        retrieval = self._node_service.retrievals.retrieve_local(
+            selection.study_uid, series=selection.series, instances=selection.instances
+        )
+        if (source := await self._streams.enter_async_context(retrieval)) is not None:
+            self._local[selection.study_uid] = _Part(source, await source.entries())
+
+    async def _search_mesh(
+        self, selections: Sequence[Selection], confirm: Callable[[], Awaitable[None]] | None
+    ) -> None:
+        """Find the instances that other members add to the local ones, and begin to fetch them."""
+        try:
+            if confirm is not None:
+                await confirm()
+            for at in range(0, len(selections), STUDIES_AT_ONCE):
+                async with trio.open_nursery() as nursery:
+                    for selection in selections[at : at + STUDIES_AT_ONCE]:
+                        nursery.start_soon(self._find_further, selection)
+                if self._failure is not None:
+                    return
+            self._add_to_total(self._further.values())
+            self._tally.may_grow = False
+        except RetrievalFailed as failure:
+            self._failure = failure
+        finally:
+            self._searched.set()
+
+    async def _find_further(self, selection: Selection) -> None:
+        uid = selection.study_uid
+        retrieval = self._node_service.retrievals.retrieve(
+            uid, series=selection.series, instances=selection.instances
         )
         try:
-            sources = [await stack.enter_async_context(retrieve(study)) for study in studies]
-            return [(source, await _entries(source)) for source in sources]
-        except Withheld as fault:
-            raise not_named() from fault
-        except MeshError as fault:
-            comment = error_comment(fault, self._calling_title)
-            raise RetrievalFailed(statuses.CANNOT_COUNT_MATCHES, comment) from fault
+            with _as_status(self._calling_title):
+                source = await self._streams.enter_async_context(retrieval)
+                entries = await _entries(source)
+        except RetrievalFailed as failure:
+            self._failure = self._failure or failure
+            return
+        local = set(self._local[uid].entries if uid in self._local else ())
+        source.leave_out(local)
+        further = tuple(entry for entry in entries if entry not in local)
+        self._further[uid] = _Part(source, further)
+        if source.may_lack:
+            self._tally.doubt = UNCHECKED
+        elif {entry.sop_uid for entry in further} & {entry.sop_uid for entry in local}:
+            self._tally.doubt = self._tally.doubt or REPLACED
+
+    async def _send_all(self, selections: Sequence[Selection]) -> None:
+        """Send the local instances, and then the further ones.
+
+        A new association is opened for these only if they need other presentation contexts.
+        """
+        async with AsyncExitStack() as connection:
+            local = _entries_of(self._local.values())
+            destination = None
+            if local:
+                destination = await connection.enter_async_context(self._open_destination(local))
+                await self._send_parts(self._local.values(), destination)
+            with self._operation.cancellable():
+                await self._searched.wait()
+            if self._operation.cancelled or self._failure is not None:
+                return
+            parts = [self._further[selection.study_uid] for selection in selections]
+            further = _entries_of(parts)
+            if not _kinds(further) <= _kinds(local):
+                await connection.aclose()
+                destination = await connection.enter_async_context(self._open_destination(further))
+            if destination is not None:
+                await self._send_parts(parts, destination)
+        with self._operation.cancellable():
+            for part in parts:
+                if not part.entries:  # its fetch may still store manifests and inactive versions
+                    await anext(aiter(part.source), None)
+
+    async def _send_parts(self, parts: Iterable[_Part], destination: Destination) -> None:
+        for part in parts:
+            if part.entries:
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(part.source.read_ahead)
+                    await self._send_study(part.source, part.entries, destination)
+                    nursery.cancel_scope.cancel()
+
+    def _add_to_total(self, parts: Iterable[_Part]) -> None:
+        total = self._tally.total + sum(len(part.entries) for part in parts)
+        if total > self._limit:
+            comment = f"MORE THAN {self._limit} INSTANCES FOR ONE ORDER"
+            raise RetrievalFailed(statuses.CANNOT_COUNT_MATCHES, comment)
+        self._tally.total = total
 
     async def _send_study(
         self, source: InstanceStream, entries: Sequence[InstanceEntry], to: Destination
@@ -185,6 +278,35 @@ class SubOperations(Frozen):
             self._tally.fail(entry.sop_uid, f"The receiver answered {status:04X}.")
 
 
+def selections_of(
+    studies: Iterable[str], series: Sequence[str], instances: Sequence[str]
+) -> list[Selection]:
+    """These series or instances, or all if there are none, of each distinct study."""
+    narrowed = frozenset(series), frozenset(instances)
+    return [Selection(study, *narrowed) for study in dict.fromkeys(studies)]
+
+
+def _entries_of(parts: Iterable[_Part]) -> list[InstanceEntry]:
+    return [entry for part in parts for entry in part.entries]
+
+
+def _kinds(entries: Iterable[InstanceEntry]) -> set[tuple[str, str]]:
+    """The pairs of SOP class and transfer syntax, which decide the presentation contexts."""
+    return {(entry.sop_class, entry.transfer_syntax) for entry in entries}
+
+
+@contextmanager
+def _as_status(calling_title: str) -> Iterator[None]:
+    """Raise `RetrievalFailed` instead of an error that occurs while instances are looked up."""
+    try:
+        yield
+    except Withheld as fault:
+        raise not_named() from fault
+    except MeshError as fault:
+        comment = error_comment(fault, calling_title)
+        raise RetrievalFailed(statuses.CANNOT_COUNT_MATCHES, comment) from fault
+
+
 async def _entries(source: InstanceStream) -> tuple[InstanceEntry, ...]:
     try:
         return await source.entries()
@@ -215,15 +337,11 @@ def connect_to(
     priority: int,
     originator: Originator,
     decodable: frozenset[str],
-    limit: int | None = None,
 ) -> OpenDestination:
-    """Send on new associations with this AE, at most `limit` instances."""
+    """Send on new associations with this AE."""
 
     @asynccontextmanager
     async def open_destination(entries: Sequence[InstanceEntry]) -> AsyncIterator[Destination]:
-        if limit is not None and len(entries) > limit:
-            comment = f"MORE THAN {limit} INSTANCES FOR ONE ORDER"
-            raise RetrievalFailed(statuses.CANNOT_COUNT_MATCHES, comment)
         async with AsyncExitStack() as stack:
             delivery = InstanceSender(
                 endpoint, entries, stack,
@@ -299,11 +417,16 @@ async def deliver_to_ae(
         endpoint = endpoint_of(known, calling_title, credentials)
         if order.studies:
             originator = Originator(order.originator, order.originator_id)
-            destination = connect_to(
-                endpoint, order.priority, originator, node_service.decodable, MAX_DELIVERY_INSTANCES
+            destination = connect_to(endpoint, order.priority, originator, node_service.decodable)
+            sub_operations = SubOperations(
+                node_service,
+                operation,
+                tally,
+                order.originator,
+                destination,
+                MAX_DELIVERY_INSTANCES,
             )
-            sub_operations = SubOperations(node_service, operation, tally, order.originator)
-            await sub_operations.run(order.studies, order.series, order.instances, destination)
+            await sub_operations.run(selections_of(order.studies, order.series, order.instances))
         else:  # the destination is only tested
             async with open_association(endpoint, VERIFICATION) as requestor:
                 await verify(requestor)
@@ -315,5 +438,8 @@ async def deliver_to_ae(
         return DeliveryResult(statuses.CANNOT_PERFORM_SUB_OPERATIONS, comment[:COMMENT_CHARACTERS])
     finally:
         log_failures(tally, order.originator)
-    incomplete = operation.cancelled and (tally.remaining or not tally.total)
-    return DeliveryResult(statuses.CANCELLED if incomplete else statuses.SUCCESS)
+    if operation.cancelled and not tally.is_done:
+        return DeliveryResult(statuses.CANCELLED)
+    if tally.doubt:  # no release takes a warning from a result
+        return DeliveryResult(statuses.CANNOT_PERFORM_SUB_OPERATIONS, tally.doubt)
+    return DeliveryResult(statuses.SUCCESS)

@@ -17,6 +17,7 @@ from meshpacs.common.structs import Component, replace
 from meshpacs.common.workers import Worker
 from meshpacs.features.questions.store import QuestionStore, StoredQuestion
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
+from meshpacs.mesh.fetching.fetch_services import Located
 from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
@@ -106,7 +107,8 @@ class Arrivals(Component):
                     "Disk space is low, so the images are fetched only when they are opened."
                 )
 
-        async with self._fetcher.fetch(Selection(uid), holders=holders) as handle:
+        located = None if holders is None else Located(tuple(holders))
+        async with self._fetcher.fetch(Selection(uid), located=located) as handle:
             handle.fetch.on_size = check_space
             await handle.fetch.ended.wait()
             if (await handle.end()).partial:

@@ -36,10 +36,11 @@ from meshpacs.mesh.fetching.bulk_server import COPY_STALL_S, STALL_S
 from meshpacs.mesh.fetching.fetch_plan import COPY_WINDOW_BYTES, WINDOW_BYTES, FetchPlan
 from meshpacs.mesh.fetching.fetch_services import FetchServices, Located
 from meshpacs.mesh.fetching.holder_sessions import HolderSessions, StudyTransfer
-from meshpacs.mesh.fetching.manifest import StudyManifests, union
+from meshpacs.mesh.fetching.manifest import StudyManifests
 from meshpacs.mesh.fetching.manifest_store import VerifiedManifests, contents_of
 from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.mesh.fetching.stage_writer import StageWriter
+from meshpacs.mesh.fetching.study_listing import list_study
 from meshpacs.mesh.fetching.viewing import Viewing
 from meshpacs.query.query import CompletenessReport
 
@@ -72,11 +73,11 @@ class Fetch:
         self,
         selection: Selection,
         services: FetchServices,
-        holders: Sequence[NodeId] | None = None,
+        located: Located | None = None,
         *,
         is_copy: bool = False,
     ) -> None:
-        """Set up a fetch. Without `holders`, a query finds them.
+        """Set up a fetch. Without `located`, a query finds the holders.
 
         A fetch for replication runs more slowly, because no user waits for it.
         """
@@ -102,8 +103,8 @@ class Fetch:
         self.window_bytes = COPY_WINDOW_BYTES if is_copy else WINDOW_BYTES
         """Bytes that are requested ahead from each holder."""
         self._services = services
-        self._holders = holders
-        self._located = Located((), ())
+        self._needs_query = located is None
+        self._located = located or Located((), ())
         self._goal = _Goal((), (), (), {})
         self._late: set[NodeId] = set()
         """Holders whose manifests had not come when the goal was set."""
@@ -153,6 +154,16 @@ class Fetch:
         wanted = contents_of(self._goal.wanted)
         return tuple(e for e in self._goal.entries if (e.sop_uid, e.content) not in wanted)
 
+    @property
+    def holdings(self) -> dict[NodeId, tuple[InstanceEntry, ...]]:
+        """The instances of each holder whose manifests have gone into `entries`."""
+        answers = self._sessions.manifests.items()
+        return {node: verified.held for node, (_, verified) in answers if node not in self._late}
+
+    async def wait_for_entries(self) -> None:
+        """Wait until `entries` are known, or the fetch has ended without any."""
+        await self._wait_until(lambda: bool(self.entries) or self.ended.is_set())
+
     def is_copy_over(self, links: Bulk) -> bool:
         return self.is_copy and self._services.bulk == links
 
@@ -200,10 +211,8 @@ class Fetch:
             log.info("fetch_failed", study=self.selection.study_uid, cause=self.fault.what)
 
     async def _run(self, began_s: float) -> FetchDone:
-        if self._holders is None:
+        if self._needs_query:
             self._located = await self._services.locate(self.selection.study_uid)
-        else:
-            self._located = Located(tuple(self._holders), ())
         sessions = self._sessions
         async with trio.open_nursery() as nursery:
             sessions.connecting = dict.fromkeys(self._located.holders)
@@ -260,16 +269,9 @@ class Fetch:
         def work() -> tuple[_Goal, tuple[int, int]]:
             uid = self.selection.study_uid
             self._services.manifest_store.recover_own(uid, [signed.signed for signed, _ in answers])
-            study = union((*self._services.manifest_store.kept(uid), *received))
-            self._services.correct(uid, study.origins.keys())
-            stored, listed = archive.study_entries(uid), {e.sop_uid for e in study.entries}
-            # After an index rebuild, manifests are missing, but the stored instances can be served.
-            unlisted = (entry for entry in stored if entry.sop_uid not in listed)
-            entries = self.selection.of((*study.entries, *unlisted))
-            others = self.selection.of(e for c in study.conflicts for e in c.others)
-            missing = contents_of((*entries, *others)) - contents_of(stored)
-            if missing:
-                missing -= archive.inactive_versions(sop_uid for sop_uid, _ in missing)
+            manifests = (*self._services.manifest_store.kept(uid), *received)
+            listing = list_study(self._services, self.selection, manifests)
+            entries, others, missing = listing.entries, listing.others, listing.missing
             size = sum(entry.size_bytes for entry in entries)
             if not missing:
                 return _Goal(entries, others, (), {}, size), (len(entries), size)

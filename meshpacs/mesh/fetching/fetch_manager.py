@@ -21,7 +21,7 @@ from meshpacs.common.structs import replace
 from meshpacs.mesh.fetching.bulk_client import Bulk, BulkClient
 from meshpacs.mesh.fetching.fetch import Fetch
 from meshpacs.mesh.fetching.fetch_plan import COPY_WINDOW_BYTES
-from meshpacs.mesh.fetching.fetch_services import FetchServices
+from meshpacs.mesh.fetching.fetch_services import FetchServices, Located
 from meshpacs.mesh.fetching.selection import Selection
 
 PROGRESS_S = 0.1
@@ -160,19 +160,36 @@ class FetchManager:
 
     @asynccontextmanager
     async def fetch(
-        self, selection: Selection, *, holders: Sequence[NodeId] | None = None
+        self, selection: Selection, *, located: Located | None = None
     ) -> AsyncIterator[FetchHandle]:
-        """Fetch a selection. Pass the `holders` if a query has just found them.
+        """Fetch a selection. Pass `located` if a query has just found the holders.
 
         Raises (on entering):
             LocalFault: the study is still being deleted after `BLOCKED_S`.
             Unavailable: the node is stopping.
         """
-        with trio.move_on_after(BLOCKED_S):
-            while selection.study_uid in self._blocked:
-                await self._unblocked.park()
-        with self._joined(selection, holders) as fetch:
+        await self.wait_unblocked(selection.study_uid)
+        with self._joined(selection, located) as fetch:
             yield FetchHandle(fetch)
+
+    async def wait_unblocked(self, study_uid: str) -> None:
+        """Wait while instances of a study are being hidden or deleted here.
+
+        Raises:
+            LocalFault: the study is still being deleted after `BLOCKED_S`.
+        """
+        if study_uid in self._blocked:
+            with trio.move_on_after(BLOCKED_S):
+                while study_uid in self._blocked:
+                    await self._unblocked.park()
+        self._check_unblocked(study_uid)
+
+    def _check_unblocked(self, study_uid: str) -> None:
+        if study_uid in self._blocked:
+            raise LocalFault(
+                "The study {uid} is being deleted here right now.",
+                "Fetch it again once that is done.",
+            ).format(uid=study_uid)
 
     async def copy(
         self,
@@ -196,7 +213,7 @@ class FetchManager:
         while True:
             while (other := self._fetches.get(selection)) and not other.is_copy_over(links):
                 await other.ended.wait()
-            with self._joined(selection, holders, links) as fetch:
+            with self._joined(selection, Located(tuple(holders)), links) as fetch:
                 fetch.on_size, fetch.window_bytes = on_size, window_bytes
                 await fetch.ended.wait()
                 if not fetch.scope.cancel_called:
@@ -254,7 +271,7 @@ class FetchManager:
 
     @contextmanager
     def _joined(
-        self, selection: Selection, holders: Sequence[NodeId] | None, copy_over: Bulk | None = None
+        self, selection: Selection, located: Located | None, copy_over: Bulk | None = None
     ) -> Iterator[Fetch]:
         """Join the running fetch, or start one.
 
@@ -263,7 +280,7 @@ class FetchManager:
         fetch = self._fetches.get(selection)
         is_copy = copy_over is not None
         if fetch is None or fetch.scope.cancel_called or fetch.is_copy != is_copy:
-            fetch = self._start(selection, holders, copy_over, fetch)
+            fetch = self._start(selection, located, copy_over, fetch)
         fetch.callers += 1
         try:
             yield fetch
@@ -275,21 +292,17 @@ class FetchManager:
     def _start(
         self,
         selection: Selection,
-        holders: Sequence[NodeId] | None,
+        located: Located | None,
         copy_over: Bulk | None,
         previous: Fetch | None,
     ) -> Fetch:
         """Start a fetch instead of the previous one, which is stopped if it still runs."""
-        if selection.study_uid in self._blocked:
-            raise LocalFault(
-                "The study {uid} is being deleted here right now.",
-                "Fetch it again once that is done.",
-            ).format(uid=selection.study_uid)
+        self._check_unblocked(selection.study_uid)
         if self._nursery is None:
             raise Unavailable("The node is stopping.", "Fetch again once it is up.")
         if previous is not None:
             previous.scope.cancel()
-        elif holders is None and self.is_prepared(selection.study_uid):
+        elif located is None and self.is_prepared(selection.study_uid):
             fetch = self._prepared.pop((selection.study_uid, acting_user()))
             assert fetch.selected is not None
             fetch.selection, fetch.scope.deadline = selection, math.inf
@@ -297,7 +310,7 @@ class FetchManager:
             self._fetches[selection] = fetch
             return fetch
         services = replace(self._services, bulk=copy_over) if copy_over else self._services
-        fetch = Fetch(selection, services, holders, is_copy=copy_over is not None)
+        fetch = Fetch(selection, services, located, is_copy=copy_over is not None)
         self._fetches[selection] = fetch
         self._nursery.start_soon(self._run, fetch, previous)
         return fetch

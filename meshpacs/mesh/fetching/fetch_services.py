@@ -16,7 +16,7 @@ class Located(Frozen):
 
     holders: tuple[NodeId, ...]
     """The holders, except this node."""
-    unheard: tuple[NodeId, ...]
+    unheard: tuple[NodeId, ...] = ()
     """Members that did not give a complete answer to the query."""
     report: CompletenessReport | None = None
     """The result of every member, if a query has found the holders."""

@@ -108,11 +108,11 @@ class ManifestStore(Component):
         entries = _distinct(self._read(each)[1] for each in signed)
         return StudyManifests(signed, _bits([(e.sop_uid, e.content) in here for e in entries]))
 
-    def signed(self, study_uid: str) -> tuple[bytes, ...]:
+    def signed(self, study_uid: str, *, update_own: bool = True) -> tuple[bytes, ...]:
         """The manifests of `known`, without the bits that say which instances are held here."""
         with self._lock:
             stored = dict(self._archive.manifests(study_uid))
-            own = self._update_own(study_uid, stored.get(self._node))
+            own = self._update_own(study_uid, stored.get(self._node)) if update_own else None
             if own is not None:
                 stored[self._node] = own
         return tuple(
@@ -121,9 +121,13 @@ class ManifestStore(Component):
             if not self._is_withdrawn(study_uid, NodeId(origin), stored[origin][0])
         )
 
-    def kept(self, study_uid: str) -> tuple[Manifest, ...]:
-        """The manifests of `known`, decoded, without erased instances."""
-        return tuple(self._unerased(self._read(signed)[1]) for signed in self.signed(study_uid))
+    def kept(self, study_uid: str, *, update_own: bool = True) -> tuple[Manifest, ...]:
+        """The manifests of `known`, decoded, without erased instances.
+
+        Without `update_own` nothing is written, so the newest own instances may not be listed.
+        """
+        signed = self.signed(study_uid, update_own=update_own)
+        return tuple(self._unerased(self._read(each)[1]) for each in signed)
 
     def _unerased(self, manifest: Manifest) -> Manifest:
         erasure = self._erased(manifest.study_uid, manifest.origin)

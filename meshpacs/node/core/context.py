@@ -23,6 +23,7 @@ from meshpacs.node.core.home import Home
 from meshpacs.node.core.init_join import StoredIdentity
 from meshpacs.node.core.member_requests import MemberRequests
 from meshpacs.node.core.revision import Revision
+from meshpacs.node.core.seen_states import SeenStates
 from meshpacs.node.core.study_events import StudyEvents
 
 
@@ -43,6 +44,7 @@ class NodeContext(Mutable):
     requests: MemberRequests
     events: StudyEvents = field(default_factory=StudyEvents)
     revision: Revision = field(default_factory=Revision)
+    seen_states: SeenStates = field(default_factory=SeenStates)
     workers: Workers = field(default_factory=Workers)
     checks: HealthChecks = field(default_factory=HealthChecks)
     typed_addresses: dict[NodeId, str] = field(default_factory=dict)
@@ -75,7 +77,11 @@ class NodeContext(Mutable):
     async def wait_for_others(self, limit_s: float) -> None:
         """Wait, up to the time limit, until nobody is using the archive or transferring a study."""
         with trio.move_on_after(limit_s):
-            while not self.executor.is_idle or self.connections.pacer.transfers:
+            while (
+                not self.executor.is_idle
+                or self.connections.pacer.transfers
+                or self.events.being_read
+            ):
                 await trio.sleep(0.5)
 
     @property

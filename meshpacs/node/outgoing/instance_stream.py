@@ -3,7 +3,7 @@
 While the sender waits for the receiver, `ReadAhead` reads and verifies the next instances.
 """
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager
 from functools import partial
 from itertools import islice, takewhile
@@ -21,6 +21,7 @@ from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.mesh.transport.encrypted_stream import BufferPool
 from meshpacs.node.outgoing.data_set import DataSet, Leaf, Piece, piece_size
 from meshpacs.node.outgoing.gate import OpenStudy
+from meshpacs.node.outgoing.holder_checks import NOT_NEEDED, CheckResult
 from meshpacs.query.query import CompletenessReport
 
 T = TypeVar("T")
@@ -46,7 +47,7 @@ NextChunks = Callable[[Leaf, int], Sequence[Leaf]]
 
 
 class HeldInstances:
-    """Single instances that are here, with the interface of a finished fetch."""
+    """Instances that are here, with the interface of a finished fetch."""
 
     def __init__(self, selection: Selection, entries: tuple[InstanceEntry, ...]) -> None:
         """`entries` are all selected instances."""
@@ -71,8 +72,14 @@ class InstanceStream:
         executor: ArchiveExecutor,
         open_study: Callable[[], Awaitable[OpenStudy]],
         part: Selection | None = None,
+        checked: CheckResult = NOT_NEEDED,
     ) -> None:
-        """The caller keeps the fetch running. With `part`, only those instances are returned."""
+        """The caller keeps the fetch running. With `part`, only those instances are returned.
+
+        `checked` is the check of a study of which some instances are here.
+        """
+        self._checked = checked
+        self._left_out: Collection[InstanceEntry] = ()
         self._fetch = fetch
         self._part = part
         self._executor = executor
@@ -100,8 +107,8 @@ class InstanceStream:
             Unavailable: the mesh could not be asked.
         """
         fetch = self._fetch
-        while not fetch.entries and not fetch.ended.is_set():
-            await fetch.changed.wait()
+        if not isinstance(fetch, HeldInstances):
+            await fetch.wait_for_entries()
         if not fetch.entries and fetch.fault is not None:
             raise fetch.fault
         if self._open_study is not None:
@@ -127,7 +134,16 @@ class InstanceStream:
     @property
     def report(self) -> CompletenessReport | None:
         """The members that were asked for the study; None if none had to be."""
-        return self._fetch.report
+        return self._checked.report or self._fetch.report
+
+    @property
+    def may_lack(self) -> bool:
+        """Whether instances may be missing from `entries` although their holder is online."""
+        return self._checked.may_lack
+
+    def leave_out(self, entries: Collection[InstanceEntry]) -> None:
+        """Let the iteration omit these instances. Call it before the iteration begins."""
+        self._left_out = entries
 
     # Not a generator: the caller may stop in the middle, and then nothing needs to be closed.
 
@@ -142,7 +158,7 @@ class InstanceStream:
     async def __anext__(self) -> InstanceEntry:
         fetch = self._fetch
         if self._wanted is None:
-            self._wanted = set(await self.entries())
+            self._wanted = set(await self.entries()).difference(self._left_out)
             self._ready = [entry for entry in reversed(fetch.present) if entry in self._wanted]
             self._awaited = len(self._wanted)
         while not self._ready:

@@ -1,6 +1,7 @@
 """Finds the metadata of a study at all clinics, without fetching the images."""
 
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import nullcontext
 from functools import partial
 from itertools import chain
 from math import inf
@@ -14,7 +15,6 @@ from meshpacs.common.fetch_results import NoHolderFound
 from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.structs import Component, Frozen
-from meshpacs.dataset.attributes import UNIQUE_KEYS, Level
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
 from meshpacs.mesh.fetching.metadata_client import request_metadata
 from meshpacs.mesh.fetching.selection import Selection
@@ -22,10 +22,11 @@ from meshpacs.mesh.transport.link import Link
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.member_requests import NoAnswer, ask_members
 from meshpacs.node.outgoing.gate import OpenStudy
-from meshpacs.query.query import CompletenessReport, Query, Row
+from meshpacs.node.outgoing.holder_checks import HolderChecks
+from meshpacs.node.outgoing.local_studies import LocalStudies
+from meshpacs.query.query import CompletenessReport
 
-Ask = Callable[[Query], Awaitable[tuple[Mapping[NodeId, tuple[Row, ...]], CompletenessReport]]]
-"""Queries all members; returns the rows of each, and the report."""
+Holdings = dict[NodeId, tuple[InstanceEntry, ...]]
 
 SMALL_BYTES = 16 * 1024
 """Compressed metadata of fewer bytes is read without a thread."""
@@ -78,12 +79,17 @@ class StudyMetadata(Frozen):
 
 class MetadataFinder(Component):
     _context: NodeContext
-    _ask: Ask
+    _local_studies: LocalStudies
+    _checks: HolderChecks
     _fetcher: FetchManager
     """Gets the images from holders that send no metadata."""
 
     async def find(
-        self, open_study: Callable[[], Awaitable[OpenStudy]], selection: Selection
+        self,
+        open_study: Callable[[], Awaitable[OpenStudy]],
+        selection: Selection,
+        *,
+        can_warn: bool,
     ) -> StudyMetadata:
         """The metadata of a study, or of some of its series or instances.
 
@@ -91,18 +97,24 @@ class MetadataFinder(Component):
             NoHolderFound: no member that answered holds any.
             MeshError: the index cannot be read, or the mesh cannot be asked.
         """
-        # Read before `own`, because a fetch may end in between.
-        staged = self._fetcher.staged(selection) if selection.instances else ()
-        own = await self._own(selection)
-        for here in (own, staged):
-            if selection.instances and len(here) == len(selection.instances):
-                return await self._result(open_study, selection, here, {}, (), None)
-        if own and self._context.is_only_member:
+        if selection.instances:
+            # Read before the archive, because a fetch may end in between.
+            staged = self._fetcher.staged(selection)
+            for here in (await self._own(selection), staged):
+                if len(here) == len(selection.instances):
+                    return await self._result(open_study, selection, here, {}, (), None)
+        elif self._context.is_only_member and (own := await self._own(selection)):
             return await self._result(open_study, selection, own, {}, (), None)
         study = selection.study_uid
-        query = Query(Level.STUDY, keys=((UNIQUE_KEYS[Level.STUDY], (study,)),))
-        rows, report = await self._ask(query)
-        lacking, holders = await self._lacking(selection, own, rows)
+        local = await self._local_studies.get(study)
+        with (
+            nullcontext() if local.has_all(selection) else self._context.connections.pacer.slowed()
+        ):
+            checked = await self._checks.check(local, selection, can_warn=can_warn)
+            holdings = await self._holdings(study, tuple(checked.differing))
+        report = (await self._checks.with_holdings(checked, local, holdings)).report
+        own = selection.of(local.stored)
+        lacking, holders = _lacking(selection, own, holdings)
         elsewhere = dict(lacking)
         received: list[bytes] = []
         for holder, entries in holders.items():
@@ -122,32 +134,10 @@ class MetadataFinder(Component):
         read = some if selection.instances else partial(archive.study_entries, study, series)
         return selection.of(await self._context.executor.read(read))
 
-    async def _lacking(
-        self,
-        selection: Selection,
-        own: Sequence[InstanceEntry],
-        rows: Mapping[NodeId, tuple[Row, ...]],
-    ) -> tuple[dict[str, InstanceEntry], dict[NodeId, tuple[InstanceEntry, ...]]]:
-        """The images that are not here, by SOP Instance UID, and each holder's images."""
-        study = selection.study_uid
-        roots = {
-            node: {state.root for row in found for state in row.studies if state.study_uid == study}
-            for node, found in rows.items()
-        }
-        here = roots.pop(self._context.node, set())
-        differing = [node for node, found in sorted(roots.items()) if found and found != here]
-        if not differing:
-            return {}, {}
-        holdings = await self._fetcher.holdings([(study, differing)])
-        holders = {node: selection.of(entries) for (node, _), entries in holdings.items()}
-        present = {entry.sop_uid for entry in own}
-        lacking = {
-            entry.sop_uid: entry
-            for entries in holders.values()
-            for entry in entries
-            if entry.sop_uid not in present
-        }
-        return lacking, dict(sorted(holders.items(), key=lambda item: -len(item[1])))
+    async def _holdings(self, study_uid: str, holders: Sequence[NodeId]) -> Holdings:
+        """The images of those holders that list them in time."""
+        found = await self._fetcher.holdings([(study_uid, holders)]) if holders else {}
+        return {node: entries for (node, _), entries in found.items()}
 
     async def _receive(
         self,
@@ -211,6 +201,21 @@ class MetadataFinder(Component):
         sent = {uid for each in received for uid in await trio.to_thread.run_sync(_uids, each)}
         wanted, not_sent = here | elsewhere.keys(), elsewhere.keys() - here - sent
         return StudyMetadata(found, received, frozenset(wanted), report, frozenset(not_sent))
+
+
+def _lacking(
+    selection: Selection, own: Sequence[InstanceEntry], holdings: Holdings
+) -> tuple[dict[str, InstanceEntry], Holdings]:
+    """The selected images that are not here, by SOP Instance UID, and those of each holder."""
+    holders = {node: selection.of(entries) for node, entries in holdings.items()}
+    present = {entry.sop_uid for entry in own}
+    lacking = {
+        entry.sop_uid: entry
+        for entries in holders.values()
+        for entry in entries
+        if entry.sop_uid not in present
+    }
+    return lacking, dict(sorted(holders.items(), key=lambda item: -len(item[1])))
 
 
 def _uids(compressed: bytes) -> list[str]:

@@ -1,7 +1,7 @@
 """`Retrievals`: fetches, retrieves and exports studies of the whole mesh."""
 
 from collections import OrderedDict, deque
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import ExitStack, asynccontextmanager
 from functools import partial
 from pathlib import Path
@@ -9,15 +9,18 @@ from pathlib import Path
 import trio
 
 from meshpacs.common.fetch_results import FetchDone
+from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.structs import replace
 from meshpacs.mesh.fetching.fetch_manager import FetchHandle, FetchManager
 from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.outgoing.entry_cache import EntryCache
 from meshpacs.node.outgoing.gate import Gate, OpenStudy, Withheld, recipient
+from meshpacs.node.outgoing.holder_checks import HolderChecks
 from meshpacs.node.outgoing.instance_stream import HeldInstances, InstanceStream
+from meshpacs.node.outgoing.local_studies import LocalStudies, LocalStudy
 from meshpacs.node.outgoing.metadata import MetadataFinder, StudyMetadata
-from meshpacs.node.search.finder import Finder
+from meshpacs.node.search.finder import Finder, located_at
 from meshpacs.query.merge import QueryResult
 
 VIEWED_SERIES = 256
@@ -27,16 +30,28 @@ ORDERED_STUDIES = 32
 """Number of studies for which the order of the images on the page is remembered."""
 
 
+Open = Callable[[], Awaitable[OpenStudy]]
+
+
 class Retrievals:
     """Fetches missing studies from other members, and opens them at the gate."""
 
-    def __init__(self, finder: Finder, gate: Gate, fetcher: FetchManager) -> None:
+    def __init__(
+        self,
+        finder: Finder,
+        gate: Gate,
+        fetcher: FetchManager,
+        local_studies: LocalStudies,
+        checks: HolderChecks,
+    ) -> None:
         """Studies are opened at the gate for `recipient()`."""
         self._context = finder.context
         self._finder = finder
         self._gate = gate
         self._fetcher = fetcher
-        self._metadata = MetadataFinder(finder.context, finder.ask_everyone, fetcher)
+        self._local_studies = local_studies
+        self._checks = checks
+        self._metadata = MetadataFinder(finder.context, local_studies, checks, fetcher)
         self._entry_cache = EntryCache(finder.context.executor)
         self._viewed: OrderedDict[Selection, Selection] = OrderedDict()
         """The first instance that a viewer has requested of each series of another clinic."""
@@ -108,11 +123,13 @@ class Retrievals:
         instances: frozenset[str] = frozenset(),
         viewing: bool = False,
         export: bool = False,
+        can_warn: bool = False,
     ) -> AsyncIterator[InstanceStream]:
         """Give the instances of a study, or of some of its series, one by one, from any holder.
 
         Leaving the context stops the transfer. Single `instances` that are here are given at once,
-        without asking other members.
+        without asking other members. If a study or series is here, entering waits for the check
+        whether others have more of it; for `can_warn` see `HolderChecks.check`.
 
         `viewing`: a viewer requests single instances of one series. From the second one on, or
         after `prepare_viewing`, the whole series is fetched: those that are requested first, then
@@ -125,25 +142,94 @@ class Retrievals:
         selection, is_part = await self._readable(Selection(study_uid, series, instances))
         await self._context.events.used.tell(study_uid)
         open_study = partial(self._open, study_uid, export=export, is_part=is_part)
-        instances, executor = selection.instances, self._context.executor
-        reading = self._context.events.reading(study_uid)
-        if instances:
-            held = await self._entry_cache.entries(selection)
-            if len(held) == len(instances) and held == selection.of(held):
-                with reading:
-                    yield InstanceStream(HeldInstances(selection, held), executor, open_study)
+        with self._context.events.reading(study_uid):
+            held = await self._held(selection) if selection.instances else ()
+            if held and len(held) == len(selection.instances):
+                yield InstanceStream(
+                    HeldInstances(selection, held), self._context.executor, open_study
+                )
                 return
+            local = await self._local(study_uid) if held or not selection.instances else None
+            if local is not None and selection.of(local.present):
+                retrieval = self._checked(selection, local, open_study, can_warn=can_warn)
+            else:
+                retrieval = self._fetched(selection, open_study, viewing=viewing)
+            async with retrieval as source:
+                yield source
+
+    @asynccontextmanager
+    async def retrieve_local(
+        self,
+        study_uid: str,
+        *,
+        series: frozenset[str] = frozenset(),
+        instances: frozenset[str] = frozenset(),
+    ) -> AsyncIterator[InstanceStream | None]:
+        """Give those instances of `retrieve` that are here, without waiting for any member.
+
+        Yields None if there are none. The caller must also call `retrieve` for the others.
+        """
+        selection, is_part = await self._readable(Selection(study_uid, series, instances))
+        with self._context.events.reading(study_uid):
+            held = await self._held(selection) if selection.instances else ()
+            if not held or len(held) < len(selection.instances):
+                held = selection.of((await self._local(study_uid)).present)
+            if not held:
+                yield None
+                return
+            open_study = partial(self._open, study_uid, is_part=is_part)
+            yield InstanceStream(HeldInstances(selection, held), self._context.executor, open_study)
+
+    async def _held(self, selection: Selection) -> tuple[InstanceEntry, ...]:
+        """The single instances of a selection that are visible here."""
+        return selection.of(await self._entry_cache.entries(selection))
+
+    async def _local(self, study_uid: str) -> LocalStudy:
+        await self._fetcher.wait_unblocked(study_uid)
+        return await self._local_studies.get(study_uid)
+
+    @asynccontextmanager
+    async def _checked(
+        self, selection: Selection, local: LocalStudy, open_study: Open, *, can_warn: bool
+    ) -> AsyncIterator[InstanceStream]:
+        """Retrieve a selection that is at least partly here, dialling only differing holders."""
+        executor = self._context.executor
+        checked = await self._checks.check(local, selection, can_warn=can_warn)
+        local = await self._local(selection.study_uid)  # it may have changed during the check
+        if local.has_all(selection) and not checked.differing:
+            held = HeldInstances(selection, selection.of(local.present))
+            yield InstanceStream(held, executor, open_study, checked=checked)
+            return
+        located = located_at(checked.differing, checked.report, self._context.node)
+        async with self._fetcher.fetch(selection, located=located) as following:
+            fetch = following.fetch
+            await fetch.wait_for_entries()
+            checked = await self._checks.with_holdings(checked, local, fetch.holdings)
+            yield InstanceStream(fetch, executor, open_study, checked=checked)
+
+    @asynccontextmanager
+    async def _fetched(
+        self, selection: Selection, open_study: Open, *, viewing: bool
+    ) -> AsyncIterator[InstanceStream]:
+        """Retrieve a selection of which nothing is here."""
         whole = self._fetched_for_viewer(selection) if viewing else selection
-        with reading, self._context.connections.pacer.slowed(), ExitStack() as waiting:
+        with ExitStack() as searching, ExitStack() as waiting:
+            # Once the holders are found, the links to them slow the copies.
+            searching.enter_context(self._context.connections.pacer.slowed())
+
+            async def open_found() -> OpenStudy:
+                searching.close()
+                return await open_study()
+
             async with self._fetcher.fetch(whole) as following:
                 fetch = following.fetch
                 if whole != selection:
                     fetch.runs_to_end = True
-                    order = self._orders.get(study_uid, ())
-                    for sop_uid in sorted(instances):
+                    order = self._orders.get(selection.study_uid, ())
+                    for sop_uid in sorted(selection.instances):
                         waiting.enter_context(fetch.viewed(sop_uid, order))
                 part = selection if whole != selection else None
-                yield InstanceStream(fetch, executor, open_study, part)
+                yield InstanceStream(fetch, self._context.executor, open_found, part)
                 if viewing and fetch.stored:  # its metadata is requested next
                     fetch.runs_to_end = True
 
@@ -209,8 +295,11 @@ class Retrievals:
         *,
         series: frozenset[str] = frozenset(),
         instances: frozenset[str] = frozenset(),
+        can_warn: bool = False,
     ) -> StudyMetadata:
         """The metadata of a study, or of some of its series, without fetching them.
+
+        For `can_warn` see `HolderChecks.check`.
 
         Raises:
             NoHolderFound: no member that answered holds any.
@@ -224,8 +313,7 @@ class Retrievals:
                 await anext(source, None)
         selection, is_part = await self._readable(Selection(study_uid, series, instances))
         open_study = partial(self._open, study_uid, is_part=is_part)
-        with self._context.connections.pacer.slowed():
-            return await self._metadata.find(open_study, selection)
+        return await self._metadata.find(open_study, selection, can_warn=can_warn)
 
     async def tar_file(self, study_uid: str) -> Iterator[bytes]:
         """A study's files, for a caller whose folders this node cannot open."""

@@ -17,7 +17,7 @@ from meshpacs.common.disk import DiskFull
 from meshpacs.common.errors import Damaged, MeshError, Unavailable
 from meshpacs.common.fetch_results import FetchDone
 from meshpacs.common.ids import NodeId, short
-from meshpacs.common.instances import study_root
+from meshpacs.common.instances import StudyState, study_root
 from meshpacs.common.limits import GIB, MIB
 from meshpacs.common.logger import log
 from meshpacs.common.structs import Component
@@ -111,6 +111,11 @@ class CopyMaker(Component):
         )
         offered_bytes = (await self.space()).offered_bytes
         here, inside = set(uids).difference(absent), list[str]()
+        self._context.seen_states.add(
+            StudyState(study.study_uid, study.root, study.instances)
+            for study, _ in offers
+            if study.study_uid in here
+        )
         if here and offerer != self._node:  # a second owner must not count on a withheld copy
             inside = await read(lambda: [*filter(self._kept_inside().__contains__, here)])
         now_s = self._context.clock.wall_s()

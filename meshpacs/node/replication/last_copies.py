@@ -12,6 +12,7 @@ from meshpacs.common.errors import MeshError
 from meshpacs.common.logger import log
 from meshpacs.common.structs import Component
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
+from meshpacs.mesh.fetching.fetch_services import Located
 from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.node.replication.intervals import Intervals
 
@@ -45,7 +46,7 @@ class LastCopies(Component):
         try:
             if not (holders := (await self._fetcher.locate(uid)).holders):
                 return  # no fetch has begun, which would keep a user from giving the study up
-            async with self._fetcher.fetch(Selection(uid), holders=holders) as fetch:
+            async with self._fetcher.fetch(Selection(uid), located=Located(holders)) as fetch:
                 async for _ in fetch:
                     pass
                 await fetch.end()

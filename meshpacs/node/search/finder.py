@@ -7,15 +7,18 @@ from collections.abc import (
     Collection,
     Container,
     Iterable,
+    Iterator,
     Mapping,
     Sequence,
 )
 from contextlib import AsyncExitStack, asynccontextmanager
+from itertools import chain
 from typing import Protocol
 
 import trio
 
 from meshpacs.common.ids import SECOND, Micros, NodeId
+from meshpacs.common.instances import StudyState
 from meshpacs.common.structs import Component, replace
 from meshpacs.dataset.attributes import UNIQUE_KEYS, Level
 from meshpacs.mesh.fetching.fetch_services import Located
@@ -31,7 +34,7 @@ from meshpacs.node.search.match_pages import MatchPages
 from meshpacs.node.search.sorted_page import Answer, SortedPage
 from meshpacs.query.matching import Predicate
 from meshpacs.query.merge import Match, Progress, QueryResult
-from meshpacs.query.naming import named_in
+from meshpacs.query.naming import exact_values, named_in
 from meshpacs.query.query import (
     CompletenessReport,
     Everyone,
@@ -231,21 +234,22 @@ class Finder:
             await self._naming.prepare(query, for_own=False)
         return self._naming.unreadable()
 
-    async def ask_everyone(self, query: Query) -> Answers:
-        """Like the function `ask_everyone`, for a user.
+    @asynccontextmanager
+    async def find_holders(self, study_uid: str) -> AsyncIterator[PendingQuery]:
+        """Ask all members for their state of a study, for a user.
 
         The query repeats the patient's name, for holders that were off when it was first sent.
         """
-        pending = await self._pending_query(query, for_own=False)
+        pending = await self._pending_query(_by_uid(study_uid), for_own=False)
         async with self._sent(pending, Everyone(), None):
-            return await pending.answers()
+            yield pending
 
     async def locate(self, study_uid: str) -> Located:
         """Ask all members which of them hold a study, and let this clinic read it."""
-        query = _by_uid(study_uid)
-        if self.context.is_only_member and not await self.count_lost(query):
+        if self.context.is_only_member and not await self.count_lost(_by_uid(study_uid)):
             return Located((), ())
-        return _located(self.context, *await self.ask_everyone(query))
+        async with self.find_holders(study_uid) as pending:
+            return _located(self.context, *await pending.answers())
 
     @asynccontextmanager
     async def _sent(
@@ -256,6 +260,7 @@ class Finder:
                 yield
         finally:
             self._naming.note_rows(row for rows in pending.rows.values() for row in rows)
+            self.context.seen_states.add(_differing_states(pending, self.context.node))
 
     async def find_quickly(self, query: Query, *, local_only: bool = False) -> QueryResult:
         """The result of a query that waits only briefly for other members."""
@@ -347,13 +352,30 @@ def _by_uid(study_uid: str) -> Query:
     return Query(Level.STUDY, keys=((UNIQUE_KEYS[Level.STUDY], (study_uid,)),))
 
 
+def _differing_states(pending: PendingQuery, own: NodeId) -> Iterator[StudyState]:
+    """Other members' differing states of the studies that a query has found here, or names."""
+    here = {state.study_uid: state for row in pending.rows.get(own, ()) for state in row.studies}
+    studies = {*here, *exact_values(pending.query, UNIQUE_KEYS[Level.STUDY])}
+    for row in chain.from_iterable(pending.rows.values()):
+        for state in row.studies:
+            if state.study_uid in studies and state != here.get(state.study_uid):
+                yield state
+
+
 def _located(
     context: NodeContext, rows: Mapping[NodeId, tuple[Row, ...]], report: CompletenessReport
 ) -> Located:
+    return located_at((node for node in rows if rows[node]), report, context.node)
+
+
+def located_at(
+    holders: Iterable[NodeId], report: CompletenessReport | None, own: NodeId
+) -> Located:
+    """The holders other than this node, with the members that their query has not heard."""
     complete = (Status.ANSWERED, Status.TRUNCATED)
-    others = [member for member in report.asked if member.node != context.node]
+    others = [] if report is None else [each for each in report.asked if each.node != own]
     return Located(
-        holders=tuple(sorted(node for node in rows if rows[node] and node != context.node)),
+        holders=tuple(sorted(node for node in holders if node != own)),
         unheard=tuple(member.node for member in others if member.status not in complete),
         report=report,
     )

@@ -216,5 +216,5 @@ async def test_details_of_failures_are_logged_and_not_sent(
     assert not any("/" in comment or "Muster" in comment for comment in comments)
     assert all(len(comment) <= 64 for comment in comments)
     logged = [line for line in lines if line["event"] == "dicom_request_failed"]
-    assert len(logged) == 4
+    assert len(logged) == 5  # the last request searches this archive, and then the mesh
     assert all(SECRET in line["what"] for line in logged)

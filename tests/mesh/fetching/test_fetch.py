@@ -1063,7 +1063,7 @@ async def test_known_holders_are_not_searched_again(tmp_path: Path) -> None:
             raise AssertionError
 
         bert.fetcher._services = replace(bert.fetcher._services, locate=never)
-        async with bert.fetcher.fetch(Selection(STUDY), holders=[anna.node]) as following:
+        async with bert.fetcher.fetch(Selection(STUDY), located=Located((anna.node,))) as following:
             events = [event async for event in following]
         assert cast("FetchDone", events[-1]).instances == 2
 

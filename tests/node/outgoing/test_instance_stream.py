@@ -175,12 +175,14 @@ async def test_a_corrected_study_is_given_with_its_new_name(tmp_path):
 
 
 @pytest.mark.timeout(120)
-async def test_copies_are_slow_while_a_study_is_sent(tmp_path):
+async def test_a_local_retrieval_does_not_slow_the_copies(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
         await nord.take_in(tmp_path / "n", {"0": instance(0)})
         pacer = nord.service.context.connections.pacer
         async with nord.service.retrievals.retrieve(STUDY):
+            assert pacer.transfers == 0
+        async with nord.service.retrievals.retrieve("1.2.9"):  # it is sought at other members
             assert pacer.transfers == 1
         assert pacer.transfers == 0
 

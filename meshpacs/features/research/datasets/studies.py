@@ -128,9 +128,10 @@ class CollectionStudies:
         instances: frozenset[str] = frozenset(),
         viewing: bool = False,
         export: bool = False,
+        can_warn: bool = False,
     ) -> AsyncIterator[InstanceStream]:
         """Like `Retrievals.retrieve`, within the collection."""
-        del viewing
+        del viewing, can_warn
         selection = Selection(study_uid, series, instances)
         study, entries = await self._select(selection)
         if export:
@@ -147,8 +148,10 @@ class CollectionStudies:
         *,
         series: frozenset[str] = frozenset(),
         instances: frozenset[str] = frozenset(),
+        can_warn: bool = False,
     ) -> StudyMetadata:
         """Like `Retrievals.find_metadata`, within the collection."""
+        del can_warn
         study, entries = await self._select(Selection(study_uid, series, instances))
         found = await self._executor.read(
             lambda: (

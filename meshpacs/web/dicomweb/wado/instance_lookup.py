@@ -12,9 +12,10 @@ from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.logger import log
 from meshpacs.node.outgoing.instance_stream import InstanceStream
 from meshpacs.query.delivery import is_uid
+from meshpacs.query.query import CompletenessReport
 from meshpacs.web.admin_json import cancel_on_disconnect
 from meshpacs.web.callers import CALLER
-from meshpacs.web.dicomweb.http.responses import NO_STORE, no_holder
+from meshpacs.web.dicomweb.http.responses import NO_STORE, missing_members, no_holder
 from meshpacs.web.dicomweb.served import Served
 from meshpacs.web.error_responses import error_response
 from meshpacs.web.http_connection import BODY_FOLLOWS, SEND_BYTES, THREAD_BODY, ThreadBody
@@ -98,7 +99,13 @@ class StreamedResponse:
 
 
 def retrieval(
-    node: Served, request: Request, answer: Answer, *, viewing: bool = False, export: bool = False
+    node: Served,
+    request: Request,
+    answer: Answer,
+    *,
+    viewing: bool = False,
+    export: bool = False,
+    can_warn: bool = False,
 ) -> ASGIApp:
     """The response to a request for the instances of a study or a series, or for one instance.
 
@@ -108,7 +115,12 @@ def retrieval(
     async def retrieve(reply: Reply) -> ASGIApp | None:
         study, series, instances = selected_uids(request)
         async with node.retrievals.retrieve(
-            study, series=series, instances=instances, viewing=viewing, export=export
+            study,
+            series=series,
+            instances=instances,
+            viewing=viewing,
+            export=export,
+            can_warn=can_warn,
         ) as source:
             entries = await source.entries()
             log_retrieval(request, study, len(entries))
@@ -144,6 +156,11 @@ def log_retrieval(request: Request, study_uid: str, instances: int) -> None:
     write = log.debug if "instance" in request.path_params else log.info
     caller = request.scope[CALLER].name
     write("dicomweb_retrieval", caller=caller, study=study_uid, instances=instances)
+
+
+def absence_warning(node: Served, report: CompletenessReport | None) -> str:
+    """The warning that names the members whose instances may be missing; empty if none."""
+    return "" if report is None or report.covered else missing_members(report, node.names())
 
 
 def missing_instances(count: int) -> Unavailable:

@@ -15,10 +15,10 @@ from meshpacs.dicom.scu.c_store import syntaxes_for
 from meshpacs.node.outgoing.instance_stream import InstanceStream
 from meshpacs.web.callers import CALLER
 from meshpacs.web.dicomweb.http.media_types import MediaRange, accepted_media
-from meshpacs.web.dicomweb.http.responses import missing_members, not_acceptable
+from meshpacs.web.dicomweb.http.responses import not_acceptable
 from meshpacs.web.dicomweb.operations import DICOM
 from meshpacs.web.dicomweb.served import Served
-from meshpacs.web.dicomweb.wado.instance_lookup import Reply, retrieval
+from meshpacs.web.dicomweb.wado.instance_lookup import Reply, absence_warning, retrieval
 from meshpacs.web.dicomweb.wado.instance_sender import InstanceSender
 from meshpacs.web.dicomweb.wado.zip_file import ZIP, send_zip
 from meshpacs.web.error_responses import error_json
@@ -114,10 +114,10 @@ async def retrieve_instances(node: Served, request: Request) -> ASGIApp:
             reply,
             multipart=multipart,
             left_out=len(entries) - len(chosen),
-            warning=missing_members(source.report, node.names()) if source.report else "",
+            warning=absence_warning(node, source.report),
             stored_if_damaged=accepted.default,
         )
         await sender.run(chosen)
         return None
 
-    return retrieval(node, request, answer, export=is_whole)
+    return retrieval(node, request, answer, export=is_whole, can_warn=True)

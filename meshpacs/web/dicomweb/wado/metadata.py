@@ -37,7 +37,9 @@ async def retrieve_metadata(node: Served, request: Request) -> ASGIApp:
 
     async def answer(reply: instance_lookup.Reply) -> None:
         study, series, instances = instance_lookup.selected_uids(request)
-        found = await node.retrievals.find_metadata(study, series=series, instances=instances)
+        found = await node.retrievals.find_metadata(
+            study, series=series, instances=instances, can_warn=True
+        )
         instance_lookup.log_retrieval(request, study, len(found.wanted))
         pieces = _write(
             writer, found.documents(), f"{responses.root_address(request)}/studies/{study}"
@@ -48,7 +50,7 @@ async def retrieve_metadata(node: Served, request: Request) -> ASGIApp:
         reasons = found.reasons
         if len(reasons) >= len(found.wanted):
             raise Unavailable(_left_out(reasons), "Try again, or retrieve the whole instance.")
-        warnings = [responses.missing_members(found.report, node.names())] if found.report else []
+        warnings = [instance_lookup.absence_warning(node, found.report)]
         if reasons:
             warnings.append(_left_out(reasons))
         headers = {"Content-Type": writer.content_type} | responses.warning_header(*warnings)

@@ -21,7 +21,12 @@ from meshpacs.web.dicomweb.http.responses import instance_address, not_acceptabl
 from meshpacs.web.dicomweb.served import Served
 from meshpacs.web.dicomweb.wado.documents import DOCUMENT_TYPES, REPORTS, send_document, send_report
 from meshpacs.web.dicomweb.wado.frames import check_numbers, read_frame_list, retrieve_frames
-from meshpacs.web.dicomweb.wado.instance_lookup import Reply, missing_instances, retrieval
+from meshpacs.web.dicomweb.wado.instance_lookup import (
+    Reply,
+    absence_warning,
+    missing_instances,
+    retrieval,
+)
 from meshpacs.web.dicomweb.wado.rendering_parameters import read_rendering
 from meshpacs.web.error_responses import error_response
 
@@ -79,7 +84,7 @@ async def retrieve_rendered(node: Served, request: Request) -> ASGIApp:
     elif one and accepted is not None and not accepted.multipart and accepted.media_type != GIF:
         select = partial(_these_frames, (1,))
     pictures = _Pictures(node, request, rendering, select, warnings)
-    return retrieval(node, request, pictures.send_one if one else pictures.send_all)
+    return retrieval(node, request, pictures.send_one if one else pictures.send_all, can_warn=True)
 
 
 async def retrieve_thumbnail(node: Served, request: Request) -> ASGIApp:
@@ -95,15 +100,17 @@ async def retrieve_thumbnail(node: Served, request: Request) -> ASGIApp:
     if "frames" in request.path_params:
         select = partial(_these_frames, read_frame_list(request.path_params["frames"])[:1])
 
-    def thumbnail_of(request: Request) -> ASGIApp:
+    def thumbnail_of(request: Request, *warnings: str) -> ASGIApp:
         return retrieval(
-            node, request, _Pictures(node, request, rendering, select, small=True).send_one
+            node,
+            request,
+            _Pictures(node, request, rendering, select, warnings, small=True).send_one,
         )
 
     async def answer(
         source: InstanceStream, entries: tuple[InstanceEntry, ...], reply: Reply
     ) -> ASGIApp | None:
-        del source, reply
+        del reply
         chosen = representative(entries)
         if chosen is None:
             return _no_picture()
@@ -111,11 +118,12 @@ async def retrieve_thumbnail(node: Served, request: Request) -> ASGIApp:
         uids = {"series": chosen.series_uid, "instance": chosen.sop_uid}
         if isinstance(node, CollectionStudies):
             uids["instance"] = await node.middle_of(chosen.series_uid) or chosen.sop_uid
-        return thumbnail_of(with_path(request, {**request.path_params, **uids}))
+        warning = absence_warning(node, source.report)
+        return thumbnail_of(with_path(request, {**request.path_params, **uids}), warning)
 
     if "instance" in request.path_params:
         return thumbnail_of(request)
-    return retrieval(node, request, answer)
+    return retrieval(node, request, answer, can_warn=True)
 
 
 def representative(entries: Sequence[InstanceEntry]) -> InstanceEntry | None:
@@ -179,6 +187,7 @@ class _Pictures:
         self._rendering = rendering
         self._select = select
         self._small = small
+        self._warnings = warnings
         self._headers = warning_header(*warnings)
 
     async def send_one(
@@ -243,6 +252,7 @@ class _Pictures:
         if not images or all(refusals):
             return refusals[0] if refusals else _no_picture()
         assert self._format is not None
+        self._headers = warning_header(*self._warnings, absence_warning(self._node, source.report))
         writer = MultipartWriter(self._format.media_type)
         async for entry in source:
             if entry not in images:

@@ -1,0 +1,230 @@
+"""`HolderChecks`: asks whether other members have more of a study than this archive.
+
+A *check* is one query for the study's state at every member (PROTOCOL 9.3.3). It runs in a task of
+its own, so that several requests can share it, and so that an answer which comes too late for one
+request counts for the next.
+"""
+
+import math
+from collections.abc import Callable, Collection, Mapping, Sequence
+
+import trio
+
+from meshpacs.common.cache import Cache
+from meshpacs.common.errors import MeshError
+from meshpacs.common.ids import SECOND, NodeId, QueryId
+from meshpacs.common.instances import InstanceEntry, StudyState
+from meshpacs.common.structs import Component, Frozen, replace
+from meshpacs.mesh.fetching.selection import Selection
+from meshpacs.mesh.pending_query import PendingQuery
+from meshpacs.node.outgoing.local_studies import LocalStudies, LocalStudy
+from meshpacs.node.search.finder import Finder
+from meshpacs.query.query import CompletenessReport, MemberAnswer, Status
+
+SHARED_S = 30.0
+"""Seconds from its start for which a check serves further requests for series of its study."""
+
+GROWING_US = 600 * SECOND
+"""Time after another clinic has added to a series, in which each request for it gets a check."""
+
+BRIEF_WAIT_S = 0.45
+"""Seconds that a check may delay a response with a warning, which then begins within 0.5 s."""
+
+MAX_CHECKS = 256
+"""Studies whose last check is kept."""
+
+
+class CheckResult(Frozen):
+    """The result of a check, for one request."""
+
+    differing: Mapping[NodeId, StudyState]
+    """The holders that may have selected instances which are not here."""
+    report: CompletenessReport | None
+    """The answer of each member; None if there is no other member."""
+    may_lack: bool = False
+    """Whether the mesh could not be asked, or a differing holder has not listed its instances."""
+
+
+NOT_NEEDED = CheckResult({}, None)
+
+
+class _Check:
+    """One query for a study's state at every member."""
+
+    def __init__(self, finder: Finder, study_uid: str) -> None:
+        self._finder = finder
+        self._context = finder.context
+        self._study_uid = study_uid
+        self._pending: PendingQuery | None = None
+        members = self._context.roster.members().values()
+        self._members = sorted(each.node for each in members if each.answers)
+        self._unlinked = [n for n in self._members if not self._context.connections.control(n)]
+        self.began_s = trio.current_time()
+        self.fault: MeshError | None = None
+        self.ended = trio.Event()
+        self._explained: trio.Event | None = None
+
+    async def run(self) -> None:
+        """Ask the members. Their answers replace the states that were seen before the check."""
+        seen = self._context.seen_states
+        earlier = set(seen.of(self._study_uid))
+        try:
+            async with self._finder.find_holders(self._study_uid) as self._pending:
+                async for _ in self._pending:
+                    seen.add(self.states.values())
+            seen.remove(self._study_uid, earlier.difference(self.states.values()))
+        except MeshError as fault:
+            self.fault = fault
+        finally:
+            self.ended.set()
+
+    async def explain(self, nursery: trio.Nursery) -> None:
+        """After the end, wait until the report says what the absent members hide.
+
+        That takes links to other members, so it is done only for requests that show the report.
+        """
+
+        async def work(pending: PendingQuery, done: trio.Event) -> None:
+            try:
+                await pending.answers()
+            except MeshError as fault:
+                self.fault = fault
+            finally:
+                done.set()
+
+        if self._pending is not None and not self.report.covered:
+            if self._explained is None:
+                self._explained = trio.Event()
+                nursery.start_soon(work, self._pending, self._explained)
+            await self._explained.wait()
+
+    @property
+    def states(self) -> dict[NodeId, StudyState]:
+        """The study's state at each other holder that has answered so far."""
+        answers = {} if self._pending is None else self._pending.rows
+        return {
+            node: state
+            for node, rows in answers.items()
+            if node != self._context.node
+            for row in rows
+            for state in row.studies
+            if state.study_uid == self._study_uid
+        }
+
+    @property
+    def report(self) -> CompletenessReport:
+        """The report so far, in which the members without an answer are unreachable."""
+        pending = self._pending
+        if pending is not None and pending.report is not None:
+            return pending.report
+        answered = {self._context.node, *(() if pending is None else pending.rows)}
+        members = tuple(
+            MemberAnswer(node, Status.ANSWERED if node in answered else Status.UNREACHABLE)
+            for node in self._members
+        )
+        return CompletenessReport(QueryId(b""), members, took_us=0)
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether the check has failed, or a member that it has missed is connected again."""
+        if self.fault is not None:
+            return True
+        if not self.ended.is_set():
+            return False
+        return any(
+            each.node in self._unlinked and self._context.connections.control(each.node)
+            for each in self.report.members
+            if each.status is Status.UNREACHABLE
+        )
+
+
+class HolderChecks(Component):
+    _finder: Finder
+    _local_studies: LocalStudies
+    _nursery: Callable[[], trio.Nursery]
+    """Returns the nursery of the node, in which the checks run."""
+
+    def __post_init__(self) -> None:
+        self._context = self._finder.context
+        self._checks = Cache[_Check](MAX_CHECKS, SHARED_S, self._stamp, trio.current_time)
+
+    def _stamp(self) -> object:
+        return self._context.revision.now(), len(self._context.roster.members())
+
+    async def check(
+        self, local: LocalStudy, selection: Selection, *, can_warn: bool
+    ) -> CheckResult:
+        """Find the holders that may have more of a selection.
+
+        `can_warn` says that the caller tells its client which members have not answered. If nothing
+        suggests that instances are lacking, it then waits only for `BRIEF_WAIT_S`.
+
+        Raises:
+            MeshError: the mesh cannot be asked, and the selection is not complete here.
+        """
+        if self._context.is_only_member:
+            return NOT_NEEDED
+        uid = selection.study_uid
+        has_all = local.has_all(selection)
+
+        def may_add(state: StudyState) -> bool:
+            return self._local_studies.may_add(state, local, selection)
+
+        def seems_complete(check: _Check | None) -> bool:
+            states = (*self._context.seen_states.of(uid), *(check.states.values() if check else ()))
+            return has_all and not local.has_unlisted and not any(map(may_add, states))
+
+        check = self._checks.get(uid)
+        may_share = seems_complete(check) and self._are_settled(local, selection.series)
+        if check is None or check.is_outdated or not may_share:
+            check = _Check(self._finder, uid)
+            self._checks.add(uid, check, 1, self._stamp())
+            self._nursery().start_soon(check.run)
+        if can_warn:
+            await self._wait(check, check.began_s + BRIEF_WAIT_S)
+            if not seems_complete(check):
+                await self._wait(check, math.inf)
+        else:
+            await check.ended.wait()
+        if check.fault is not None and not has_all:
+            raise check.fault
+        differing = {node: state for node, state in sorted(check.states.items()) if may_add(state)}
+        return CheckResult(differing, check.report, may_lack=check.fault is not None)
+
+    async def _wait(self, check: _Check, until_s: float) -> None:
+        """Wait for the answers, and for the explanation of the absent members."""
+        with trio.move_on_at(until_s):
+            if not check.ended.is_set():  # past the deadline, `wait` would skip the explanation
+                await check.ended.wait()
+            await check.explain(self._nursery())
+
+    def _are_settled(self, local: LocalStudy, series: Collection[str]) -> bool:
+        """Whether a request is for series to which no other clinic has added lately."""
+        since_us = self._context.clock.wall() - GROWING_US
+        return bool(series) and all(local.fetched_us.get(uid, 0) < since_us for uid in series)
+
+    async def with_holdings(
+        self,
+        result: CheckResult,
+        local: LocalStudy,
+        holdings: Mapping[NodeId, Sequence[InstanceEntry]],
+    ) -> CheckResult:
+        """Complete a check with the instances that the differing holders have listed.
+
+        A holder counts as unreachable if neither it nor another with its state has listed them.
+        """
+        if holdings:
+            await trio.to_thread.run_sync(self._local_studies.compare, local, holdings.values())
+        listed = {result.differing.get(node) for node in holdings}
+        unlisted = [node for node, state in result.differing.items() if state not in listed]
+        if not unlisted or result.report is None:
+            return result
+        return replace(result, report=_unreachable(result.report, unlisted), may_lack=True)
+
+
+def _unreachable(report: CompletenessReport, nodes: Collection[NodeId]) -> CompletenessReport:
+    members = (
+        replace(each, status=Status.UNREACHABLE) if each.node in nodes else each
+        for each in report.members
+    )
+    return replace(report, members=tuple(members))

@@ -1,0 +1,196 @@
+"""A study that is here leaves at once, and nothing that another clinic has is omitted silently."""
+
+import pytest
+import trio
+
+from meshpacs.common.disk import DiskFull
+from meshpacs.common.errors import Unavailable
+from meshpacs.dicom.scp.sub_operations import REPLACED, UNCHECKED
+from meshpacs.node.outgoing.holder_checks import SHARED_S
+from tests.dicom.running_server import MR
+from tests.mesh.fetching.fetch_nodes import STUDY
+from tests.node.outgoing.two_holders import SERIES, with_two_holders
+
+pytestmark = pytest.mark.expensive
+
+PATHS = "", "/metadata", SERIES, f"{SERIES}/metadata"
+
+
+def simulated(work):
+    def test(tmp_path):
+        with_two_holders(tmp_path, work)
+
+    return test
+
+
+@simulated
+async def test_series_share_a_check_for_a_while_and_studies_never(north, south):
+    for path in (SERIES, f"{SERIES}/metadata", SERIES):
+        assert (await north.wado(path))[:2] == (3, "")
+    assert north.counts == {"checks": 1}
+    await trio.sleep(SHARED_S)
+    await north.wado(SERIES)
+    assert north.counts == {"checks": 2}
+    await north.wado()
+    await north.wado("/metadata")
+    await north.move()
+    assert north.counts == {"checks": 5}
+
+
+@simulated
+async def test_a_series_to_which_another_clinic_has_just_added_is_always_checked(north, south):
+    assert (await south.wado(SERIES))[0] == 3
+    await north.receive(3)
+    assert (await south.wado(SERIES))[0] == 4
+    await trio.sleep(600)
+    south.counts.clear()
+    await south.wado(SERIES)
+    await south.wado(SERIES)
+    assert south.counts == {"checks": 1}
+
+
+@simulated
+async def test_a_difference_that_a_search_has_shown_is_waited_for(north, south):
+    await north.wado(SERIES)
+    await south.receive(3)
+    await north.node.find()
+    south.delay_s = 2
+    assert (await north.wado(SERIES))[:2] == (4, "")
+
+
+def test_a_difference_that_an_offer_has_shown_is_waited_for(tmp_path):
+    async def work(north, south):
+        south.node.service.fetcher.copy = lambda *_: trio.sleep_forever()
+        await north.receive(3)
+        await trio.sleep(40)
+        assert len(south.node.context.archive.study_entries(STUDY)) == 3
+        north.delay_s = 2
+        assert (await south.wado())[:2] == (4, "")
+
+    with_two_holders(tmp_path, work, copies_least=2, copies_space_gib=1)
+
+
+@pytest.mark.parametrize("path", PATHS)
+def test_wado_warns_of_a_late_member_whose_answer_counts_for_the_next_request(tmp_path, path):
+    async def work(north, south):
+        await south.receive(3)
+        south.delay_s = 2
+        instances, warning, took_s = await north.wado(path)
+        assert instances == 3
+        assert "1 of 2 clinics answered. Missing: South" in warning
+        assert took_s <= 0.5
+        await trio.sleep(2 * SHARED_S)
+        assert (await north.wado(path))[:2] == (4, "")
+
+    with_two_holders(tmp_path, work)
+
+
+@simulated
+async def test_a_shared_check_delays_only_once_and_a_late_answer_ends_its_warning(north, south):
+    south.delay_s = 2
+    await north.wado(SERIES)
+    _, warning, took_s = await north.wado(SERIES)
+    assert "South" in warning
+    assert took_s < 0.1
+    await trio.sleep(3)
+    assert (await north.wado(SERIES))[:2] == (3, "")
+    assert north.counts == {"checks": 1}
+
+
+@simulated
+async def test_a_member_that_has_returned_is_asked_again(north, south):
+    await south.receive(3)
+    await south.node.stop()
+    await trio.sleep(1)
+    assert "South" in (await north.wado(SERIES))[1]
+    await south.node.start()
+    await trio.sleep(5)
+    assert (await north.wado(SERIES))[:2] == (4, "")
+
+
+@simulated
+async def test_instances_that_the_owner_has_listed_are_waited_for(north, south):
+    await north.receive(0, series="2")
+    await north.receive(0, series="3")
+    await south.wado(f"/series/{STUDY}.2")
+    seen = south.node.context.seen_states
+    seen.remove(STUDY, seen.of(STUDY))
+    north.delay_s = 2
+    assert (await south.wado())[:2] == (5, "")
+
+
+@simulated
+async def test_a_copy_that_lags_behind_is_not_dialled(north, south):
+    await north.receive(0, series="0")
+    assert (await north.wado())[:2] == (4, "")
+    assert north.counts == {"checks": 1}
+
+
+@simulated
+async def test_a_holder_with_another_series_is_dialled_once_for_this_one(north, south):
+    await south.receive(0, series="2")
+    for _ in range(3):
+        assert (await north.wado(SERIES))[:2] == (3, "")
+    assert north.counts == {"checks": 1, "links": 1}
+    assert (await north.wado())[:2] == (4, "")
+
+
+@simulated
+async def test_a_move_sends_local_instances_while_the_check_runs(north, south):
+    await south.receive(3)
+    await south.receive(0, study="1.2.3")
+    south.delay_s = 2
+    receiver = await north.move("1.2.3")
+    assert receiver.arrivals_s == [0, 0, 0, 2, 2]
+    assert (receiver.tally.total, receiver.tally.is_done, receiver.tally.doubt) == (5, True, "")
+    assert receiver.associations == 1
+
+
+@simulated
+async def test_a_late_series_of_another_class_gets_an_association_of_its_own(north, south):
+    await south.receive(0, series="2", sop_class=MR)
+    receiver = await north.move()
+    assert (receiver.tally.completed, receiver.associations) == (4, 2)
+
+
+@simulated
+async def test_a_move_says_that_it_has_sent_a_version_that_the_owner_has_replaced(north, south):
+    await north.receive(0, variant=1)
+    await north.node.service.corrections.use(STUDY, newer=True)
+    tally = (await south.move()).tally
+    assert (tally.completed, tally.doubt) == (4, REPLACED)
+    tally = (await south.move()).tally
+    assert (tally.completed, tally.doubt) == (3, "")
+
+
+@simulated
+async def test_a_differing_holder_that_lists_nothing_causes_a_warning(north, south):
+    await south.receive(3)
+    south.close_bulk_links()
+    for path in PATHS:
+        instances, warning, _ = await north.wado(path)
+        assert instances == 3
+        assert "Missing: South" in warning
+    assert (await north.move()).tally.doubt == UNCHECKED
+
+
+@simulated
+async def test_local_instances_leave_with_a_warning_if_the_mesh_cannot_be_asked(north, south):
+    async def refuse(*_):
+        raise Unavailable("This node asks the mesh too often.")
+
+    north.node.context.engine_driver.ask = refuse
+    assert "Missing: South" in (await north.wado())[1]
+    tally = (await north.move()).tally
+    assert (tally.completed, tally.doubt) == (3, UNCHECKED)
+
+
+@simulated
+async def test_local_instances_leave_if_the_disk_has_no_room_for_their_manifest(north, south):
+    def refuse(*_):
+        raise DiskFull("The disk is full.")
+
+    await north.receive(3)
+    north.node.context.archive.keep_manifest = refuse
+    for path in PATHS:
+        assert (await north.wado(path))[:2] == (4, "")

@@ -1,0 +1,56 @@
+"""What the retrieval of a local study costs on the internet connection, if a copy is elsewhere."""
+
+from collections import Counter
+from functools import partial
+
+import pytest
+import trio
+
+from meshpacs.node.outgoing.holder_checks import SHARED_S
+from tests.node.outgoing.two_holders import SERIES, with_two_holders
+from tests.request_costs.test_counts import TABLE
+
+pytestmark = pytest.mark.expensive
+
+
+def traffic(clinic):
+    counters = clinic.node.service.status.counters()
+    return Counter(
+        messages=sum(each.messages_in + each.messages_out for each in counters),
+        links=clinic.counts["links"],
+        bytes=sum(each.bytes_in + each.bytes_out for each in counters),
+    )
+
+
+async def cost(clinic, work, pause_s):
+    """The least of each count in some repetitions: a keepalive may fall into one."""
+    costs = []
+    for _ in range(3):
+        await trio.sleep(pause_s)
+        before = traffic(clinic)
+        await work()
+        await trio.sleep(0.05)  # the last messages of a query follow its answer
+        costs.append(traffic(clinic) - before)
+    return {name: min(each[name] for each in costs) for name in ("messages", "links", "bytes")}
+
+
+async def measure(north, _south):
+    series = partial(north.wado, SERIES)
+    return {
+        "a study by C-MOVE": await cost(north, north.move, 0),
+        "a study by WADO-RS": await cost(north, north.wado, 0),
+        "the metadata of a series": await cost(
+            north, partial(north.wado, f"{SERIES}/metadata"), SHARED_S
+        ),
+        "a series": await cost(north, series, SHARED_S),
+        "a series with a shared check": await cost(north, series, 0),
+    }
+
+
+@pytest.mark.parametrize("instances", [3, 100])
+def test_traffic_is_that_of_the_table_at_any_size_of_study(tmp_path, instances):
+    expected = {
+        name: counts | {"bytes": pytest.approx(counts["bytes"], rel=0.05)}
+        for name, counts in TABLE["local_retrievals"].items()
+    }
+    assert with_two_holders(tmp_path, measure, instances) == expected
