@@ -4,7 +4,7 @@ While the sender waits for the receiver, `ReadAhead` reads and verifies the next
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator, Sequence
-from contextlib import AbstractAsyncContextManager
+from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from itertools import islice, takewhile
 from typing import TypeVar
@@ -12,7 +12,7 @@ from typing import TypeVar
 import trio
 
 from meshpacs.archive.executor import ArchiveExecutor
-from meshpacs.common.errors import MeshError
+from meshpacs.common.errors import Damaged, MeshError
 from meshpacs.common.fetch_results import NoHolderFound, StudyLost
 from meshpacs.common.instances import InstanceEntry, leaf_count
 from meshpacs.common.limits import LEAF_BYTES
@@ -45,6 +45,9 @@ INSTANCES_PER_TURN = 64
 NextChunks = Callable[[Leaf, int], Sequence[Leaf]]
 """`next_chunks(leaf, count)`: up to `count` chunks that are requested after `leaf`, in order."""
 
+Refetch = Callable[[InstanceEntry], Awaitable[bool]]
+"""Fetches an instance whose file was damaged; returns whether it is here again."""
+
 
 class HeldInstances:
     """Instances that are here, with the interface of a finished fetch."""
@@ -73,11 +76,14 @@ class InstanceStream:
         open_study: Callable[[], Awaitable[OpenStudy]],
         part: Selection | None = None,
         checked: CheckResult = NOT_NEEDED,
+        refetch: Refetch | None = None,
     ) -> None:
         """The caller keeps the fetch running. With `part`, only those instances are returned.
 
-        `checked` is the check of a study of which some instances are here.
+        `checked` is the check of a study of which some instances are here. Without `refetch`, an
+        instance whose file is damaged fails.
         """
+        self._refetch = refetch
         self._checked = checked
         self._left_out: Collection[InstanceEntry] = ()
         self._fetch = fetch
@@ -200,7 +206,11 @@ class InstanceStream:
             if isinstance(piece, memoryview):
                 buffer[start:end] = piece
             else:
-                read(*piece, buffer[start:end])
+                try:
+                    read(*piece, buffer[start:end])
+                except Damaged as fault:
+                    trio.from_thread.run(self._replace, piece[0], fault)
+                    read(*piece, buffer[start:end])
             if end >= BLOCK_BYTES:
                 yield buffer[:end]
                 end = 0
@@ -258,11 +268,19 @@ class InstanceStream:
         del self._ready[len(self._ready) - count :]
         self._awaited -= count
 
-    def data_set(
+    @asynccontextmanager
+    async def data_set(
         self, entry: InstanceEntry, syntax: str, *, even: bool = False
-    ) -> AbstractAsyncContextManager[DataSet]:
+    ) -> AsyncIterator[DataSet]:
         """See `OpenStudy.data_set`. `leaf` and `blocks` read its stored pieces."""
-        return self.study.data_set(entry, syntax, even=even)
+        async with AsyncExitStack() as stack:
+            data_set = partial(self.study.data_set, entry, syntax, even=even)
+            try:
+                found = await stack.enter_async_context(data_set())
+            except MeshError as fault:
+                await self._replace(entry, fault)
+                found = await stack.enter_async_context(data_set())
+            yield found
 
     async def leaf(self, entry: InstanceEntry, index: int) -> memoryview:
         """One chunk of an instance that has arrived, verified.
@@ -270,7 +288,25 @@ class InstanceStream:
         Raises:
             Damaged, Unavailable: it can no longer be read.
         """
-        return await self._read_ahead.leaf((entry, index))
+        try:
+            return await self._read_ahead.leaf((entry, index))
+        except MeshError as fault:
+            await self._replace(entry, fault)
+            return await self._read_ahead.leaf((entry, index))
+
+    async def _replace(self, entry: InstanceEntry, fault: MeshError) -> None:
+        """Fetch an instance again if its file is damaged; otherwise raise the error of its read.
+
+        After one failure no further instance is fetched, as each would wait for the same holders.
+        """
+        await self._read_ahead.wait()
+        is_damaged = isinstance(fault, Damaged) or self._read_ahead.has_found_damage(entry)
+        if not is_damaged or self._refetch is None:
+            raise fault
+        if not await self._refetch(entry):
+            self._refetch = None
+            raise fault
+        self._read_ahead.forget(entry)
 
     async def read_ahead(self) -> None:
         """Read chunks before they are requested, until cancelled. Runs in a task of its own."""
@@ -342,6 +378,15 @@ class ReadAhead:
 
     def has_failed(self, leaf: Leaf) -> bool:
         return isinstance(self._read.get(leaf), MeshError)
+
+    def has_found_damage(self, entry: InstanceEntry) -> bool:
+        return any(
+            leaf[0] == entry and isinstance(result, Damaged) for leaf, result in self._read.items()
+        )
+
+    def forget(self, entry: InstanceEntry) -> None:
+        """Drop the chunks and errors of an instance, so that it is read again."""
+        self._read = {leaf: result for leaf, result in self._read.items() if leaf[0] != entry}
 
     def note_failure(self, leaf: Leaf, fault: MeshError) -> None:
         """Keep the error of another reader: only the first read of a damaged chunk tells why."""

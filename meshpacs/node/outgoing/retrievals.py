@@ -11,12 +11,13 @@ import trio
 from meshpacs.common.fetch_results import FetchDone
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.structs import replace
+from meshpacs.mesh.fetching.fetch import Fetch
 from meshpacs.mesh.fetching.fetch_manager import FetchHandle, FetchManager
 from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.outgoing.entry_cache import EntryCache
 from meshpacs.node.outgoing.gate import Gate, OpenStudy, Withheld, recipient
-from meshpacs.node.outgoing.holder_checks import HolderChecks
+from meshpacs.node.outgoing.holder_checks import NOT_NEEDED, CheckResult, HolderChecks
 from meshpacs.node.outgoing.instance_stream import HeldInstances, InstanceStream
 from meshpacs.node.outgoing.local_studies import LocalStudies, LocalStudy
 from meshpacs.node.outgoing.metadata import MetadataFinder, StudyMetadata
@@ -29,6 +30,9 @@ VIEWED_SERIES = 256
 ORDERED_STUDIES = 32
 """Number of studies for which the order of the images on the page is remembered."""
 
+
+REFETCH_S = 20.0
+"""Seconds that a retrieval waits for the copy of an instance whose file is damaged."""
 
 Open = Callable[[], Awaitable[OpenStudy]]
 
@@ -145,9 +149,7 @@ class Retrievals:
         with self._context.events.reading(study_uid):
             held = await self._held(selection) if selection.instances else ()
             if held and len(held) == len(selection.instances):
-                yield InstanceStream(
-                    HeldInstances(selection, held), self._context.executor, open_study
-                )
+                yield self._stream(HeldInstances(selection, held), open_study)
                 return
             local = await self._local(study_uid) if held or not selection.instances else None
             if local is not None and selection.of(local.present):
@@ -178,7 +180,28 @@ class Retrievals:
                 yield None
                 return
             open_study = partial(self._open, study_uid, is_part=is_part)
-            yield InstanceStream(HeldInstances(selection, held), self._context.executor, open_study)
+            yield self._stream(HeldInstances(selection, held), open_study)
+
+    def _stream(
+        self, source: Fetch | HeldInstances, open_study: Open, checked: CheckResult = NOT_NEEDED
+    ) -> InstanceStream:
+        """A stream with instances of this archive, which replaces damaged files by their copies."""
+        refetch = partial(self._refetch, source.selection.study_uid)
+        return InstanceStream(source, self._context.executor, open_study, None, checked, refetch)
+
+    async def _refetch(self, study_uid: str, entry: InstanceEntry) -> bool:
+        """Fetch a study that has just lost an instance; return whether the instance is back."""
+
+        async def is_back() -> bool:
+            return entry in (await self._local(study_uid)).present
+
+        with trio.move_on_after(REFETCH_S):
+            # A fetch that is running has set its goal before the loss, so a second one may follow.
+            for _ in range(2 if self._fetcher.is_fetching(study_uid) else 1):
+                if not await is_back():
+                    async with self._fetcher.fetch(Selection(study_uid)) as following:
+                        await following.fetch.ended.wait()
+        return await is_back()
 
     async def _held(self, selection: Selection) -> tuple[InstanceEntry, ...]:
         """The single instances of a selection that are visible here."""
@@ -193,19 +216,18 @@ class Retrievals:
         self, selection: Selection, local: LocalStudy, open_study: Open, *, can_warn: bool
     ) -> AsyncIterator[InstanceStream]:
         """Retrieve a selection that is at least partly here, dialling only differing holders."""
-        executor = self._context.executor
         checked = await self._checks.check(local, selection, can_warn=can_warn)
         local = await self._local(selection.study_uid)  # it may have changed during the check
         if local.has_all(selection) and not checked.differing:
             held = HeldInstances(selection, selection.of(local.present))
-            yield InstanceStream(held, executor, open_study, checked=checked)
+            yield self._stream(held, open_study, checked)
             return
         located = located_at(checked.differing, checked.report, self._context.node)
         async with self._fetcher.fetch(selection, located=located) as following:
             fetch = following.fetch
             await fetch.wait_for_entries()
             checked = await self._checks.with_holdings(checked, local, fetch.holdings)
-            yield InstanceStream(fetch, executor, open_study, checked=checked)
+            yield self._stream(fetch, open_study, checked)
 
     @asynccontextmanager
     async def _fetched(
