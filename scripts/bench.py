@@ -10,6 +10,7 @@
     scripts/bench web --only frame                  only the rows with this word
     scripts/bench --busy 2          beside two programs that compute all the time
     scripts/bench --folder FOLDER   on that disk; default: the system's folder for temporary files
+    scripts/bench --by-hand         measures nothing: starts the grown mesh for you to try
 
 Nodes are processes on loopback, or for `wan` in network namespaces, which needs Linux and root.
 docs/performance.md has the method. Exits with 1 if a goal is missed or something could not be
@@ -53,6 +54,8 @@ from benchmarks import (
 from benchmarks.measurement import BenchmarkContext, Figure, Unmeasurable, busy_loops, machine
 from meshpacs import __version__
 from meshpacs.common.errors import MeshError
+from testbed.by_hand import converse
+from testbed.grown_mesh import STUDIES, grown_mesh
 from testbed.nodes import Broken, NotHere, script_folder
 from testbed.series import from_folder
 
@@ -150,6 +153,20 @@ def verdict(figures: dict[str, list[Figure]], failures: list[str]) -> int:
     return 1 if missed or failures else 0
 
 
+def run_by_hand(context: BenchmarkContext) -> int:
+    """Keep the grown mesh up until stdin ends, and return the exit code."""
+    try:
+        with grown_mesh(
+            context.folder, context.series, studies=context.mesh_studies, say=context.say
+        ) as mesh:
+            for line in converse(mesh, sys.stdin):
+                print(line, flush=True)
+    except (NotHere, Broken) as fault:
+        screen.print(f"[red]The mesh cannot run:[/red] {escape(str(fault))}")
+        return 1
+    return 0
+
+
 def parse_options() -> argparse.Namespace:
     """Read the command line, and exit if it is wrong."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
@@ -171,6 +188,12 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--folder", type=Path, help="make homes and files there")
     parser.add_argument(
         "--busy", type=int, default=0, metavar="N", help="run N processes that compute all the time"
+    )
+    parser.add_argument(
+        "--by-hand", action="store_true", help="start the grown mesh, and read commands for it"
+    )
+    parser.add_argument(
+        "--studies", type=int, metavar="N", help=f"old studies of the grown mesh; {STUDIES:,}"
     )
     parser.add_argument("--seed", type=int, default=1)
     options = parser.parse_args()
@@ -209,7 +232,10 @@ def main() -> int:
                 options.pictures,
                 options.images,
                 options.only,
+                options.studies,
             )
+            if options.by_hand:
+                return run_by_hand(context)
             figures, failures = measure(options.names or list(BENCHMARKS), context)
     except KeyboardInterrupt:
         return 130

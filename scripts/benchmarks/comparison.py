@@ -7,7 +7,8 @@ from dataclasses import replace
 from statistics import median
 from typing import TypeVar
 
-from benchmarks.measurement import Figure, Goal, Stopwatch, processor_s, ratio
+from benchmarks.measurement import Figure, Goal, Stopwatch, ratio
+from testbed.nodes import processor_s
 
 NODE, ORTHANC = "node", "Orthanc"
 

@@ -19,7 +19,9 @@ from pathlib import Path
 from time import perf_counter
 from typing import Any, Self
 
+from testbed.grown_mesh import STUDIES
 from testbed.images import Study
+from testbed.nodes import processor_s
 from testbed.series import Series, from_folder, generated_ct, generated_mr
 
 Json = dict[str, Any]
@@ -152,6 +154,8 @@ class BenchmarkContext:
     """Each has a series of real images; none for generated ones."""
     only: Sequence[str] = ()
     """Parts of the names of the rows to measure; none for all rows."""
+    studies: int | None = None
+    """The old studies of the grown mesh, if not the usual number."""
     _study_numbers: Iterator[int] = field(default_factory=itertools.count, init=False)
 
     @cached_property
@@ -159,6 +163,11 @@ class BenchmarkContext:
         """The images to measure with. A benchmark that needs one series takes the first."""
         real = tuple(map(from_folder, self.image_folders))
         return real or (generated_ct(self.seed), generated_mr(self.seed))
+
+    @property
+    def mesh_studies(self) -> int:
+        """The number of old studies in the grown mesh."""
+        return self.studies or self.size(STUDIES, 30)
 
     def wants(self, row: str) -> bool:
         """Whether to measure the row with this name."""
@@ -222,18 +231,6 @@ class Stopwatch:
 
     def __exit__(self, *_: object) -> None:
         self.s = perf_counter() - self._began
-
-
-def processor_s(pid: int) -> float:
-    """User and system time of a process and its running children so far; 0 except on Linux."""
-    seconds = 0.0
-    if sys.platform == "linux":
-        seconds = time.clock_gettime(~pid << 3 | 2)  # the ID that clock_getcpuclockid(3) returns
-        for thread in Path(f"/proc/{pid}/task").iterdir():
-            with suppress(OSError):  # the thread or its child has just ended
-                children = (thread / "children").read_bytes().split()
-                seconds += sum(processor_s(int(child)) for child in children)
-    return seconds
 
 
 def wait_idle(pid: int, limit_s: float = 60.0) -> None:

@@ -20,7 +20,6 @@ from benchmarks.measurement import (
     Stopwatch,
     Unmeasurable,
     at_least,
-    processor_s,
     ratio,
     under,
     wait_settled,
@@ -29,7 +28,7 @@ from benchmarks.web_client import JSON, Server, node_server, orthanc_server
 from testbed.dicom_clients import FindClient
 from testbed.images import FAMILIES, NODE_STUDIES, SMALL_SIDE, Study, slices, stock_all
 from testbed.large_index import RARE_STUDIES, fill_index
-from testbed.nodes import NodeProcess, mesh, single_node
+from testbed.nodes import NodeProcess, mesh, processor_s, single_node
 from testbed.orthanc import Orthanc, tuned_orthanc, unpacked_program
 
 CLINICS, MANY_CLINICS = 5, 50

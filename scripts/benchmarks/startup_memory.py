@@ -15,14 +15,13 @@ from benchmarks.measurement import (
     Stopwatch,
     Unmeasurable,
     drop_from_page_cache,
-    processor_s,
     ratio,
     under,
 )
 from meshpacs.archive.archive import INDEX_FILE
 from testbed.images import Study, stock
 from testbed.large_index import write_index
-from testbed.nodes import NodeProcess, single_node
+from testbed.nodes import NodeProcess, processor_s, single_node
 
 RUNS = 15
 """Runs of each command."""

@@ -8,7 +8,7 @@ import math
 import multiprocessing
 import random
 import struct
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import cache
@@ -94,7 +94,14 @@ def slices(
     draw = random.Random(f"{seed}/{study.number}")
     for number in range(first, first + count):
         pixels = _pixels(draw, side) if compressible else draw.randbytes(side * side * 2)
-        yield b"".join((*_head(study, number, side), pixels))
+        yield b"".join((*_head(study, number, side, {}), pixels))
+
+
+def small_image(study: Study, texts: Mapping[int, str]) -> bytes:
+    """The file of a study's only image. `texts` replace its usual values, by tag."""
+    phantom, _ = _phantom(SMALL_SIDE)
+    pixels = phantom.to_bytes(2 * SMALL_SIDE**2, "little")
+    return b"".join((*_head(study, 1, SMALL_SIDE, texts), pixels))
 
 
 def _pixels(draw: random.Random, side: int) -> bytes:
@@ -151,7 +158,7 @@ def write_slices(
     return size
 
 
-def _head(study: Study, number: int, side: int) -> Iterator[bytes]:
+def _head(study: Study, number: int, side: int, texts: Mapping[int, str]) -> Iterator[bytes]:
     """All bytes before the pixels."""
     sop = study.instance_uid(number)
     meta = b"".join(
@@ -199,7 +206,7 @@ def _head(study: Study, number: int, side: int) -> Iterator[bytes]:
     ):
         if tag == 0x0028_0004:
             yield _element(0x0028_0002, "US", struct.pack("<H", 1))
-        yield _element(tag, vr, text.encode())
+        yield _element(tag, vr, texts.get(tag, text).encode())
     for tag, value in (
         (0x0028_0010, side),
         (0x0028_0011, side),

@@ -54,10 +54,14 @@ class Line:
 
     def carried_bytes(self) -> int:
         """The bytes of all IP packets that have reached the second end."""
-        (device,) = json.loads(
-            ip("-n", namespace_of(self.ends[1]), "-j", "-s", "link", "show", DEVICE)
-        )
-        return int(device["stats64"]["rx"]["bytes"])
+        received, _ = device_bytes(self.ends[1])
+        return received
+
+
+def device_bytes(namespace: str) -> tuple[int, int]:
+    """The bytes of the IP packets that a namespace has received and sent on its line."""
+    (device,) = json.loads(ip("-n", namespace_of(namespace), "-j", "-s", "link", "show", DEVICE))
+    return device["stats64"]["rx"]["bytes"], device["stats64"]["tx"]["bytes"]
 
 
 @contextmanager
@@ -75,7 +79,7 @@ def slow_line(
     with namespaces(ends, ()), ExitStack() as stack:
         devices = []
         for end, address, other in zip(ends, ADDRESSES, ADDRESSES[::-1], strict=True):
-            devices.append(stack.enter_context(_tun_device(end)))
+            devices.append(stack.enter_context(tun_device(end)))
             add_address(end, DEVICE, address)
             ip("-n", namespace_of(end), "link", "set", DEVICE, "up")
             cubic = ("lock", "cubic") if only_cubic else ("cubic",)
@@ -90,7 +94,8 @@ def slow_line(
 
 
 @contextmanager
-def _tun_device(namespace: str) -> Iterator[int]:
+def tun_device(namespace: str) -> Iterator[int]:
+    """Give a namespace its `DEVICE`. Yields the descriptor through which its packets pass."""
     import fcntl
 
     with ExitStack() as stack:
@@ -157,8 +162,13 @@ def forward(one: int, other: int, mbit: float) -> None:
             sleep(TICK_S)
 
 
-if __name__ == "__main__":
-    with suppress(PermissionError):  # a real connection does not wait for a processor
+def take_priority() -> None:
+    """Let this process run before all others: a real connection does not wait for a processor."""
+    with suppress(PermissionError):
         os.sched_setscheduler(0, os.SCHED_FIFO, os.sched_param(1))
+
+
+if __name__ == "__main__":
+    take_priority()
     with suppress(KeyboardInterrupt):
         forward(int(sys.argv[1]), int(sys.argv[2]), float(sys.argv[3]))

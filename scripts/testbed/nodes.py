@@ -15,6 +15,7 @@ import socket
 import subprocess
 import sys
 import tempfile
+import time
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -230,6 +231,18 @@ class NodeProcess:
         if self.process.stdout is not None:
             self.process.stdout.close()
         self.process = None
+
+
+def processor_s(pid: int) -> float:
+    """User and system time of a process and its running children so far; 0 except on Linux."""
+    seconds = 0.0
+    if sys.platform == "linux":
+        seconds = time.clock_gettime(~pid << 3 | 2)  # the ID that clock_getcpuclockid(3) returns
+        for thread in Path(f"/proc/{pid}/task").iterdir():
+            with contextlib.suppress(OSError):  # the thread or its child has just ended
+                children = (thread / "children").read_bytes().split()
+                seconds += sum(processor_s(int(child)) for child in children)
+    return seconds
 
 
 def local_addresses() -> tuple[str, ...]:
