@@ -12,9 +12,9 @@
     scripts/bench --folder FOLDER   on that disk; default: the system's folder for temporary files
     scripts/bench --by-hand         measures nothing: starts the grown mesh for you to try
 
-Nodes are processes on loopback, or for `wan` in network namespaces, which needs Linux and root.
-docs/performance.md has the method. Exits with 1 if a goal is missed or something could not be
-measured.
+Nodes are processes on loopback. For `wan`, `open`, `web` and `dimse` they are in network
+namespaces, which needs Linux and root. docs/performance.md has the method. Exits with 1 if a goal
+is missed or something could not be measured.
 """
 
 import argparse
@@ -22,6 +22,8 @@ import json
 import sys
 import traceback
 from collections.abc import Callable
+from contextlib import ExitStack
+from functools import cache
 from pathlib import Path
 from time import perf_counter, time_ns
 
@@ -52,6 +54,7 @@ from benchmarks import (
     web,
 )
 from benchmarks.measurement import BenchmarkContext, Figure, Unmeasurable, busy_loops, machine
+from benchmarks.practice import Practice, running_practice
 from meshpacs import __version__
 from meshpacs.common.errors import MeshError
 from testbed.by_hand import converse
@@ -64,7 +67,6 @@ BENCHMARKS: dict[str, Callable[[BenchmarkContext], list[Figure]]] = {
     "import": import_files.bench,
     "fetch": fetch.bench,
     "wan": wan.bench,
-    "open": first_image.bench,
     "relay": relay.bench,
     "query": query.bench,
     "list": study_list.bench,
@@ -76,13 +78,21 @@ BENCHMARKS: dict[str, Callable[[BenchmarkContext], list[Figure]]] = {
     "erasures": erasures.bench,
     "copies": copies.bench,
     "health": health.bench,
-    "dimse": dicom.bench,
-    "web": web.bench,
     "search": search.bench,
     "s3": s3.bench,
     "browsers": browsers.bench,
     "sim": simulator.bench,
 }
+
+IN_MESH: dict[str, Callable[[Practice], list[Figure]]] = {
+    "open": first_image.bench,
+    "web": web.bench,
+    "dimse": dicom.bench,
+}
+"""These share one start of the grown mesh. `dimse` is last, as it leaves studies to be copied."""
+
+NAMES = [*BENCHMARKS, *IN_MESH]
+"""In the order in which they run."""
 
 ROUNDS = 5
 
@@ -121,15 +131,22 @@ def number(value: float) -> str:
 
 
 def measure(
-    names: list[str], context: BenchmarkContext
+    names: list[str], context: BenchmarkContext, stack: ExitStack
 ) -> tuple[dict[str, list[Figure]], list[str]]:
-    """Run benchmarks. Returns their figures, and a line for each that failed."""
+    """Run benchmarks. Returns their figures, and a line for each that failed.
+
+    The grown mesh is started for the first one that needs it, and ends with `stack`.
+    """
     figures: dict[str, list[Figure]] = {}
     failures = []
-    for name in names:
+    practice = cache(lambda: stack.enter_context(running_practice(context)))
+    for name in sorted({*names}, key=NAMES.index):
         began = perf_counter()
         try:
-            figures[name] = BENCHMARKS[name](context)
+            if name in IN_MESH:
+                figures[name] = IN_MESH[name](practice())
+            else:
+                figures[name] = BENCHMARKS[name](context)
         except KeyboardInterrupt:  # the figures so far are still reported
             failures.append(f"{name}: interrupted")
             break
@@ -170,7 +187,7 @@ def run_by_hand(context: BenchmarkContext) -> int:
 def parse_options() -> argparse.Namespace:
     """Read the command line, and exit if it is wrong."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("names", nargs="*", metavar="NAME", help=f"of {', '.join(BENCHMARKS)}")
+    parser.add_argument("names", nargs="*", metavar="NAME", help=f"of {', '.join(NAMES)}")
     parser.add_argument("--quick", action="store_true", help="measure few instances")
     parser.add_argument(
         "--runs", type=int, metavar="N", help=f"measurements of each figure; {ROUNDS}"
@@ -183,7 +200,7 @@ def parse_options() -> argparse.Namespace:
     )  # fmt: skip
     parser.add_argument(
         "--only", action="append", default=[], metavar="TEXT",
-        help="of web, dimse, query, search and wan, measure only rows whose name contains this",
+        help="of open, web, dimse, query, search and wan: only rows whose name contains this",
     )  # fmt: skip
     parser.add_argument("--folder", type=Path, help="make homes and files there")
     parser.add_argument(
@@ -197,7 +214,7 @@ def parse_options() -> argparse.Namespace:
     )
     parser.add_argument("--seed", type=int, default=1)
     options = parser.parse_args()
-    if unknown := set(options.names) - set(BENCHMARKS):
+    if unknown := set(options.names) - set(NAMES):
         parser.error(f"there is no benchmark {', '.join(sorted(unknown))}")
     try:
         names = {from_folder(folder).name for folder in options.images}
@@ -222,6 +239,7 @@ def main() -> int:
         with (
             script_folder("bench", parent=options.folder) as folder,
             busy_loops(options.busy),
+            ExitStack() as stack,
         ):
             context = BenchmarkContext(
                 folder,
@@ -236,7 +254,7 @@ def main() -> int:
             )
             if options.by_hand:
                 return run_by_hand(context)
-            figures, failures = measure(options.names or list(BENCHMARKS), context)
+            figures, failures = measure(options.names or NAMES, context, stack)
     except KeyboardInterrupt:
         return 130
     if options.json:

@@ -10,7 +10,7 @@ from typing import TypeVar
 from benchmarks.measurement import Figure, Goal, Stopwatch, ratio
 from testbed.nodes import processor_s
 
-NODE, ORTHANC = "node", "Orthanc"
+NODE, LONE, ORTHANC = "node", "lone node", "Orthanc"
 
 T = TypeVar("T")
 
@@ -34,7 +34,8 @@ class Comparison:
     ) -> None:
         """Times are divided by `count`. `goals` say how many times faster the node is to be.
 
-        `by_processor` applies them to processor time, for work that several hosts would share.
+        The goal for `LONE` says instead how many times as long the node may take.
+        `by_processor` applies goals to processor time, for work that several hosts would share.
         """
         self._by_processor = by_processor
         self._name, self._count, self._how, self._goals = name, count, how, goals
@@ -54,19 +55,27 @@ class Comparison:
         self._elapsed_s[program].append(elapsed_s)
         self._processor_s[program].append(used_s)
 
+    def elapsed_ms(self, program: str) -> list[float]:
+        """The times of a program's whole rounds."""
+        return [1000 * s for s in self._elapsed_s[program][1:]]
+
     def figures(self) -> list[Figure]:
-        """The node's times, then each other program's, and how many times faster the node is."""
+        """The node's times, then each other program's, each with the ratio of both."""
         figures = [ours := self._figure(NODE, self._how)]
         for program in (each for each in self._elapsed_s if each != NODE):
             theirs = self._figure(program, "the same")
             name = f"{ours.name} : {program}"
-            faster = ratio(name, theirs.values, ours.values, self._goals.get(program))
+            above, below = theirs, ours
+            if program == LONE:
+                name = f"{self._name}: time of {NODE} : {LONE}"
+                above, below = ours, theirs
+            compared = ratio(name, above.values, below.values, self._goals.get(program))
             if self._by_processor:
                 used, own = self._processor_s[program][1:], self._processor_s[NODE][1:]
-                faster = ratio(f"{name}, processor time", used, own, self._goals.get(program))
-            elif ours.processor and theirs.processor:
-                faster = replace(faster, processor=theirs.processor / ours.processor)
-            figures += [theirs, faster]
+                compared = ratio(f"{name}, processor time", used, own, self._goals.get(program))
+            elif above.processor and below.processor:
+                compared = replace(compared, processor=above.processor / below.processor)
+            figures += [theirs, compared]
         return figures
 
     def _figure(self, program: str, how: str) -> Figure:

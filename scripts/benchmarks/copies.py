@@ -5,27 +5,20 @@ copies for others. Times are processor time. Bytes are those of the encoded mess
 
 In a *decision round* the node notes that a member is gone or has returned, and chooses who gets the
 copies that are lacking.
-
-Storing is measured at two nodes in turn, of which one is in a mesh that makes copies.
 """
 
 import hashlib
 import sqlite3
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator
 from multiprocessing import get_context
 from pathlib import Path
-from time import monotonic, process_time, sleep, thread_time
+from time import process_time, thread_time
 
 import trio
 
 from benchmarks.measurement import (
     BenchmarkContext,
     Figure,
-    Unmeasurable,
-    at_least,
-    ratio,
-    settle_system,
     under,
 )
 from meshpacs.common.ids import Digest, NodeId
@@ -49,9 +42,6 @@ from meshpacs.mesh.replication.placement import Candidate
 from meshpacs.mesh.replication.presence import ALWAYS
 from meshpacs.node.replication.copy_store import CopyStore
 from meshpacs.node.replication.hourly_contacts import COUNTED_AT_ONCE
-from testbed.dicom_clients import NODELAY, missing_tools, store
-from testbed.images import Study
-from testbed.nodes import NodeProcess, mesh
 
 MEMBERS = [NodeId(hashlib.sha256(b"%d" % number).digest()) for number in range(20)]
 NORTH, SOUTH = MEMBERS[:2]
@@ -62,12 +52,6 @@ NEW_STUDIES = 50
 
 LINK_BYTES = 2_000
 """For a new link, which each hourly contact needs: 1,400 bytes, and the headers of its packets."""
-
-INSTANCES = 200
-"""Instances of 0.5 MB, in each study that is stored."""
-
-COPIED_S = 120.0
-"""Longest wait until a study is copied."""
 
 
 def bench(context: BenchmarkContext) -> list[Figure]:
@@ -109,7 +93,6 @@ def bench(context: BenchmarkContext) -> list[Figure]:
         Figure("memory for a study", "bytes", (memory / (2 * count),), how, under(100)),
         Figure("disk for a study", "bytes", (disk,), "copies.sqlite"),
         Figure("upkeep", "MB an hour", (hourly,), "sent and received, without studies", under(0.4)),
-        *_storing(context),
     ]
 
 
@@ -146,53 +129,6 @@ def _decide(file: Path, rounds: int) -> tuple[tuple[float, ...], tuple[float, ..
 def _resident_bytes() -> int:
     status = Path("/proc/self/status").read_text(encoding="ascii")
     return int(status.partition("VmRSS:")[2].split()[0]) * 1024
-
-
-def _storing(context: BenchmarkContext) -> list[Figure]:
-    """Store studies with `storescu` at both nodes in turn. Each is copied before the next one."""
-    if missing_tools():
-        context.say("DCMTK is not installed (Debian: apt-get install dcmtk); storing is left out")
-        return []
-    series = context.series[0]
-    count = series.count(context.size(INSTANCES, 10))
-    rates: dict[str, list[float]] = {"with": [], "without": []}
-    with context.temporary_folder("storing") as folder, ExitStack() as stack:
-        nodes = {}
-        for name, prepare in (("with", _make_copies), ("without", None)):
-            (folder / name).mkdir()
-            nodes[name] = stack.enter_context(mesh(folder / name, 2, prepare))
-        for number in range(context.rounds + 1):
-            context.say(f"round {number}" if number else "warming up")
-            images = folder / f"images-{number}"
-            series.write(Study(number), count, images)
-            order = sorted(nodes, reverse=bool(number % 2))
-            for name, (node, other) in ((name, nodes[name]) for name in order):
-                settle_system(count)
-                seconds = store(node.dicom_port, "MESHPACS", [images], NODELAY)
-                if number:
-                    rates[name].append(count / seconds)
-                if name == "with":
-                    _wait_copied(other, count * (number + 1))
-    how = f"{series.describe(count)}, storescu with TCP_NODELAY=1"
-    return [
-        Figure("storing, with copies", "/s", tuple(rates["with"]), how),
-        Figure("storing, without copies", "/s", tuple(rates["without"]), how),
-        ratio("with copies : without", rates["with"], rates["without"], at_least(0.95)),
-    ]
-
-
-def _make_copies(nodes: Sequence[NodeProcess]) -> None:
-    for node in nodes:
-        node.configure("copies.least", 2)
-        node.configure("copies.space_gib", 10)
-
-
-def _wait_copied(node: NodeProcess, instances: int) -> None:
-    until = monotonic() + COPIED_S
-    while node.client().get("/v1/status")["archive"]["instances"] < instances:
-        if monotonic() > until:
-            raise Unmeasurable(f"{node.name} has not copied a study within {COPIED_S:.0f} s.")
-        sleep(0.5)
 
 
 def _table(node: NodeId) -> LeaseTable:

@@ -1,4 +1,4 @@
-"""C-STORE, C-GET and C-MOVE at the node and at Orthanc, with DCMTK's tools as clients.
+"""C-STORE, C-GET and C-MOVE by DCMTK, at a node in the grown mesh, a lone node and Orthanc.
 
 All run without Nagle's algorithm, with which DCMTK waits 40 ms for each instance. The clients have
 their files in memory.
@@ -9,19 +9,22 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
+from time import perf_counter, sleep
 
 from benchmarks.bare_archive import BARE, store_bare
-from benchmarks.comparison import NODE, ORTHANC, Comparison, in_turn
+from benchmarks.comparison import LONE, NODE, ORTHANC, Comparison, in_turn
 from benchmarks.measurement import (
-    BenchmarkContext,
     Figure,
     Unmeasurable,
     at_least,
     paused,
     percentile,
+    ratio,
     settle_system,
+    under,
     wait_idle,
 )
+from benchmarks.practice import AS_IF_ALONE, Practice, Sample
 from benchmarks.query import time_c_find
 from testbed.dicom_clients import (
     LARGE_PDUS,
@@ -34,7 +37,7 @@ from testbed.dicom_clients import (
     store,
     storescp,
 )
-from testbed.nodes import NotHere, single_node
+from testbed.nodes import NotHere
 from testbed.orthanc import tuned_orthanc
 from testbed.series import Series
 
@@ -43,10 +46,17 @@ RECEIVER = "STORESCP"
 STORED, RETRIEVED = 160, 400
 """Instances of a round. Retrievals are faster, and a tool takes 35 ms to start."""
 
+SMALL_IMAGES = 30
+"""Instances of a second study, whose retrieval is shorter than a round trip between clinics."""
+
+FIRST_IMAGE_MS = 25
+"""Half a round trip: a shorter delay is noise, and no wait for another clinic."""
+
 ASSOCIATIONS = 4
 
 STORE, STORE_PARALLEL = "C-STORE, 1 association", f"C-STORE, {ASSOCIATIONS} associations"
 GET, MOVE, FIND = "C-GET", "C-MOVE", f"C-FIND while {ASSOCIATIONS} associations store, p95"
+FIRST_IMAGE, REPLICATED = "first image by C-GET", "C-STORE with replication"
 GOALS = {GET: at_least(1.1), MOVE: None, STORE: at_least(1.1), STORE_PARALLEL: at_least(1.1)}
 
 
@@ -58,42 +68,54 @@ class Server:
     title: str
     port: int
     pid: int
+    members: Sequence[int] = ()
+    """The processes of the other nodes of its mesh."""
 
     def store(self, folders: Sequence[Path]) -> None:
         """Send it each folder on an association of its own."""
         store(self.port, self.title, folders, NODELAY, LARGE_PDUS)
 
 
-def bench(context: BenchmarkContext) -> list[Figure]:
+def bench(practice: Practice) -> list[Figure]:
     """Retrieve each series, then store each, and query the node while it stores."""
     if missing := missing_tools():
         raise NotHere(
             f"{', '.join(missing)} of DCMTK is not installed (Debian: apt-get install dcmtk)."
         )
+    context = practice.context
     figures: list[Figure] = []
     with (
         context.temporary_folder("dimse") as folder,
         context.temporary_folder_in_memory("dimse") as memory,
         storescp(memory / "received", NODELAY, (*LARGE_PDUS, *RAW_FILES)) as port,
         tuned_orthanc(folder / "orthanc") as peer,
-        single_node(folder) as node,
     ):
         for title in (RECEIVER, "GETSCU", "MOVESCU"):
             peer.add_modality(title, title, "127.0.0.1", port)
-        node.run("dicom", "ae", "add", RECEIVER, f"127.0.0.1:{port}")
-        node.up()
+        for each in practice.nodes.values():
+            each.run("dicom", "ae", "add", RECEIVER, f"127.0.0.1:{port}")
+        node, lone = practice.nodes.values()
+        members = [each.pid for each in practice.mesh.clinics.values() if each is not node]
         servers = (
-            Server(NODE, "MESHPACS", node.dicom_port, node.pid),
+            Server(NODE, "MESHPACS", node.dicom_port, node.pid, members),
+            Server(LONE, "MESHPACS", lone.dicom_port, lone.pid),
             Server(ORTHANC, peer.title, peer.dicom_port, peer.process.pid),
         )
-        transfers = [Transfers(context, series, servers) for series in context.series]
-        for row in filter(context.wants, GOALS):
+        context.say("filling the nodes and Orthanc")
+        received = memory / "received"
+        transfers = [Transfers(practice, series, servers, received) for series in context.series]
+        practice.settle()
+        for row in filter(
+            context.wants, (GET, MOVE, FIRST_IMAGE, REPLICATED, STORE, STORE_PARALLEL)
+        ):
             context.say(row)
-            for each in transfers:
-                if row in {GET, MOVE}:
-                    figures += each.retrieve(row, memory / "received")
-                else:
-                    figures += each.store(row, folder)
+            if row == FIRST_IMAGE:
+                figures += transfers[0].first_image()
+            elif row == REPLICATED:
+                figures += transfers[0].store_growing_study()
+            else:
+                for each in transfers:
+                    figures += each.retrieve(row) if row in {GET, MOVE} else each.store(row, folder)
         if context.wants(FIND):
             figures.append(transfers[0].find_while_storing())
     return figures
@@ -103,26 +125,51 @@ class Transfers:
     """The measurements with one series."""
 
     def __init__(
-        self, context: BenchmarkContext, series: Series, servers: Sequence[Server]
+        self, practice: Practice, series: Series, servers: Sequence[Server], received: Path
     ) -> None:
-        """Store the study that will be retrieved. The first server is the node."""
-        self._context, self._series, self._servers = context, series, servers
-        self._stored = ASSOCIATIONS * series.count(context.size(STORED, 20) // ASSOCIATIONS)
-        self._retrieved = series.count(context.size(RETRIEVED, 20))
-        with context.new_study(series, self._retrieved) as (self._study, images):
-            for server in servers:
-                server.store([images])
+        """Add the studies to retrieve. The servers are the node, the lone node and Orthanc.
+
+        `received` is the empty folder of the AE that C-MOVE sends to; C-GET uses it too.
+        """
+        self._practice, self._series, self._servers = practice, series, servers
+        self._context = context = practice.context
+        self._received = received
+        self._stored = ASSOCIATIONS * series.count(context.size(STORED, 8) // ASSOCIATIONS)
+        self._usual = self._add(context.size(RETRIEVED, 10))
+        self._small = self._add(context.size(SMALL_IMAGES, 3))
+
+    def _add(self, images: int) -> Sample:
+        def fill_orthanc(folder: Path) -> None:
+            self._servers[-1].store([*folder.iterdir()])
+
+        return self._practice.add(self._series, self._series.count(images), also=fill_orthanc)
+
+    def store_growing_study(self) -> list[Figure]:
+        """Store one study in parts. Its copy, whose holder would share the cores, comes later."""
+        study, count = self._practice.new_study(), self._stored
+        comparison = self._comparison(REPLICATED, count)
+        for number in range(self._context.rounds + 1):
+            with self._context.temporary_folder_in_memory("part") as folder:
+                self._series.write(study, count, folder / "images", first=number * count + 1)
+                for server in in_turn(self._servers[:2], number):
+                    settle_system(count)
+                    with comparison.measure(server.name, server.pid):
+                        server.store([folder / "images"])
+        alone, ours = comparison.elapsed_ms(LONE), comparison.elapsed_ms(NODE)
+        rate = ratio(f"rate of {REPLICATED} : without", alone, ours, at_least(0.95))
+        return [*comparison.figures(), rate]
 
     def store(self, row: str, disk: Path) -> list[Figure]:
         """Each round has new instances. The bare archive writes into the folder `disk`."""
         comparison = self._comparison(row, self._stored)
         associations = ASSOCIATIONS if row == STORE_PARALLEL else 1
-        pids = {server.pid for server in self._servers}
+        pids = {pid for server in self._servers for pid in (server.pid, *server.members)}
         for number in range(self._context.rounds + 1):
             with self._new_studies(associations) as folders:
                 for server in in_turn(self._servers, number):
                     settle_system(self._stored)
-                    with paused(*pids - {server.pid}), comparison.measure(server.name, server.pid):
+                    others = pids - {server.pid, *server.members}
+                    with paused(*others), comparison.measure(server.name, server.pid):
                         server.store(folders)
                 files = [path for folder in folders for path in folder.iterdir()]
                 settle_system(self._stored)
@@ -130,22 +177,47 @@ class Transfers:
                     store_bare(files, disk, threads=associations, by_socket=True)
         return comparison.figures()
 
-    def retrieve(self, row: str, received: Path) -> list[Figure]:
-        """`received` is the empty folder of the AE that C-MOVE sends to; C-GET uses it too."""
-        comparison = self._comparison(row, self._retrieved)
+    def retrieve(self, row: str) -> list[Figure]:
+        """Retrieve both studies. The small one has no goals: its end waits for a round trip."""
+        figures = []
         wait_idle(self._servers[0].pid)
-        for number in range(self._context.rounds + 1):
-            for server in in_turn(self._servers, number):
-                with comparison.measure(server.name, server.pid):
-                    if row == GET:
-                        get(server.port, server.title, self._study.uid, received)
-                    else:
-                        move(server.port, server.title, self._study.uid, RECEIVER)
-                if len(files := list(received.iterdir())) != self._retrieved:
-                    raise Unmeasurable(f"{server.name} sent {len(files)} of {self._retrieved}.")
-                for file in files:
-                    file.unlink()
-        return comparison.figures()
+        for name, sample in ((row, self._usual), (f"small, {row}", self._small)):
+            comparison = self._comparison(name, sample.count)
+            for number in range(self._context.rounds + 1):
+                for server in in_turn(self._servers, number):
+                    with comparison.measure(server.name, server.pid):
+                        if row == GET:
+                            get(server.port, server.title, sample.study.uid, self._received)
+                        else:
+                            move(server.port, server.title, sample.study.uid, RECEIVER)
+                    self._remove_received(server, sample)
+            figures += comparison.figures()
+        return figures
+
+    def first_image(self) -> list[Figure]:
+        """The delay until `getscu` creates its first file, while the holder of the copy fails."""
+        study = self._small.study
+
+        def first_image_s(node: str) -> float:
+            (server,) = (each for each in self._servers if each.name == node)
+            with ThreadPoolExecutor(1) as pool:
+                began_s = perf_counter()
+                getting = pool.submit(get, server.port, server.title, study.uid, self._received)
+                while not getting.done() and not any(self._received.iterdir()):
+                    sleep(0.001)
+                took_s = perf_counter() - began_s
+                getting.result()
+            self._remove_received(server, self._small)
+            return took_s
+
+        goal = under(FIRST_IMAGE_MS)
+        return self._practice.first_image_delays(FIRST_IMAGE, study, first_image_s, goal)
+
+    def _remove_received(self, server: Server, sample: Sample) -> None:
+        if len(files := list(self._received.iterdir())) != sample.count:
+            raise Unmeasurable(f"{server.name} sent {len(files)} of {sample.count}.")
+        for file in files:
+            file.unlink()
 
     def find_while_storing(self) -> Figure:
         """The time of a search at a node that is as busy as senders can make it."""
@@ -154,16 +226,17 @@ class Transfers:
             for _ in range(self._context.rounds):
                 with self._new_studies(ASSOCIATIONS) as folders:
                     storing = pool.submit(node.store, folders)
-                    took_ms = [time_c_find(client, self._study)]
+                    took_ms = [time_c_find(client, self._usual.study)]
                     while not storing.done():
-                        took_ms.append(time_c_find(client, self._study))
+                        took_ms.append(time_c_find(client, self._usual.study))
                     storing.result()
                 slowest.append(percentile(took_ms, 0.95))
         return Figure(FIND, "ms", tuple(slowest), "by Patient ID, one after another")
 
     def _comparison(self, row: str, count: int) -> Comparison:
         how = f"per instance; {self._series.describe(count)}"
-        return Comparison(f"{self._series.name}, {row}", count, how, {ORTHANC: GOALS[row]})
+        goals = {ORTHANC: GOALS.get(row), LONE: AS_IF_ALONE if row in {GET, MOVE} else None}
+        return Comparison(f"{self._series.name}, {row}", count, how, goals)
 
     @contextmanager
     def _new_studies(self, studies: int) -> Iterator[list[Path]]:

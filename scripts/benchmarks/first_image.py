@@ -1,50 +1,36 @@
-"""The time from the click on a study to its images, in Chromium, compared with release 0.3.0.
+"""The time from the click on a study to its images, in Chromium, at a node in the grown mesh."""
 
-Each version has two clinics and a line of its own. They are measured in turn, while all are idle.
-"""
-
-import compileall
 import shlex
 import subprocess
-from collections.abc import Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
-from functools import partial
 from itertools import product
-from pathlib import Path
-from shutil import unpack_archive, which
+from shutil import which
 from time import perf_counter, sleep
 
 from playwright.sync_api import Error, Page, Playwright, sync_playwright
 
+from benchmarks.comparison import LONE, NODE, in_turn
 from benchmarks.measurement import (
-    BenchmarkContext,
     Figure,
     Unmeasurable,
-    at_least,
     ratio,
     wait_idle,
 )
+from benchmarks.practice import AS_IF_ALONE, SERIES, Practice, of_today
 from meshpacs.node.core.home import Home
-from meshpacs.node.outgoing import metadata_preparation
 from meshpacs.web.users import UserRole, add_user
+from testbed.grown_mesh import NORTH, SOUTH
 from testbed.images import Study
-from testbed.line import ADDRESSES, slow_line
-from testbed.namespaces import Clinic, entered, inside
-from testbed.nodes import NodeProcess, ending, wait_complete
-from testbed.series import Series, generated_ct, generated_mr
+from testbed.namespaces import inside
+from testbed.nodes import NodeProcess
+from testbed.series import generated_ct
 
-REPOSITORY = Path(__file__).parents[2]
+HERE, ELSEWHERE = "study here", "study elsewhere"
 
-RELEASE, COMMIT = "0.3.0", "172f368"
-
-MBIT, ROUND_TRIP_MS = 20, 30
-
-WARM_UP, HERE, ELSEWHERE = Study(0), Study(1), Study(2)
-
-MR_IMAGES, CT_IMAGES, SERIES = 3000, 280, 5
-"""The sizes of the study here and of that elsewhere, and the series of each."""
+CT_IMAGES = 280
+"""The size of the study elsewhere."""
 
 USER, PASSWORD = "reader", "only for this benchmark"
 
@@ -87,125 +73,52 @@ class Waits:
     """From the key End until the last image is drawn."""
 
 
-@dataclass(frozen=True)
-class _Part(Study):
-    """One of several series of a study."""
-
-    series: int = 0
-
-    @property
-    def series_uid(self) -> str:
-        return Study(100 * self.number + self.series).series_uid
-
-
-@dataclass
-class _Version(Clinic):
-    """A node that runs the package in the folder `code`."""
-
-    code: Path = REPOSITORY
-
-    def command(self, *arguments: str) -> list[str]:
-        return ["env", "PYTHONSAFEPATH=1", f"PYTHONPATH={self.code}", *super().command(*arguments)]
-
-
-def bench(context: BenchmarkContext) -> list[Figure]:
-    """Open a large MR study of this clinic, and a CT of another one."""
-    real = {each.modality: each for each in reversed(context.series)}
-    mr, ct = real.get("MR", generated_mr(context.seed)), real.get("CT", generated_ct(context.seed))
-    rows = (
-        ("study here", HERE, mr, context.size(MR_IMAGES, 20), 2.0),
-        (f"study elsewhere, {MBIT} Mbit/s", ELSEWHERE, ct, context.size(CT_IMAGES, 20), 1.3),
-    )
-    wanted = [row for row in rows if context.wants(row[0])]
+def bench(practice: Practice) -> list[Figure]:
+    """Open a large MR study of this clinic, also at the lone node, and a CT of another clinic."""
+    context, nodes = practice.context, practice.nodes
+    real = (each for each in context.series if each.modality == "CT")
+    ct = of_today(next(real, generated_ct(context.seed)))
+    context.say("filling the clinics")
+    warm_up, samples = practice.add(ct, 2), {}
+    if context.wants(HERE):
+        samples[HERE] = practice.large_study
+    if context.wants(ELSEWHERE):
+        samples[ELSEWHERE] = practice.add(
+            ct, context.size(CT_IMAGES, 20), parts=SERIES, owner=SOUTH
+        )
+    practice.settle()
     figures = []
-    with context.temporary_folder("open") as folder, ExitStack() as stack:
-        ct.write(WARM_UP, 2, folder / "south" / WARM_UP.uid)
-        ct.write(Study(3), 1, folder / "north" / "other")
-        for _, study, series, count, _ in wanted:
-            _write(series, study, count, folder / ("south" if study is HERE else "north"))
-        meshes = []
-        for name, code in (("old", _unpack_release(folder)), ("new", REPOSITORY)):
-            line = stack.enter_context(slow_line(name, MBIT, ROUND_TRIP_MS))
-            meshes.append([_Version(end, folder / end, code=code) for end in line.ends])
-            stack.enter_context(ending(meshes[-1]))
-        context.say("starting and filling the clinics")
-        with ThreadPoolExecutor() as pool:
-            list(pool.map(partial(_start, folder), meshes))
-        prepared_s = perf_counter() + metadata_preparation.QUIET_S + 2 * metadata_preparation.LOOK_S
-        playwright = stack.enter_context(_playwright())
-        users = [(south, _sign_in(playwright, south)) for _, south in meshes]
-        for _, page in users:
-            _click(page, WARM_UP.uid)  # the browser keeps the page's scripts
-        if not context.quick:  # wait for the metadata that nodes write after an import
-            sleep(max(0, prepared_s - perf_counter()))
-        for south, _ in users:
-            wait_idle(south.pid)
-        for (row, study, series, count, goal), press_ms in product(wanted, (PRESS_MS, 0)):
-            context.say(name := row if press_ms else f"{row}, instant click")
-            measure = partial(_measure, study=study, press_ms=press_ms)
-            old, new = list[float](), list[float]()
-            turns = [*zip(users, (old, new), strict=True)]
-            for _ in range(context.rounds):
-                for user, times in turns:
-                    times.append(measure(*user))
-                turns.reverse()  # so that neither version is always the first
-            how = f"from the click until the first image; {series.name}, {series.describe(count)}"
-            figures += [
-                Figure(name, "s", tuple(new), how),
-                Figure(f"{name}, {RELEASE}", "s", tuple(old), how),
-                ratio(f"{name} : {RELEASE}", old, new, at_least(goal) if press_ms else None),
-            ]
+    with _playwright() as playwright:
+        pages = {name: _sign_in(playwright, node, NORTH) for name, node in nodes.items()}
+        for page in pages.values():
+            _click(page, warm_up.study.uid)  # the browser keeps the page's scripts
+        for (row, sample), press_ms in product(samples.items(), (PRESS_MS, 0)):
+            context.say(title := row if press_ms else f"{row}, instant click")
+            times = {name: list[float]() for name in (nodes if row == HERE else [NODE])}
+            for number in range(context.rounds):
+                for name in in_turn([*times], number):
+                    times[name].append(_click(pages[name], sample.study.uid, press_ms))
+                    pages[name].goto("about:blank")
+                    if row == ELSEWHERE:
+                        _delete(nodes[name], sample.study)
+                    wait_idle(nodes[name].pid, limit_s=5)
+            images = f"{sample.series.name}, {sample.series.describe(sample.count)}"
+            how = f"from the click until the first image; {images}"
+            figures += [Figure(f"{title}: {name}", "s", tuple(times[name]), how) for name in times]
+            if row == HERE:
+                name = f"{title}: time of {NODE} : {LONE}"
+                figures.append(ratio(name, times[NODE], times[LONE], AS_IF_ALONE))
     return figures
 
 
-def _unpack_release(folder: Path) -> Path:
-    archive, code = folder / "release.zip", folder / "release"
-    command = "git", "archive", f"--output={archive}", COMMIT, "meshpacs"
-    if not which("git") or subprocess.run(command, cwd=REPOSITORY, check=False).returncode:
-        raise Unmeasurable(f"It needs git, and a clone that has the commit {COMMIT}.")
-    unpack_archive(archive, code)
-    compileall.compile_dir(code, quiet=1)
-    return code
-
-
-def _write(series: Series, study: Study, count: int, folder: Path) -> None:
-    """Write a study of `SERIES` series."""
-    each = count // SERIES
-    for number in range(SERIES):
-        part = _Part(study.number, series=number)
-        series.write(part, each, folder / part.series_uid, first=number * each + 1)
-
-
-def _start(folder: Path, clinics: Sequence[NodeProcess]) -> None:
-    """Link two clinics, and import the folders `north` and `south`."""
-    north, south = clinics
-
-    def options(node: NodeProcess, address: str) -> tuple[str, ...]:
-        return "--name", node.name, "--mesh-listen", f"{address}:7117", "--copies", "0"
-
-    north.run("init", *options(north, ADDRESSES[0]))
-    north.up()
-    south.run("join", north.run("invite")["text"], *options(south, ADDRESSES[1]))
-    south.up()
-    for node, files in ((north, "north"), (south, "south")):
-        node.run("import", str(folder / files))
-    with entered(south.name):
-        wait_complete([south], members=2)
-
-
-def _measure(node: NodeProcess, page: Page, study: Study, press_ms: int) -> float:
-    """The seconds until the first image. What the node has fetched for it is deleted again."""
-    first_s = _click(page, study.uid, press_ms)
-    page.goto("about:blank")
-    if study is ELSEWHERE:
-        until = perf_counter() + WAIT_MS / 1000
-        delete = node.command("delete", study.uid, "--yes")  # is refused during a fetch
-        while (done := subprocess.run(delete, capture_output=True, check=False)).returncode:
-            if perf_counter() > until:
-                raise Unmeasurable(f"The fetched study is not deleted: {done.stderr.decode()}")
-            sleep(0.5)
-    wait_idle(node.pid, limit_s=5)
-    return first_s
+def _delete(node: NodeProcess, study: Study) -> None:
+    """Delete the images that a node has fetched."""
+    until = perf_counter() + WAIT_MS / 1000
+    delete = node.command("delete", study.uid, "--yes")  # is refused during a fetch
+    while (done := subprocess.run(delete, capture_output=True, check=False)).returncode:
+        if perf_counter() > until:
+            raise Unmeasurable(f"The fetched study is not deleted: {done.stderr.decode()}")
+        sleep(0.5)
 
 
 # ---------------------------------------------------------------- the browser
@@ -219,7 +132,7 @@ def signed_in(node: NodeProcess) -> Iterator[Page]:
         Unmeasurable: the page does not do what is expected, here or in the block.
     """
     with _playwright() as playwright:
-        yield _sign_in(playwright, node)
+        yield _sign_in(playwright, node, node.name)
 
 
 @contextmanager
@@ -233,17 +146,18 @@ def _playwright() -> Iterator[Playwright]:
         raise Unmeasurable(f"Chromium: {error.message}") from error
 
 
-def _sign_in(playwright: Playwright, node: NodeProcess) -> Page:
+def _sign_in(playwright: Playwright, node: NodeProcess, namespace: str) -> Page:
     """Start Chromium in the network namespace of a node, and sign in as a new user."""
     home = Home(node.home)
     add_user(home.users_file, USER, UserRole.VIEWER, PASSWORD)
     running = home.running()
     assert running is not None
     chromium = node.home.with_name(f"{node.name}-chromium")
-    chromium.write_text(f'#!/bin/sh\nexec {shlex.join(inside(node.name, "chromium"))} "$@"\n')
+    chromium.write_text(f'#!/bin/sh\nexec {shlex.join(inside(namespace, "chromium"))} "$@"\n')
     chromium.chmod(0o700)
     browser = playwright.chromium.launch(executable_path=chromium)
-    page = browser.new_page(base_url=f"http://{running['web']}", locale="en")
+    port = running["web"].rpartition(":")[2]
+    page = browser.new_page(base_url=f"http://127.0.0.1:{port}", locale="en")
     page.add_init_script(NOTE_DRAWING)
     page.goto("/sign-in?next=/studies")
     page.get_by_label("Name").fill(USER)

@@ -56,7 +56,7 @@ class Figure:
     processor: float | None = None
     """The median in processor time, if the values are elapsed times or their ratios."""
     of_medians: float | None = None
-    """If the values are the ratios of single rounds: the ratio of the medians."""
+    """If the values are ratios or differences of single rounds: that of the medians."""
 
     @property
     def median(self) -> float:
@@ -103,6 +103,15 @@ def ratio(
     divided = tuple(value / other for value, other in zip(values, others, strict=True))
     of_medians = statistics.median(values) / statistics.median(others)
     return Figure(name, "x", divided, "ratio of medians", goal, of_medians=of_medians)
+
+
+def difference(
+    name: str, times_ms: Sequence[float], others_ms: Sequence[float], goal: Goal | None = None
+) -> Figure:
+    """How much longer something takes than something else of the same run."""
+    longer = tuple(one - other for one, other in zip(times_ms, others_ms, strict=True))
+    of_medians = statistics.median(times_ms) - statistics.median(others_ms)
+    return Figure(name, "ms", longer, "difference of medians", goal, of_medians=of_medians)
 
 
 def percentile(values: Sequence[float], share: float) -> float:

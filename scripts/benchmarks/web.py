@@ -1,36 +1,31 @@
-"""Retrievals by DICOMweb from the node and from Orthanc's plug-in, which have the same studies.
+"""Retrievals by DICOMweb from a node in the grown mesh, a lone node, and Orthanc's plug-in.
 
-TLS is measured at the node alone. Debian 13's Orthanc crashes at the first HTTPS request, because
+TLS is measured at the nodes alone. Debian 13's Orthanc crashes at the first HTTPS request, because
 its web server calls a function that OpenSSL 3 lacks.
 """
 
-import ssl
-from collections.abc import Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass, replace
-from itertools import product
+from collections.abc import Mapping
+from dataclasses import replace
 from pathlib import Path
+from time import monotonic, sleep
 
-from benchmarks.comparison import ORTHANC, Comparison, in_turn
+from benchmarks.comparison import LONE, NODE, ORTHANC, Comparison, in_turn
 from benchmarks.measurement import (
-    BenchmarkContext,
     Figure,
     Goal,
     at_least,
+    difference,
     drop_from_page_cache,
+    ratio,
     settle_system,
     under,
     wait_idle,
 )
+from benchmarks.practice import AS_IF_ALONE, Practice, Sample, trusting
 from benchmarks.startup_memory import resident_mb
-from benchmarks.web_client import FILES, FRAMES, JSON, Server, node_server, orthanc_server
-from meshpacs.node.core.home import Home
-from meshpacs.web.listeners import EVERY_NETWORK
-from testbed.images import Study
-from testbed.namespaces import entered, namespaces
-from testbed.nodes import NodeProcess, NotHere, free_ports, single_node
-from testbed.orthanc import Orthanc, tuned_orthanc, unpacked_program
+from benchmarks.web_client import FILES, FRAMES, JSON, node_server, orthanc_server
+from testbed.grown_mesh import NORTH, ROUND_TRIP_S
+from testbed.orthanc import Orthanc, tuned_orthanc
 from testbed.series import Series
 
 IMAGES = 400
@@ -42,154 +37,201 @@ SMALL_IMAGES = 30
 SINGLE_REQUESTS = 50
 """Frames or JPEG images of a round. Each round requests others, except in a small study."""
 
-RETRIEVAL, TLS, COLD = "WADO-RS without TLS", "WADO-RS with TLS", "WADO-RS from the disk"
+PAUSE_S = 0.5
+"""Before a single request, so that the server and the processor are at rest."""
+
+EXPIRED_S = 31.0
+"""Seconds after which requests for a series no longer share a check of the other clinics."""
+
+FIRST_IMAGE_MS = 550
+"""The half second for which a node waits for members, and a tenth for timers and noise."""
+
+SERIES, STUDY = "WADO-RS of a series", "WADO-RS of a study"
+TLS, COLD = "WADO-RS with TLS", "WADO-RS from the disk"
 METADATA, FRAME, JPEG = "metadata of a series", "a frame", "a rendered JPEG"
-CHANGED = "metadata after a new image"
+CHANGED, PAUSED = "metadata after a new image", "after a pause"
+NEW_CHECK, FIRST_IMAGE = "WADO-RS with a new check", "first image by WADO-RS"
+THUMBNAIL = "bytes on the line for a thumbnail"
 
 UNSYNCED: Mapping[str, object] = {"SyncStorageArea": False}
 """Fills Orthanc sooner; storing is not measured here."""
 
 
-@dataclass(frozen=True, slots=True)
-class Sample:
-    """A study that both archives have."""
-
-    series: Series
-    study: Study
-    count: int
-    size: int
-    is_small: bool
-
-    def request(self, row: str, round_number: int) -> tuple[list[str], str, float]:
-        """The paths of a round, their media type, and the fewest bytes of complete answers."""
-        study = f"/studies/{self.study.uid}"
-        series = f"{study}/series/{self.study.series_uid}"
-        if row in {RETRIEVAL, TLS, COLD}:
-            return [study], FILES, self.size * 0.99  # the file meta information may be shorter
-        if row in {METADATA, CHANGED}:
-            return [f"{series}/metadata"], JSON, 500 * self.count
-        count = min(SINGLE_REQUESTS, self.count)
-        numbers = ((round_number * count + each) % self.count + 1 for each in range(count))
-        end, accept = ("frames/1", FRAMES) if row == FRAME else ("rendered", "image/jpeg")
-        paths = [f"{series}/instances/{self.study.instance_uid(n)}/{end}" for n in numbers]
-        return paths, accept, 200 * count
-
-    def comparison(self, row: str) -> Comparison:
-        """An empty row for this study."""
-        count, how = self.count, f"per instance; one request for {self.series.describe(self.count)}"
-        if row in {FRAME, JPEG}:
-            count = min(SINGLE_REQUESTS, self.count)
-            how = f"per request; {count} on one connection"
-        name = f"{self.series.name}{', small' if self.is_small else ''}, {row}"
-        return Comparison(name, count, how, {ORTHANC: self._goal(row)})
-
-    def _goal(self, row: str) -> Goal | None:
-        bound = {RETRIEVAL: 1 if self.is_small else 1.3, METADATA: 1, FRAME: 1, JPEG: 1}.get(row)
-        return at_least(bound) if bound else None
-
-
-def bench(context: BenchmarkContext) -> list[Figure]:
+def bench(practice: Practice) -> list[Figure]:
     """Measure row after row. Orthanc is restarted for those that need other settings."""
-    unpacked_program()
+    context = practice.context
     figures: list[Figure] = []
-    with (
-        _own_network(context) as is_isolated,
-        context.temporary_folder("web") as folder,
-        single_node(folder) as node,
-    ):
-        trusting = _set_up_tls(node) if is_isolated else None
-        node.up()
-        ours = node_server(node)
-        samples = _fill(context, folder, node)
-        for rows, options in (
-            ((METADATA, RETRIEVAL, TLS, FRAME, JPEG), {}),
+    with context.temporary_folder("web") as folder:
+        context.say("filling the nodes and Orthanc")
+        with tuned_orthanc(folder, options=UNSYNCED) as peer:
+            rows = _Rows(practice, peer)
+        for names, options in (
+            ((THUMBNAIL, METADATA, SERIES, STUDY, TLS, FRAME, JPEG, PAUSED, NEW_CHECK), {}),
             ((COLD,), {"MaximumStorageCacheSize": 0}),
-            ((CHANGED,), {}),
+            ((FIRST_IMAGE, CHANGED), {}),
         ):
-            wanted = [row for row in rows if context.wants(row) and (row != TLS or trusting)]
-            if not wanted:
-                continue
-            with tuned_orthanc(folder / "orthanc", options=options) as peer:
-                for row in wanted:
-                    context.say(row)
-                    servers = [ours, orthanc_server(peer)]
-                    if row == TLS:
-                        servers = [replace(ours, tls=trusting)]
-                    for sample in _samples_of(row, samples):
-                        figures += _measure(context, row, sample, servers, (node, peer))
-        peak = resident_mb(node, "VmHWM")
+            if wanted := [*filter(context.wants, names)]:
+                with tuned_orthanc(folder, options=options) as peer:
+                    for row in wanted:
+                        context.say(row)
+                        figures += rows.measure(row, peer)
+    peak = resident_mb(practice.nodes[NODE], "VmHWM")
     return [*figures, Figure("memory of the node", "MB", (peak,), "the highest", under(250))]
 
 
-def _samples_of(row: str, samples: list[Sample]) -> list[Sample]:
-    if row == CHANGED:  # parsing all headers again is slow, so one series must do
-        return samples[:1]
-    return [each for each in samples if not (each.is_small and row in {TLS, COLD})]
+class _Rows:
+    """The studies that the servers have, and the measurements with them."""
+
+    def __init__(self, practice: Practice, peer: Orthanc) -> None:
+        self._practice = practice
+        self._context = context = practice.context
+        self._nodes = {
+            name: replace(node_server(node), name=name) for name, node in practice.nodes.items()
+        }
+
+        def fill_orthanc(folder: Path) -> None:
+            peer.import_files(*sorted(folder.rglob("*.dcm")))
+
+        def add(series: Series, images: int) -> Sample:
+            return practice.add(series, series.count(images), also=fill_orthanc)
+
+        self._large = practice.large_study if context.wants(THUMBNAIL) else None
+        self._usual = [add(each, context.size(IMAGES, 10)) for each in context.series]
+        self._small = [add(each, context.size(SMALL_IMAGES, 3)) for each in context.series]
+        # A study for each round, so that all rounds share one wait for their checks to expire.
+        rounds, small = context.rounds + 1 if context.wants(NEW_CHECK) else 0, self._small[0]
+        self._unchecked = [practice.add(small.series, small.count) for _ in range(rounds)]
+        practice.settle()
+        settle_system()
+        for sample in self._unchecked:
+            for server in self._nodes.values():
+                server.get(*_request(SERIES, sample))
+        self._expired_s = monotonic() + (0 if context.quick else EXPIRED_S)
+
+    def measure(self, row: str, peer: Orthanc) -> list[Figure]:
+        """The figures of one row, for all studies that it is measured with."""
+        wait_idle(self._nodes[NODE].pid)
+        if row == THUMBNAIL:
+            return [self._thumbnail()]
+        if row == NEW_CHECK:
+            return self._new_check()
+        if row == FIRST_IMAGE:
+            return self._first_image()
+        if row == PAUSED:
+            kinds = METADATA, SERIES, FRAME, JPEG
+            return [figure for kind in kinds for figure in self._after_pause(kind, peer)]
+        samples = self._usual if row in {TLS, COLD} else self._usual + self._small
+        if row == CHANGED:  # parsing all headers again is slow, so one series must do
+            samples = samples[:1]
+        return [figure for each in samples for figure in self._repeated(row, each, peer)]
+
+    def _name(self, row: str, sample: Sample) -> str:
+        return f"{sample.series.name}{'' if sample in self._usual else ', small'}, {row}"
+
+    def _goals(self, row: str, sample: Sample) -> dict[str, Goal]:
+        if row not in {SERIES, METADATA, FRAME, JPEG}:
+            return {}
+        lead = 1.3 if row == SERIES and sample in self._usual else 1
+        return {LONE: AS_IF_ALONE, ORTHANC: at_least(lead)}
+
+    def _repeated(self, row: str, sample: Sample, peer: Orthanc) -> list[Figure]:
+        nodes, name = self._practice.nodes, self._name(row, sample)
+        count = sample.count
+        how = f"per instance; one request for {sample.series.describe(count)}"
+        if row in {FRAME, JPEG}:
+            count = min(SINGLE_REQUESTS, sample.count)
+            how = f"per request; {count} on one connection"
+        comparison = Comparison(name, count, how, self._goals(row, sample))
+        servers = [*self._nodes.values(), orthanc_server(peer)]
+        if row == TLS:
+            servers = [replace(self._nodes[each], tls=trusting(nodes[each])) for each in nodes]
+        files = {each.name: _new_files(each.storage) for each in servers if row == COLD}
+        for number in range(self._context.rounds + 1):
+            if row == CHANGED:
+                with self._context.temporary_folder("another") as folder:
+                    sample.series.write(sample.study, 1, folder / "new", first=IMAGES + 1 + number)
+                    for archive in (*nodes.values(), peer):
+                        archive.import_files(*folder.rglob("*.dcm"))
+            request = _request(row, sample, range(number * count, (number + 1) * count))
+            for server in in_turn(servers, number):
+                if row == COLD:
+                    drop_from_page_cache(*files[server.name])
+                with comparison.measure(server.name, server.pid):
+                    server.get(*request)
+        return comparison.figures() + (_cost_of_check(name, comparison) if row == STUDY else [])
+
+    def _after_pause(self, row: str, peer: Orthanc) -> list[Figure]:
+        sample, pause_s = self._small[0], 0 if self._context.quick else PAUSE_S
+        how = f"one request on a new connection, after {pause_s} s"
+        comparison = Comparison(f"{self._name(row, sample)} {PAUSED}", 1, how, {})
+        for number in range(self._context.rounds + 1):
+            request = _request(row, sample, range(number, number + 1))
+            for server in in_turn([*self._nodes.values(), orthanc_server(peer)], number):
+                sleep(pause_s)
+                with comparison.measure(server.name, server.pid):
+                    server.get(*request)
+        return comparison.figures()
+
+    def _new_check(self) -> list[Figure]:
+        name = self._name(NEW_CHECK, self._small[0])
+        comparison = Comparison(name, 1, "one request for a series whose check has expired", {})
+        sleep(max(0, self._expired_s - monotonic()))
+        for number, sample in enumerate(self._unchecked):
+            for server in in_turn([*self._nodes.values()], number):
+                with comparison.measure(server.name, server.pid):
+                    server.get(*_request(SERIES, sample))
+        return comparison.figures() + _cost_of_check(name, comparison)
+
+    def _first_image(self) -> list[Figure]:
+        sample = self._small[0]
+
+        def first_image_s(node: str) -> float:
+            path = f"/studies/{sample.study.uid}"
+            return self._nodes[node].time_first_bytes(path, FILES, sample.series.image_bytes)
+
+        goal = under(FIRST_IMAGE_MS)
+        return self._practice.first_image_delays(FIRST_IMAGE, sample.study, first_image_s, goal)
+
+    def _thumbnail(self) -> Figure:
+        """The highest cost counts, since a request that shares a check has none."""
+        assert self._large is not None
+        mesh, study, costs = self._practice.mesh, self._large.study, []
+        for path in (f"/studies/{study.uid}/series/{study.series_uid}", f"/studies/{study.uid}"):
+            before = mesh.line_bytes(NORTH)
+            self._nodes[NODE].get([f"{path}/thumbnail"], "image/jpeg", 200)
+            sleep(5 * ROUND_TRIP_S)  # for the last answers
+            costs.append((mesh.line_bytes(NORTH) - before) / 1000)
+        how = f"IP packets both ways; a study of {self._large.count} images, or a series if more"
+        return Figure(THUMBNAIL, "kB", (max(costs),), how, under(10))
 
 
-@contextmanager
-def _own_network(context: BenchmarkContext) -> Iterator[bool]:
-    """Enter a network namespace that has only loopback. Yields whether this host allows it.
+def _request(row: str, sample: Sample, images: range = range(1)) -> tuple[list[str], str, float]:
+    """The paths of a round, their media type, and the fewest bytes of complete answers.
 
-    A node offers TLS only if it listens on every network, which it must not do on the host's.
+    `images` selects those of the rows that request single images.
     """
-    with ExitStack() as stack:
-        try:
-            stack.enter_context(namespaces(["web"], []))
-            stack.enter_context(entered("web"))
-            is_isolated = True
-        except NotHere as error:
-            context.say(f"TLS is left out. {error}")
-            is_isolated = False
-        yield is_isolated
+    study = f"/studies/{sample.study.uid}"
+    series = f"{study}/series/{sample.study.series_uid}"
+    if row in {STUDY, SERIES, TLS, COLD}:
+        least_bytes = sample.size * 0.99  # the file meta information may be shorter
+        return [study if row == STUDY else series], FILES, least_bytes
+    if row in {METADATA, CHANGED}:
+        return [f"{series}/metadata"], JSON, 500 * sample.count
+    end, accept = ("frames/1", FRAMES) if row == FRAME else ("rendered", "image/jpeg")
+    uids = (sample.study.instance_uid(each % sample.count + 1) for each in images)
+    return [f"{series}/instances/{uid}/{end}" for uid in uids], accept, 200 * len(images)
 
 
-def _set_up_tls(node: NodeProcess) -> ssl.SSLContext:
-    """Give the node a certificate, and return the context of a client that trusts it."""
-    node.run("dicom", "tls", "init", "--host", "127.0.0.1")
-    node.configure("web.listen", f"{EVERY_NETWORK}:{free_ports(1)[0]}")
-    return ssl.create_default_context(cafile=Home(node.home).dicom_tls / "page-authority.pem")
+def _cost_of_check(name: str, comparison: Comparison) -> list[Figure]:
+    """A request that asks the other clinics may take one round trip more."""
+    ours, alone = comparison.elapsed_ms(NODE), comparison.elapsed_ms(LONE)
+    rest = [each - 1000 * ROUND_TRIP_S for each in ours]
+    return [
+        difference(f"{name}: delay", ours, alone),
+        ratio(f"{name}: time of {NODE} less a round trip : {LONE}", rest, alone, AS_IF_ALONE),
+    ]
 
 
-def _fill(context: BenchmarkContext, folder: Path, node: NodeProcess) -> list[Sample]:
-    context.say("filling the node and Orthanc")
-    samples = []
-    with context.temporary_folder_in_memory("web") as images:
-        for number, (is_small, series) in enumerate(product((False, True), context.series)):
-            wanted = context.size(SMALL_IMAGES, 5) if is_small else context.size(IMAGES, 30)
-            study, count = Study(number), series.count(wanted)
-            size = series.write(study, count, images / str(number))
-            samples.append(Sample(series, study, count, size, is_small))
-        with (
-            tuned_orthanc(folder / "orthanc", options=UNSYNCED) as peer,
-            ThreadPoolExecutor(1) as pool,
-        ):
-            filling = pool.submit(peer.import_files, *sorted(images.rglob("*.dcm")))
-            node.import_files(images)
-            filling.result()
-    settle_system()
-    return samples
-
-
-def _measure(
-    context: BenchmarkContext,
-    row: str,
-    sample: Sample,
-    servers: Sequence[Server],
-    archives: tuple[NodeProcess, Orthanc],
-) -> list[Figure]:
-    comparison = sample.comparison(row)
-    wait_idle(archives[0].pid)
-    for number in range(context.rounds + 1):
-        if row == CHANGED:
-            with context.temporary_folder("another") as folder:
-                sample.series.write(sample.study, 1, folder / "new", first=IMAGES + 1 + number)
-                for archive in archives:
-                    archive.import_files(*folder.rglob("*.dcm"))
-        request = sample.request(row, number)
-        for server in in_turn(servers, number):
-            if row == COLD:
-                drop_from_page_cache(*filter(Path.is_file, server.storage.rglob("*")))
-            with comparison.measure(server.name, server.pid):
-                server.get(*request)
-    return comparison.figures()
+def _new_files(storage: Path) -> list[Path]:
+    """The files of an archive, without the many tiny images of the mesh's old studies."""
+    return [file for file in storage.rglob("*") if file.stat().st_size > 4096 and file.is_file()]

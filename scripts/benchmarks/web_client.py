@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
+from time import perf_counter
 
 from benchmarks.comparison import NODE, ORTHANC
 from benchmarks.measurement import Unmeasurable
@@ -37,13 +38,10 @@ class Server:
         Raises:
             Unmeasurable: a request has failed, or all answers together have too few bytes.
         """
-        headers = {"Accept": accept}
-        if self.token:
-            headers["Authorization"] = f"Bearer {self.token}"
         buffer, size = memoryview(bytearray(1024 * 1024)), 0
         with closing(self._connect()) as connection:
             for path in paths:
-                connection.request("GET", self.root + path, headers=headers)
+                connection.request("GET", self.root + path, headers=self._headers(accept))
                 response = connection.getresponse()
                 if response.status not in (http.client.OK, http.client.NO_CONTENT):
                     raise Unmeasurable(f"{self.name} answers {path} with {response.status}.")
@@ -52,6 +50,27 @@ class Server:
         if size < least_bytes:
             raise Unmeasurable(f"{self.name} answers {paths[0]} with only {size} bytes.")
         return size
+
+    def time_first_bytes(self, path: str, accept: str, count: int) -> float:
+        """The seconds until so many bytes of an answer have arrived, which may have a warning.
+
+        Raises:
+            Unmeasurable: the request has failed.
+        """
+        began_s = perf_counter()
+        with closing(self._connect()) as connection:
+            connection.request("GET", self.root + path, headers=self._headers(accept))
+            response = connection.getresponse()
+            if response.status not in (http.client.OK, http.client.PARTIAL_CONTENT):
+                raise Unmeasurable(f"{self.name} answers {path} with {response.status}.")
+            response.read(count)
+            took_s = perf_counter() - began_s
+            response.read()
+        return took_s
+
+    def _headers(self, accept: str) -> dict[str, str]:
+        token = {"Authorization": f"Bearer {self.token}"} if self.token else {}
+        return {"Accept": accept, **token}
 
     def _connect(self) -> http.client.HTTPConnection:
         if self.tls:

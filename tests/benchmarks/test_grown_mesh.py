@@ -1,16 +1,18 @@
-"""The grown mesh, with few studies. All tests share one start."""
+"""The grown mesh, with few studies, and the benchmarks in it. All tests share one start."""
 
-from collections.abc import Iterator
-from pathlib import Path
+from collections.abc import Callable, Iterator
 
 import pytest
 
+from benchmarks import dicom, web
+from benchmarks.measurement import BenchmarkContext, Figure, at_least, under
+from benchmarks.practice import AS_IF_ALONE, FAILURES, Practice, running_practice
 from meshpacs.mesh.replication.presence import WEEK, unpack_hours
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.init_join import read_stored_identity
 from testbed.by_hand import USAGE, converse
-from testbed.grown_mesh import EAST, HUB, NAMES, NORTH, RESTRICTED, SOUTH, GrownMesh, grown_mesh
-from testbed.images import Study
+from testbed.grown_mesh import EAST, HUB, NAMES, NORTH, RESTRICTED, SOUTH, GrownMesh
+from testbed.images import Study, write_slices
 from testbed.namespaces import entered
 from testbed.nodes import Json, NotHere
 from testbed.past_years import FIRST_STUDY
@@ -19,11 +21,33 @@ pytestmark = [pytest.mark.slow, pytest.mark.no_fork, pytest.mark.live, pytest.ma
 
 
 @pytest.fixture(scope="module")
-def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[GrownMesh]:
-    folder: Path = tmp_path_factory.mktemp("grown")
+def practice(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Practice]:
+    folder = tmp_path_factory.mktemp("grown")
+    write_slices(Study(0), 2, folder / "CT")
+    context = BenchmarkContext(
+        folder, quick=True, rounds=1, seed=1, say=print, image_folders=[folder / "CT"]
+    )
     try:
-        with grown_mesh(folder / "homes", studies=30, cache=folder / "cache") as running:
+        with running_practice(context, folder / "cache") as running:
             yield running
+    except NotHere as missing:
+        pytest.skip(str(missing))
+
+
+@pytest.fixture(scope="module", autouse=True)
+def first_troubles(practice: Practice) -> list[Json]:
+    """The problems of all nodes, before a test lets one fail."""
+    return [each for name in NAMES for each in practice.mesh.get(name, "/v1/health")["troubles"]]
+
+
+@pytest.fixture
+def mesh(practice: Practice) -> GrownMesh:
+    return practice.mesh
+
+
+def measured(bench: Callable[[Practice], list[Figure]], practice: Practice) -> dict[str, Figure]:
+    try:
+        return {figure.name: figure for figure in bench(practice)}
     except NotHere as missing:
         pytest.skip(str(missing))
 
@@ -33,8 +57,11 @@ def ask(mesh: GrownMesh, name: str, path: str, **body: object) -> Json:
         return mesh.clinics[name].ask(path, body)
 
 
-def test_the_nodes_are_healthy_and_know_each_others_hours(mesh: GrownMesh) -> None:
-    assert {mesh.get(name, "/v1/health")["level"] for name in NAMES} == {"fine"}
+def test_the_nodes_begin_healthy(first_troubles: list[Json]) -> None:
+    assert first_troubles == []
+
+
+def test_the_nodes_know_each_others_hours(mesh: GrownMesh) -> None:
     members = read_stored_identity(Home(mesh.clinics[NORTH].home)).roster.members().values()
     assert sorted(unpack_hours(each.hours).bit_count() for each in members) == [55, 55, 55, WEEK]
 
@@ -52,6 +79,29 @@ def test_an_old_study_has_a_copy_and_is_fetched_over_the_line(mesh: GrownMesh) -
 def test_only_north_finds_the_restricted_patient(mesh: GrownMesh) -> None:
     keys = [f"PatientID={RESTRICTED.patient_id}"]
     assert [name for name in NAMES if ask(mesh, name, "/v1/find", keys=keys)["matches"]] == [NORTH]
+
+
+def test_each_request_is_compared_with_a_lone_node_and_orthanc(practice: Practice) -> None:
+    figures = measured(web.bench, practice)
+    for row in (web.SERIES, web.METADATA, web.FRAME, web.JPEG):
+        assert figures[f"CT, {row}: time of node : lone node"].goal == AS_IF_ALONE
+        assert figures[f"CT, small, {row}: node : Orthanc"].goal == at_least(1)
+        assert figures[f"CT, small, {row} {web.PAUSED}: node : Orthanc"].processor
+    for row in (web.STUDY, web.TLS, web.COLD, web.CHANGED, f"small, {web.NEW_CHECK}"):
+        assert figures[f"CT, {row}: time of node : lone node"].processor
+    assert all(figures[f"{web.FIRST_IMAGE}, {each}: delay"].goal for each in FAILURES)
+    assert figures[web.THUMBNAIL].goal == under(10)
+    assert figures["memory of the node"].median > 10
+
+
+def test_each_transfer_is_compared_with_a_lone_node_and_orthanc(practice: Practice) -> None:
+    figures = measured(dicom.bench, practice)
+    assert figures[f"CT, {dicom.STORE}: node : bare archive"].median > 0
+    for row in dicom.GOALS:
+        assert figures[f"CT, {row}: node : Orthanc"].processor
+        assert figures[f"CT, {row}: time of node : lone node"].processor
+    assert all(figures[f"{dicom.FIRST_IMAGE}, {each}: delay"].goal for each in FAILURES)
+    assert figures[f"rate of {dicom.REPLICATED} : without"].goal == at_least(0.95)
 
 
 def test_clinics_fail_and_return_as_a_person_types(mesh: GrownMesh) -> None:

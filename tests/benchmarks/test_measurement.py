@@ -44,6 +44,15 @@ def test_a_ratio_is_of_the_medians_after_warming_up(monkeypatch: pytest.MonkeyPa
     assert found == [(200, 100, None), (400, 50, None), (2, 0.5, False)]
 
 
+def test_the_nodes_time_is_divided_by_that_of_the_lone_node() -> None:
+    row = comparison.Comparison("work", 1, "", {comparison.LONE: measurement.under(1.2)})
+    for _ in range(2):
+        row.add(comparison.NODE, 3, 2)
+        row.add(comparison.LONE, 2, 1)
+    *_, ratio = row.figures()
+    assert (ratio.median, ratio.processor, ratio.met) == (1.5, 2, False)
+
+
 @pytest.mark.parametrize("by_socket", [False, pytest.param(True, marks=pytest.mark.live)])
 def test_the_bare_archive_hashes_and_stores_each_file(tmp_path: Path, by_socket: bool) -> None:
     contents = {tmp_path / str(number): bytes([number]) * 300_000 for number in range(3)}
