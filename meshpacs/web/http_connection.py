@@ -8,19 +8,24 @@ import select
 import socket
 import ssl
 import sys
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from threading import Lock
 from time import monotonic
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import anyio.abc
 import trio
-from anyio.streams.tls import TLSAttribute
 
 SEND_BYTES = 256 * 1024
 """Bytes that a client must read within `send_s`: a connection of 35 kbit/s does so in 60 s."""
+
+UNSENT_BYTES = 2 * SEND_BYTES
+"""Bytes that the system may queue for a client. Linux wakes the sender when half of them are left.
+
+With trio's 16 KiB, one CT slice waits five times for a client on a new connection.
+"""
 
 RECEIVE_BYTES = 64 * 1024
 
@@ -78,15 +83,17 @@ class HttpConnection(anyio.abc.ByteStream):
         which another client may have by then. Nothing waits while holding it."""
 
     @property
-    def extra_attributes(self) -> Mapping[Any, Callable[[], Any]]:
-        if (tls := self._tls) is None:
-            return {anyio.abc.SocketAttribute.raw_socket: lambda: self._socket}
-        return {
-            anyio.abc.SocketAttribute.raw_socket: lambda: self._socket,
-            TLSAttribute.alpn_protocol: tls.selected_alpn_protocol,
-            TLSAttribute.tls_version: tls.version,
-            TLSAttribute.ssl_object: lambda: tls,
-        }
+    def has_tls(self) -> bool:
+        return self._tls is not None
+
+    def addresses(self) -> tuple[tuple[str, int], tuple[str, int]]:
+        """Host and port of the client, and of the server. Raises OSError after a reset."""
+        return self._socket.getpeername()[:2], self._socket.getsockname()[:2]
+
+    def allow_unsent(self) -> None:
+        """Let the system queue `UNSENT_BYTES`, where it has such a limit."""
+        with suppress(OSError, AttributeError):
+            self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT_BYTES)
 
     @property
     def is_open(self) -> bool:

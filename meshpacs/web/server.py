@@ -11,24 +11,19 @@ import re
 import socket
 import ssl
 import sys
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from functools import partial
-from typing import Any
 
 import anyio
-import h11
 import trio
 from anycorn import Config
-from anycorn.app_wrappers import ASGIWrapper
-from anycorn.events import Closed, Event, RawData, SendFile, Updated
-from anycorn.tcp_server import TCPServer
 from anycorn.typing import ConnectionState
 from anycorn.worker_context import WorkerContext
 from starlette.datastructures import Headers
 from starlette.requests import Request
 from starlette.responses import JSONResponse, RedirectResponse, Response
-from starlette.types import ASGIApp, Message, Receive, Scope, Send
+from starlette.types import ASGIApp, Receive, Scope, Send
 
 from meshpacs.common import connection_limits
 from meshpacs.common.addresses import is_loopback, parse_address, write_address
@@ -37,13 +32,9 @@ from meshpacs.common.limits import ADMIN_TOKEN_TIMEOUT_S
 from meshpacs.common.phrases import phrase
 from meshpacs.web.admin_authentication import ON_TOKEN
 from meshpacs.web.http_connection import (
-    BODY_FOLLOWS,
-    EVENTS,
-    RECEIVE_BYTES,
-    THREAD_BODY,
     HttpConnection,
-    ThreadBody,
 )
+from meshpacs.web.http_requests import HttpRequests
 
 FINISH_S = 1.0
 """Seconds that open requests may take once the node stops; the whole stop takes at most 5."""
@@ -56,15 +47,6 @@ PING_S = 30.0
 
 TLS_HANDSHAKE = b"\x16"
 """The first byte of a TLS connection (RFC 8446 5.1)."""
-
-SEND_FILE = "http.response.zerocopysend"
-"""The ASGI extension for sending a part of an open file."""
-
-RESET_S = 0.05
-"""Seconds between two looks whether a client that no longer sends is still there."""
-
-FIRST_BYTES = b"HTTP/1.1 "
-"""The beginning of every response."""
 
 BACKLOG = 128
 """Connections that the system holds until they are accepted."""
@@ -134,6 +116,7 @@ class _Server:
         self._context = WorkerContext(None)
         self._open: dict[HttpConnection, trio.Event] = {}
         """Each connection, and the event of its end."""
+        self._requests: dict[HttpConnection, HttpRequests] = {}
         self._app = app
         self._config = Config()
         self._config.accesslog = None
@@ -151,7 +134,9 @@ class _Server:
             with self._connection(sock) as connection:
                 if app := await self._begin(sock, connection):
                     state = ConnectionState({ON_TOKEN: partial(self._token_received, caller)})
-                    await _Requests(app, self._config, self._context, state, connection).run()
+                    requests = HttpRequests(app, self._config, self._context, state, connection)
+                    self._requests[connection] = requests
+                    await requests.run()
 
     @contextmanager
     def _connection(self, sock: socket.socket) -> Iterator[HttpConnection]:
@@ -160,12 +145,15 @@ class _Server:
         try:
             yield connection
         finally:
+            self._requests.pop(connection, None)
             self._open.pop(connection).set()
             connection.close()
 
     async def finish(self) -> None:
         """Give open requests `FINISH_S`, then close their connections, which ends all writes."""
         await self._context.terminated.set()
+        for requests in self._requests.values():
+            requests.end_if_idle()
         with trio.move_on_after(FINISH_S):
             for ended in list(self._open.values()):
                 await ended.wait()
@@ -177,12 +165,12 @@ class _Server:
 
         Returns None if there is no certificate, or if the connection or handshake fails.
         """
+        if self._tls is None:
+            return self._app
         try:
-            is_local = is_loopback(sock.getpeername()[0])
-            if self._tls is None:
-                return self._app
             await trio.lowlevel.wait_readable(sock)
             if sock.recv(1, socket.MSG_PEEK) != TLS_HANDSHAKE:
+                is_local = is_loopback(sock.getpeername()[0])
                 return partial(_if_for_this_host, self._app) if is_local else _to_https
             if (context := self._tls()) is None:
                 return None
@@ -194,176 +182,6 @@ class _Server:
     def _token_received(self, caller: connection_limits.LimitedConnection) -> None:
         self.callers.known(caller)
         caller.scope.deadline = float("inf")
-
-
-class _Requests(TCPServer):
-    """anycorn's server of one connection, which sends a `ThreadBody` in place of a file.
-
-    So anycorn frames and counts the bytes without seeing them. Real files are sent like everything
-    else: with `os.sendfile`, it would wait without limit for a client that does not read.
-    """
-
-    def __init__(
-        self,
-        app: ASGIApp,
-        config: Config,
-        context: WorkerContext,
-        state: ConnectionState,
-        connection: HttpConnection,
-    ) -> None:
-        wrapped = ASGIWrapper(partial(self._answer, app))
-        super().__init__(wrapped, config, context, state, connection)  # type: ignore[arg-type]
-        self._connection = connection
-        self._body: ThreadBody | None = None
-        self._sends_events = False
-        self._head: bytes | None = None
-        """The head of a response that waits for its body; empty until anycorn has written it."""
-        self._has_written = False
-        """Whether the client has been sent anything since its current request began."""
-        self._sent_ahead = b""
-        """The bytes of the next write that the client has already."""
-        self.send_lock = anyio.Lock(fast_acquire=True)
-        self._idle_until_s = trio.current_time() + config.keep_alive_timeout
-        """When the idle connection is closed; infinite during a request."""
-
-    async def _idle_timeout(self) -> None:
-        """Close an idle connection. anycorn would start a task for that after each request."""
-        stopping, most_s = self.context.terminated, self.config.keep_alive_timeout
-        while not stopping.is_set() and (left_s := self._idle_until_s - trio.current_time()) > 0:
-            with trio.move_on_after(min(left_s, most_s)):
-                await stopping.wait()
-        if self._idle_until_s < math.inf:  # else it is closed after its response
-            with trio.move_on_after(FINISH_S, shield=True):
-                await self._initiate_server_close()
-
-    async def _read_data(self) -> None:
-        # anycorn has no setting against HTTP/2, for which these limits and timeouts are not made.
-        http: Any = self.protocol.protocol
-        http._check_protocol = _ignore_http_2  # noqa: SLF001
-        http.can_read = _Pipeline(partial(self._watch_client, http.connection))
-        with suppress(anyio.BrokenResourceError):
-            with suppress(anyio.EndOfStream):
-                while True:
-                    await self.protocol.handle(RawData(await self._connection.receive()))
-            if http.connection.their_state in (h11.DONE, h11.MUST_CLOSE):
-                await self._finish_response()
-        await self.protocol.handle(Closed())
-        await self.idle_task.stop()
-
-    async def _watch_client(self, parser: h11.Connection) -> None:
-        """Read ahead while a pipelined request waits for its turn, until the client has left."""
-        with suppress(anyio.EndOfStream):
-            while len(parser.trailing_data[0]) < RECEIVE_BYTES:
-                parser.receive_data(await self._connection.receive())
-        await self._finish_response()
-
-    async def _finish_response(self) -> None:
-        """Wait for the response to a client that has closed its sending side (RFC 9112 9.6).
-
-        A client that has left looks the same until a write resets the connection, so the
-        first bytes of a late response are sent ahead. A stream of events may write nothing for
-        long, so its client counts as gone once the stream has begun.
-        """
-        if not self._sends_events:
-            while self._idle_until_s == math.inf and self._connection.is_open:
-                await trio.sleep(RESET_S)  # the system wakes no task for a reset after the end
-                if not self._has_written:
-                    self._has_written, self._sent_ahead = True, FIRST_BYTES
-                    await self._write(FIRST_BYTES)
-
-    async def _answer(self, app: ASGIApp, scope: Scope, receive: Receive, send: Send) -> None:
-        extensions = scope.setdefault("extensions", {})
-        extensions.pop("http.response.pathsend", None)
-        extensions.pop(SEND_FILE, None)
-        if scope["http_version"] == "1.1":
-            extensions[THREAD_BODY] = {}
-        elif scope["type"] == "http" and not scope["http_version"].startswith("1."):
-            error = {"what": "This server does not speak that version.", "mend": "Use HTTP/1.1."}
-            app = JSONResponse(error, 505, {"Connection": "close"})
-        await app(scope, receive, partial(self._send_message, send))
-
-    async def _send_message(self, send: Send, message: Message) -> None:
-        if message["type"] == "http.response.start":
-            self._sends_events = (b"content-type", EVENTS) in message.get("headers", ())
-        if message.get(BODY_FOLLOWS):
-            self._head = b""
-        if message["type"] != THREAD_BODY:
-            await send(message)
-            return
-        self._body = body = message["body"]
-        file = {"file": _NoFile(), "offset": 0, "count": body.size}
-        try:
-            await send({"type": SEND_FILE, "more_body": True, **file})
-        finally:
-            self._body = None
-
-    async def protocol_send(self, event: Event) -> None:
-        if isinstance(event, Updated):
-            self._sends_events = False
-            if not event.idle:
-                self._has_written = False
-            idle_s = self.config.keep_alive_timeout if event.idle else math.inf
-            self._idle_until_s = trio.current_time() + idle_s
-            return
-        if isinstance(event, RawData):
-            if self._head == b"":
-                self._head = event.data
-                return
-            if self._head is not None:
-                event, self._head = RawData(self._head + event.data), None
-            if not event.data:
-                return
-        if not isinstance(event, RawData | SendFile):
-            await super().protocol_send(event)
-            return
-        try:
-            if isinstance(event, SendFile):
-                assert self._body is not None
-                async with self.send_lock:
-                    await self._connection.send_body(self._body)
-            else:
-                data = event.data[len(self._sent_ahead) :]
-                self._has_written, self._sent_ahead = True, b""
-                await self._write(data)
-        except anyio.BrokenResourceError:
-            await self.protocol.handle(Closed())
-
-    async def _write(self, data: bytes) -> None:
-        async with self.send_lock:
-            with trio.CancelScope(shield=True):  # as anycorn does, but without anyio
-                await self._connection.send(data)
-
-
-class _Pipeline:
-    """Replaces the event for which anycorn waits while a pipelined request is not yet in turn.
-
-    With its own, nobody reads the connection meanwhile, and it is never set if the client leaves.
-    """
-
-    def __init__(self, watch_client: Callable[[], Awaitable[None]]) -> None:
-        self._watch_client = watch_client
-        self._waiting = trio.CancelScope()
-
-    async def clear(self) -> None:
-        self._waiting = trio.CancelScope()
-
-    async def set(self) -> None:
-        self._waiting.cancel()
-
-    async def wait(self) -> None:
-        with self._waiting:
-            await self._watch_client()
-        if not self._waiting.cancel_called:
-            raise anyio.BrokenResourceError
-
-
-async def _ignore_http_2(_request: h11.Request) -> None:
-    """Answer a request for an upgrade to HTTP/2 like any other."""
-
-
-class _NoFile:
-    def fileno(self) -> int:
-        return -1
 
 
 async def _if_for_this_host(app: ASGIApp, scope: Scope, receive: Receive, send: Send) -> None:

@@ -272,7 +272,7 @@ async def test_an_error_while_a_connection_is_cancelled_does_not_stop_the_server
         except trio.Cancelled as cancelled:
             raise BaseExceptionGroup("two tasks", [cancelled, RuntimeError()]) from None
 
-    monkeypatch.setattr("meshpacs.web.server._Requests.run", run)
+    monkeypatch.setattr("meshpacs.web.http_requests.HttpRequests.run", run)
     assert await exchange(slow_answer, b"") == b""
 
 

@@ -9,7 +9,6 @@ from functools import partial
 import pytest
 import trio
 import trio.testing
-from anycorn.tcp_server import TCPServer
 from starlette.responses import FileResponse
 from starlette.types import Receive, Scope, Send
 from structlog.testing import capture_logs
@@ -25,6 +24,7 @@ from meshpacs.daemon import OPEN_FILES
 from meshpacs.web.admin_api import admin_app
 from meshpacs.web.admin_authentication import BODY_S
 from meshpacs.web.admin_json import cancel_on_disconnect
+from meshpacs.web.http_requests import HttpRequests
 from meshpacs.web.server import serve_http
 from tests.node.fake_node_service import FakeNodeService
 from tests.web.asgi_client import TOKEN
@@ -215,13 +215,13 @@ async def test_connections_that_are_reset_before_they_are_accepted_do_no_harm() 
 async def test_an_error_in_one_connection_does_not_end_others(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    async def fails(_server: TCPServer) -> None:
+    async def fails(_server: HttpRequests) -> None:
         await trio.lowlevel.checkpoint()
         raise ZeroDivisionError
 
     async with served() as address:
         with monkeypatch.context() as patch, capture_logs() as logs:
-            patch.setattr(TCPServer, "run", fails)
+            patch.setattr(HttpRequests, "run", fails)
             with suppress(trio.BrokenResourceError):
                 assert await status(address) == b""
         assert [line["event"] for line in logs] == ["connection_failed"]
