@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 import trio
+import trio.testing
 
 from meshpacs.common.errors import Unavailable
 from meshpacs.common.limits import MAX_IDENTIFIER_BYTES
@@ -384,3 +385,13 @@ async def test_registry_options_for_a_viewer_change_availability_and_status() ->
             (row,), _, end = await find(r, Level.STUDY, STUDY_KEYS)
         assert row[0x0008_0056] == (availability,)
         assert (end.status, end.comment) == ending
+
+
+async def test_a_query_ends_when_its_caller_has_left() -> None:
+    mesh = FakeNodeService(silent=True)
+    async with running_server(mesh) as server, server.associate() as requestor:
+        await send_find(requestor, Level.STUDY, STUDY_KEYS)
+        await trio.testing.wait_all_tasks_blocked()
+        await requestor.connection.abort()
+        with trio.fail_after(30):
+            await mesh.left.wait()

@@ -5,6 +5,7 @@ import json
 import re
 
 import pytest
+import trio
 from click.testing import CliRunner
 
 from meshpacs.cli.commands.user import user
@@ -156,3 +157,22 @@ async def test_the_filter_begins_with_the_modalities_that_the_mesh_has(tmp_path)
 @pytest.mark.parametrize("language", languages())
 def test_each_modality_has_a_name(language):
     assert (*texts_in(language).section("modality_names"),) == MODALITIES
+
+
+async def test_a_search_ends_when_the_browser_has_left(browser, monkeypatch):
+    searching, sent = trio.Event(), []
+
+    async def search(*_):
+        searching.set()
+        await trio.sleep_forever()
+
+    async def receive():
+        await searching.wait()
+        return {"type": "http.disconnect"}
+
+    monkeypatch.setattr(browser.node.context.executor, "search", search)
+    cookie = "; ".join(map("=".join, browser.cookies.items())).encode()
+    scope = {"type": "http", "method": "GET", "path": "/studies", "query_string": b""}
+    with trio.fail_after(30):
+        await browser.app(scope | {"headers": [(b"cookie", cookie)]}, receive, sent.append)
+    assert not sent
