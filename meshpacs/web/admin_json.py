@@ -44,9 +44,6 @@ async def read_json(request: Request, body_type: type[T], limit: int = MAX_HTTP_
         ) from error
 
 
-T = TypeVar("T")
-
-
 def commitment_json(title: str, uid: str, report: CommitmentReport | None) -> Json:
     """Return another archive's report of storage commitment; None if it has not reported."""
     failed = report.failed if report is not None else ()

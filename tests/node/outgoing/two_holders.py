@@ -39,7 +39,7 @@ class Clinic:
 
     def _watch(self):
         finder, driver = self.node.service.finder, self.node.context.engine_driver
-        find_holders, search = finder.find_holders, driver._search
+        find_holders, search = finder.find_holders, driver._search_archive
 
         def counted(study_uid):
             self.counts.update(checks=1)
@@ -48,9 +48,9 @@ class Clinic:
         async def delayed(effect):
             if effect.asker is not None:
                 await trio.sleep(self.delay_s)
-            await search(effect)
+            return await search(effect)
 
-        finder.find_holders, driver._search = counted, delayed
+        finder.find_holders, driver._search_archive = counted, delayed
 
     def count_links_of(self, other):
         """Count at the other clinic the links for transfers that it dials to this one."""
