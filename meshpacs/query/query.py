@@ -217,7 +217,7 @@ class Absence(Frozen):
     percent: int | None = None
     """The share of its studies that is out of reach; None if it has not stated their holders."""
     received_since_us: Micros = 0
-    """Without a clean stop, the time from which the studies that it has received may be missing."""
+    """The time from which its studies may be missing; 0 while a clean stop is believed."""
     until_us: Micros = 0
     """When the gap is expected to end."""
 

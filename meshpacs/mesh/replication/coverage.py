@@ -4,8 +4,8 @@ An absent member is *covered* if it has made its statement at a clean stop, and 
 statement is at a member that has searched and confirms that it has the study. Otherwise there is a
 *gap*. A statement decides only about its own signer.
 
-The one case that nobody can see: a node starts again, and receives studies while it is cut off from
-all who answer.
+A node may start again, and receive studies while it is cut off from all who answer. Nobody can see
+that, so a clean stop is believed only until the node is expected back.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -14,6 +14,7 @@ from meshpacs.common.ids import NodeId
 from meshpacs.common.structs import Frozen
 from meshpacs.mesh.protocol.messages import Confirmation
 from meshpacs.mesh.replication.holder_sets import HolderSets
+from meshpacs.mesh.replication.presence import HOUR_S, WEEK, Attendance
 from meshpacs.query.query import MemberAnswer, Status
 
 Confirmations = Mapping[tuple[NodeId, NodeId], Confirmation]
@@ -32,13 +33,26 @@ class Coverage(Frozen):
     awaited: tuple[tuple[NodeId, ...], ...]
     """For each set of these, the holders that are absent, too."""
     since_s: int
-    """The time from which received studies may be missing; 0 after a clean stop."""
+    """The time from which received studies may be missing; 0 while a clean stop is believed."""
     unconfirmed: tuple[NodeId, ...]
     """Owners that may lack studies of which the absent member has copies."""
 
     @property
     def is_covered(self) -> bool:
         return not (self.unreached or self.since_s or self.unconfirmed)
+
+
+def is_stop_believed(stated: HolderSets, member: Attendance, now_s: int) -> bool:
+    """Whether an absent member is taken to have been off since its statement.
+
+    A clean stop is believed until the member's next expected hour, and for at least an hour. A
+    stop that a wrong clock has dated far ahead is not believed.
+    """
+    if not stated.stopped or stated.made_s > now_s + HOUR_S:
+        return False
+    first = max(stated.made_s // HOUR_S + 1, member.away_until_hour)
+    expected_hour = next(filter(member.is_usual, range(first, first + WEEK)), first)
+    return now_s < max(expected_hour * HOUR_S, stated.made_s + HOUR_S)
 
 
 def has_searched(answer: MemberAnswer) -> bool:
@@ -56,6 +70,8 @@ def coverage_of(
     statements: Mapping[NodeId, HolderSets],
     answers: Collection[MemberAnswer],
     confirmations: Confirmations,
+    attendance: Attendance,
+    now_s: int,
 ) -> Coverage:
     """Judge an absent member by the `answers` of all. `statements` are those of absent members."""
     stated, nothing = statements[absent], Confirmation()
@@ -80,6 +96,10 @@ def coverage_of(
     entries = ((each.node, stated.partner(each.node)) for each in answers if stated.stopped)
     unconfirmed = [n for n, e in entries if e and e.kept and not has_its_studies(n, e.kept)]
     return Coverage(
-        tuple(searched_at), sum(count for _, count in stated.sets), unreached, tuple(awaited),
-        0 if stated.stopped else max(1, stated.made_s), tuple(unconfirmed),
-    )  # fmt: skip
+        searched_at=tuple(searched_at),
+        studies=sum(count for _, count in stated.sets),
+        unreached=unreached,
+        awaited=tuple(awaited),
+        since_s=0 if is_stop_believed(stated, attendance, now_s) else max(1, stated.made_s),
+        unconfirmed=tuple(unconfirmed),
+    )

@@ -72,7 +72,12 @@ class Absences(Component):
             known = {node: statement_of(self._context, node) for node in off[:MAX_CONFIRMATIONS]}
             stated = {node: each for node, each in known.items() if each is not None}
             given = await self._confirmations(stated, report.members)
-            found = {node: coverage_of(node, stated, report.members, given) for node in stated}
+            roster, now_s = self._context.roster.members(), self._context.clock.wall_s()
+            attendance = {node: self._attendance(roster[node]) for node in stated if node in roster}
+            found = {
+                node: coverage_of(node, stated, report.members, given, each, now_s)
+                for node, each in attendance.items()
+            }
             members = (
                 replace(each, absence=self._absence(each.node, found.get(each.node), stated))
                 if each.status is Status.UNREACHABLE

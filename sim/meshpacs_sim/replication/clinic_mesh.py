@@ -16,6 +16,7 @@ import numpy as np
 from meshpacs.common.ids import SECOND, Micros, NodeId
 from meshpacs.mesh.protocol.messages import Message, Promises
 from meshpacs.mesh.replication.offer_table import AcceptedStudy
+from meshpacs.mesh.replication.presence import Attendance
 from meshpacs_sim.churn.models import HOUR, MINUTE
 from meshpacs_sim.replication.calendar import LEARNING_DAYS, Calendar
 from meshpacs_sim.replication.clinic_hosts import Clinic
@@ -72,7 +73,7 @@ class ClinicMesh(CopyMesh):
             clinic.most, clinic.decides_unused = self.policy.most, decides_unused
             self.hosts.append(clinic)
             self.by_node[clinic.node] = clinic
-        self._warnings = SearchWarnings(self.hosts)
+        self._warnings = SearchWarnings(self.hosts, self._attendance)
         self.hours: dict[NodeId, int] = dict.fromkeys(self.by_node, 0)
         """The usual hours that the members have published."""
         self.away_until_hour: dict[NodeId, int] = {}
@@ -220,7 +221,7 @@ class ClinicMesh(CopyMesh):
             served = self._open(clinic, request.study, self.holders[request.study])
             self._count(request.kinds, served=served)
             if self._world is None:
-                self._warnings.count(is_found=served)
+                self._warnings.count(self.now_s, is_found=served)
 
     def retrieve(self, index: int, key: int, found: Collection[int]) -> None:
         """Open a study after a search has found these holders.
@@ -344,6 +345,9 @@ class ClinicMesh(CopyMesh):
         clinic.own_hours.note(hour)
         if is_new_day:
             self.hours[clinic.node] = clinic.own_hours.hours
+
+    def _attendance(self, node: NodeId) -> Attendance:
+        return Attendance(self.hours[node], self.away_until_hour.get(node, 0))
 
     def sent(self, request: Message, answer: Message) -> None:
         """Count a request about copies, and its answer."""

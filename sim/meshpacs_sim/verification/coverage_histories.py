@@ -12,6 +12,7 @@ from meshpacs.common.ids import NodeId
 from meshpacs.common.structs import replace
 from meshpacs.mesh.replication.coverage import Coverage, coverage_of, witnesses
 from meshpacs.mesh.replication.holder_sets import HolderSets
+from meshpacs.mesh.replication.presence import Attendance
 from meshpacs.query.query import MemberAnswer, Status
 from meshpacs_sim.replication.copy_hosts import CopyHost, Disk
 from meshpacs_sim.verification.copy_histories import FAULTY_ROUNDS, CopyWorld
@@ -126,7 +127,10 @@ class CoverageWorld(CopyWorld):
             for witness in witnesses(each, answers)
             if self.by_node[witness] not in self.older
         }
-        judged = {node: coverage_of(node, stated, answers, given) for node in stated}
+        judged = {  # as at the time of each stop, since an overdue node's gap would hide faults
+            node: coverage_of(node, stated, answers, given, Attendance(), each.made_s)
+            for node, each in stated.items()
+        }
         gaps = {node for node in off if node not in judged or not judged[node].is_covered}
         self.answers["gap" if gaps else "covered" if off else "complete"] += 1
         found = Counter[str]()

@@ -6,6 +6,7 @@ from meshpacs.cli.commands.find import _missing
 from meshpacs.common.ids import SECOND
 from meshpacs.dataset.attributes import PATIENT_NAME, Level
 from meshpacs.mesh.protocol.messages import ConfirmCopies
+from meshpacs.mesh.replication.holder_sets import HolderSets
 from meshpacs.node.replication import absences
 from meshpacs.node.replication.intervals import Intervals
 from meshpacs.node.replication.statements import statement_of
@@ -103,6 +104,23 @@ async def test_after_a_start_and_a_crash_the_gap_begins_at_the_last_statement(me
     assert (found.covered, gone.percent, gone.received_since_us) == (False, 0, made_us)
     assert gone.what.startswith("Studies that South has received since")
     assert printed(found, "South").startswith("South has not been heard from since")
+
+
+@pytest.mark.parametrize("is_announced", [False, True])
+async def test_a_stopped_clinic_is_a_gap_once_it_is_expected_back(mesh, is_announced):
+    north, _, south = await three_clinics(mesh)
+    own, now_s = south.context.node, south.context.clock.wall_s()
+    if is_announced:
+        await south.service.membership.announce_absence((now_s + 10**6) * SECOND)
+    stopped_s = now_s - 8 * 24 * 3600
+    await south.service.membership.publish_holder_sets(HolderSets(stopped_s, True, 0, (), ()))
+    await until(lambda: statement_of(north.context, own))
+    await south.stop()
+    found, gone = await absence(north)
+    assert found.covered == is_announced
+    if not is_announced:
+        assert gone.received_since_us == stopped_s * SECOND
+        assert "Studies that South has received since" in missing_answers(found)
 
 
 @pytest.mark.parametrize("fault", ["deleted", "older", "no text index", "correction"])
