@@ -36,10 +36,12 @@ class Coverage(Frozen):
     """The time from which received studies may be missing; 0 while a clean stop is believed."""
     unconfirmed: tuple[NodeId, ...]
     """Owners that may lack studies of which the absent member has copies."""
+    keeps_for_former: bool
+    """Whether it has copies for an owner that has left the mesh since. These are in no set."""
 
     @property
     def is_covered(self) -> bool:
-        return not (self.unreached or self.since_s or self.unconfirmed)
+        return not (self.unreached or self.since_s or self.unconfirmed or self.keeps_for_former)
 
 
 def is_stop_believed(stated: HolderSets, member: Attendance, now_s: int) -> bool:
@@ -93,8 +95,11 @@ def coverage_of(
             return True  # its own gap says that any of its studies may be missing
         return (entry := its.partner(absent)) is not None and entry.vouched == kept
 
-    entries = ((each.node, stated.partner(each.node)) for each in answers if stated.stopped)
-    unconfirmed = [n for n, e in entries if e and e.kept and not has_its_studies(n, e.kept)]
+    entries = ((each.node, stated.partner(each.node)) for each in answers)
+    owners = {node: entry for node, entry in entries if entry and entry.kept}
+    unconfirmed = [
+        n for n, e in owners.items() if stated.stopped and not has_its_studies(n, e.kept)
+    ]
     return Coverage(
         searched_at=tuple(searched_at),
         studies=sum(count for _, count in stated.sets),
@@ -102,4 +107,5 @@ def coverage_of(
         awaited=tuple(awaited),
         since_s=0 if is_stop_believed(stated, attendance, now_s) else max(1, stated.made_s),
         unconfirmed=tuple(unconfirmed),
+        keeps_for_former=any(e.kept and e not in owners.values() for e in stated.partners),
     )

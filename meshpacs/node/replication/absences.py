@@ -176,7 +176,14 @@ class Absences(Component):
                     name=name, names=self._names(coverage.unconfirmed),
                 )
             )  # fmt: skip
-        if since_us or coverage.unconfirmed:  # only its own return ends these
+        if coverage.keeps_for_former:
+            sentences.append(
+                phrase(
+                    "{name} keeps studies of a clinic that has left the mesh. They may be missing.",
+                    name=name,
+                )
+            )
+        if since_us or coverage.unconfirmed or coverage.keeps_for_former:  # until its own return
             if back_s != until_s:
                 sentences.append(back)
             until_s = back_s

@@ -183,6 +183,18 @@ async def test_a_holder_is_not_covered_if_it_has_the_only_copy_of_anothers_study
     assert gone.what.startswith("East keeps copies for South, which could not confirm")
 
 
+async def test_a_holder_is_not_covered_if_it_keeps_the_studies_of_a_revoked_clinic(mesh):
+    north, east, south = await three_clinics(mesh)
+    await south.take_in(mesh.folder / "in", {"1": study(1)})
+    await south.service.clean_stop.finish_copies()
+    await stop_cleanly(east, north, south)
+    await south.stop()
+    await north.service.membership.revoke("South")
+    found, _ = await absence(north, "East")
+    assert (uids(found), found.covered) == ([], False)
+    assert "East keeps studies of a clinic that has left the mesh." in missing_answers(found)
+
+
 async def test_a_study_with_two_owners_is_covered(mesh):
     north, east, south = await three_clinics(mesh)
     await east.take_in(mesh.folder / "first", {"1": study(1)})
