@@ -5,7 +5,8 @@ A study that loses instances or is corrected is in `IndexDatabase.outdated` befo
 then on no search sees it, until its documents are replaced. The first use compares all studies,
 which covers crashes and restored backups.
 
-Removed words stay in FTS5's segments until these are merged, which `scrub` does.
+Removed words stay in FTS5's segments until these are merged, which `scrub` does. FTS5's own
+`secure-delete` is not used: it changes the file's format, which SQLite before 3.42 cannot read.
 """
 
 import heapq
@@ -64,6 +65,12 @@ STEP_STUDIES = 200
 
 AT_ONCE_INSTANCES = 200
 """Maximum pending instances that a search indexes first; that takes up to 0.3 s."""
+
+MAX_STRUCTURE_BYTES = 3000
+"""The size of FTS5's structure record, two bytes for each level, at which the tokens are rebuilt.
+
+In SQLite 3.37 and 3.40 each `optimize` adds two levels, and over 2,000 count as corruption.
+"""
 
 _STUDIES = "SELECT study, study_uid, changed, instance_count FROM studies"
 
@@ -408,16 +415,55 @@ class TextIndex:
     def scrub(self) -> bool:
         """Overwrite the words of removed studies in the file; False if there are none."""
         with self._writing, self._open() as (con, _):
+            if not self._is_scrubbed and _needs_rebuild(con):  # as 0.5.0 may have left the file
+                con.execute("INSERT OR IGNORE INTO unscrubbed VALUES (1)")
             if not con.execute("SELECT 1 FROM unscrubbed").fetchone():
                 self._is_scrubbed = True
                 return False
-            con.execute("INSERT INTO tokens (tokens) VALUES ('optimize')")
+            _drop_removed_tokens(con)
             con.execute("COMMIT")
             is_busy, _, _ = con.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
             if not is_busy:
                 con.execute("DELETE FROM unscrubbed")
             self._is_scrubbed = not is_busy
             return True
+
+
+def _drop_removed_tokens(con: sqlite3.Connection) -> None:
+    """Merge FTS5's segments. Where that is not enough, rebuild them, which takes much longer."""
+    if len(_structure(con)) < MAX_STRUCTURE_BYTES:
+        con.execute("INSERT INTO tokens (tokens) VALUES ('optimize')")
+    if _needs_rebuild(con):
+        con.execute("INSERT INTO tokens (tokens) VALUES ('delete-all')")
+        documents = con.execute("SELECT document, packed FROM documents ORDER BY document")
+        con.executemany(
+            "INSERT INTO tokens (rowid, text) VALUES (?, ?)",
+            ((document, tokens_of(unpack_document(packed))) for document, packed in documents),
+        )
+
+
+def _needs_rebuild(con: sqlite3.Connection) -> bool:
+    """Whether FTS5 has too many levels, or its last `optimize` may have kept removed words.
+
+    A removal writes the words once more, as delete markers. Only a merge into the last level drops
+    these, and `optimize` does not always reach that level.
+    """
+    structure = _structure(con)
+    has_levels = any(structure[4:5])
+    is_last_level_empty = has_levels and structure.endswith(bytes(2))
+    return is_last_level_empty or len(structure) >= MAX_STRUCTURE_BYTES
+
+
+def _structure(con: sqlite3.Connection) -> bytes:
+    """FTS5's structure record, which lists the segments of each level.
+
+    The number of levels follows a cookie of four bytes. The levels come last, and an empty one is
+    two zero bytes.
+    """
+    row = con.execute("SELECT block FROM tokens_data WHERE id = 10").fetchone()
+    if row is None:
+        raise sqlite3.DatabaseError
+    return bytes(row[0])
 
 
 def add_document(

@@ -16,6 +16,9 @@ BUSY_S = 10.0
 SCRUB_PAUSE = 50
 """The pause after a scrub, which rewrites the whole index, as a multiple of its duration."""
 
+MAX_SCRUB_PAUSE_S = 600.0
+"""The limit of that pause, so that a rare long scrub does not delay the next erasure."""
+
 
 class TextIndexing:
     def __init__(self, context: NodeContext) -> None:
@@ -44,6 +47,7 @@ class TextIndexing:
             if (began_s := trio.current_time()) >= self._scrub_s and await trio.to_thread.run_sync(
                 index.scrub, abandon_on_cancel=True
             ):
-                self._scrub_s = began_s + SCRUB_PAUSE * (trio.current_time() - began_s)
+                now_s = trio.current_time()
+                self._scrub_s = now_s + min(SCRUB_PAUSE * (now_s - began_s), MAX_SCRUB_PAUSE_S)
             if not has_worked:
                 return

@@ -154,6 +154,52 @@ def test_a_removed_value_is_not_found_at_once_and_leaves_the_file(
     assert found(archive, "right") == ([3] if how == "corrected" else [])
 
 
+def remove(archive: Archive, number: int) -> None:
+    """Remove a study from archive and index, without a scrub."""
+    archive.remove_study(f"2.25.{number}", archive.study_entries(f"2.25.{number}"))
+    archive.text.step()
+
+
+def add_empty_levels(archive: Archive, *, below: int = 0, above: int = 0) -> None:
+    """Give FTS5 the levels that it gets by itself only with some versions of SQLite."""
+    with closing(sqlite3.connect(archive.text.path)) as con, con:
+        (old,) = con.execute("SELECT block FROM tokens_data WHERE id = 10").fetchone()
+        high, low = divmod(old[4] + below + above, 128)
+        head = old[:4] + bytes([128 | high, low]) + old[5:7]
+        new = head + bytes(2 * below) + old[7:] + bytes(2 * above)
+        con.execute("UPDATE tokens_data SET block = ? WHERE id = 10", (new,))
+
+
+@pytest.mark.parametrize("by_earlier_release", [False, True])
+def test_a_word_that_optimize_keeps_leaves_the_file(
+    archive: Archive, by_earlier_release: bool
+) -> None:
+    fill(archive)
+    remove(archive, 2)
+    add_empty_levels(archive, above=3)
+    if by_earlier_release:  # which took the file for scrubbed
+        with closing(sqlite3.connect(archive.text.path)) as con:
+            con.executescript("DELETE FROM unscrubbed")
+    assert b"ebra" in index_bytes(archive)
+    archive.close()
+    with Archive.open(archive.folder) as again:
+        again.text.catch_up()
+        assert b"ebra" not in index_bytes(again)
+        assert found(again, '"left lung" Modality:CT') == [1]
+        assert not again.text.scrub()
+
+
+def test_the_index_survives_its_thousandth_scrub(archive: Archive) -> None:
+    fill(archive)
+    add_empty_levels(archive, below=1998)
+    for number in range(3, 6):
+        take(archive, file_of(f"{number}.1.1"))
+        archive.text.step()
+        remove(archive, number)
+        assert archive.text.scrub()
+        assert found(archive, "muster") == [1, 2]
+
+
 def test_a_start_finds_what_has_changed_since_the_file_was_written(archive: Archive) -> None:
     fill(archive)
     archive.remove_study("2.25.2", archive.study_entries("2.25.2"))
