@@ -317,11 +317,27 @@ class Search:
             key, uid = order.after
             by_age = replace(by_age, after=(key.partition(" ")[0], uid[:-1]))
         conditions, selective = self._sorted_conditions(by_age)
+        if not selective and (within := self._has_candidate()):
+            test, bound = within
+            few = listed(self._con, (f"SELECT study FROM studies t WHERE {test}", bound), FEW)  # noqa: S608
+            conditions.append(few or within)
+            selective = few is not None
         found = sorted_studies(self._con, by_age, conditions, selective=selective)
         studies, count = groupby(found, itemgetter(0, 1)), 1  # a study has a row for each patient
         while batch := [study for _, rows in islice(studies, count) for _, _, study in rows]:
             yield batch
             count = min(2 * count, STUDIES_TOGETHER)
+
+    def _has_candidate(self) -> Condition | None:
+        """The condition that a study has a series or instance that may match; None: any may."""
+        level, of_study = self._match_level, conditions_of(self._query, Level.STUDY)
+        lower = [each for each in conditions_of(self._query, level) if each not in of_study]
+        if not lower:
+            return None
+        tests = " AND ".join(text for text, _ in lower)
+        join = "CROSS JOIN instances i USING (series)" if level is Level.IMAGE else ""
+        exists = f"EXISTS (SELECT 1 FROM series s {join} WHERE s.study = t.study AND {tests})"  # noqa: S608
+        return exists, tuple(value for _, bound in lower for value in bound)
 
     def _sorted_conditions(self, order: Order) -> tuple[list[Condition], bool]:
         """The conditions of a sorted list, and whether they leave few enough studies to sort."""

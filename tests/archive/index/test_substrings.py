@@ -17,7 +17,7 @@ from meshpacs.archive.index.writer import add_row
 from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import Level, tag_of
 from meshpacs.query.matching import matches
-from meshpacs.query.order import AGE, COLUMNS, folding_matcher, position_of
+from meshpacs.query.order import AGE, AGE_AND_NUMBER, COLUMNS, folding_matcher, position_of
 from meshpacs.query.query import Order, Query, Rules
 from tests.dataset.small_files import instance, take
 
@@ -148,6 +148,18 @@ def test_a_study_id_is_looked_up_and_not_scanned_for(archive):
 @pytest.mark.parametrize("count", [499, 512])
 def test_a_key_may_have_many_values(archive, count):
     assert records(archive, Query(Level.STUDY, ((tag_of("StudyID"), (*map(str, range(count)),)),)))
+
+
+@pytest.mark.parametrize("few", [0, 500])
+@pytest.mark.parametrize("level", [Level.SERIES, Level.IMAGE])
+def test_sorted_pages_within_studies_list_each_match_once_in_order(archive, level, few):
+    keys = (tag_of("SOPClassUID"), ("1.2",)), (tag_of("Modality"), ("MR",))
+    query, order, listed = Query(level, keys), Order(AGE_AND_NUMBER, False, count=9), []
+    with mock.patch("meshpacs.archive.index.search.FEW", few):
+        while page := records(archive, replace(query, order=order)):
+            listed += [position_of(each, order) for each in page]
+            order = replace(order, after=listed[-1])
+    assert listed == sorted(position_of(each, order) for each in records(archive, query)) != []
 
 
 def names(archive, key):
