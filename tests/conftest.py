@@ -25,6 +25,7 @@ from meshpacs.node.core.home import select
 from tests.costs import CostReport, start_with_costly_files
 from tests.fork_server import close_servers, fork_or_execute
 from tests.repeatable import RepeatableFailures
+from tests.skips import SkippedTests
 
 # How quick a machine is says nothing about a rule: no test may fail because another program took
 # the processor while its examples were drawn.
@@ -47,6 +48,12 @@ def pytest_addoption(parser):
         help="list the failed tests in this file if each of them ran nodes in real time",
     )
     parser.addoption(
+        "--list-skips",
+        type=Path,
+        metavar="FILE",
+        help="append the skipped tests to this file, unless tests/skips.py allows their reason",
+    )
+    parser.addoption(
         "--cpu-budget",
         type=float,
         metavar="SECONDS",
@@ -60,6 +67,9 @@ def pytest_addoption(parser):
 def pytest_configure(config):
     if (file := config.getoption("list_repeatable")) is not None:
         config.pluginmanager.register(RepeatableFailures(file))
+    is_worker = hasattr(config, "workerinput")  # xdist passes its reports on
+    if (file := config.getoption("list_skips")) is not None and not is_worker:
+        config.pluginmanager.register(SkippedTests(file))
     report = CostReport(config.getoption("slowest_files"), config.getoption("cpu_budget"))
     config.pluginmanager.register(report)
 

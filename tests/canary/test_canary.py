@@ -23,7 +23,7 @@ from tests.canary.patients import BLOCKED, CONTROL, CORRECTED, ERASED, RESTRICTE
 
 pytestmark = [pytest.mark.slow, pytest.mark.live, pytest.mark.timeout(900)]
 
-PREVIOUS_RELEASE = "1c275984"
+PREVIOUS_RELEASE = "da4731d3"
 
 FORBIDDEN = {
     "North": (ERASED, CORRECTED, BLOCKED),
@@ -198,16 +198,6 @@ class Canary:
             if "set back" not in str(clinic.get("/v1/health")):
                 self.faults[f"{clinic.name} does not report the snapshot"] = []
 
-    def after_the_previous_release(self):
-        north, present = self.north, self.north.release
-        north.release = unpack_release(PREVIOUS_RELEASE, north.home.parent)
-        with suppress(Broken):
-            north.up()
-            self.faults["the previous release starts"] = []
-        north.end()
-        north.release = present
-        self.start()
-
     def after_joining_again(self):
         north, south = self.clinics
         north.up()
@@ -241,3 +231,25 @@ def test_no_copy_of_a_patient_outlasts_a_decision(tmp_path):
     faults = [f"{fault}: {', '.join(after)}" for fault, after in canary.faults.items()]
     faults += (f"not planted: {each}" for each in unreached if not is_listed(each, NOT_PLANTED))
     assert not faults, "\n".join(sorted(faults))
+
+
+def test_the_previous_release_refuses_the_home_or_keeps_its_decisions(tmp_path):
+    previous = unpack_release(PREVIOUS_RELEASE, tmp_path)
+    with two_clinics(tmp_path, None) as clinics:
+        canary = Canary(*clinics)
+        canary.decide()
+        north = canary.north
+        wait_until(lambda: canary.decisions() == DECIDED)
+        for release in (previous, None):
+            north.end()
+            north.release = release
+            try:
+                north.up()
+            except Broken:
+                if release is previous and "newer than" in north.log.read_text():
+                    continue
+                raise
+            assert canary.decisions() == DECIDED
+            _, studies, _ = north.request("GET", "/dicomweb/studies")
+            assert CONTROL.name.encode() in studies
+            assert not canary.finds(north, [("GET /dicomweb/studies", studies)])

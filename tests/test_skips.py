@@ -1,0 +1,83 @@
+"""`.ci/run` says "all fine" only if everything ran."""
+
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+PROJECT = Path(__file__).parents[1]
+
+TESTS = """
+import pytest
+def test_passes(): pass
+def test_allowed(): pytest.skip("this system has no BBR")
+def test_midway(): pytest.skip("no\\nnode")
+@pytest.mark.skipif(True, reason="no root")
+def test_marked(): pass
+"""
+
+
+@pytest.mark.expensive
+def test_each_skip_is_listed_unless_its_reason_is_allowed(tmp_path):
+    (tmp_path / "test_a.py").write_text(TESTS)
+    (tmp_path / "test_b.py").write_text("import pytest\npytest.importorskip('x_y', reason='no x')")
+    plugins = ["-p", "xdist.plugin", "-p", "tests.conftest"]
+    alone = {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_ADDOPTS": ""}
+    subprocess.run(
+        [sys.executable, "-m", "pytest", *plugins, "-n", "1", "--list-skips=list"],
+        cwd=tmp_path,
+        env=os.environ | alone | {"PYTHONPATH": f"{PROJECT}{os.pathsep}{PROJECT / 'scripts'}"},
+        check=True,
+    )
+    assert sorted((tmp_path / "list").read_text().splitlines()) == [
+        "no node\ttest_a.py::test_midway",
+        "no root\ttest_a.py::test_marked",
+        "no x\ttest_b.py",
+    ]
+
+
+SKIPS_TWO = r"""
+for word; do
+    case $word in --list-skips=*) printf 'no node\t%s\n' one two >>"${word#*=}" ;; esac
+done
+"""
+
+
+def run_script(folder, script, *, tests="", has_samples=True):
+    """Run one of the checks in a project whose tools do nothing. `tests` stands in for pytest."""
+    project = folder / "project"
+    tools = ("python", "ruff", "mypy", "lint-imports", "coverage")
+    for name in ("scripts/setup", *(f".venv/bin/{each}" for each in tools)):
+        (project / name).parent.mkdir(parents=True, exist_ok=True)
+        (project / name).write_text(
+            f'#!/bin/sh\n[ "$2" = pytest ] || exit 0\necho "1 passed in 1s"\n{tests}'
+        )
+        (project / name).chmod(0o755)
+    shutil.copytree(PROJECT / ".ci", project / ".ci")
+    shutil.copy(PROJECT / "scripts/check", project / "scripts")
+    if has_samples:
+        (folder / "shared/compat").mkdir(parents=True)
+        (folder / "shared/compat/check.py").touch()
+    done = subprocess.run([project / script], capture_output=True, text=True, check=False)
+    return done.returncode, done.stdout + done.stderr
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="the checks run on Linux")
+@pytest.mark.parametrize(
+    ("script", "case", "code", "said"),
+    [
+        (".ci/run", {}, 0, ["ci: all fine"]),
+        (".ci/run", {"has_samples": False}, 0, ["compatibility was not checked"]),
+        (".ci/run", {"tests": SKIPS_TWO}, 1, ["== compat", "ci: failed; 2 tests did not run: no"]),
+        (".ci/run", {"tests": SKIPS_TWO + "exit 1"}, 1, ["tests failed", "no node\ttwo"]),
+        ("scripts/check", {"tests": SKIPS_TWO}, 0, ["2 tests did not run", "no node\ttwo"]),
+    ],
+)
+def test_a_check_says_what_it_left_out(tmp_path, script, case, code, said):
+    returned, output = run_script(tmp_path, script, **case)
+    assert returned == code, output
+    assert [each for each in said if each not in output] == []
+    assert ("ci: all fine" in output) == (not case)
