@@ -1029,15 +1029,15 @@ async def test_an_origin_with_forked_manifests_is_blamed(tmp_path: Path) -> None
         assert (await carl.fetch()).instances == 3
 
 
-@pytest.mark.parametrize("where", ["union", "pull"])
+@pytest.mark.parametrize("where", ["list_study", "pull"])
 async def test_an_internal_error_is_raised_unchanged(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, where: str
 ) -> None:
     def break_down(*_: object) -> None:
         raise ZeroDivisionError
 
-    if where == "union":
-        monkeypatch.setattr(fetching, "union", break_down)
+    if where == "list_study":
+        monkeypatch.setattr(fetching, "list_study", break_down)
     else:
         monkeypatch.setattr(HolderSessions, "_start_instance", break_down)
 
