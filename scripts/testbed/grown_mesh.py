@@ -164,9 +164,11 @@ def grown_mesh(
         with _clinics(folder, lines) as mesh:
             prepare(mesh)
             _start(mesh)
-            _add_samples(mesh, images, folder / "samples")
-            mesh.wait_idle()
+            mesh.wait_idle()  # the hub takes no copies until it has checked its archive
             mesh.wait_linked()
+            if images:
+                _add_samples(mesh, images, folder / "samples")
+                mesh.wait_idle()
             yield mesh
 
 
