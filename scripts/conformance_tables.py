@@ -71,10 +71,13 @@ STATUSES = (
     (RETRIEVE, s.SUCCESS, "all sent; with zero counts: all members answered and none has it"),
     (RETRIEVE, s.CANNOT_COUNT_MATCHES, "the mesh could not be queried"),
     (RETRIEVE, s.CANNOT_PERFORM_SUB_OPERATIONS,
-     ("none sent: the study is lost, nothing was found while members are missing or need a "
-      "named patient, or the destination is unreachable; see the Error Comment")),
+     ("none sent, or only the local instances: the study is lost, nothing was found while members "
+      "are missing or need a named patient, or the destination is unreachable; see the Error "
+      "Comment")),
     (RETRIEVE, s.SUB_OPERATIONS_WARNING,
-     "some sub-operations failed or had warnings; or `LOST STUDIES MAY MATCH` the patient"),
+     ("some sub-operations failed or had warnings; or, as the Error Comment says, `LOST STUDIES "
+      "MAY MATCH` the patient, a clinic that is online may have more instances, or some were sent "
+      "again in a newer version")),
     (RETRIEVE, s.PENDING, "sub-operations go on"),
     ("C-MOVE", s.MOVE_DESTINATION_UNKNOWN,
      "the destination is unknown, has no port, or is listed or shared more than once"),

@@ -46,7 +46,6 @@ from meshpacs.dicom.scp.sub_operations import (
     SubOperations,
     connect_to,
     log_failures,
-    selections_of,
 )
 from meshpacs.dicom.scu.c_store import SUB_OPERATION_S, Originator, context_for, send_instance
 from meshpacs.dicom.scu.c_store_thread import CStoreThread, SentInstance
@@ -214,7 +213,7 @@ class _Retrieval(Generic[R]):
             association.calling_title,
             open_destination,
         )
-        await sub_operations.run(selections_of(studies, *_series_and_instances(selected)), confirm)
+        await sub_operations.run(studies, *_series_and_instances(selected), confirm)
 
 
 def _series_and_instances(selected: RetrieveIdentifier) -> tuple[tuple[str, ...], tuple[str, ...]]:

@@ -34,7 +34,6 @@ from meshpacs.dicom.scu.c_store import CannotSend, InstanceSender, Originator
 from meshpacs.dicom.scu.c_store_thread import CStoreThread
 from meshpacs.dicom.scu.requestor import AeEndpoint, endpoint_of, open_association, verify
 from meshpacs.dicom.tls_key_store import TlsCredentials
-from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.node.outgoing.gate import Withheld
 from meshpacs.node.outgoing.instance_stream import InstanceStream
 from meshpacs.node.service import NodeService
@@ -110,6 +109,7 @@ class SubOperations(Component):
     """The maximum number of instances."""
 
     def __post_init__(self) -> None:
+        self._series = self._instances = frozenset[str]()
         self._local: dict[str, _Part] = {}
         self._further: dict[str, _Part] = {}
         self._searched = trio.Event()
@@ -117,9 +117,13 @@ class SubOperations(Component):
         self._streams = AsyncExitStack()
 
     async def run(
-        self, selections: Sequence[Selection], confirm: Callable[[], Awaitable[None]] | None = None
+        self,
+        studies: Sequence[str],
+        series: Sequence[str],
+        instances: Sequence[str],
+        confirm: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
-        """Send the selected instances of these studies.
+        """Send these studies, or only these series or instances of them.
 
         `confirm` is called before anything is fetched, and prevents that by `RetrievalFailed`.
 
@@ -127,18 +131,20 @@ class SubOperations(Component):
             RetrievalFailed: nothing was sent, or only local instances.
         """
         tally = self._tally
+        studies = tuple(dict.fromkeys(studies))
+        self._series, self._instances = frozenset(series), frozenset(instances)
         async with self._streams:
             with self._operation.cancellable(), _as_status(self._calling_title):
-                for selection in selections:
-                    await self._find_local(selection)
+                for uid in studies:
+                    await self._find_local(uid)
             if self._operation.cancelled:
                 return
             self._add_to_total(self._local.values())
             tally.may_grow = True
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._search_mesh, selections, confirm)
+                nursery.start_soon(self._search_mesh, studies, confirm)
                 try:
-                    await self._send_all(selections)
+                    await self._send_all(studies)
                 except RetrievalFailed as failure:
                     self._failure = failure
                 nursery.cancel_scope.cancel()
@@ -150,24 +156,24 @@ class SubOperations(Component):
                     statuses.CANNOT_PERFORM_SUB_OPERATIONS, LOST
                 )  # but its list is here
 
-    async def _find_local(self, selection: Selection) -> None:
+    async def _find_local(self, uid: str) -> None:
         retrieval = self._node_service.retrievals.retrieve_local(
-            selection.study_uid, series=selection.series, instances=selection.instances
+            uid, series=self._series, instances=self._instances
         )
         if (source := await self._streams.enter_async_context(retrieval)) is not None:
-            self._local[selection.study_uid] = _Part(source, await source.entries())
+            self._local[uid] = _Part(source, await source.entries())
 
     async def _search_mesh(
-        self, selections: Sequence[Selection], confirm: Callable[[], Awaitable[None]] | None
+        self, studies: Sequence[str], confirm: Callable[[], Awaitable[None]] | None
     ) -> None:
         """Find the instances that other members add to the local ones, and begin to fetch them."""
         try:
             if confirm is not None:
                 await confirm()
-            for at in range(0, len(selections), STUDIES_AT_ONCE):
+            for at in range(0, len(studies), STUDIES_AT_ONCE):
                 async with trio.open_nursery() as nursery:
-                    for selection in selections[at : at + STUDIES_AT_ONCE]:
-                        nursery.start_soon(self._find_further, selection)
+                    for uid in studies[at : at + STUDIES_AT_ONCE]:
+                        nursery.start_soon(self._find_further, uid)
                 if self._failure is not None:
                     return
             self._add_to_total(self._further.values())
@@ -177,10 +183,9 @@ class SubOperations(Component):
         finally:
             self._searched.set()
 
-    async def _find_further(self, selection: Selection) -> None:
-        uid = selection.study_uid
+    async def _find_further(self, uid: str) -> None:
         retrieval = self._node_service.retrievals.retrieve(
-            uid, series=selection.series, instances=selection.instances
+            uid, series=self._series, instances=self._instances
         )
         try:
             with _as_status(self._calling_title):
@@ -198,7 +203,7 @@ class SubOperations(Component):
         elif {entry.sop_uid for entry in further} & {entry.sop_uid for entry in local}:
             self._tally.doubt = self._tally.doubt or REPLACED
 
-    async def _send_all(self, selections: Sequence[Selection]) -> None:
+    async def _send_all(self, studies: Sequence[str]) -> None:
         """Send the local instances, and then the further ones.
 
         A new association is opened for these only if they need other presentation contexts.
@@ -213,7 +218,7 @@ class SubOperations(Component):
                 await self._searched.wait()
             if self._operation.cancelled or self._failure is not None:
                 return
-            parts = [self._further[selection.study_uid] for selection in selections]
+            parts = [self._further[uid] for uid in studies]
             further = _entries_of(parts)
             if not _kinds(further) <= _kinds(local):
                 await connection.aclose()
@@ -276,14 +281,6 @@ class SubOperations(Component):
             self._tally.warning += 1
         else:
             self._tally.fail(entry.sop_uid, f"The receiver answered {status:04X}.")
-
-
-def selections_of(
-    studies: Iterable[str], series: Sequence[str], instances: Sequence[str]
-) -> list[Selection]:
-    """These series or instances, or all if there are none, of each distinct study."""
-    narrowed = frozenset(series), frozenset(instances)
-    return [Selection(study, *narrowed) for study in dict.fromkeys(studies)]
 
 
 def _entries_of(parts: Iterable[_Part]) -> list[InstanceEntry]:
@@ -426,7 +423,7 @@ async def deliver_to_ae(
                 destination,
                 MAX_DELIVERY_INSTANCES,
             )
-            await sub_operations.run(selections_of(order.studies, order.series, order.instances))
+            await sub_operations.run(order.studies, order.series, order.instances)
         else:  # the destination is only tested
             async with open_association(endpoint, VERIFICATION) as requestor:
                 await verify(requestor)

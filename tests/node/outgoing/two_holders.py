@@ -8,7 +8,7 @@ from itertools import count
 import trio
 
 from meshpacs.dicom.scp.accepted_association import Operation
-from meshpacs.dicom.scp.sub_operations import SubOperations, selections_of
+from meshpacs.dicom.scp.sub_operations import SubOperations
 from meshpacs.mesh.protocol.messages import LinkPurpose
 from meshpacs.query.delivery import SubOperationCounts
 from meshpacs.web.dicomweb.app import dicomweb_app
@@ -89,7 +89,7 @@ class Clinic:
         sending = SubOperations(
             self.node.service, Operation(1), receiver.tally, "DESK", receiver.open
         )
-        await sending.run(selections_of([*others, STUDY], (), ()))
+        await sending.run([*others, STUDY], (), ())
         return receiver
 
 
