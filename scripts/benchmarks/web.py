@@ -5,6 +5,7 @@ its web server calls a function that OpenSSL 3 lacks.
 """
 
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from time import monotonic, sleep
@@ -43,8 +44,8 @@ PAUSE_S = 0.5
 EXPIRED_S = 31.0
 """Seconds after which requests for a series no longer share a check of the other clinics."""
 
-FIRST_IMAGE_MS = 550
-"""The half second for which a node waits for members, and a tenth for timers and noise."""
+FIRST_IMAGE_MS = 500
+"""The longest time for which a node may wait for members."""
 
 SERIES, STUDY = "WADO-RS of a series", "WADO-RS of a study"
 TLS, COLD = "WADO-RS with TLS", "WADO-RS from the disk"
@@ -234,4 +235,9 @@ def _cost_of_check(name: str, comparison: Comparison) -> list[Figure]:
 
 def _new_files(storage: Path) -> list[Path]:
     """The files of an archive, without the many tiny images of the mesh's old studies."""
-    return [file for file in storage.rglob("*") if file.stat().st_size > 4096 and file.is_file()]
+    found = []
+    for file in storage.rglob("*"):
+        with suppress(FileNotFoundError):  # a database's log comes and goes
+            if file.stat().st_size > 4096 and file.is_file():
+                found.append(file)
+    return found
