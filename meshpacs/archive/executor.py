@@ -16,8 +16,9 @@ import trio
 from meshpacs.archive.archive import Archive
 from meshpacs.archive.context import CorrectionPolicy
 from meshpacs.archive.files.folder_id import ArchiveMissing, FolderId
-from meshpacs.archive.index.interruption import Interruption
+from meshpacs.archive.index.interruption import CURRENT, Interruption
 from meshpacs.archive.index.search import Page, Position
+from meshpacs.common.errors import Unavailable
 from meshpacs.common.ids import NodeId
 from meshpacs.common.logger import log
 from meshpacs.query.matching import may_be_unindexed
@@ -163,7 +164,7 @@ class ArchiveExecutor:
 
     async def _search(self, search: Callable[[], T]) -> T:
         """Run a search in a thread, and interrupt it if the caller is cancelled."""
-        interruption = Interruption()
+        interruption = CURRENT.get() or Interruption()
         try:
             found = await trio.to_thread.run_sync(
                 interruption.run, search, limiter=self._searches, abandon_on_cancel=True
@@ -171,7 +172,8 @@ class ArchiveExecutor:
         except trio.Cancelled:
             interruption.request()
             raise
-        assert found is not None
+        if found is None:
+            raise Unavailable("The search was cancelled.")
         return found
 
     async def read(self, work: Callable[[*Arguments], T], *arguments: *Arguments) -> T:

@@ -2,7 +2,8 @@
 
 import sqlite3
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import TypeVar
 
@@ -22,17 +23,28 @@ class Interruption:
         self._connections: set[sqlite3.Connection] = set()
         self._is_requested = False
 
-    def run(self, work: Callable[[], T]) -> T | None:
-        """Do the work in this thread; None if it was interrupted."""
+    @property
+    def is_requested(self) -> bool:
+        return self._is_requested
+
+    @contextmanager
+    def applied(self) -> Iterator[None]:
+        """Apply to the reads of this thread or task, and of the threads that the task starts."""
         token = CURRENT.set(self)
         try:
-            return None if self._is_requested else work()
+            yield
+        finally:
+            CURRENT.reset(token)
+
+    def run(self, work: Callable[[], T]) -> T | None:
+        """Do the work in this thread; None if it was interrupted."""
+        try:
+            with self.applied():
+                return None if self._is_requested else work()
         except MeshError:
             if self._is_requested:
                 return None  # the error's traceback would keep cursors open, with their snapshot
             raise
-        finally:
-            CURRENT.reset(token)
 
     def request(self) -> None:
         """Make the running statements fail. Any thread may call this."""

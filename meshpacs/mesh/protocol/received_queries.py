@@ -73,6 +73,8 @@ class Evaluation(Mutable):
     hops: int
     deadline: Micros
     receivers: list[Receiver] = field(default_factory=list)
+    is_cancelled: bool = False
+    """Whether the origin itself has sent a Cancel. Any other peer speaks only for itself."""
 
 
 class AnswerStore:
@@ -114,6 +116,11 @@ class AnswerStore:
         evaluation = self._open.get(query_id)
         if evaluation is not None:
             evaluation.receivers = [r for r in evaluation.receivers if r.peer != peer]
+            evaluation.is_cancelled |= peer == evaluation.body.origin
+
+    def is_awaited(self, query_id: QueryId) -> bool:
+        """Whether a query's evaluation is open, and its origin may still want the answer."""
+        return query_id in self._open and not self._open[query_id].is_cancelled
 
     def end(self, query_id: QueryId) -> Evaluation | None:
         """Remove and return an evaluation; None if its deadline has passed."""

@@ -307,6 +307,20 @@ def test_cancel_follows_the_asks_path_and_stops_the_answer() -> None:
     assert harness.engine.receive(BERT, Closed(token), NOW) == []
 
 
+def test_a_search_is_awaited_until_its_origin_cancels_or_its_budget_ends() -> None:
+    harness = Harness((ANNA, BERT))
+    engine = harness.engine
+    direct, forwarded = harness.ask(ANNA, 1), harness.ask(DORA, 2)
+    for ask in (direct, forwarded):
+        engine.receive(ANNA, ask, NOW)
+        assert engine.awaits_search(id_of(ask))
+        engine.receive(ANNA, Cancel(id_of(ask)), NOW)
+    assert not engine.awaits_search(id_of(direct))
+    assert engine.awaits_search(id_of(forwarded))
+    engine.wake(NOW + 30 * SECOND)
+    assert not engine.awaits_search(id_of(forwarded))
+
+
 def test_cancel_ends_only_the_waves_of_its_sender() -> None:
     harness = Harness((ANNA, BERT, CARL))
     ask = harness.ask(DORA, 1, ttl=0, hops=3, ttl0=3)
