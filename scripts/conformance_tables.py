@@ -68,7 +68,9 @@ STATUSES = (
      ("unreadable identifier; a Patient ID with several issuers or people; with "
      "`--incomplete-fails`, a clinic has not answered")),
     (f"{FIND}, {RETRIEVE}", s.CANCELLED, "cancelled"),
-    (RETRIEVE, s.SUCCESS, "all sent; with zero counts: all members answered and none has it"),
+    (RETRIEVE, s.SUCCESS,
+     ("all sent; with zero counts: all members answered and none has it. `INCOMPLETE 2/3`: a "
+      "clinic that might have more has not answered; with `--incomplete-fails` that is B000")),
     (RETRIEVE, s.CANNOT_COUNT_MATCHES, "the mesh could not be queried"),
     (RETRIEVE, s.CANNOT_PERFORM_SUB_OPERATIONS,
      ("none sent, or only the local instances: the study is lost, nothing was found while members "
@@ -76,8 +78,8 @@ STATUSES = (
       "Comment")),
     (RETRIEVE, s.SUB_OPERATIONS_WARNING,
      ("some sub-operations failed or had warnings; or, as the Error Comment says, `LOST STUDIES "
-      "MAY MATCH` the patient, a clinic that is online may have more instances, or some were sent "
-      "again in a newer version")),
+      "MAY MATCH` the patient, a silent clinic is known to have other instances, or some were "
+      "sent again in a newer version")),
     (RETRIEVE, s.PENDING, "sub-operations go on"),
     ("C-MOVE", s.MOVE_DESTINATION_UNKNOWN,
      "the destination is unknown, has no port, or is listed or shared more than once"),

@@ -86,7 +86,7 @@ class RemoteAe(Frozen, forbid_unknown_fields=True):
     """Whether other members' studies are reported to the AE as ONLINE: some viewers hide
     NEARLINE."""
     incomplete_fails: bool = False
-    """Whether the AE's C-FIND ends with a failure status if a member has not answered."""
+    """Whether a missing member makes the AE's C-FIND fail, and its retrievals warn."""
     may_reject: bool = False
     """Whether the AE's rejection notes also count for instances that others have sent."""
 

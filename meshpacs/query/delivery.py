@@ -72,6 +72,8 @@ class SubOperationCounts(Mutable):
     """Whether `total` counts only the local instances, while other members are being asked."""
     doubt: str = ""
     """Why the receiver may lack instances that `total` does not count, as an Error Comment."""
+    incomplete: str = ""
+    """The Error Comment that says how many members have answered, if some are missing."""
 
     @property
     def failures(self) -> int:

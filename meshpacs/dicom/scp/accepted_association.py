@@ -141,6 +141,12 @@ class AcceptedAssociation(Mutable):
         """The codec for identifiers that have text and declare no character set."""
         return default_codec(self.default_charset)
 
+    @property
+    def incomplete_fails(self) -> bool:
+        """Whether the caller is to get another status than success if a member is missing."""
+        entries = self.ae_registry.entries_for(self.calling_title, self.host)
+        return any(entry.incomplete_fails for entry in entries)
+
     def context(self, number: int) -> Context:
         """The accepted presentation context with this ID."""
         return self.connection.agreement.contexts[number]

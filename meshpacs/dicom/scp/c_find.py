@@ -247,12 +247,7 @@ def _final_status(
         return statuses.SUCCESS, "LOST STUDIES MAY MATCH" if any(
             each.lost for each in members
         ) else ""
-    entries = association.ae_registry.entries_for(association.calling_title, association.host)
-    status = (
-        statuses.INCOMPLETE
-        if any(entry.incomplete_fails for entry in entries)
-        else statuses.SUCCESS
-    )
+    status = statuses.INCOMPLETE if association.incomplete_fails else statuses.SUCCESS
     if result.truncated:
         return status, "MORE MATCHES EXIST THAN ARE LISTED"
     members = () if result.report is None else result.report.asked

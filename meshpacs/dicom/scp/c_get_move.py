@@ -181,7 +181,10 @@ class _Retrieval(Generic[R]):
         if tally.doubt and not tally.failures:
             return statuses.SUB_OPERATIONS_WARNING, tally.doubt
         if not tally.failures:
-            return (statuses.SUB_OPERATIONS_WARNING if tally.warning else statuses.SUCCESS), ""
+            warns = tally.warning or (tally.incomplete and self._association.incomplete_fails)
+            return (
+                statuses.SUB_OPERATIONS_WARNING if warns else statuses.SUCCESS
+            ), tally.incomplete
         if tally.completed or tally.warning:
             return statuses.SUB_OPERATIONS_WARNING, ""
         return (

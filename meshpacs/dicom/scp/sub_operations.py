@@ -14,6 +14,7 @@ from contextlib import (
     AsyncExitStack,
     asynccontextmanager,
     contextmanager,
+    suppress,
 )
 from typing import Protocol
 
@@ -198,6 +199,9 @@ class SubOperations(Component):
         source.leave_out(local)
         further = tuple(entry for entry in entries if entry not in local)
         self._further[uid] = _Part(source, further)
+        members = () if source.report is None else source.report.asked
+        if missing := sum(each.is_missing for each in members):
+            self._tally.incomplete = f"INCOMPLETE {len(members) - missing}/{len(members)}"
         if source.may_lack:
             self._tally.doubt = UNCHECKED
         elif {entry.sop_uid for entry in further} & {entry.sop_uid for entry in local}:
@@ -226,9 +230,11 @@ class SubOperations(Component):
             if destination is not None:
                 await self._send_parts(parts, destination)
         with self._operation.cancellable():
-            for part in parts:
-                if not part.entries:  # its fetch may still store manifests and inactive versions
-                    await anext(aiter(part.source), None)
+            # A fetch that adds no instance may still store manifests and inactive versions.
+            for uid, part in self._further.items():
+                if uid in self._local and not part.entries:
+                    with suppress(NoHolderFound):  # it was erased meanwhile
+                        await anext(aiter(part.source), None)
 
     async def _send_parts(self, parts: Iterable[_Part], destination: Destination) -> None:
         for part in parts:

@@ -5,7 +5,6 @@ its own, so that several requests can share it, and so that an answer which come
 request counts for the next.
 """
 
-import math
 from collections.abc import Callable, Collection, Mapping, Sequence
 
 import trio
@@ -42,7 +41,7 @@ class CheckResult(Frozen):
     report: CompletenessReport | None
     """The answer of each member; None if there is no other member."""
     may_lack: bool = False
-    """Whether the mesh could not be asked, or a differing holder has not listed its instances."""
+    """Whether the mesh could not be asked, or a holder that is known to differ is silent."""
 
 
 NOT_NEEDED = CheckResult({}, None)
@@ -62,41 +61,26 @@ class _Check:
         self.began_s = trio.current_time()
         self.fault: MeshError | None = None
         self.ended = trio.Event()
-        self._explained: trio.Event | None = None
 
     async def run(self) -> None:
-        """Ask the members. Their answers replace the states that were seen before the check."""
+        """Ask the members, and update the seen states.
+
+        An earlier state is kept only if its holder has not answered, and is not covered.
+        """
         seen = self._context.seen_states
-        earlier = set(seen.of(self._study_uid))
+        earlier = seen.of(self._study_uid)
         try:
             async with self._finder.find_holders(self._study_uid) as self._pending:
                 async for _ in self._pending:
-                    seen.add(self.states.values())
-            seen.remove(self._study_uid, earlier.difference(self.states.values()))
+                    seen.add(self.states.items())
+                _, report = await self._pending.answers()
+            missing = {each.node for each in report.members if each.is_missing}
+            outdated = {(holder, state) for holder, state in earlier if holder not in missing}
+            seen.remove(self._study_uid, outdated.difference(self.states.items()))
         except MeshError as fault:
             self.fault = fault
         finally:
             self.ended.set()
-
-    async def explain(self, nursery: trio.Nursery) -> None:
-        """After the end, wait until the report says what the absent members hide.
-
-        That takes links to other members, so it is done only for requests that show the report.
-        """
-
-        async def work(pending: PendingQuery, done: trio.Event) -> None:
-            try:
-                await pending.answers()
-            except MeshError as fault:
-                self.fault = fault
-            finally:
-                done.set()
-
-        if self._pending is not None and not self.report.covered:
-            if self._explained is None:
-                self._explained = trio.Event()
-                nursery.start_soon(work, self._pending, self._explained)
-            await self._explained.wait()
 
     @property
     def states(self) -> dict[NodeId, StudyState]:
@@ -113,7 +97,7 @@ class _Check:
 
     @property
     def report(self) -> CompletenessReport:
-        """The report so far, in which the members without an answer are unreachable."""
+        """The report. Until the query has ended, it is that of a query cancelled now."""
         pending = self._pending
         if pending is not None and pending.report is not None:
             return pending.report
@@ -122,7 +106,7 @@ class _Check:
             MemberAnswer(node, Status.ANSWERED if node in answered else Status.UNREACHABLE)
             for node in self._members
         )
-        return CompletenessReport(QueryId(b""), members, took_us=0)
+        return CompletenessReport(QueryId(b""), members, took_us=0, cancelled=True)
 
     @property
     def is_outdated(self) -> bool:
@@ -171,7 +155,8 @@ class HolderChecks(Component):
             return self._local_studies.may_add(state, local, selection)
 
         def seems_complete(check: _Check | None) -> bool:
-            states = (*self._context.seen_states.of(uid), *(check.states.values() if check else ()))
+            seen = (state for _, state in self._context.seen_states.of(uid))
+            states = (*seen, *(check.states.values() if check else ()))
             return has_all and not local.has_unlisted and not any(map(may_add, states))
 
         check = self._checks.get(uid)
@@ -180,23 +165,20 @@ class HolderChecks(Component):
             check = _Check(self._finder, uid)
             self._checks.add(uid, check, 1, self._stamp())
             self._nursery().start_soon(check.run)
-        if can_warn:
-            await self._wait(check, check.began_s + BRIEF_WAIT_S)
-            if not seems_complete(check):
-                await self._wait(check, math.inf)
-        else:
-            await check.ended.wait()
+        if not check.ended.is_set():
+            with trio.move_on_at(check.began_s + BRIEF_WAIT_S):
+                await check.ended.wait()
+            if not (can_warn and seems_complete(check)):
+                await check.ended.wait()
         if check.fault is not None and not has_all:
             raise check.fault
         differing = {node: state for node, state in sorted(check.states.items()) if may_add(state)}
-        return CheckResult(differing, check.report, may_lack=check.fault is not None)
-
-    async def _wait(self, check: _Check, until_s: float) -> None:
-        """Wait for the answers, and for the explanation of the absent members."""
-        with trio.move_on_at(until_s):
-            if not check.ended.is_set():  # past the deadline, `wait` would skip the explanation
-                await check.ended.wait()
-            await check.explain(self._nursery())
+        missing = {each.node for each in check.report.members if each.is_missing}
+        has_silent_part = any(
+            holder in missing and may_add(state) and state not in differing.values()
+            for holder, state in self._context.seen_states.of(uid)
+        )
+        return CheckResult(differing, check.report, has_silent_part or check.fault is not None)
 
     def _are_settled(self, local: LocalStudy, series: Collection[str]) -> bool:
         """Whether a request is for series to which no other clinic has added lately."""

@@ -144,7 +144,7 @@ class InstanceStream:
 
     @property
     def may_lack(self) -> bool:
-        """Whether instances may be missing from `entries` although their holder is online."""
+        """Whether there is a reason, beyond absent members, to doubt that `entries` are all."""
         return self._checked.may_lack
 
     def leave_out(self, entries: Collection[InstanceEntry]) -> None:
@@ -209,7 +209,7 @@ class InstanceStream:
                 try:
                     read(*piece, buffer[start:end])
                 except Damaged as fault:
-                    trio.from_thread.run(self._replace, piece[0], fault)
+                    trio.from_thread.run(self.replace_damaged, piece[0], fault)
                     read(*piece, buffer[start:end])
             if end >= BLOCK_BYTES:
                 yield buffer[:end]
@@ -278,7 +278,7 @@ class InstanceStream:
             try:
                 found = await stack.enter_async_context(data_set())
             except MeshError as fault:
-                await self._replace(entry, fault)
+                await self.replace_damaged(entry, fault)
                 found = await stack.enter_async_context(data_set())
             yield found
 
@@ -291,10 +291,10 @@ class InstanceStream:
         try:
             return await self._read_ahead.leaf((entry, index))
         except MeshError as fault:
-            await self._replace(entry, fault)
+            await self.replace_damaged(entry, fault)
             return await self._read_ahead.leaf((entry, index))
 
-    async def _replace(self, entry: InstanceEntry, fault: MeshError) -> None:
+    async def replace_damaged(self, entry: InstanceEntry, fault: MeshError) -> None:
         """Fetch an instance again if its file is damaged; otherwise raise the error of its read.
 
         After one failure no further instance is fetched, as each would wait for the same holders.

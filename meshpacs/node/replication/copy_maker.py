@@ -112,7 +112,7 @@ class CopyMaker(Component):
         offered_bytes = (await self.space()).offered_bytes
         here, inside = set(uids).difference(absent), list[str]()
         self._context.seen_states.add(
-            StudyState(study.study_uid, study.root, study.instances)
+            (offerer, StudyState(study.study_uid, study.root, study.instances))
             for study, _ in offers
             if study.study_uid in here
         )

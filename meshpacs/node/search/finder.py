@@ -18,7 +18,6 @@ from typing import Protocol
 import trio
 
 from meshpacs.common.ids import SECOND, Micros, NodeId
-from meshpacs.common.instances import StudyState
 from meshpacs.common.structs import Component, replace
 from meshpacs.dataset.attributes import UNIQUE_KEYS, Level
 from meshpacs.mesh.fetching.fetch_services import Located
@@ -30,6 +29,7 @@ from meshpacs.mesh.pending_query import (
     no_holdings,
 )
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.core.seen_states import HeldState
 from meshpacs.node.search.match_pages import MatchPages
 from meshpacs.node.search.sorted_page import Answer, SortedPage
 from meshpacs.query.matching import Predicate
@@ -352,14 +352,14 @@ def _by_uid(study_uid: str) -> Query:
     return Query(Level.STUDY, keys=((UNIQUE_KEYS[Level.STUDY], (study_uid,)),))
 
 
-def _differing_states(pending: PendingQuery, own: NodeId) -> Iterator[StudyState]:
+def _differing_states(pending: PendingQuery, own: NodeId) -> Iterator[HeldState]:
     """Other members' differing states of the studies that a query has found here, or names."""
     here = {state.study_uid: state for row in pending.rows.get(own, ()) for state in row.studies}
     studies = {*here, *exact_values(pending.query, UNIQUE_KEYS[Level.STUDY])}
-    for row in chain.from_iterable(pending.rows.values()):
-        for state in row.studies:
+    for holder, rows in pending.rows.items():
+        for state in chain.from_iterable(row.studies for row in rows):
             if state.study_uid in studies and state != here.get(state.study_uid):
-                yield state
+                yield holder, state
 
 
 def _located(

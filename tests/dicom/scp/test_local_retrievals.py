@@ -5,7 +5,9 @@ from functools import partial
 import pytest
 
 from meshpacs.dataset.uids import IMPLICIT_LITTLE, PATIENT_ROOT_GET, STUDY_ROOT_GET
-from tests.dicom.running_server import CT, PLAIN
+from meshpacs.dicom.ae_registry import RemoteAe
+from testbed.images import SMALL_SIDE, Study, slices
+from tests.dicom.running_server import CT, PLAIN, FakeAeRegistry
 from tests.dicom.scp.test_c_get_move import GET_PAIRS, PATIENT_ID, STUDY_UID, connected, get
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.outgoing.two_holders import Clinic
@@ -62,3 +64,33 @@ async def test_another_patients_part_of_a_local_study_is_not_sent_under_this_id(
         assert [*result.instances] == [f"{STUDY}.1.0"]
         assert result.end.comment == "A study has instances of two patients."
         assert len(north.context.archive.study_entries(STUDY)) == 1
+
+
+async def test_a_missing_member_is_a_comment_or_on_request_a_warning(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        north = await mesh.founder()
+        south = await mesh.member("South", north)
+        await north.take_in(tmp_path / "n", {"0": instance(0)})
+        await south.take_in(tmp_path / "s", {"1": instance(1)})
+        await south.stop()
+        strict = FakeAeRegistry()
+        strict.entries_for = lambda title, host: (RemoteAe(title, host, incomplete_fails=True),)
+        for registry, status in ((FakeAeRegistry(), 0), (strict, 0xB000)):
+            async with connected(north.service, ae_registry=registry) as requestor:
+                end = (await get(requestor, [THE_STUDY])).end
+            assert (end.completed, end.status, end.comment) == (1, status, "INCOMPLETE 1/2")
+
+
+async def test_a_viewer_gets_the_frame_of_a_damaged_file(tmp_path, monkeypatch):
+    study = Study(1)
+    monkeypatch.setattr("tests.node.outgoing.two_holders.STUDY", study.uid)
+    async with local_mesh(tmp_path) as mesh:
+        north = Clinic(await mesh.founder(), tmp_path / "n")
+        south = await mesh.member("South", north.node)
+        image = next(slices(study, 1, side=SMALL_SIDE))
+        await north.node.take_in(tmp_path / "in", {"1": image})
+        await south.fetch(study.uid)
+        (file,) = north.node.home.archive.glob("blobs/*/*.dcm")
+        file.write_bytes(file.read_bytes()[:-4] + b"????")
+        path = f"/series/{study.series_uid}/instances/{study.instance_uid(1)}/frames/1"
+        assert image[-100:] in (await north.get(path)).body

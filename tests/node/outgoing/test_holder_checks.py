@@ -77,7 +77,7 @@ def test_wado_warns_of_a_late_member_whose_answer_counts_for_the_next_request(tm
         south.delay_s = 2
         instances, warning, took_s = await north.wado(path)
         assert instances == 3
-        assert "1 of 2 clinics answered. Missing: South" in warning
+        assert "1 of 2 clinics answered. Missing: South (no answer yet)" in warning
         assert took_s <= 0.5
         await trio.sleep(2 * SHARED_S)
         assert (await north.wado(path))[:2] == (4, "")
@@ -194,3 +194,24 @@ async def test_local_instances_leave_if_the_disk_has_no_room_for_their_manifest(
     north.node.context.archive.keep_manifest = refuse
     for path in PATHS:
         assert (await north.wado(path))[:2] == (4, "")
+
+
+@simulated
+async def test_a_known_part_at_a_silent_holder_causes_a_warning_until_it_answers(north, south):
+    await south.receive(0, series="2")
+    await north.node.find()
+    south.delay_s = 11
+    for _ in range(2):
+        tally = (await north.move()).tally
+        assert (tally.completed, tally.doubt) == (3, UNCHECKED)
+    assert (await north.get("?accept=application/zip")).status == 503
+    south.delay_s = 0
+    await trio.sleep(60)
+    tally = (await north.move()).tally
+    assert (tally.completed, tally.doubt, tally.incomplete) == (4, "", "")
+
+
+@simulated
+async def test_a_study_that_nobody_has_does_not_fail_a_move(north, south):
+    tally = (await north.move("1.2.9")).tally
+    assert (tally.completed, tally.is_done) == (3, True)

@@ -73,12 +73,15 @@ class Clinic:
         files = {str(number): instance(number, **options) for number in numbers}
         await self.node.take_in(next(self._folders), files)
 
+    async def get(self, path):
+        return await ask(
+            self._app, "GET", f"/dicomweb/studies/{STUDY}{path}", headers=self._headers
+        )
+
     async def wado(self, path=""):
         """The number of instances or their metadata, the warning, and the seconds taken."""
         began_s = trio.current_time()
-        reply = await ask(
-            self._app, "GET", f"/dicomweb/studies/{STUDY}{path}", headers=self._headers
-        )
+        reply = await self.get(path)
         assert (reply.status, reply.complete) == (200, True), reply.body
         instances = len(re.findall(rb'Content-Location|"00080018"', reply.body))
         return instances, reply.headers.get("warning", ""), trio.current_time() - began_s

@@ -60,7 +60,7 @@ def ae() -> None:
 @click.option(
     "--incomplete-fails",
     is_flag=True,
-    help="Answer its searches with an error if clinics did not answer.",
+    help="If clinics did not answer, end its searches with an error, retrievals with a warning.",
 )
 @click.option(
     "--may-reject",

@@ -10,7 +10,7 @@ from starlette.responses import JSONResponse
 from meshpacs.common.fetch_results import NoHolderFound
 from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import InstanceEntry
-from meshpacs.query.query import CompletenessReport, Status
+from meshpacs.query.query import CompletenessReport, MemberAnswer, Status
 from meshpacs.web.error_responses import error_json
 from meshpacs.web.proxy import PUBLIC_URL
 
@@ -90,7 +90,7 @@ def missing_members(report: CompletenessReport, names: Mapping[NodeId, str]) -> 
     if not missing:
         return limited.strip()
     shown = ", ".join(
-        f"{_latin(names.get(member.node, '')) or member.node.hex()[:8]} ({member.status})"
+        f"{_latin(names.get(member.node, '')) or member.node.hex()[:8]} ({_status(member, report)})"
         for member in missing[:MAX_NAMED]
     )
     if len(missing) > MAX_NAMED:
@@ -98,6 +98,11 @@ def missing_members(report: CompletenessReport, names: Mapping[NodeId, str]) -> 
     answered = sum(each.status is Status.ANSWERED for each in report.asked)
     gaps = "".join(f" {each.absence.what}" for each in missing[:MAX_NAMED] if each.absence)
     return f"{answered} of {len(report.asked)} clinics answered. Missing: {shown}.{limited}{gaps}"
+
+
+def _status(member: MemberAnswer, report: CompletenessReport) -> str:
+    is_late = report.cancelled and member.status is Status.UNREACHABLE
+    return "no answer yet" if is_late else member.status
 
 
 def _latin(name: str) -> str:

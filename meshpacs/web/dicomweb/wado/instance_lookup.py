@@ -6,7 +6,7 @@ import trio
 from starlette.requests import Request
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from meshpacs.common.errors import LocalFault, MeshError, Unavailable, only_fault
+from meshpacs.common.errors import Damaged, LocalFault, MeshError, Unavailable, only_fault
 from meshpacs.common.fetch_results import NoHolderFound
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.logger import log
@@ -112,7 +112,7 @@ def retrieval(
     `answer` sends the requested form of the instances. For the options see `Retrievals.retrieve`.
     """
 
-    async def retrieve(reply: Reply) -> ASGIApp | None:
+    async def retrieve(reply: Reply, *, is_repeated: bool = False) -> ASGIApp | None:
         study, series, instances = selected_uids(request)
         async with node.retrievals.retrieve(
             study,
@@ -124,7 +124,13 @@ def retrieval(
         ) as source:
             entries = await source.entries()
             log_retrieval(request, study, len(entries))
-            return await answer(source, entries, reply)
+            try:
+                return await answer(source, entries, reply)
+            except Damaged as fault:  # frames and bulk data are not read through the stream
+                if reply.started or len(entries) != 1 or is_repeated:
+                    raise
+                await source.replace_damaged(entries[0], fault)
+        return await retrieve(reply, is_repeated=True)
 
     return StreamedResponse(retrieve)
 

@@ -1,6 +1,7 @@
 """WADO-RS: sends whole instances (PS3.18 10.4)."""
 
 from collections.abc import Sequence
+from functools import partial
 
 from starlette.requests import Request
 from starlette.responses import JSONResponse
@@ -87,7 +88,7 @@ async def retrieve_instances(node: Served, request: Request) -> ASGIApp:
         )
         return JSONResponse(error_json(fault), 403)
     if is_zip:
-        return retrieval(node, request, send_zip, export=True)
+        return retrieval(node, request, partial(send_zip, node), export=True)
     accepted = accepted_syntaxes(media, multipart=True)
     multipart = bool(accepted.syntaxes) or "instance" not in request.path_params
     if not multipart:

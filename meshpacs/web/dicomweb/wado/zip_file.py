@@ -5,28 +5,35 @@ from datetime import UTC, datetime
 import trio
 from starlette.types import ASGIApp
 
+from meshpacs.common.errors import Unavailable
 from meshpacs.common.instances import InstanceEntry, exported_name
 from meshpacs.features.export.packing import zip_stream
 from meshpacs.node.outgoing.instance_stream import InstanceStream
-from meshpacs.web.dicomweb.wado.instance_lookup import Reply, missing_instances
+from meshpacs.web.dicomweb.http.responses import warning_header
+from meshpacs.web.dicomweb.served import Served
+from meshpacs.web.dicomweb.wado.instance_lookup import Reply, absence_warning, missing_instances
 
 ZIP = "application/zip"
 
 
 async def send_zip(
-    source: InstanceStream, entries: tuple[InstanceEntry, ...], reply: Reply
+    node: Served, source: InstanceStream, entries: tuple[InstanceEntry, ...], reply: Reply
 ) -> ASGIApp | None:
     """Send all instances as they are stored, each series in a folder of its own.
 
     Raises:
         MeshError: some cannot be sent. The file has no end then, and no program can open it.
     """
+    warning = absence_warning(node, source.report)
+    if source.may_lack:  # a browser does not show the header
+        raise Unavailable(f"Another clinic may have more of this study. {warning}", "Try again.")
+    headers = {"Content-Type": ZIP, "Content-Disposition": "attachment"} | warning_header(warning)
     missing = set(entries)
     series = {uid: number for number, uid in enumerate(sorted({e.series_uid for e in entries}), 1)}
 
     async def send(data: bytes | memoryview) -> None:
         if not reply.started:
-            await reply.start({"Content-Type": ZIP, "Content-Disposition": "attachment"})
+            await reply.start(headers)
         await reply.write(bytes(data))
 
     now = datetime.now(UTC).astimezone()
