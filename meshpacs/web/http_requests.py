@@ -245,8 +245,7 @@ class _Tasks:
                     await app(scope, receive, send)
             except* Exception:  # noqa: BLE001
                 await config.log.exception("Error in ASGI Framework")
-            finally:
-                await send(None)  # ends an unfinished response
+            await send(None)  # ends an unfinished response
 
         self.spawn(run)
         return put

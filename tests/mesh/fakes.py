@@ -95,6 +95,9 @@ class FakeEngine:
         self.deadline = None
         return self._called("wake", now)
 
+    def awaits_search(self, _query_id) -> bool:
+        return True
+
     def next_deadline(self) -> Micros | None:
         return self.deadline
 
