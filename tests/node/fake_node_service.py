@@ -210,6 +210,9 @@ class FakeRetrieving:
     def leave_out(self, entries) -> None:
         assert not entries
 
+    async def has_newer_correction(self) -> bool:
+        return False
+
     async def is_corrected(self) -> bool:
         return self.has_correction
 

@@ -50,6 +50,7 @@ COMMENT_CHARACTERS = 200
 LOST = "THE STUDY IS LOST: RESTORE IT FROM A BACKUP"
 UNCHECKED = "ANOTHER CLINIC MAY HAVE MORE INSTANCES: RETRIEVE AGAIN"
 REPLACED = "SOME INSTANCES WERE SENT AGAIN IN A NEWER VERSION"
+CORRECTED = "THE STUDY WAS CORRECTED MEANWHILE: RETRIEVE AGAIN"
 
 
 class Destination(Protocol):
@@ -151,11 +152,19 @@ class SubOperations(Component):
                 nursery.cancel_scope.cancel()
             if self._failure is not None:
                 raise self._failure
+            await self._note_corrections()
             sources = [part.source for part in self._further.values()]
             if tally.failures and sources and all(source.is_lost for source in sources):
                 raise RetrievalFailed(
                     statuses.CANNOT_PERFORM_SUB_OPERATIONS, LOST
                 )  # but its list is here
+
+    async def _note_corrections(self) -> None:
+        """Warn if a correction has come too late for the instances that were sent."""
+        with _as_status(self._calling_title):
+            for part in (*self._local.values(), *self._further.values()):
+                if part.entries and await part.source.has_newer_correction():
+                    self._tally.doubt = CORRECTED
 
     async def _find_local(self, uid: str) -> None:
         retrieval = self._node_service.retrievals.retrieve_local(

@@ -308,6 +308,11 @@ class OpenStudy:
             self._correction = await self._executor.read(self._read_correction)
         return self._correction
 
+    async def has_newer_correction(self) -> bool:
+        """Whether the study's correction has changed since its first use."""
+        used = self._correction
+        return used is not None and used != await self._executor.read(self._read_correction)
+
     async def leave_out_originals(self) -> None:
         """Omit from data sets the original values that the correction has replaced.
 

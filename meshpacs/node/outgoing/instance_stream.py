@@ -132,6 +132,10 @@ class InstanceStream:
         """Whether the study has a correction. Ask after `entries`."""
         return bool(await self.study.correction())
 
+    async def has_newer_correction(self) -> bool:
+        """Whether the study was corrected after the first instance had been read."""
+        return await self.study.has_newer_correction()
+
     @property
     def is_lost(self) -> bool:
         """Whether the fetch has ended because the study is lost."""

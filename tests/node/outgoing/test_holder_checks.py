@@ -5,7 +5,8 @@ import trio
 
 from meshpacs.common.disk import DiskFull
 from meshpacs.common.errors import Unavailable
-from meshpacs.dicom.scp.sub_operations import REPLACED, UNCHECKED
+from meshpacs.dicom.scp.sub_operations import CORRECTED, REPLACED, UNCHECKED
+from meshpacs.node.corrections.patient_corrections import typed_values
 from meshpacs.node.outgoing.holder_checks import SHARED_S
 from tests.dicom.running_server import MR
 from tests.mesh.fetching.fetch_nodes import STUDY
@@ -215,3 +216,18 @@ async def test_a_known_part_at_a_silent_holder_causes_a_warning_until_it_answers
 async def test_a_study_that_nobody_has_does_not_fail_a_move(north, south):
     tally = (await north.move("1.2.9")).tally
     assert (tally.completed, tally.is_done) == (3, True)
+
+
+@simulated
+async def test_a_move_warns_of_a_correction_that_came_too_late_for_it(north, south):
+    async def correct():
+        await trio.sleep(1)
+        south.delay_s = 0
+        values = typed_values("Keller, Anna", None, None, None)
+        await north.node.service.patient_corrections.correct(STUDY, "", values, confirmed=True)
+
+    south.delay_s = 3
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(correct)
+        assert (await north.move()).tally.doubt == CORRECTED
+    assert (await north.move()).tally.doubt == ""

@@ -110,7 +110,8 @@ class Receiver:
         return nullcontext(self)
 
     async def store(self, source, entry):
-        assert len(await source.leaf(entry, 0)) == entry.size_bytes
+        async with source.data_set(entry, entry.transfer_syntax):
+            assert len(await source.leaf(entry, 0)) == entry.size_bytes
         self.arrivals_s.append(round(trio.current_time() - self._began_s))
         return 0
 
