@@ -68,3 +68,10 @@ def test_a_refused_delivery_has_the_status_of_ps3_4_and_does_not_succeed() -> No
         False,
     )
     assert DeliveryResult(0x0000).succeeded
+
+
+def test_a_retrieval_is_done_only_when_its_total_is_final_and_reached():
+    assert SubOperationCounts(2, completed=2).is_done
+    assert not SubOperationCounts(2, completed=2, may_grow=True).is_done
+    assert not SubOperationCounts(2, completed=1).is_done
+    assert not SubOperationCounts(0).is_done
