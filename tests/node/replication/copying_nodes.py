@@ -17,6 +17,7 @@ from meshpacs.common.workers import Workers
 from meshpacs.mesh.engine_driver import Clock
 from meshpacs.mesh.replication.presence import ALWAYS, pack_hours
 from meshpacs.node.core.member_requests import MemberRequests
+from meshpacs.node.core.seen_states import SeenStates
 from meshpacs.node.core.study_events import StudyEvents
 from meshpacs.node.readers.access import ReadAccess
 from meshpacs.node.replication.replicator import Replicator
@@ -77,6 +78,7 @@ class CopyingNode(FetchNode):
             connections=self,
             requests=MemberRequests(self.report_fault),
             events=StudyEvents(),
+            seen_states=SeenStates(),
             workers=Workers(),
         )
         self.context.requests.started.set()
