@@ -52,11 +52,11 @@ def open_page(chromium: Browser) -> Iterator[Callable[..., Page]]:
     contexts = []
 
     def note_error(said) -> None:
-        # An open viewer asks for late images at any moment, also just after its session has ended.
-        if said.type == "error" and not (
-            said.location["url"].endswith("/count") and "401" in said.text
-        ):
-            errors.append(said.text)
+        # A viewer asks for priors and late images by itself, also just after its session has ended.
+        url = said.location["url"]
+        is_background = url.endswith("/count") or "/timeline/" in url
+        if said.type == "error" and not (is_background and "401" in said.text):
+            errors.append(f"{said.text} at {url}")
 
     def open_view(
         node: NodeProcess, path: str, role="administrator", refusals=False, **options
