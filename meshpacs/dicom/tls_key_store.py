@@ -330,6 +330,8 @@ def _context(protocol: int, chain: Path, key: Path) -> ssl.SSLContext:
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.maximum_version = ssl.TLSVersion.TLSv1_3
     context.set_ciphers(":".join((*CIPHERS, f"@SECLEVEL={SECURITY_LEVEL}")))
+    # Early releases of Python 3.11 set this, and then keep the session of an aborted connection.
+    context.options &= ~getattr(ssl, "OP_IGNORE_UNEXPECTED_EOF", 0)
     # No tickets and no sessions: each connection is verified by what is trusted at that time.
     context.options |= (
         ssl.OP_NO_TICKET

@@ -146,11 +146,11 @@ class TlsTransport(TcpTransport):
                 return self._tls.read(len(buffer), buffer)  # type: ignore[return-value]
             except ssl.SSLWantReadError:
                 pass
-            except (ssl.SSLZeroReturnError, ssl.SSLEOFError):
+            except ssl.SSLError as error:
                 # A connection that ends without close_notify is harmless here: DICOM marks the
                 # end of each message and of the association itself.
-                return 0
-            except ssl.SSLError as error:
+                if isinstance(error, ssl.SSLZeroReturnError) or _has_hung_up(error):
+                    return 0
                 raise ConnectionAbortedError(self._explain(error).what) from error
             # Answer a KeyUpdate; if a task is sending, it sends the answer. Waiting for it here
             # could mean waiting for a peer that reads only after we have read.
@@ -210,7 +210,7 @@ class TlsTransport(TcpTransport):
     def _explain(self, error: ssl.SSLError) -> MeshError:
         """Turn an error of OpenSSL into `fault`."""
         what, mend = _explanation(error, self._first_byte, is_client=self._is_client)
-        hung_up = isinstance(error, ssl.SSLEOFError)
+        hung_up = _has_hung_up(error)
         self.fault = Unavailable(what, mend) if hung_up else PeerFault(what, mend)
         return self.fault
 
@@ -318,12 +318,17 @@ _VERIFY_CODES = {
 """Why a certificate is not valid, by OpenSSL's X509_V_ERR numbers."""
 
 
+def _has_hung_up(error: ssl.SSLError) -> bool:
+    """Whether the peer has left without close_notify. Python 3.11.2 gives only the reason."""
+    return isinstance(error, ssl.SSLEOFError) or error.reason == "UNEXPECTED_EOF_WHILE_READING"
+
+
 def _explanation(error: ssl.SSLError, first: int | None, *, is_client: bool) -> tuple[str, str]:
     """Return the cause of a TLS failure and its remedy. `first` is the first byte received."""
     if isinstance(error, ssl.SSLCertVerificationError):
         untrusted = (f"Its certificate is not trusted: {error.verify_message}.", _TRUST_IT)
         return _VERIFY_CODES.get(error.verify_code, untrusted)
-    if isinstance(error, ssl.SSLEOFError):
+    if _has_hung_up(error):
         return "It has hung up during the TLS handshake.", _HUNG_UP
     reason = error.reason or ""
     alert = reason.partition("ALERT_")[2]
