@@ -192,6 +192,9 @@ MAX_CONFIRMATIONS = 64
 FINISH_COPIES_S = 15.0
 """The time for which a stopping node waits for the copies of its new studies."""
 
+MAX_AGE_GROUPS = 32
+"""Groups in which an owner reports the ages of its copies to an always-on holder."""
+
 MAX_NAMED_HOLDERS = 32
 """Holders of one study that this node records because other members have named them."""
 MAX_ACCEPTED_PER_MEMBER = 1_024

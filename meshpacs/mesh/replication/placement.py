@@ -20,6 +20,9 @@ If members without space for a whole study stayed partners, copies would wait al
 space (13 % of them, simulated).
 """
 
+ALWAYS_ON_HOURS = 150
+"""Usual hours a week from which a member counts as always on, despite a nightly restart."""
+
 
 class Candidate(Frozen):
     """A member that can take copies."""
@@ -60,6 +63,11 @@ def union(all_hours: Iterable[int]) -> int:
     for hours in all_hours:
         covered |= hours
     return covered
+
+
+def is_always_on(hours: int) -> bool:
+    """Whether a member with these usual hours counts as always on."""
+    return hours.bit_count() >= ALWAYS_ON_HOURS
 
 
 def coordinator_of(

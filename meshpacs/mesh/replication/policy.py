@@ -1,4 +1,4 @@
-"""`Policy`: how many copies a study has, where they go, and which are dropped.
+"""`Policy`: how many copies a study has, where they go and move, and which are dropped.
 
 Its methods are the decisions of real nodes. The simulator runs subclasses in their place
 (docs/own-policies.md). A policy has no state and does no I/O. It only chooses: whatever it
@@ -14,7 +14,13 @@ from heapq import nlargest
 from meshpacs.common.ids import NodeId
 from meshpacs.common.structs import Frozen
 from meshpacs.mesh.replication.lru import CachedCopy
-from meshpacs.mesh.replication.placement import NEARLY_BEST, Candidate, choose_holder, union
+from meshpacs.mesh.replication.placement import (
+    NEARLY_BEST,
+    Candidate,
+    choose_holder,
+    is_always_on,
+    union,
+)
 
 PER_ROOT = 1.4
 """Copies per square root of the demand, rounded up. Two clinics never give a third copy (1.98),
@@ -34,6 +40,12 @@ With few of them, two lost disks rarely hold the only two copies of a study (cop
 2013).
 """
 
+GAIN_HOURS = 40
+"""Hours a week that a member must add to those of a study's holders to be worth a transfer.
+
+Practices with other closing days, or a few time zones apart, add less to each other.
+"""
+
 
 class Study(Frozen):
     """What a coordinator knows of a study. Numbers of copies include the owner's."""
@@ -45,6 +57,10 @@ class Study(Frozen):
     """The number of copies that was wanted until now."""
     least: int
     most: int
+    age_days: int = 0
+    """Days since the later of the study's date and its last use."""
+    holders: tuple[NodeId, ...] = ()
+    """The members whose copies count, including the owner."""
 
     def limited(self, copies: float) -> int:
         """Round a number of copies down, and keep it between `least` and `most`."""
@@ -55,6 +71,7 @@ class Policy:
     """The replication policy of real nodes, and the base class of all others."""
 
     per_root = PER_ROOT
+    gain_hours = GAIN_HOURS
 
     def wanted_copies(self, study: Study) -> float:
         """Return how many clinics should hold a study. The caller applies `study.limited`.
@@ -106,6 +123,38 @@ class Policy:
             if (chosen := choose_holder(some, holders_hours, size_bytes)) is not None:
                 return chosen
         return choose_holder(candidates, holders_hours, size_bytes)
+
+    def extend_hours(
+        self, study: Study, candidates: Collection[Candidate], hours: Mapping[NodeId, int]
+    ) -> Candidate | None:
+        """Choose a member that gets a further copy, because it is on while the holders are off.
+
+        The study has its wanted copies, and all `candidates` have room for it. `hours` has the
+        usual hours of the members. None leaves the study where it is.
+        """
+        return self._adding_hours(candidates, union(hours[one] for one in study.holders))
+
+    def make_way(
+        self,
+        study: Study,
+        holder: NodeId,
+        candidates: Collection[Candidate],
+        hours: Mapping[NodeId, int],
+    ) -> Candidate | None:
+        """Choose the member that takes over one of the oldest copies of a full always-on `holder`.
+
+        Another always-on member gets the copy only if the study needs its hours. None leaves the
+        copy where it is.
+        """
+        staying = union(hours[one] for one in study.holders if one != holder)
+        closing = [one for one in candidates if not is_always_on(one.hours)]
+        return self._adding_hours(candidates, staying) or choose_holder(closing, [staying], 0)
+
+    def _adding_hours(self, candidates: Collection[Candidate], covered: int) -> Candidate | None:
+        adding = [
+            one for one in candidates if (one.hours & ~covered).bit_count() >= self.gain_hours
+        ]
+        return choose_holder(adding, [covered], 0)
 
     def choose_surplus(
         self,
