@@ -10,14 +10,15 @@ from meshpacs_sim.lab.scenario import Scenario, flat_values
 from meshpacs_sim.lab.toml_tables import join
 from meshpacs_sim.strategies.placement import PLACEMENTS
 
-_VACATIONS = "copies.holidays copies.vacation_days copies.announced_percent"
+_VACATIONS = "copies.holidays copies.vacation_days copies.announced_percent copies.*_off*"
 _REQUESTS = "copies.elsewhere_percent copies.popular_percent copies.zipf"
+_VISITS = "copies.return_percent copies.return_days copies.priors"
 _HOURS = "churn.opens churn.closes churn.days churn.ragged_minutes churn.left_on_percent"
 _DIRECT = ("random_probing", "super_nodes", "central_index", "one_hop_dht", "log_dht")
 _NO_LEASES = ("none", "owner", "path", "random")
 
 RULES: tuple[tuple[str, tuple[Any, ...], str], ...] = (
-    ("fidelity", ("kernel",), "mesh.ping_s mesh.pruning churn.silent_percent"),
+    ("fidelity", ("kernel",), "mesh.ping_s mesh.pruning churn.silent_percent copies.hard_off_*"),
     ("mesh.overlay", ("own",), "mesh.topology*"),
     ("search.state", (False,), "search.both_ways"),
     ("search.unaware", (0,), "search.time_out_us"),
@@ -27,7 +28,9 @@ RULES: tuple[tuple[str, tuple[Any, ...], str], ...] = (
     ("copies.strategy", (*_NO_LEASES, "even", *PLACEMENTS), "copies.most copies.cache_gb"),
     ("copies.strategy", _NO_LEASES, "copies.least"),
     ("copies.strategy", ("none",), "copies.announced_percent"),
-    ("copies.requests_a_day", (0,), _REQUESTS),
+    ("copies.strategy", (*_NO_LEASES, *PLACEMENTS), "copies.moves"),
+    ("copies.demand", ("lookups",), _VISITS),
+    ("copies.demand", ("visits",), "copies.requests_a_day copies.popular_percent copies.zipf"),
     ("copies.vacation_days", (0,), "copies.announced_percent"),
     ("copies.outages", (0,), "copies.outage_hours"),
     ("copies.lost_disks_percent", (0,), "copies.replaced_days"),
@@ -51,6 +54,7 @@ NEEDS = {
     "content.copies": ("content.placement.by", "counted"),
     "copies.even_copies": ("copies.strategy", "even"),
     f"{_REQUESTS} copies.*_a_day copies.study_mb copies.popular_*": ("workload.kind", "steady"),
+    f"copies.demand {_VISITS}": ("workload.kind", "steady"),
 }
 """Maps patterns of keys to the (key, value) without which those keys have no effect."""
 
@@ -71,6 +75,8 @@ def _unused(scenario: Scenario) -> Iterator[tuple[str, str]]:
         if values.get(key) != needed:
             yield unused, f"{key} is not {needed}"
     search, copies, links = values.get("search.strategy"), scenario.copies, scenario.links
+    if copies.demand == "lookups" and not copies.requests_a_day:
+        yield _REQUESTS, "copies.requests_a_day is 0"
     if scenario.viewers.count:
         ends = "measure.queries measure.duration_s measure.half_width measure.of measure.batch"
         yield f"{ends} measure.warm_up_* fidelity", "viewers.count replaces the searches"

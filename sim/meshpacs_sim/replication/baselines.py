@@ -48,7 +48,7 @@ class Baseline(CopySimulation):
             count = self.held.count(studies, self._everybody)
             surplus = count > self._wanted[studies]
             studies, count = studies[surplus], count[surplus]
-            first = np.lexsort((studies, -count))[: round(REMOVED * self._offered)]
+            first = np.lexsort((studies, -count))[: round(REMOVED * self._offered[clinic])]
             self._removal.begin(clinic, studies[first], hour)
 
     def _note_removed(self, clinic: int, studies: Int64s) -> None:
@@ -90,5 +90,5 @@ class Baseline(CopySimulation):
         found = self.held.count(fetches.studies, pack(online))
         clinics, studies = self._policy.kept(fetches, owners, found, online)
         self._totals["copies_made"] = self._policy.pushed
-        new = (self.used[clinics] < self._offered) & ~self.held.has(studies, clinics)
+        new = (self.used[clinics] < self._offered[clinics]) & ~self.held.has(studies, clinics)
         self._add(studies[new], clinics[new])

@@ -5,6 +5,7 @@ come the days of `[copies]`, and then the searches, in which only churn and cras
 """
 
 from dataclasses import replace
+from math import ceil
 from typing import NamedTuple
 
 import numpy as np
@@ -56,6 +57,17 @@ class Calendar:
         """Shape (hours, clinics): whether each clinic is online in each hour."""
         self._random = np.random.Generator(np.random.PCG64(seed))
         closing: Bools = np.logical_not(self.online.all(axis=0))
+        self.joins = np.zeros(size, np.int64)
+        """The hour in which each clinic becomes a member: its first usual one from its day on."""
+        self.member_days = np.full(size, table.days)
+        """The number of days before the searches on which each clinic is a member."""
+        for clinic, day in enumerate(table.join_days[:size]):
+            if day:
+                hours = range(24 * (LEARNING_DAYS + day), self.start)
+                self.joins[clinic] = next(
+                    (at for at in hours if self.online[at, clinic]), hours[-1]
+                )
+                self.member_days[clinic] -= day
         self._remove_holidays(table, zones, closing)
         self.announced = self._remove_vacations(table, closing)
         self.outages = self._absences(table.outages, table.outage_hours, size)
@@ -65,11 +77,18 @@ class Calendar:
         self.losses = [
             each._replace(end=min(each.end, self.start))
             for each in self._absences(1, 24 * table.replaced_days + 1, size)
-            if self._random.random() < share
+            if self._random.random() < share and each.start > self.joins[each.clinic]
         ]
         """The absences caused by lost disks. At the end of each, the clinic is back."""
         for each in self.losses:
             self.online[each.start : each.end, each.clinic] = False
+        shuffled = self._random.permutation(np.flatnonzero(closing)).tolist()
+        self.hard_off = set(shuffled[: ceil(len(shuffled) * table.hard_off_percent / 100)])
+        """The clinics whose nodes never stop cleanly."""
+        for each in self._absences(table.days_off, 24, size):
+            if closing[each.clinic]:
+                midnight = each.start - (self.first_hour + each.start + zones[each.clinic]) % 24
+                self.online[midnight : midnight + 24, each.clinic] = False
         self.online = np.concatenate(
             (self.online, _usual_presence(search_churn or churn, size, seed, search_hours))
         )
@@ -80,6 +99,9 @@ class Calendar:
         )
         """The activity of an average clinic on an average day."""
         self.activity[: 24 * LEARNING_DAYS] = 0
+        for clinic, hour in enumerate(self.joins):
+            self.online[:hour, clinic] = False
+            self.activity[:hour, clinic] = 0
 
     def _activity(self, zones: Int64s) -> Int64s:
         local = self.first_hour + np.arange(self.hours)[:, None] + zones

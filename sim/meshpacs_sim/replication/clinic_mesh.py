@@ -67,12 +67,12 @@ class ClinicMesh(CopyMesh):
         self.least = self.policy.least
         decides_unused = bool((self.policy.first_copies() > self.least).any())
         self.clinics = [Clinic(self, index, self, self) for index in range(len(bandwidths))]
-        for clinic in self.clinics:
-            clinic.space_bytes = round(table.space_gb * 1000 * MEGA)
+        for clinic, space_gb in zip(self.clinics, table.spaces_gb(len(bandwidths)), strict=True):
+            clinic.space_bytes = round(space_gb * 1000 * MEGA)
             clinic.cache_bytes = round(table.cache_gb * 1000 * MEGA)
             clinic.most, clinic.decides_unused = self.policy.most, decides_unused
-            self.hosts.append(clinic)
             self.by_node[clinic.node] = clinic
+        self._admit(0)
         self._warnings = SearchWarnings(self.hosts, self._attendance)
         self.hours: dict[NodeId, int] = dict.fromkeys(self.by_node, 0)
         """The usual hours that the members have published."""
@@ -183,8 +183,10 @@ class ClinicMesh(CopyMesh):
         else:
             hour = DAY * LEARNING_DAYS + self._minute // 60
             online = self._calendar.online[hour].tolist()
+            self._admit(hour)
             self._begin_absences(hour)
             crashed = {index for start, _, index in self._calendar.outages if start == hour}
+            crashed |= {index for index in self._calendar.hard_off if not online[index]}
         started = [each for each in self.clinics if online[each.index] and not each.running]
         for clinic in self.clinics:
             if clinic.running != online[clinic.index]:
@@ -193,6 +195,10 @@ class ClinicMesh(CopyMesh):
         for clinic in started:
             clinic.start()
         return started
+
+    def _admit(self, hour: int) -> None:
+        """Add the clinics that join in this hour to the members."""
+        self.hosts.extend(each for each in self.clinics if self._calendar.joins[each.index] == hour)
 
     def _begin_absences(self, hour: int) -> None:
         for start, end, index in self._calendar.announced:

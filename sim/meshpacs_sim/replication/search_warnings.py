@@ -36,6 +36,7 @@ class SearchWarnings:
         """Note that a node has started or stopped."""
         self._crashed = self._crashed | {host} if crashed else self._crashed - {host}
         self._switched_s[host] = host.now_s
+        self._members.setdefault(host.node)  # it may have just joined
         self._statements.pop(host.node, None)
         self._given = {pair: each for pair, each in self._given.items() if host.node not in pair}
         self._is_covered = None

@@ -12,6 +12,7 @@ import numpy.typing as npt
 from meshpacs.common.errors import LocalFault
 from meshpacs_sim.replication.calendar import Calendar
 from meshpacs_sim.replication.copies_table import CopiesTable
+from meshpacs_sim.replication.visits import NO_PRIOR, latest_priors
 from meshpacs_sim.simulation.distributions import popularity
 from meshpacs_sim.strategies.strategy import Bools, Int64s
 
@@ -62,9 +63,9 @@ class Studies:
         """
         self._table, self._seed = table, seed
         self._random = np.random.Generator(np.random.PCG64(seed))
-        self._made = _counts(calendar, table.studies_a_day, table.days)
+        self._made = _counts(calendar, table.studies_a_day)
         """Shape (hours + 1, clinics): studies that each clinic has received before each hour."""
-        self._asked = _counts(calendar, table.requests_a_day, table.days)
+        self._asked = _counts(calendar, table.requests_a_day)
         by_hour = np.diff(self._made, axis=0)
         self.starts = np.concatenate(([0], np.cumsum(by_hour.sum(axis=1))))
         """The number of studies before each hour."""
@@ -79,17 +80,34 @@ class Studies:
         self._by_clinic = np.argsort(self.origins, kind="stable").astype(np.int32)
         self._first = np.concatenate(([0], np.cumsum(self._made[-1])))
         self._rate_sums = np.cumsum(request_rates(table, len(self), seed))
+        self._priors: Int64s | None = None
+        if table.demand == "visits":
+            self._priors = latest_priors(table, self.origins, self.starts, calendar.joins, seed)
 
     def __len__(self) -> int:
         return len(self.origins)
 
     def is_popular(self, studies: Int64s) -> Bools:
-        """A mask that marks the popular ones among these studies."""
+        """A mask that marks the popular ones among these studies. With visits there are none."""
+        if self._priors is not None:
+            return np.zeros(len(studies), np.bool_)
         popular: Bools = studies % self._table.popular_one_in == 0
         return popular
 
     def requests(self, hour: int) -> Requests:
         """Draw the requests of an hour, for studies that were received before it."""
+        return self._lookups(hour) if self._priors is None else self._visits(hour, self._priors)
+
+    def _visits(self, hour: int, priors: Int64s) -> Requests:
+        studies = np.arange(*self.starts[hour : hour + 2])
+        clinics, opened = self.origins[studies].astype(np.int64), []
+        for _ in range(self._table.priors):
+            has_prior = priors[studies] != NO_PRIOR
+            clinics, studies = clinics[has_prior], priors[studies[has_prior]]
+            opened.append((clinics, studies))
+        return Requests(*np.concatenate(opened, axis=1))
+
+    def _lookups(self, hour: int) -> Requests:
         counts = self._asked[hour + 1] - self._asked[hour]
         clinics = np.repeat(np.arange(len(counts)), counts)
         makers = clinics.copy()
@@ -160,13 +178,13 @@ def _latest(random: np.random.Generator, made: Int64s) -> Int64s:
     return np.where(made > 0, made - 1 - (back - 1) % np.maximum(1, made), -1)
 
 
-def _counts(calendar: Calendar, a_day: int, days: int) -> Int64s:
+def _counts(calendar: Calendar, a_day: int) -> Int64s:
     """Shape (hours + 1, clinics): running sums of events that follow each clinic's activity.
 
-    In the days before the searches, each clinic that is ever open has exactly `a_day` on average.
+    In the days before the searches, each member that is ever open has exactly `a_day` on average.
     """
     before = np.cumsum(calendar.activity[: calendar.start], axis=0, dtype=np.int64)
-    before = before * (a_day * days) // np.maximum(1, before[-1])
+    before = before * (a_day * calendar.member_days) // np.maximum(1, before[-1])
     during = np.cumsum(calendar.activity[calendar.start :], axis=0, dtype=np.int64)
     during = before[-1] + during * a_day // max(1, calendar.daily_activity)
     return np.concatenate((np.zeros((1, before.shape[1]), np.int64), before, during))

@@ -74,7 +74,10 @@ class CopySimulation:
         self._own_hours = [OwnHours() for _ in range(size)]
         self._published = np.zeros(size, np.int64)
         """The day on which each clinic has last published its usual hours."""
-        self._members = {node: Attendance() for node in self._nodes}
+        self._members = {
+            node: Attendance(away_until_hour=calendar.first_hour + hour)
+            for node, hour in zip(self._nodes, calendar.joins.tolist(), strict=True)
+        }
         self._absent_hours = np.zeros((size, size), np.int16)
         """Hours of absence, by observer and member."""
         self._gone = np.zeros((size, size), np.bool_)
@@ -92,7 +95,9 @@ class CopySimulation:
         """The clinics that are online in this hour."""
         self._candidates: list[Candidate] = []
         """All clinics with their space, as they report it once an hour."""
-        self._offered = round(table.space_gb * 1000 / table.study_mb)
+        self._offered = np.array(
+            [round(gb * 1000 / table.study_mb) for gb in table.spaces_gb(size)]
+        )
         self.used = np.zeros(size, np.int64)
         """Studies that each clinic holds for others."""
         self._hourly = max(1, round(table.line_mbit * 3600 / 8 / table.study_mb))
@@ -188,11 +193,14 @@ class CopySimulation:
         if hour < DAY * LEARNING_DAYS:
             return
         for absence in self.calendar.announced:
-            if absence.start == hour:
+            if absence.start == hour and absence.end > self.calendar.joins[absence.clinic]:
                 until = self.calendar.first_hour + absence.end
                 self._members[self._nodes[absence.clinic]].away_until_hour = until
                 self._replace_partner(absence.clinic)
-        if hour % WEEK == 0:
+        since_join = hour - self.calendar.joins  # a new member's hours change in its first week
+        if hour % WEEK == 0 or (
+            hour % DAY == 0 and ((since_join >= 0) & (since_join < WEEK)).any()
+        ):
             self._partners.clear()
         absent = [self._number[node] for node in absent_members(self._members, nodes, now)]
         self._absent_hours[np.ix_(online, np.array(absent, np.int64))] += 1
@@ -225,13 +233,16 @@ class CopySimulation:
 
     # ------------------------------------------------------------ copies
 
+    def _spaces(self) -> list[list[int]]:
+        """The offered and the used bytes of each clinic."""
+        spaces = np.column_stack((self._offered, self.used)) * self._study_bytes
+        return list(spaces.tolist())
+
     def _make_copies(self, hour: int) -> None:
         self._lines = [[self._hourly] * self._size for _ in range(2)]
         self._candidates = [
-            Candidate(node, self._members[node].hours, self._offered * self._study_bytes, used)
-            for node, used in zip(
-                self._nodes, (self.used * self._study_bytes).tolist(), strict=True
-            )
+            Candidate(node, self._members[node].hours, offered, used)
+            for node, (offered, used) in zip(self._nodes, self._spaces(), strict=True)
         ]
         first, last = self.studies.starts[hour : hour + 2]
         new = np.arange(first, last)
@@ -339,11 +350,11 @@ class CopySimulation:
                 if chosen is None:
                     break
                 target = self._number[chosen.node]
-                free = max(0, self._offered - int(self.used[target]))
+                free = max(0, int(self._offered[target] - self.used[target]))
                 free = self._room_for_extra(target) if is_extra else free
                 count = min(count, receives[target], free)
                 possible.remove(target)
-            if self._nodes[target] in cached and self.used[target] < self._offered:
+            if self._nodes[target] in cached and self.used[target] < self._offered[target]:
                 # Its lease costs no transfer
                 self._caches.remove(studies, np.array([target]))
                 self._add(studies, target)
@@ -354,7 +365,7 @@ class CopySimulation:
             self._count_made(now, maybe_needless=len(holders) > 1 or self._knows_gone[clinic])
             self._add(now, target)
             self.used[target] -= count if target == clinic else 0  # its own take no offered space
-            if self.used[target] >= NEARLY_FULL * self._offered:
+            if self.used[target] >= NEARLY_FULL * self._offered[target]:
                 self._replace_partner(target)
             sends[source] -= count
             receives[target] -= count
@@ -363,7 +374,8 @@ class CopySimulation:
     def _room_for_extra(self, clinic: int) -> int:
         """How many extra copies a clinic can still be given."""
         size = self._study_bytes
-        return room_for_extra(self._offered * size, int(self.used[clinic]) * size) // size
+        offered, used = int(self._offered[clinic]), int(self.used[clinic])
+        return room_for_extra(offered * size, used * size) // size
 
     def _count_made(self, studies: Int64s, *, maybe_needless: bool = True) -> None:
         self._totals["copies_made"] += len(studies)
@@ -396,7 +408,7 @@ class CopySimulation:
     def _free_space(self, hour: int) -> None:
         """Let extra copies give way as `DemandTable` does: unwanted ones first, then the oldest."""
         size, least = self._study_bytes, self._table.least
-        missing = [shortage(self._offered * size, used * size) for used in self.used.tolist()]
+        missing = [shortage(offered, used) for offered, used in self._spaces()]
         short = {self._nodes[clinic]: clinic for clinic in np.flatnonzero(missing).tolist()}
         for node, clinic in short.items():
             studies = self.held.of(clinic, self.studies.starts[hour])

@@ -15,7 +15,7 @@ from meshpacs_sim.reports.summaries import COPY_SHARES, Summary, copy_measures
 from meshpacs_sim.statistics.intervals import Estimate
 from meshpacs_sim.statistics.replications import mean_of_runs
 
-LIMIT_KEYS = ("copies.least", "copies.most", "copies.cache_gb")
+LIMIT_KEYS = ("copies.least", "copies.most", "copies.cache_gb", "copies.moves")
 """Keys of a policy that count as conditions if a grid varies them for all strategies."""
 
 POLICY_KEYS = ("copies.strategy", "copies.even_copies", *LIMIT_KEYS)
@@ -42,7 +42,8 @@ def name_of(table: CopiesTable) -> str:
     if (name := table.policy_name) != "meshpacs":
         return {"even": "spread evenly", "none": "no replication"}.get(name, name)
     leases = f"{table.least} copies" if table.least == table.most else "square-root leases"
-    return f"{leases} and cache" if table.cache_gb else leases
+    name = f"{leases} and cache" if table.cache_gb else leases
+    return name if table.moves else f"{name}, no moves"
 
 
 def by_conditions(summaries: Sequence[Summary]) -> dict[str, tuple[Group, Policies]]:
@@ -66,7 +67,8 @@ def by_conditions(summaries: Sequence[Summary]) -> dict[str, tuple[Group, Polici
 def _likeness(group: Group) -> tuple[bool, ...]:
     """A sort key that is highest for the policy closest to that of real nodes."""
     table = group.scenario.copies
-    return table.strategy in ("meshpacs", Meshpacs()), table.least < table.most, table.cache_gb > 0
+    is_default = table.strategy in ("meshpacs", Meshpacs())
+    return is_default, table.moves, table.least < table.most, table.cache_gb > 0
 
 
 def difference(pairs: Pairs, key: str) -> Estimate | None:

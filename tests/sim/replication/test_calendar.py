@@ -69,3 +69,25 @@ def test_patients_come_while_a_clinic_is_online_and_never_in_the_first_weeks(see
     assert not made.activity[~made.online].any()
     assert not made.activity[: 24 * LEARNING_DAYS].any()
     assert made.activity.any(axis=0).all()
+
+
+def test_days_off_are_whole_days_of_single_clinics_and_are_not_announced():
+    made = calendar(days_off=10)
+    missing = missing_hours(made)
+    assert not missing[ALWAYS_ON].any()
+    assert 60 < missing[~ALWAYS_ON].mean() < 80  # five in seven are working days
+    assert not (missing % 10).any()
+    assert not made.announced
+
+
+def test_only_clinics_that_close_switch_off_hard():
+    assert not USUAL.hard_off
+    closing = set(np.flatnonzero(~ALWAYS_ON).tolist())
+    assert set() < calendar(hard_off_percent=1).hard_off < closing
+    assert calendar(hard_off_percent=100).hard_off == closing
+
+
+def test_a_node_is_off_until_it_joins_and_changes_no_other_absence():
+    early, late = (calendar(holidays=10, outages=4, join_days=(0, day)) for day in (0, 100))
+    early.online[: 24 * (LEARNING_DAYS + 100), 1] = False
+    assert (late.online == early.online).all()

@@ -8,6 +8,7 @@ import pytest
 from meshpacs.common.errors import LocalFault
 from meshpacs_sim.churn.models import DAY, HOUR, MINUTE
 from meshpacs_sim.lab import Scenario, run
+from meshpacs_sim.lab.run_inputs import RunInputs
 from meshpacs_sim.workload import models
 from meshpacs_sim.workload.clinics import EXACT, NEW, Arrival
 
@@ -128,3 +129,50 @@ def test_messages_about_copies_are_counted_apart_from_searches():
     messages = under_churn("engine").results.messages.to_pylist()
     types = {row["type"] for row in messages if row["purpose"] == "copies"}
     assert {"OfferCopies", "Promises", "RenewPromises", "ReportRetrievals"} <= types
+
+
+def with_hub(fidelity, **copies):
+    """Node 0 is always on, and three practices have the same hours."""
+    table = {"days": 7, "studies_a_day": 2, "requests_a_day": 0, **QUIET, **copies}
+    churn = {"model": "office_hours", "always_on": 1, "stay_on_percent": 0, "left_on_percent": 0}
+    tables = {"mesh": {"size": 4}, "copies": table, "churn": churn, "measure": {"queries": 1}}
+    return RunInputs(Scenario.of(tables | {"fidelity": fidelity})).copy_simulation
+
+
+@pytest.mark.expensive
+@pytest.mark.parametrize("fidelity", ["kernel", "engine"])
+def test_each_clinic_offers_its_own_space(fidelity):
+    assert with_hub(fidelity, space_gb=[100, 0]).totals["copies_made"] == 3 * 14
+    assert with_hub(fidelity, space_gb=[0, 100]).totals["fullest"] < 3 * 14
+
+
+@pytest.mark.expensive
+@pytest.mark.parametrize("fidelity", ["kernel", "engine"])
+def test_without_moves_a_late_hub_gets_only_new_studies(fidelity):
+    totals = with_hub(fidelity, days=21, join_days=[7], moves=False).totals
+    assert totals["studies"] == 2 * (3 * 21 + 14)
+    assert 2 * 4 * 12 <= totals["fullest"] <= 2 * 4 * 14
+
+
+@pytest.mark.expensive
+def test_searches_warn_of_hard_stops_and_days_off_but_not_of_a_future_member():
+    def warned(**copies):
+        return with_hub("engine", requests_a_day=10, **copies).totals["searches_warned"]
+
+    assert warned() == warned(join_days=[0, 6]) == 0
+    assert warned(hard_off_percent=1) > 0
+    assert warned(days_off=100) > 0
+
+
+@pytest.mark.parametrize(
+    ("copies", "message"),
+    [
+        ({"space_gb": [1] * 5}, "5 values in copies.space_gb for 4 nodes"),
+        ({"space_gb": []}, "copies.space_gb is wrong"),
+        ({"join_days": [7]}, "join_days 7, which must be less than copies.days"),
+        ({"demand": "visits", "strategy": "square_root"}, 'takes copies.demand = "lookups"'),
+    ],
+)
+def test_values_that_cannot_be_simulated_are_refused(copies, message):
+    with pytest.raises(LocalFault, match=message):
+        with_hub("kernel", **copies)
