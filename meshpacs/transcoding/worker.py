@@ -107,7 +107,7 @@ def serve_jobs(
     """Do jobs until standard input ends, or no job has come for `DECODER_IDLE_S`.
 
     `imports` are the modules that `run` would import late. A process `for_chunks` reads no data
-    sets, and keeps the node's priority, because a link waits for it.
+    sets.
     """
     jobs, answers = sys.stdin.buffer, os.fdopen(os.dup(1), "wb", ANSWER_BUFFER_BYTES)
     null = os.open(os.devnull, os.O_WRONLY)
@@ -162,8 +162,8 @@ def _prepare(imports: Sequence[str], *, for_chunks: bool) -> MemoryMeter:
 
         for encoding in {*python_encoding.values(), *(codec for codec, _ in ESCAPES.values())}:
             codecs.lookup(encoding)
-        with contextlib.suppress(OSError, AttributeError):
-            os.nice(NICE)
+    with contextlib.suppress(OSError, AttributeError):
+        os.nice(NICE)
     with contextlib.suppress(OSError):
         Path("/proc/self/oom_score_adj").write_text("1000", encoding="ascii")
     memory = _memory_meter()

@@ -1,6 +1,8 @@
 """The choice of a codec, and compressed fetches between nodes with real archives."""
 
+import os
 import random
+import subprocess
 import sys
 from collections import Counter
 from collections.abc import AsyncIterator
@@ -22,6 +24,7 @@ from meshpacs.mesh.fetching import bulk_server
 from meshpacs.mesh.fetching.bulk_client import BulkClient
 from meshpacs.mesh.protocol.codec import decode
 from meshpacs.mesh.protocol.messages import Chunk, CompressedChunk, WantChunks
+from meshpacs.transcoding.worker import NICE
 from tests.compression.pixels import pixels
 from tests.mesh.fetching.fetch_nodes import FetchNode, fetch_nodes, instance
 from tests.mesh.fetching.memory_link import SampleSource, pipe
@@ -75,6 +78,14 @@ async def test_a_sender_compresses_only_what_gains_for_who_offers_it_on_a_slow_o
     assert await answer(WantChunks(1, (), ALL, SLOW), random.Random(1).randbytes(9000)) is Chunk
     of_older_releases = decode(bytes([WantChunks.TYPE]) + b"\x92\x01\x90")
     assert await answer(of_older_releases, SLICE) is Chunk
+
+
+@pytest.mark.expensive
+@pytest.mark.skipif(sys.platform == "win32", reason="Windows has no niceness")
+def test_the_process_for_chunks_yields_the_processor_to_the_node() -> None:
+    code = "import os, meshpacs.compression.worker as w; w.serve(); os._exit(os.nice(0))"
+    ended = subprocess.run([sys.executable, "-c", code], input=b"", check=False)
+    assert ended.returncode == min(os.nice(0) + NICE, 19)
 
 
 async def test_a_host_whose_zstd_is_slow_compresses_only_for_slower_lines() -> None:
