@@ -145,7 +145,8 @@ class Erasures(Component):
         if waiting or not plan.covered:  # else it is audited when its images are hidden
             self._audit.note(Event.CHANGED, study_uid, detail=f"erasure signed: {reason}")
         await self.erased_copies.apply()
-        self._exchange.contact()
+        late = await self._exchange.deliver(copies)  # until then, searches find their copies
+        view = replace(view, unheard=tuple(sorted({*view.unheard, *late})))
         await self.decisions.reconcile([study_uid])
         ids = tuple(map(erasure_id, notes))
         withdrawals = (await self.decisions.sent_results([study_uid])).withdrawals

@@ -43,6 +43,9 @@ ANSWER_S = 20.0
 CATCH_UP_S = 5.0
 """Seconds that an answer may wait for notes: neighbours may be unreachable or outdated."""
 
+DELIVER_S = 5.0
+"""Seconds that an erasure waits for the holders that are online."""
+
 LINK_CHECK_S = 2.0
 """Poll interval in seconds for new control links."""
 
@@ -137,6 +140,20 @@ class NoteExchange:
         self.contact([node])
         while node in self._contacting:
             await self._changed.wait()
+
+    async def deliver(self, holders: Collection[NodeId]) -> list[NodeId]:
+        """Send new notes to all members, and wait until these have applied them.
+
+        Returns those that have not done so within `DELIVER_S`.
+        """
+        now_s, compared_s = self.store.now_s, self.store.table.compared_s
+        self.contact()
+        with trio.move_on_after(DELIVER_S):
+            while not self._contacting.keys().isdisjoint(holders):
+                await self._changed.wait()
+        self._context.revision.advance()  # a cached answer may have their earlier rows
+        awaited = [node for node in self._members() if node in holders]
+        return [node for node in awaited if node in self._contacting or compared_s(node) < now_s]
 
     async def _contact_repeatedly(self, node: NodeId) -> None:
         try:
