@@ -378,12 +378,13 @@ class _Move(_Retrieval[messages.MoveRequest]):
             raise RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, comment) from fault
         if operation.cancelled and result.status in (statuses.CANCELLED, statuses.SUCCESS):
             return
+        comment = result.comment if result.comment.isprintable() else ""
         if result.status == statuses.SUCCESS and not tally.remaining:
+            tally.incomplete = comment
             return
         tally.fail_remaining("The sending member has stopped.")
         failed = result.status in DELIVERY_FAILURES
         status = result.status if failed else statuses.CANNOT_PERFORM_SUB_OPERATIONS
-        comment = result.comment if result.comment.isprintable() else ""
         raise RetrievalFailed(status, f"{name[:20]}: {comment or 'STOPPED MIDWAY'}")
 
 

@@ -454,4 +454,4 @@ async def deliver_to_ae(
         return DeliveryResult(statuses.CANCELLED)
     if tally.doubt:  # no release takes a warning from a result
         return DeliveryResult(statuses.CANNOT_PERFORM_SUB_OPERATIONS, tally.doubt)
-    return DeliveryResult(statuses.SUCCESS)
+    return DeliveryResult(statuses.SUCCESS, tally.incomplete)

@@ -160,6 +160,11 @@ class Fetch:
         answers = self._sessions.manifests.items()
         return {node: verified.held for node, (_, verified) in answers if node not in self._late}
 
+    @property
+    def late_holders(self) -> frozenset[NodeId]:
+        """The holders whose manifests have not gone into `entries`."""
+        return frozenset(self._late)
+
     async def wait_for_entries(self) -> None:
         """Wait until `entries` are known, or the fetch has ended without any."""
         await self._wait_until(lambda: bool(self.entries) or self.ended.is_set())
@@ -257,6 +262,9 @@ class Fetch:
                 self._note_change()
                 return
             if not may_come():
+                if self.report is not None and self._without_manifests():
+                    # They may have erased, deleted or restricted the study since the query.
+                    self._located = await self._services.locate(self.selection.study_uid)
                 self._check_not_lost()
                 raise self._nobody_has_it()
 
@@ -494,13 +502,18 @@ class Fetch:
                 silent=len(lost_at) + len(located.unheard),
             ).format(uid=self.selection.study_uid, names=", ".join(lost_at))
 
+    def _without_manifests(self) -> list[NodeId]:
+        """The members that say that they hold the study, and have sent no manifest of it."""
+        return [
+            holder
+            for holder, (received, _) in self._sessions.manifests.items()
+            if not received.signed and holder in self._located.holders
+        ]
+
     def _nobody_has_it(self) -> NoHolderFound:
         located = self._located
-        unlisted = {
-            holder: "its index was rebuilt"
-            for holder, (received, _) in self._sessions.manifests.items()
-            if not received.signed
-        }
+        cause = "it has rebuilt its index, or is erasing the study"
+        unlisted = dict.fromkeys(self._without_manifests(), cause)
         if unlisted:
             return NoHolderFound(
                 "The study {uid} is at {names}, but its list of images is missing.",

@@ -14,6 +14,7 @@ from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import SECOND, NodeId, QueryId
 from meshpacs.common.instances import InstanceEntry, StudyState
 from meshpacs.common.structs import Component, Frozen, replace
+from meshpacs.mesh.fetching.fetch import Fetch
 from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.mesh.pending_query import PendingQuery
 from meshpacs.node.outgoing.local_studies import LocalStudies, LocalStudy
@@ -137,8 +138,8 @@ class HolderChecks(Component):
 
     async def check(
         self, local: LocalStudy, selection: Selection, *, can_warn: bool
-    ) -> CheckResult:
-        """Find the holders that may have more of a selection.
+    ) -> tuple[CheckResult, LocalStudy]:
+        """Find the holders that may have more of a selection; also return what is here by then.
 
         `can_warn` says that the caller tells its client which members have not answered. If nothing
         suggests that instances are lacking, it then waits only for `BRIEF_WAIT_S`.
@@ -147,7 +148,17 @@ class HolderChecks(Component):
             MeshError: the mesh cannot be asked, and the selection is not complete here.
         """
         if self._context.is_only_member:
-            return NOT_NEEDED
+            return NOT_NEEDED, local
+        while True:
+            result = await self._check_once(local, selection, can_warn=can_warn)
+            before, local = local, await self._local_studies.get(selection.study_uid)
+            # After a loss or a deletion, the holders that were equal have more.
+            if local.root == before.root or set(before.stored) <= set(local.stored):
+                return result, local
+
+    async def _check_once(
+        self, local: LocalStudy, selection: Selection, *, can_warn: bool
+    ) -> CheckResult:
         uid = selection.study_uid
         has_all = local.has_all(selection)
 
@@ -202,6 +213,22 @@ class HolderChecks(Component):
         if not unlisted or result.report is None:
             return result
         return replace(result, report=_unreachable(result.report, unlisted), may_lack=True)
+
+    async def of_fetch(self, fetch: Fetch, selection: Selection) -> CheckResult:
+        """The result for a fetch that has found its holders itself, once its entries are known."""
+        uid, report, holdings = selection.study_uid, fetch.report, fetch.holdings
+        named = selection.instances
+        if report is None or (named and len(selection.of(fetch.entries)) == len(named)):
+            return NOT_NEEDED
+        silent = {each.node for each in report.members if each.is_missing} | fetch.late_holders
+        seen = self._context.seen_states.of(uid)
+        listed = {state for holder, state in seen if holder in holdings}
+        unlisted = [(node, state) for node, state in seen if node in silent and state not in listed]
+        if not unlisted:
+            return NOT_NEEDED
+        local, may_add = await self._local_studies.get(uid), self._local_studies.may_add
+        adding = {node for node, state in unlisted if may_add(state, local, selection)}
+        return CheckResult({}, _unreachable(report, adding & fetch.late_holders), bool(adding))
 
 
 def _unreachable(report: CompletenessReport, nodes: Collection[NodeId]) -> CompletenessReport:

@@ -84,7 +84,7 @@ class InstanceStream:
         instance whose file is damaged fails.
         """
         self._refetch = refetch
-        self._checked = checked
+        self.checked = checked
         self._left_out: Collection[InstanceEntry] = ()
         self._fetch = fetch
         self._part = part
@@ -144,12 +144,12 @@ class InstanceStream:
     @property
     def report(self) -> CompletenessReport | None:
         """The members that were asked for the study; None if none had to be."""
-        return self._checked.report or self._fetch.report
+        return self.checked.report or self._fetch.report
 
     @property
     def may_lack(self) -> bool:
         """Whether there is a reason, beyond absent members, to doubt that `entries` are all."""
-        return self._checked.may_lack
+        return self.checked.may_lack
 
     def leave_out(self, entries: Collection[InstanceEntry]) -> None:
         """Let the iteration omit these instances. Call it before the iteration begins."""

@@ -4,7 +4,7 @@ A state is only a digest and a count. It is known to add nothing if this archive
 state, or if a holder has listed its instances before. Otherwise its holder must be dialled.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 
 from meshpacs.common import limits
 from meshpacs.common.cache import Cache, unchanging
@@ -54,6 +54,8 @@ class LocalStudy(Frozen, kw_only=True):
 class LocalStudies(Component):
     _context: NodeContext
     _services: FetchServices
+    _wait_unblocked: Callable[[str], Awaitable[None]]
+    """Waits while instances of a study are being hidden or deleted."""
 
     def __post_init__(self) -> None:
         self._studies = Cache[LocalStudy](limits.MAX_VIEWED_ENTRIES, CACHED_S, self._stamp)
@@ -65,6 +67,7 @@ class LocalStudies(Component):
 
     async def get(self, study_uid: str) -> LocalStudy:
         """The study as it is now; without instances if it is not here."""
+        await self._wait_unblocked(study_uid)
         stamp = self._stamp()
         begun, ended = self._context.archive.transactions
         if (study := self._studies.get(study_uid)) is None:

@@ -110,7 +110,7 @@ class MetadataFinder(Component):
         with (
             nullcontext() if local.has_all(selection) else self._context.connections.pacer.slowed()
         ):
-            checked = await self._checks.check(local, selection, can_warn=can_warn)
+            checked, local = await self._checks.check(local, selection, can_warn=can_warn)
             holdings = await self._holdings(study, tuple(checked.differing))
         report = (await self._checks.with_holdings(checked, local, holdings)).report
         own = selection.of(local.stored)

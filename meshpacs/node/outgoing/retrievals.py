@@ -151,7 +151,11 @@ class Retrievals:
             if held and len(held) == len(selection.instances):
                 yield self._stream(HeldInstances(selection, held), open_study)
                 return
-            local = await self._local(study_uid) if held or not selection.instances else None
+            local = (
+                await self._local_studies.get(study_uid)
+                if held or not selection.instances
+                else None
+            )
             if local is not None and selection.of(local.present):
                 retrieval = self._checked(selection, local, open_study, can_warn=can_warn)
             else:
@@ -175,7 +179,7 @@ class Retrievals:
         with self._context.events.reading(study_uid):
             held = await self._held(selection) if selection.instances else ()
             if not held or len(held) < len(selection.instances):
-                held = selection.of((await self._local(study_uid)).present)
+                held = selection.of((await self._local_studies.get(study_uid)).present)
             if not held:
                 yield None
                 return
@@ -193,7 +197,7 @@ class Retrievals:
         """Fetch a study that has just lost an instance; return whether the instance is back."""
 
         async def is_back() -> bool:
-            return entry in (await self._local(study_uid)).present
+            return entry in (await self._local_studies.get(study_uid)).present
 
         with trio.move_on_after(REFETCH_S):
             # A fetch that is running has set its goal before the loss, so a second one may follow.
@@ -207,17 +211,12 @@ class Retrievals:
         """The single instances of a selection that are visible here."""
         return selection.of(await self._entry_cache.entries(selection))
 
-    async def _local(self, study_uid: str) -> LocalStudy:
-        await self._fetcher.wait_unblocked(study_uid)
-        return await self._local_studies.get(study_uid)
-
     @asynccontextmanager
     async def _checked(
         self, selection: Selection, local: LocalStudy, open_study: Open, *, can_warn: bool
     ) -> AsyncIterator[InstanceStream]:
         """Retrieve a selection that is at least partly here, dialling only differing holders."""
-        checked = await self._checks.check(local, selection, can_warn=can_warn)
-        local = await self._local(selection.study_uid)  # it may have changed during the check
+        checked, local = await self._checks.check(local, selection, can_warn=can_warn)
         if local.has_all(selection) and not checked.differing:
             held = HeldInstances(selection, selection.of(local.present))
             yield self._stream(held, open_study, checked)
@@ -241,6 +240,7 @@ class Retrievals:
 
             async def open_found() -> OpenStudy:
                 searching.close()
+                stream.checked = await self._checks.of_fetch(fetch, selection)
                 return await open_study()
 
             async with self._fetcher.fetch(whole) as following:
@@ -251,7 +251,8 @@ class Retrievals:
                     for sop_uid in sorted(selection.instances):
                         waiting.enter_context(fetch.viewed(sop_uid, order))
                 part = selection if whole != selection else None
-                yield InstanceStream(fetch, self._context.executor, open_found, part)
+                stream = InstanceStream(fetch, self._context.executor, open_found, part)
+                yield stream
                 if viewing and fetch.stored:  # its metadata is requested next
                     fetch.runs_to_end = True
 

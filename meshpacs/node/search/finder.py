@@ -353,13 +353,21 @@ def _by_uid(study_uid: str) -> Query:
 
 
 def _differing_states(pending: PendingQuery, own: NodeId) -> Iterator[HeldState]:
-    """Other members' differing states of the studies that a query has found here, or names."""
+    """Other members' states that differ from this node's, of studies that may be in parts.
+
+    These are the studies that the query names, and those on which the holders disagree.
+    """
     here = {state.study_uid: state for row in pending.rows.get(own, ()) for state in row.studies}
-    studies = {*here, *exact_values(pending.query, UNIQUE_KEYS[Level.STUDY])}
-    for holder, rows in pending.rows.items():
-        for state in chain.from_iterable(row.studies for row in rows):
-            if state.study_uid in studies and state != here.get(state.study_uid):
-                yield holder, state
+    differing = [
+        (holder, state)
+        for holder, rows in pending.rows.items()
+        for state in chain.from_iterable(row.studies for row in rows)
+        if state != here.get(state.study_uid)
+    ]
+    compared = {state.study_uid: state for _, state in differing} | here
+    studies = {state.study_uid for _, state in differing if state != compared[state.study_uid]}
+    studies.update(exact_values(pending.query, UNIQUE_KEYS[Level.STUDY]))
+    return ((holder, state) for holder, state in differing if state.study_uid in studies)
 
 
 def _located(

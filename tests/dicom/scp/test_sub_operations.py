@@ -95,6 +95,19 @@ async def test_the_counts_of_the_sending_member_are_passed_on(
     assert result.failed == ("1.2.3", "1.2.4")
 
 
+async def test_the_clinics_that_the_sending_member_has_missed_are_passed_on() -> None:
+    async def work(
+        order: DeliveryOrder, tally: SubOperationCounts, stop: trio.Event
+    ) -> DeliveryResult:
+        await trio.lowlevel.checkpoint()
+        tally.total = tally.completed = 5
+        return DeliveryResult(0, "INCOMPLETE 2/3")
+
+    async with connected(node_where_sued_shares(work), pairs=MOVE_PAIRS) as requestor:
+        result = await move(requestor, "FAR")
+    assert (result.end.status, result.end.comment) == (0, "INCOMPLETE 2/3")
+
+
 async def test_instances_of_a_lost_member_count_as_failed() -> None:
     async def midway(
         order: DeliveryOrder, tally: SubOperationCounts, stop: trio.Event

@@ -6,6 +6,7 @@ import trio
 from meshpacs.common.disk import DiskFull
 from meshpacs.common.errors import Unavailable
 from meshpacs.dicom.scp.sub_operations import CORRECTED, REPLACED, UNCHECKED
+from meshpacs.mesh.signed_notes.study_notes import Act
 from meshpacs.node.corrections.patient_corrections import typed_values
 from meshpacs.node.outgoing.holder_checks import SHARED_S
 from tests.dicom.running_server import MR
@@ -231,3 +232,73 @@ async def test_a_move_warns_of_a_correction_that_came_too_late_for_it(north, sou
         nursery.start_soon(correct)
         assert (await north.move()).tally.doubt == CORRECTED
     assert (await north.move()).tally.doubt == ""
+
+
+@pytest.mark.parametrize("path", PATHS)
+def test_instances_that_are_lost_during_a_check_come_from_an_equal_holder(tmp_path, path):
+    async def work(north, south):
+        async def lose():
+            await trio.sleep(0.1)
+            archive = south.node.context.archive
+            archive.remove_study(STUDY, archive.study_entries(STUDY))
+
+        north.delay_s = 0.3
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(lose)
+            assert (await south.wado(path))[:2] == (3, "")
+
+    with_two_holders(tmp_path, work)
+
+
+@pytest.mark.parametrize("has_part", [False, True])
+@pytest.mark.parametrize("answers_queries", [False, True])
+def test_a_clinic_without_the_study_warns_of_a_part_at_a_silent_holder(
+    tmp_path, has_part, answers_queries
+):
+    async def work(north, south, east):
+        if has_part:
+            await south.receive(0, series="2")
+        if answers_queries:
+            south.close_bulk_links()
+        else:
+            await east.node.find()
+            south.delay_s = 11
+        tally = (await east.move()).tally
+        assert (tally.completed, tally.doubt) == (3, UNCHECKED if has_part else "")
+
+    with_two_holders(tmp_path, work, others=["East"])
+
+
+@pytest.mark.parametrize("erased", [(), (f"{STUDY}.2",)])
+def test_no_holder_lists_instances_after_their_erasure_has_returned(tmp_path, erased):
+    async def work(north, south):
+        await north.receive(0, series="2")
+        await south.node.fetch(STUDY)
+        south.delay_bulk_links(1)
+        await north.node.service.erasures.erase(STUDY, "mistake", series=erased, confirmed=True)
+        listed = await north.get("/instances?limit=10")
+        assert listed.body.count(b'"00080018"') == (3 if erased else 0)
+        assert (await north.get(f"/series/{STUDY}.2")).status == 404
+
+    with_two_holders(tmp_path, work)
+
+
+@simulated
+async def test_an_erasure_names_a_holder_that_has_not_applied_it_in_time(north, south):
+    south.node.service.note_exchange.on_new({Act.ERASE}, lambda: trio.sleep(60))
+    view = await north.node.service.erasures.erase(STUDY, "mistake", confirmed=True)
+    assert (view.erased, view.unheard) == (True, (south.node.context.node,))
+
+
+def test_a_study_that_is_erased_while_its_holders_are_dialled_is_not_found(tmp_path):
+    async def work(north, south, east):
+        async def retrieve():
+            assert (await east.get("")).status == 404
+
+        for holder in (north, south):
+            holder.delay_bulk_links(4, of=east)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(retrieve)
+            await north.node.service.erasures.erase(STUDY, "mistake", confirmed=True)
+
+    with_two_holders(tmp_path, work, others=["East"])

@@ -69,6 +69,18 @@ class Clinic:
 
         self.node.context.requests._servers[LinkPurpose.BULK] = close
 
+    def delay_bulk_links(self, delay_s, of=None):
+        """Answer late on each link for transfers, or on those `of` one clinic."""
+        servers = self.node.context.requests._servers
+        serve = servers[LinkPurpose.BULK]
+
+        async def delayed(link):
+            if of is None or link.peer == of.node.context.node:
+                await trio.sleep(delay_s)
+            await serve(link)
+
+        servers[LinkPurpose.BULK] = delayed
+
     async def receive(self, *numbers, **options):
         files = {str(number): instance(number, **options) for number in numbers}
         await self.node.take_in(next(self._folders), files)
@@ -119,8 +131,11 @@ class Receiver:
         pass
 
 
-def with_two_holders(folder, work, instances=3, **settings):
-    """Run `work(north, south)`. North has received a series, which South has just fetched."""
+def with_two_holders(folder, work, instances=3, others=(), **settings):
+    """Run `work(north, south)`. North has received a series, which South has just fetched.
+
+    `others` names clinics without the study, which `work` gets as further arguments.
+    """
 
     async def main():
         flags = {"search_text": False, "discover": False, "map_port": False, "copies_least": 0}
@@ -129,12 +144,16 @@ def with_two_holders(folder, work, instances=3, **settings):
             async with local_mesh(folder) as mesh:
                 north = Clinic(await mesh.founder("North", **flags), folder / "n")
                 south = Clinic(await mesh.member("South", north.node, **flags), folder / "s")
+                more = [
+                    Clinic(await mesh.member(name, north.node, **flags), folder / f"at-{name}")
+                    for name in others
+                ]
                 await north.receive(*range(instances))
                 await south.node.fetch(STUDY)
                 await trio.sleep(40)
                 north.count_links_of(south)
                 south.count_links_of(north)
                 south.counts.clear()
-                return await work(north, south)
+                return await work(north, south, *more)
 
     return Simulation(1).run(main)
