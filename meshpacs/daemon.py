@@ -57,7 +57,7 @@ from meshpacs.web.callers import Callers
 from meshpacs.web.dicomweb.migration_source import WebSource
 from meshpacs.web.listeners import needs_tls, page_addresses
 from meshpacs.web.removed_credentials import keep_removed
-from meshpacs.web.server import serve_http
+from meshpacs.web.server import StopRequests, serve_http
 from meshpacs.web.sessions import Sessions
 from meshpacs.web.sharing.app import Sharing
 from meshpacs.web.tokens import TokenFile
@@ -160,6 +160,7 @@ async def _serve_once(
         open_node(
             WholeNode, home, config, only_neighbours=only_neighbours, adds_servers=True
         ) as node,
+        trio.open_nursery() as admin,  # outlasts the clean stop, whose result `down` awaits
         _clean_stop(node),
         trio.open_nursery() as watchers,
     ):
@@ -171,8 +172,10 @@ async def _serve_once(
         page, app = _http_apps(node, parts, process.sessions)
         dicom_server = _dicom_server(node, parts, watchers)
         stopping = trio.Event()
+        stop_requests = StopRequests("/v1/stop")
+        serve_admin = partial(serve_http, stop_requests=stop_requests)
         async with trio.open_nursery() as servers:
-            http = await servers.start(serve_http, app, config.config.http_listen, stopping)
+            http = await admin.start(serve_admin, app, config.config.http_listen, stopping)
             dicom = await servers.start(dicom_server.serve, config.config.dicom_listen, stopping)
             dicom_tls = await servers.start(
                 dicom_server.serve_tls, config.config.dicom_tls_listen, stopping
@@ -189,6 +192,7 @@ async def _serve_once(
             _report_ready(node, http, web, dicom, dicom_tls, hl7)
             limit = await _wait_for_stop(node)
             stopping.set()
+            await stop_requests.others_ended.wait()
         watchers.cancel_scope.cancel()
     log.info("stopped")
     if node.restarting:
@@ -198,7 +202,7 @@ async def _serve_once(
 
 @asynccontextmanager
 async def _clean_stop(node: WholeNode) -> AsyncIterator[None]:
-    """Finish the copies after a stop without errors, when nothing brings studies any more."""
+    """Run `CleanStop` after a stop without errors, when nothing brings studies any more."""
     yield
     if not node.restarting:
         await node.clean_stop.run()

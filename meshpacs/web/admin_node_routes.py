@@ -1,18 +1,16 @@
 """Routes of the admin API that belong to no single feature, or use the DICOM server."""
 
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Literal
 
 import trio
 
-from meshpacs.common.errors import LocalFault, MeshError
+from meshpacs.common.errors import LocalFault
 from meshpacs.common.fetch_results import FetchDone
 from meshpacs.common.ids import SECOND
 from meshpacs.common.instances import InstanceReference
 from meshpacs.common.limits import (
-    FINISH_COPIES_S,
     MAX_COMMITMENT_INSTANCES,
     MAX_ROWS_PER_HOLDER,
     MAX_TTL,
@@ -241,11 +239,10 @@ async def _restart(node: WholeNode) -> object:
 @ROUTES.add("POST /v1/stop")
 async def _stop(node: WholeNode, *, wait: bool = False) -> object:
     """With `wait`, returns after the last copies, with the number of studies left `uncopied`."""
-    left: Json = {}
-    with trio.move_on_after(FINISH_COPIES_S + 1), suppress(MeshError):  # a failing disk
-        left = {"uncopied": await node.clean_stop.finish_copies()} if wait else {}
     node.stop()
-    return {"stopping": True, **left}
+    if wait and (left := await node.clean_stop.uncopied()) is not None:
+        return {"stopping": True, "uncopied": left}
+    return {"stopping": True}
 
 
 @ROUTES.add("POST /v1/reports/sign")

@@ -30,6 +30,7 @@ from meshpacs.common.addresses import is_loopback, parse_address, write_address
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import ADMIN_TOKEN_TIMEOUT_S
 from meshpacs.common.phrases import phrase
+from meshpacs.common.structs import Frozen, field
 from meshpacs.web.admin_authentication import ON_TOKEN
 from meshpacs.web.http_connection import (
     HttpConnection,
@@ -52,6 +53,14 @@ BACKLOG = 128
 """Connections that the system holds until they are accepted."""
 
 
+class StopRequests(Frozen):
+    """The requests that ask for the stop, and stay open to report its result."""
+
+    path: str
+    others_ended: trio.Event = field(default_factory=trio.Event)
+    """Set once a stopping server has ended all other requests, and accepts no new ones."""
+
+
 async def serve_http(
     app: ASGIApp,
     address: str,
@@ -62,6 +71,7 @@ async def serve_http(
     tls: Callable[[], ssl.SSLContext | None] | None = None,
     send_s: float = math.inf,
     else_any_port: bool = False,
+    stop_requests: StopRequests | None = None,
     task_status: trio.TaskStatus[str] = trio.TASK_STATUS_IGNORED,
 ) -> None:
     """Serve until `stop` is set; `task_status` reports the bound address.
@@ -88,7 +98,8 @@ async def serve_http(
             ) from error
         listener = await _listen(write_address(parse_address(address)[0], 0))
     name = listener.socket.getsockname()
-    server = _Server(app, callers or connection_limits.admin_connection_limiter(), tls, send_s)
+    callers = callers or connection_limits.admin_connection_limiter()
+    server = _Server(app, callers, tls, send_s, stop_requests)
     async with trio.open_nursery() as connections:
         async with trio.open_nursery() as accepting:
             accept = partial(server.callers.accept, connections=connections)
@@ -109,13 +120,17 @@ class _Server:
         callers: connection_limits.ConnectionLimiter,
         tls: Callable[[], ssl.SSLContext | None] | None,
         send_s: float,
+        stop_requests: StopRequests | None,
     ) -> None:
+        self._stop_requests = stop_requests
+        self._awaiting_stop: dict[HttpConnection, trio.Event] = {}
+        """The connections with an open stop request, and the event of its end."""
         self.callers = callers
         self._tls = tls
         self._send_s = send_s
         self._context = WorkerContext(None)
-        self._open: dict[HttpConnection, trio.Event] = {}
-        """Each connection, and the event of its end."""
+        self._open: dict[HttpConnection, tuple[trio.CancelScope, trio.Event]] = {}
+        """Each connection, with its scope and the event of its end."""
         self._requests: dict[HttpConnection, HttpRequests] = {}
         self._app = app
         self._config = Config()
@@ -131,22 +146,45 @@ class _Server:
         with self.callers.enter(connection_limits.peer_address(stream)) as caller, caller.scope:
             caller.scope.deadline = trio.current_time() + ADMIN_TOKEN_TIMEOUT_S
             sock = socket.socket(fileno=stream.socket.detach())
-            with self._connection(sock) as connection:
+            with self._connection(sock, caller.scope) as connection:
                 if app := await self._begin(sock, connection):
+                    if self._stop_requests is not None:
+                        app = partial(self._note_stop, app, connection, self._stop_requests.path)
                     state = ConnectionState({ON_TOKEN: partial(self._token_received, caller)})
                     requests = HttpRequests(app, self._config, self._context, state, connection)
                     self._requests[connection] = requests
                     await requests.run()
 
+    async def _note_stop(
+        self,
+        app: ASGIApp,
+        connection: HttpConnection,
+        path: str,
+        scope: Scope,
+        receive: Receive,
+        send: Send,
+    ) -> None:
+        """Run a request, and list it in `_awaiting_stop` if it has this path."""
+        answered = trio.Event()
+        if scope["path"] == path:
+            self._awaiting_stop[connection] = answered
+        try:
+            await app(scope, receive, send)
+        finally:
+            self._awaiting_stop.pop(connection, None)
+            answered.set()
+
     @contextmanager
-    def _connection(self, sock: socket.socket) -> Iterator[HttpConnection]:
+    def _connection(self, sock: socket.socket, scope: trio.CancelScope) -> Iterator[HttpConnection]:
         connection = HttpConnection(sock, self._send_s)
-        self._open[connection] = trio.Event()
+        ended = trio.Event()
+        self._open[connection] = scope, ended
         try:
             yield connection
         finally:
             self._requests.pop(connection, None)
-            self._open.pop(connection).set()
+            del self._open[connection]
+            ended.set()
             connection.close()
 
     async def finish(self) -> None:
@@ -154,11 +192,24 @@ class _Server:
         await self._context.terminated.set()
         for requests in self._requests.values():
             requests.end_if_idle()
+        if self._stop_requests is not None:
+            await self._end([each for each in self._open if each not in self._awaiting_stop])
+            self._stop_requests.others_ended.set()
+            for answered in list(self._awaiting_stop.values()):
+                await answered.wait()
+        await self._end(list(self._open))
+
+    async def _end(self, connections: list[HttpConnection]) -> None:
+        ending = {each: self._open[each] for each in connections}
         with trio.move_on_after(FINISH_S):
-            for ended in list(self._open.values()):
+            for _, ended in ending.values():
                 await ended.wait()
-        for connection in self._open:
-            connection.close()
+        for connection, (scope, ended) in ending.items():
+            if not ended.is_set():
+                connection.close()
+                scope.cancel()
+        for _, ended in ending.values():
+            await ended.wait()
 
     async def _begin(self, sock: socket.socket, connection: HttpConnection) -> ASGIApp | None:
         """Start TLS if the client does, and choose the application for the connection.

@@ -21,10 +21,12 @@ CONNECT, CREATE_SERVICE = 0x1, 0x2
 QUERY, ALL_ACCESS = 0x5, 0xF01FF
 OWN_PROCESS, AUTO_START, ERROR_NORMAL = 0x10, 2, 1
 DESCRIPTION, FAILURE_ACTIONS, DELAYED_START, FAILURE_ACTIONS_FLAG = 1, 2, 3, 4
-SID_TYPE, PRIVILEGES = 5, 6
+SID_TYPE, PRIVILEGES, PRESHUTDOWN_INFO = 5, 6, 7
 RESTART = UNRESTRICTED = 1
-STOP, SHUTDOWN = 1, 5
-ACCEPT_STOP_AND_SHUTDOWN = 0x5
+STOP, INTERROGATE, PRESHUTDOWN = 1, 4, 15
+ACCEPT_STOP_AND_PRESHUTDOWN = 0x101
+"""A service that accepts SHUTDOWN instead gets about 5 s, whatever it asks for."""
+NO_ERROR, NOT_IMPLEMENTED = 0, 120
 INVALID_LEVEL, DOES_NOT_EXIST, OWN_ERROR = 124, 1060, 1066
 EXTENDED_LIMITS, KILL_ON_JOB_CLOSE = 9, 0x2000
 
@@ -62,7 +64,7 @@ class _JobLimits(ctypes.Structure):
 
 
 _Main = ctypes.WINFUNCTYPE(None, DWORD, LPVOID)
-_Handler = ctypes.WINFUNCTYPE(None, DWORD)
+_Handler = ctypes.WINFUNCTYPE(DWORD, DWORD, DWORD, LPVOID, LPVOID)
 
 
 class _Entry(ctypes.Structure):
@@ -84,7 +86,9 @@ _start = function("advapi32.StartServiceW", HANDLE, DWORD, LPVOID)
 _control = function("advapi32.ControlService", HANDLE, DWORD, LPVOID)
 _delete = function("advapi32.DeleteService", HANDLE)
 _dispatch = function("advapi32.StartServiceCtrlDispatcherW", LPVOID)
-_register = function("advapi32.RegisterServiceCtrlHandlerW", LPCWSTR, _Handler, returns=HANDLE)
+_register = function(
+    "advapi32.RegisterServiceCtrlHandlerExW", LPCWSTR, _Handler, LPVOID, returns=HANDLE
+)
 _set_status = function("advapi32.SetServiceStatus", HANDLE, LPVOID)
 _create_job = function("kernel32.CreateJobObjectW", LPVOID, LPCWSTR, returns=HANDLE)
 _limit_job = function("kernel32.SetInformationJobObject", HANDLE, DWORD, LPVOID, DWORD)
@@ -152,6 +156,7 @@ def install(line: str) -> None:
             (FAILURE_ACTIONS_FLAG, BOOL(1)),  # even after an error that the service reports
             (SID_TYPE, DWORD(UNRESTRICTED)),  # ACLs then name the service, whatever its account
             (PRIVILEGES, LPVOID(addressof(privileges))),  # only the one that every user has
+            (PRESHUTDOWN_INFO, DWORD(HINTS_MS[State.STOPPING])),
         ):
             _set_option(service, option, byref(value))
         try:  # at boot, disks and network are not ready, and all is slow
@@ -191,20 +196,21 @@ def serve(load: Callable[[], Callable[[Event], None]]) -> None:
     def report(state: State, *, failed: bool = False) -> None:
         status = _Status(OWN_PROCESS, state.value, error=OWN_ERROR * failed, own_error=failed)
         if state is State.RUNNING:
-            status.accepted = ACCEPT_STOP_AND_SHUTDOWN
+            status.accepted = ACCEPT_STOP_AND_PRESHUTDOWN
         elif state in HINTS_MS:
             status.step, status.wait_ms = 1, HINTS_MS[state]
         _set_status(handles[0], byref(status))
 
     @_Handler
-    def control(code: int) -> None:
-        if code in (STOP, SHUTDOWN):
+    def control(code: int, _event: int, _data: object, _context: object) -> int:
+        if code in (STOP, PRESHUTDOWN):
             report(State.STOPPING)
             stopping.set()
+        return NO_ERROR if code in (STOP, PRESHUTDOWN, INTERROGATE) else NOT_IMPLEMENTED
 
     @_Main
     def main(_count: int, _arguments: object) -> None:
-        handles.append(_register(SERVICE_NAME, control))
+        handles.append(_register(SERVICE_NAME, control, None))
         failed = True
         try:
             report(State.STARTING)

@@ -420,7 +420,7 @@ class FakeNodeService:
         )  # fmt: skip
         self.copies.uncopied = self._uncopied
         self.copies.pinned = []
-        self.clean_stop = canned(CleanStop, lambda *_: None, {"finish_copies": 2})
+        self.clean_stop = canned(CleanStop, lambda *_: None, {"uncopied": 2})
         self.absences = SimpleNamespace(searches={"complete": 3, "covered": 2, "gap": 1})
         answers = {"catch_up": None, "priors_of": None}
         self.prefetch = canned(Prefetcher, lambda *_: None, answers)

@@ -22,7 +22,7 @@ from meshpacs.web.admin_api import admin_app
 from meshpacs.web.admin_authentication import ON_TOKEN
 from meshpacs.web.admin_json import EventStream, until_disconnect
 from meshpacs.web.http_connection import HttpConnection
-from meshpacs.web.server import serve_http
+from meshpacs.web.server import StopRequests, serve_http
 from tests.node.fake_node_service import FakeNodeService
 from tests.waiting import until
 from tests.web.asgi_client import TOKEN, no_such_host
@@ -64,6 +64,30 @@ async def test_the_server_listens_on_its_address_until_it_is_stopped(address: st
         stop.set()
     with pytest.raises(ConnectionRefusedError):
         await trio.to_thread.run_sync(get, bound, "/v1/status")
+
+
+async def test_only_the_stop_request_outlasts_the_stop(nursery, monkeypatch) -> None:
+    stop, requests, running = trio.Event(), StopRequests("/stop"), set()
+    monkeypatch.setattr("meshpacs.web.server.FINISH_S", 0)
+
+    async def app(scope: Scope, receive: Receive, send: Send) -> None:
+        if scope["path"] == "/stop":
+            stop.set()
+            await requests.others_ended.wait()
+            await Response(f"{len(running)} running")(scope, receive, send)
+            return
+        running.add(scope["path"])
+        try:
+            await trio.sleep_forever()
+        finally:
+            running.clear()
+
+    serve = partial(serve_http, stop_requests=requests)
+    bound = await nursery.start(serve, app, "127.0.0.1:0", stop)
+    async with await trio.open_tcp_stream(*parse_address(bound)) as other:
+        await other.send_all(b"GET /import HTTP/1.1\r\nHost: x\r\n\r\n")
+        await until(lambda: running)
+        assert await trio.to_thread.run_sync(get, bound, "/stop") == (200, b"0 running")
 
 
 async def test_the_work_stops_when_the_client_disconnects() -> None:

@@ -105,7 +105,7 @@ def up(only_neighbour: tuple[NodeId, ...], home: Home, **options: Any) -> int:
 def down(home: Home) -> Output:
     """Stop the node and wait until it has stopped. Does nothing if none is running.
 
-    First, other clinics get up to 15 seconds to copy the newest studies.
+    It accepts no more images, and other clinics get up to 15 seconds to copy the newest studies.
     """
     pid, uncopied = None, 0
     try:

@@ -22,6 +22,7 @@ from meshpacs.common.structs import Component, Mutable, field, replace
 from meshpacs.common.workers import Worker
 from meshpacs.mesh.protocol.engine import Engine
 from meshpacs.mesh.protocol.messages import AskCondition, Condition, Hint, Hints, OwnCondition, Ping
+from meshpacs.mesh.replication.holder_sets import read_holder_sets
 from meshpacs.mesh.transport.calls import Connector
 from meshpacs.mesh.transport.link import Link
 from meshpacs.node.core.context import NodeContext
@@ -301,7 +302,10 @@ class MemberMonitor(Component):
         self.worker.wake()
 
     def neighbour_lost(self, peer: NodeId, *, stopped: bool) -> None:
-        if stopped:
+        # A stopping node may be killed during its last copies, before it can say goodbye.
+        known = self._context.roster.record(peer)
+        stated = read_holder_sets(known and known.record.holder_sets)
+        if stopped or (stated is not None and stated.stopped):
             self._record(peer).stopped_us = self._context.clock.now()
         else:
             self._lost.add(peer)

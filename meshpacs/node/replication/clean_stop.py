@@ -1,7 +1,6 @@
 """`CleanStop`: lets members copy the last studies of a stopping node, and states its sets."""
 
 from contextlib import suppress
-from math import inf
 
 import trio
 
@@ -10,7 +9,7 @@ from meshpacs.common.limits import FINISH_COPIES_S
 from meshpacs.common.logger import log
 from meshpacs.common.structs import Component
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.replication.replicator import Replicator
+from meshpacs.node.replication.replicator import ReplicationParts, Replicator
 from meshpacs.node.replication.statements import Statements
 
 STATE_S = 3.0
@@ -23,32 +22,49 @@ class CleanStop(Component):
     _statements: Statements
 
     def __post_init__(self) -> None:
-        self._until_s = -inf
-        """The end of the time for copies, which `meshpacs down` and the stop itself share."""
+        self._ended = trio.Event()
+        self._uncopied: int | None = None
+
+    async def run(self) -> None:
+        """State, finish the copies, and state again. The node must receive no more studies.
+
+        The first statement makes the stop a clean one even if the host ends the process early.
+        """
+        if (parts := self._copies.parts) is not None:
+            with trio.move_on_after(FINISH_COPIES_S), suppress(MeshError):  # a failing disk
+                await self._state(parts)
+                self._uncopied = await self.finish_copies()
+            await self._state(parts)
+        else:
+            self._uncopied = 0
+        if self._uncopied:
+            log.warning("stopping_without_copies", studies=self._uncopied)
+        self._ended.set()
+
+    async def uncopied(self) -> int | None:
+        """Wait for the end of `run`; return the number of studies without a copy, if known."""
+        with trio.move_on_after(FINISH_COPIES_S + STATE_S + 1):
+            await self._ended.wait()
+        return self._uncopied
 
     async def finish_copies(self) -> int:
         """Wait for the first copies that online members are making. Returns the studies left."""
         if (parts := self._copies.parts) is None:
             return 0
         store, links_with = parts.store, self._context.connections.links_with
-        if trio.current_time() > self._until_s + FINISH_COPIES_S:
-            self._until_s = trio.current_time() + FINISH_COPIES_S
-        with trio.move_on_at(self._until_s):
-            with trio.move_on_after(STATE_S):  # a failing disk must not hold up the stop
-                await parts.watcher.record_all()
-            while await store.call(store.uncopied) and parts.contacts.online():
-                await parts.offers.worker.catch_up()
-                if not any(map(links_with, await store.call(store.copying))):
-                    break
+        with trio.move_on_after(STATE_S):  # a failing disk must not hold up the stop
+            await parts.watcher.record_all()
+        while await store.call(store.uncopied) and parts.contacts.online():
+            await parts.offers.worker.catch_up()
+            if not any(map(links_with, await store.call(store.copying))):
+                break
         return await store.call(store.uncopied)
 
-    async def run(self) -> None:
-        """Finish the copies, and publish the statement. The node must receive no more studies."""
-        with trio.move_on_after(FINISH_COPIES_S + STATE_S), suppress(MeshError):  # a failing disk
-            if left := await self.finish_copies():
-                log.warning("stopping_without_copies", studies=left)
-            if (parts := self._copies.parts) is not None:
-                with trio.move_on_after(STATE_S):
-                    await parts.watcher.record_all()
-                    now_s = self._context.clock.wall_s()
-                    await self._statements.publish(parts.store, now_s, stopped=True)
+    async def _state(self, parts: ReplicationParts) -> None:
+        """Record all acknowledged instances, and publish the statement of a stopped node."""
+        with trio.move_on_after(STATE_S), suppress(MeshError):  # a failing disk
+            await parts.watcher.record_all()
+            self._uncopied = await parts.store.call(parts.store.uncopied)
+            await self._statements.publish(parts.store, self._context.clock.wall_s(), stopped=True)
+            return
+        log.warning("stop_not_stated")

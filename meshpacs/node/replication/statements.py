@@ -74,8 +74,8 @@ class Statements(Component):
             lambda _: store.shared.state(members, made_s, stopped=stopped, corrections=corrections)
         )
         old, now_s = members.get(self._context.node), trio.current_time()
-        is_due = stopped or old is None or old.is_outdated_by(new, now_s - self._published_s)
-        if is_due and not self._has_stopped:
+        is_due = old is None or old.is_outdated_by(new, now_s - self._published_s)
+        if stopped or (is_due and not self._has_stopped):
             self._published_s, self._has_stopped = now_s, stopped
             await self._membership.publish_holder_sets(new)
 

@@ -46,7 +46,9 @@ async def three_clinics(mesh, **of_east):
 async def stop_cleanly(node, *others):
     own = node.context.node
     await node.service.clean_stop.run()
-    await until(lambda: all(getattr(statement_of(e.context, own), "stopped", 0) for e in others))
+    last = statement_of(node.context, own)
+    assert last.stopped
+    await until(lambda: all(statement_of(each.context, own) == last for each in others))
     await node.stop()
 
 

@@ -1,0 +1,46 @@
+"""A stop is clean from its first moment, however long the last copies take."""
+
+import pytest
+import trio
+
+from meshpacs.mesh.protocol.messages import Condition
+from meshpacs.mesh.transport import connection_manager
+from meshpacs.node.replication import clean_stop
+from meshpacs.node.replication.statements import statement_of
+from tests.node.replication.test_absences import COPYING, absence, three_clinics
+from tests.node.whole_nodes import local_mesh, study
+from tests.waiting import until
+
+
+@pytest.mark.expensive
+async def test_a_stop_that_is_cut_short_during_a_copy_is_clean_and_names_its_gap(
+    tmp_path, monkeypatch
+):
+    async with local_mesh(tmp_path) as mesh:
+        north, east, south = await three_clinics(mesh)
+        own = south.context.node
+        await south.take_in(mesh.folder / "in", {"1": study(1)})
+        east.service.fetcher.copy = lambda *_: trio.sleep_forever()
+        monkeypatch.setattr(clean_stop, "FINISH_COPIES_S", 3600)
+        south.service.clean_stop.finish_copies = trio.sleep_forever
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(south.service.clean_stop.run)
+            await until(lambda: getattr(statement_of(north.context, own), "stopped", False))
+            nursery.cancel_scope.cancel()
+        monkeypatch.setattr(connection_manager, "_say_goodbye", lambda *_, **__: None)
+        await south.stop()
+        _, gone = await absence(north)
+        assert (gone.covered, gone.percent, gone.received_since_us) == (False, 100, 0)
+
+        async def is_stopped():
+            return (await north.service.monitor.observe())[own].condition is Condition.STOPPED
+
+        await until(is_stopped)
+
+
+async def test_a_stop_reports_the_studies_that_have_no_copy(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        alone = await mesh.founder("North", **COPYING)
+        await alone.take_in(mesh.folder / "in", {"1": study(1)})
+        mesh.nursery.start_soon(alone.service.clean_stop.run)
+        assert await alone.service.clean_stop.uncopied() == 1
