@@ -6,10 +6,11 @@ are expected are online: on a public holiday, or while this node itself is cut o
 counted as absent. If only one member is expected, there is no majority to go by, and it counts.
 
 Hours are Unix time divided by 3,600. Usual hours are an integer with a bit for each hour of the
-week; bit 0 is Monday, 00:00 UTC.
+week; bit 0 is Monday, 00:00 UTC. A node learns them by its local time, and publishes those of the
+coming week, so members need not know its time zone or when its summer time begins.
 """
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 
 from meshpacs.common.ids import NodeId
 from meshpacs.common.structs import Mutable
@@ -51,10 +52,22 @@ def unpack_hours(packed: bytes) -> int:
 class OwnHours:
     """Learns the usual hours of this node from the hours in which it ran."""
 
-    def __init__(self, shares: Iterable[float] = (), last_hour: int = 0) -> None:
-        """Continue from the stored `shares` and `last_hour` of an earlier run."""
+    def __init__(
+        self,
+        shares: Iterable[float] = (),
+        last_hour: int = 0,
+        utc_offset: Callable[[int], int] | None = None,
+    ) -> None:
+        """Continue from the stored `shares` and `last_hour` of an earlier run.
+
+        `utc_offset(hour)` is local time minus UTC, in hours. Without it the clocks never change.
+        """
+        self._utc_offset = utc_offset
         self.shares = list(shares) or [-1.0] * WEEK
-        """By hour of the week, how often this node was online; negative if never observed."""
+        """By hour of the week, how often this node was online; negative if never observed.
+
+        The hours are in UTC, for the offset that local time had at `last_hour`.
+        """
         self.last_hour = last_hour
         """The last hour that was noted."""
 
@@ -65,14 +78,30 @@ class OwnHours:
         """
         if self.last_hour - WEEK < hour <= self.last_hour:  # else the clock was wrong
             return
-        if self.last_hour:
-            for missed in range(max(self.last_hour + 1, hour - WEEK), hour):
+        if shift := self._clock_change(hour):
+            self.shares = self.shares[shift:] + self.shares[:shift]
+        before, self.last_hour = self.last_hour, hour
+        if before:
+            for missed in range(max(before + 1, hour - WEEK), hour):
                 self._learn(missed, 0.0)
         self._learn(hour, 1.0)
-        self.last_hour = hour
+
+    def _clock_change(self, hour: int) -> int:
+        """The hours by which the local clocks are put forward from `last_hour` to this hour."""
+        offset = self._utc_offset
+        return offset(hour) - offset(self.last_hour) if offset else 0
+
+    def week_from(self, first_hour: int) -> int:
+        """The usual hours of the week that begins with this hour, with any change of the clocks."""
+        hours = self.hours
+        return sum(
+            1 << hour_of_week(hour)
+            for hour in range(first_hour, first_hour + WEEK)
+            if is_usual(hours, hour + self._clock_change(hour))
+        )
 
     def _learn(self, hour: int, online: float) -> None:
-        at = hour_of_week(hour)
+        at = hour_of_week(hour + self._clock_change(hour))
         known = self.shares[at] if self.shares[at] >= 0 else 0.5
         self.shares[at] = known + REMEMBERED * (online - known)
 

@@ -32,6 +32,7 @@ class CleanStop(Component):
         """
         if (parts := self._copies.parts) is not None:
             with trio.move_on_after(FINISH_COPIES_S), suppress(MeshError):  # a failing disk
+                await parts.contacts.publish_hours()  # an absence may just have been announced
                 await self._state(parts)
                 self._uncopied = await self.finish_copies()
             await self._state(parts)

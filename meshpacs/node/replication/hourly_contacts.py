@@ -9,6 +9,7 @@ work, which finds such copies, runs before each round of contacts.
 
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from math import inf
+from time import localtime
 
 import trio
 
@@ -234,10 +235,10 @@ class HourlyContacts:
     async def _contact_members(self) -> None:
         memory = self._memory
         hour = int(self._context.clock.wall() / 1_000_000 / self._times.hour_s)
-        own = presence.OwnHours(memory.shares, memory.last_hour)
+        own = self._own_hours()
         own.note(hour)
         memory.shares, memory.last_hour = own.shares, own.last_hour
-        await self._publish()
+        await self.publish_hours()
         members = self._members()
         self.attendance = {node: self._expected(member) for node, member in members.items()}
         partners = await self._store.call(self._store.partners)
@@ -316,9 +317,17 @@ class HourlyContacts:
             chosen += POLICY.choose_partners(self._context.node, own_hours, some)
         return list(dict.fromkeys(chosen))
 
-    async def _publish(self) -> None:
-        memory = self._memory
-        hours = presence.OwnHours(memory.shares, memory.last_hour).hours
+    def _own_hours(self) -> presence.OwnHours:
+        def utc_offset(hour: int) -> int:
+            return localtime(hour * self._times.hour_s).tm_gmtoff // presence.HOUR_S
+
+        return presence.OwnHours(self._memory.shares, self._memory.last_hour, utc_offset)
+
+    async def publish_hours(self) -> None:
+        """Publish the usual hours of the coming week, or of the week after an announced absence."""
+        own = self._context.roster.members().get(self._context.node)
+        back_hour = 0 if own is None else self._expected(own).away_until_hour
+        hours = self._own_hours().week_from(max(self._memory.last_hour, back_hour))
         await self._membership.publish_hours(presence.pack_hours(hours))
 
     async def _keep(self) -> None:

@@ -163,3 +163,26 @@ def test_a_member_that_is_always_online_has_all_hours():
     own = OwnHours()
     follow(own, 0, 7, ALWAYS)
     assert own.hours == ALWAYS
+
+
+@pytest.mark.parametrize(("before", "after"), [(1, 2), (2, 1), (-5, -4)])
+@pytest.mark.parametrize("local_hours", [OFFICE, ALWAYS], ids=["office", "always"])
+def test_the_coming_week_is_right_on_every_day_around_a_change_of_the_clocks(
+    before, after, local_hours
+):
+    change = MONDAY + 4 * WEEK - 23
+
+    def offset(hour):
+        return before if hour < change else after
+
+    def is_open(hour):
+        return is_usual(local_hours, hour + offset(hour))
+
+    own = OwnHours()
+    for now in filter(is_open, range(MONDAY, change + 2 * WEEK)):
+        own = OwnHours(own.shares, own.last_hour, offset)
+        own.note(now)
+        if now > change - 2 * WEEK and now % 6 == 0:
+            for first in (now, now + 3 * WEEK):
+                hours, week = own.week_from(first), range(first, first + WEEK)
+                assert [is_usual(hours, hour) for hour in week] == [*map(is_open, week)]

@@ -1,11 +1,15 @@
 """A stop is clean from its first moment, however long the last copies take."""
 
+from types import SimpleNamespace
+
 import pytest
 import trio
 
+from meshpacs.common.ids import SECOND
 from meshpacs.mesh.protocol.messages import Condition
+from meshpacs.mesh.replication.presence import WEEK
 from meshpacs.mesh.transport import connection_manager
-from meshpacs.node.replication import clean_stop
+from meshpacs.node.replication import clean_stop, hourly_contacts
 from meshpacs.node.replication.statements import statement_of
 from tests.node.replication.test_absences import COPYING, absence, three_clinics
 from tests.node.whole_nodes import local_mesh, study
@@ -44,3 +48,21 @@ async def test_a_stop_reports_the_studies_that_have_no_copy(tmp_path):
         await alone.take_in(mesh.folder / "in", {"1": study(1)})
         mesh.nursery.start_soon(alone.service.clean_stop.run)
         assert await alone.service.clean_stop.uncopied() == 1
+
+
+async def test_a_stop_publishes_the_hours_after_an_absence_in_which_summer_time_begins(
+    tmp_path, monkeypatch
+):
+    async with local_mesh(tmp_path) as mesh:
+        node = (await mesh.founder("North", **COPYING)).service
+        contacts, change_s = node.copies.parts.contacts, node.context.clock.wall_s() + 10**6
+        await contacts.ready.wait()
+        contacts._memory.shares = [float(hour == 7) for hour in range(WEEK)]
+        monkeypatch.setattr(
+            hourly_contacts,
+            "localtime",
+            lambda at_s: SimpleNamespace(tm_gmtoff=3600 if at_s < change_s else 7200),
+        )
+        await node.membership.announce_absence((change_s + 10**5) * SECOND)
+        await node.clean_stop.run()
+        assert contacts.hours()[node.node] == 1 << 6
