@@ -540,6 +540,7 @@ class NodeParts:
             *self.opt_outs.workers,
             self.consents.worker,
             self.list_notes.worker,
+            self._statements.checker,
         )
         yield Worker("expired_grants", self.access.grants.load, DAY_S, delay_s=DAY_S)
         yield from (*archive_workers(context), self.note_exchange.check_worker)

@@ -215,7 +215,7 @@ class Absence(Frozen):
     covered: bool = False
     """Whether all its studies were searched at other members."""
     percent: int | None = None
-    """The share of its studies that is out of reach; None if it has not stated their holders."""
+    """The share of its studies that is out of reach; None if that is not known."""
     received_since_us: Micros = 0
     """The time from which its studies may be missing; 0 while a clean stop is believed."""
     until_us: Micros = 0

@@ -30,7 +30,7 @@ from meshpacs.dataset.attributes import tag_of
 from meshpacs.dataset.byte_stream import memory_reader
 from meshpacs.mesh.fetching import manifest
 from meshpacs.mesh.protocol.messages import LeasedStudy
-from meshpacs.mesh.replication import lease_schema
+from meshpacs.mesh.replication import lease_schema, lease_totals
 from meshpacs.mesh.replication.lease_table import LEASE_S, LeaseTable
 from meshpacs.mesh.replication.presence import HOUR_S, WEEK, hour_of_week
 from meshpacs.node.backup.backup import note_made
@@ -188,7 +188,7 @@ def complete_indexes(home: Path) -> None:
 
 def schema_digest() -> str:
     """A name for the schemas of this code's large databases. If it changes, homes are migrated."""
-    described: list[object] = [lease_schema.SCHEMA, copy_store.SCHEMA]
+    described: list[object] = [lease_schema.SCHEMA, lease_totals.SCHEMA, copy_store.SCHEMA]
     with tempfile.TemporaryDirectory() as folder:
         with Archive.open(Path(folder), sync=lambda _: None) as archive:
             archive.text.pending()

@@ -57,8 +57,11 @@ def priors(study_uid: str, home: Home) -> Output:
     yield table or "No other study of this patient was found."
     if any(each["relation"] == "possible" for each in others):
         yield f"Decide with `meshpacs patient confirm {study_uid} UID`, or reject."
-    if found["missing"]:
-        yield f"There may be more at {', '.join(found['missing'])}."
+    if uncovered := found.get("uncovered", found["missing"]):
+        yield f"There may be more at {', '.join(uncovered)}."
+    for name in found["missing"]:
+        if name not in uncovered:
+            yield f"{name} is off; its studies were searched at other clinics."
     if why := UNSOUGHT.get(found.get("unsought") or ""):
         yield why
 

@@ -35,4 +35,5 @@ Read in this order:
 4. `exchange.py`: the conversations in which leases are renewed and copies released.
 5. `demand_table.py`: how uses raise the number of copies, and whose leases end again.
 6. `holder_sets.py` and `coverage.py`: how a search learns what an absent member hides.
+7. `lease_totals.py` and `shared_studies.py`: how that is stated and checked at a constant cost.
 """

@@ -30,8 +30,12 @@ class Coverage(Frozen):
     """The rounded number of studies in its sets."""
     unreached: int
     """How many of these no holder has searched."""
+    doubtful: int
+    """How many were searched only at holders that could not confirm. Any number may be missing."""
+    doubtful_at: tuple[NodeId, ...]
+    """These holders."""
     awaited: tuple[tuple[NodeId, ...], ...]
-    """For each set of these, the holders that are absent, too."""
+    """For each unreached set, the holders that are absent, too."""
     since_s: int
     """The time from which received studies may be missing; 0 while a clean stop is believed."""
     unconfirmed: tuple[NodeId, ...]
@@ -41,7 +45,12 @@ class Coverage(Frozen):
 
     @property
     def is_covered(self) -> bool:
-        return not (self.unreached or self.since_s or self.unconfirmed or self.keeps_for_former)
+        return not (self.unreached or self.awaits_return)
+
+    @property
+    def awaits_return(self) -> bool:
+        """Whether there is a gap that only the member's own return is sure to end."""
+        return bool(self.doubtful or self.since_s or self.unconfirmed or self.keeps_for_former)
 
 
 def is_stop_believed(stated: HolderSets, member: Attendance, now_s: int) -> bool:
@@ -80,10 +89,15 @@ def coverage_of(
     given = {n: confirmations.get((n, absent), nothing) for n in witnesses(stated, answers)}
     off = {each.node for each in answers if each.status is Status.UNREACHABLE}
     searched_at: dict[NodeId, None] = {}
-    unreached, awaited = 0, []
+    doubtful_at: dict[NodeId, None] = {}
+    unreached = doubtful = 0
+    awaited = []
     for holders, count in stated.holders(each.node for each in answers):
         if confirming := [node for node in holders if given.get(node, nothing).holds]:
             searched_at |= dict.fromkeys(confirming)
+        elif searched := [node for node in holders if node in given]:
+            doubtful += count
+            doubtful_at |= dict.fromkeys(searched)
         else:
             unreached += count
             awaited.append(tuple(node for node in holders if node in off))
@@ -104,6 +118,8 @@ def coverage_of(
         searched_at=tuple(searched_at),
         studies=sum(count for _, count in stated.sets),
         unreached=unreached,
+        doubtful=doubtful,
+        doubtful_at=tuple(doubtful_at),
         awaited=tuple(awaited),
         since_s=0 if is_stop_believed(stated, attendance, now_s) else max(1, stated.made_s),
         unconfirmed=tuple(unconfirmed),

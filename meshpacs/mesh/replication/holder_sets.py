@@ -3,25 +3,16 @@
 A statement speaks for three kinds of studies. The node's own ones are in its *sets*, and so are
 *orphans*, which their owner no longer has. Copies for an owner count as being at that owner. For
 each member the statement has digests of the studies that the two share. The member computes them
-from its own lease table, and so confirms that it has not lost any.
-
-Digests are sums (XOR) over studies, so a member that has received further ones finds the stated
-digest among the partial sums.
+from its own lease table, and so confirms that it has not lost any. `shared_studies.py` does both.
 """
 
-import sqlite3
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from functools import cache, lru_cache, reduce
-from itertools import accumulate, chain, groupby
-from operator import itemgetter, xor
-from typing import NamedTuple
+from collections.abc import Iterable
+from functools import lru_cache
 
 from meshpacs.common.ids import NodeId
-from meshpacs.common.structs import Frozen, Mutable, replace
+from meshpacs.common.structs import Frozen, replace
 from meshpacs.mesh.protocol.codec import Malformed, unpack
-from meshpacs.mesh.protocol.messages import Confirmation
-from meshpacs.mesh.replication.lease_rows import LeaseRows
 
 PREFIX_BYTES = 8
 
@@ -101,166 +92,7 @@ def read_holder_sets(packed: bytes | None) -> HolderSets | None:
         return None
 
 
-class _Copy(NamedTuple):
-    version: int
-    """The beginning of the root of the copy's instances."""
-    is_current: bool
-    """Whether the copy has all that this node has, and may be passed on."""
-    is_contained: bool
-    """Whether this node has all that the copy has, erased instances aside."""
-
-
-class _Study(NamedTuple):
-    uid: str
-    key: int
-    version: int
-    keeper: NodeId | None
-    """The owner; None for an orphan."""
-    others: dict[NodeId, _Copy]
-
-
-class _Digests(Mutable):
-    uids: int = 0
-    versions: int = 0
-    kept: int = 0
-
-
-class SharedStudies:
-    """Makes this node's statements, and checks those of others, by its lease table."""
-
-    def __init__(self, con: sqlite3.Connection, node: NodeId, table: LeaseRows) -> None:
-        """`table` must use the same database connection."""
-        self._con = con
-        self._node = node
-        self._table = table
-
-    def changes(self) -> int:
-        """A number that grows with each change of the lease table."""
-        return self._con.total_changes
-
-    def state(
-        self,
-        members: Mapping[NodeId, HolderSets | None],
-        made_s: int,
-        *,
-        stopped: bool,
-        corrections: int = 0,
-    ) -> HolderSets:
-        """Make a statement. `members` has all that answer queries, with their statements."""
-        studies = [*self._studies(members)]
-        digests: dict[NodeId, _Digests] = {}
-        sets = Counter[tuple[NodeId, ...]]()
-        for study in studies:
-            if study.keeper not in (None, self._node):
-                continue
-            others = {node: copy for node, copy in study.others.items() if node in members}
-            sets[tuple(node for node, copy in others.items() if copy.is_current)] += 1
-            for node, copy in others.items():
-                of_member = digests.get(node) or digests.setdefault(node, _Digests())
-                of_member.uids ^= study.key
-                of_member.versions ^= copy.version
-        for study in studies:
-            if (keeper := study.keeper) is None or keeper == self._node:
-                continue
-            if keeper in digests or len(digests) < MOST_PARTNERS:
-                digests.setdefault(keeper, _Digests()).kept ^= study.version
-            else:
-                sets[()] += 1
-        partners = tuple(
-            Partner(
-                node[:PREFIX_BYTES], each.uids, each.versions, each.kept,
-                self._vouched(studies, node, members[node]),
-            )
-            for node, each in digests.items()
-        )  # fmt: skip
-        return HolderSets(made_s, stopped, corrections, partners, _masks(sets, [*digests]))
-
-    def _vouched(self, studies: list[_Study], node: NodeId, stated: HolderSets | None) -> int:
-        versions = self._own_versions_at(studies, node)
-        entry = stated.partner(self._node) if stated is not None and stated.stopped else None
-        if entry is not None and self._has_own(versions, node, entry.kept):
-            return entry.kept
-        return reduce(xor, versions, 0)
-
-    def confirm(
-        self,
-        absent: NodeId,
-        stated: HolderSets,
-        members: Collection[NodeId],
-        withheld: Collection[str] = (),
-    ) -> Confirmation:
-        """Say whether this node still has the studies that an absent member has stated.
-
-        The asker cannot find the `withheld` studies here, so they count as missing.
-        """
-        if (entry := stated.partner(self._node)) is None:
-            return Confirmation()
-        leased = "SELECT study_uid FROM other_leases WHERE coordinator = ?"
-        shared = {uid for (uid,) in self._con.execute(leased, (absent,))}
-        studies = [each for each in self._studies(members, absent) if each.uid not in withheld]
-        held = [
-            each
-            for each in studies
-            if each.uid in shared or (absent in each.others and each.keeper in (None, absent))
-        ]
-        if stated.stopped:
-            holds = _is_partial_sum(entry.versions, (each.version for each in held))
-        else:  # the studies may have grown since
-            holds = _is_partial_sum(entry.uids, (each.key for each in held))
-        owns = self._has_own(self._own_versions_at(studies, absent), absent, entry.kept)
-        return Confirmation(holds, owns)
-
-    def _own_versions_at(self, studies: Iterable[_Study], holder: NodeId) -> list[int]:
-        copies = (each.others.get(holder) for each in studies if each.keeper == self._node)
-        return [copy.version for copy in copies if copy is not None and copy.is_contained]
-
-    def _has_own(self, versions: list[int], holder: NodeId, digest: int) -> bool:
-        """Whether a holder's copies are these, and those that it has yet to hear are withdrawn."""
-        withdrawn = "SELECT root FROM withdrawn_copies WHERE holder = ? ORDER BY rowid DESC"
-        roots = self._con.execute(withdrawn, (holder,)).fetchall()
-        return _is_partial_sum(digest, chain(versions, (_version(root) for (root,) in roots)))
-
-    def _studies(
-        self, members: Collection[NodeId], other: NodeId | None = None
-    ) -> Iterator[_Study]:
-        """The studies that are here and not restricted, the oldest first.
-
-        With `other`, only those that this member may have, too.
-        """
-        owner_of: Callable[[NodeId], NodeId] = cache(self._table.owner_of)
-        allowed: Callable[[NodeId], tuple[NodeId, ...]] = cache(self._table.allowed)
-        rows = self._con.execute(
-            "SELECT study, study_uid, key, origin, own.root, copies.holder, copies.root,"
-            " (copies.root = own.root OR copies.held > own.held) AND NOT copies.failed,"
-            " copies.root = own.root OR copies.held < own.held OR declined"
-            " FROM studies CROSS JOIN copies AS own USING (study) CROSS JOIN copies USING (study)"
-            " WHERE own.holder = ?1 AND NOT own.leaving AND NOT copies.leaving AND wanted >= 0"
-            " AND (?2 IS NULL OR EXISTS (SELECT 1 FROM copies AS its"
-            "   WHERE its.study = studies.study AND its.holder = ?2)"
-            "  OR study_uid IN (SELECT study_uid FROM other_leases WHERE coordinator = ?2))"
-            " ORDER BY study, copies.holder",
-            (self._node, other),
-        )
-        for (_, uid, key, origin, root), copies in groupby(rows, itemgetter(slice(5))):
-            may_hold, owner = allowed(origin), owner_of(origin)
-            others = {
-                holder: _Copy(_version(its), current and (not may_hold or holder in may_hold), has)
-                for *_, holder, its, current, has in copies
-                if holder != self._node
-            }
-            is_kept = owner == self._node or (owner in others and owner in members)
-            yield _Study(uid, key, _version(root), owner if is_kept else None, others)
-
-
-def _version(root: bytes) -> int:
-    return int.from_bytes(root[:8], "big") >> 1
-
-
-def _is_partial_sum(digest: int, terms: Iterable[int]) -> bool:
-    return digest in accumulate(terms, xor, initial=0)
-
-
-def _masks(
+def as_masks(
     sets: Counter[tuple[NodeId, ...]], partners: list[NodeId]
 ) -> tuple[tuple[int, int], ...]:
     """The sets as bit masks, with counts that are rounded up to two digits."""

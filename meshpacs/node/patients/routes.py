@@ -36,7 +36,13 @@ async def _priors(patients: Patients, names: Names, *, study_uid: str) -> object
     members = dict.fromkeys(timeline.missing + timeline.withholding)
     missing = [known.get(member) or short(member) for member in members]
     unsought = timeline.unsought if timeline.withholding else None
-    return {"studies": list(timeline.views(known)), "missing": missing, "unsought": unsought}
+    gaps = {*timeline.uncovered, *timeline.withholding}
+    return {
+        "studies": list(timeline.views(known)),
+        "missing": missing,
+        "uncovered": [known.get(member) or short(member) for member in members if member in gaps],
+        "unsought": unsought,
+    }
 
 
 @ROUTES.add("POST /v1/patients/match")

@@ -107,7 +107,8 @@ class Absences(Component):
         if due := {node: asked[node][1] for node, each in given.items() if each is None}:
             for node, each in (await self._ask(due)).items():
                 given[node] = each
-                (self._given if each else self._silent).add(asked[node], each, 1, revision)
+                if node != context.node:  # its own results are always at hand
+                    (self._given if each else self._silent).add(asked[node], each, 1, revision)
         return {
             (witness, node): each
             for witness, some in absent.items()
@@ -128,10 +129,13 @@ class Absences(Component):
             with trio.move_on_after(CONFIRM_S), suppress(MeshError):  # `status` reports the disk
                 given[own] = (await self._statements.confirm(own, due[own])).confirmations
 
+        others = [node for node in due if node != own]
+        if not others:
+            await check_here()
+            return given
         async with trio.open_nursery() as nursery:
             if own in due:
                 nursery.start_soon(check_here)
-            others = [node for node in due if node != own]
             await ask_members(
                 self._context.connections, others, ask, CONFIRM_S, "copies_unconfirmed"
             )
@@ -162,6 +166,14 @@ class Absences(Component):
         until_s = max(ends) if ends and all(ends) else 0
         since_us = min(coverage.since_s, LATEST_S) * SECOND
         sentences = [self._out_of_reach(name, percent, until_s)] if percent else []
+        if coverage.doubtful:
+            sentences.append(
+                phrase(
+                    "Some of {name}'s studies may be missing: {names} could not confirm having "
+                    "them all.",
+                    name=name, names=self._names(coverage.doubtful_at),
+                )
+            )  # fmt: skip
         if since_us and percent < 100:
             sentences.append(
                 phrase(
@@ -183,13 +195,13 @@ class Absences(Component):
                     name=name,
                 )
             )
-        if since_us or coverage.unconfirmed or coverage.keeps_for_former:  # until its own return
+        if coverage.awaits_return:
             if back_s != until_s:
                 sentences.append(back)
             until_s = back_s
         return Absence(
             joined(*sentences),
-            percent=percent,
+            percent=None if coverage.doubtful else percent,
             received_since_us=since_us,
             until_us=until_s * SECOND,
         )

@@ -151,6 +151,24 @@ class ArchiveWatcher:
             known = self._changing.get(uid)
             self._changing[uid] = _ChangingStudy(known.first_s if known else now_s, now_s, position)
 
+    async def unrecorded(self) -> list[str]:
+        """The studies that have changed in the archive, but not yet in the lease table."""
+        return [*self._changing, *await self._changes.peek(CHANGING)]
+
+    async def unaccounted(self) -> int:
+        """Count the own studies that a member would find here, although they are in no holder set.
+
+        Examples are a late series of a deleted study, and a restriction that has just ended.
+        """
+        uids = await self._store.call(self._store.shared.left_out)
+
+        def count() -> int:
+            restricted = self._rules.restricted()
+            shown = [uid for uid in uids if uid not in restricted]
+            return len(shown) - len(self._executor.archive.absent_studies(shown))
+
+        return await self._executor.read(count) if uids else 0
+
     async def catch_up(self) -> bool:
         """Before a report, record own studies that are back or whose restriction has changed.
 
@@ -178,12 +196,10 @@ class ArchiveWatcher:
 
     async def _note(self, uids: Sequence[str]) -> None:
         studies = await self._executor.read(self._read, uids)
-        for uid in uids:
-            del self._changing[uid]
         # Store the position before the oldest waiting study, so that a crash loses none of them.
         position = self._changes.position
-        for waiting in self._changing.values():
-            position = min(position, (waiting.position[0] - 1, 0))
+        for uid in self._changing.keys() - uids:
+            position = min(position, (self._changing[uid].position[0] - 1, 0))
         now_s = self._clock.wall_s()
 
         def note() -> list[NodeId | None]:
@@ -192,6 +208,8 @@ class ArchiveWatcher:
             return lost_by
 
         self._tell(await self._store.call(note))
+        for uid in uids:  # only now: after a fault or a time-out they must be recorded again
+            del self._changing[uid]
 
     def _tell(self, coordinators: Iterable[NodeId | None]) -> None:
         for coordinator in dict.fromkeys(coordinators):

@@ -3,11 +3,12 @@
 import sqlite3
 from collections import Counter
 from collections.abc import Mapping
+from functools import cache
 from itertools import compress
 
 from meshpacs.common.ids import SECOND, Micros, NodeId
 from meshpacs.common.limits import MAX_COPY_BYTES
-from meshpacs.common.structs import Component, Frozen, field
+from meshpacs.common.structs import Component, Frozen, Mutable, field
 from meshpacs.mesh.protocol.messages import Space
 from meshpacs.mesh.replication.extra_copies import room_for_extra
 from meshpacs.mesh.replication.lease_schema import EXCLUDED, RESTRICTED, owned_by
@@ -30,16 +31,6 @@ _OWED = (
 )
 """SQL condition: a study is owed a copy. An extra copy for which members lack space is not owed."""
 
-# A `+` keeps SQLite from using an index. Sorting 50,000 copies by holder takes twice as long.
-_HOLDS = (
-    "SELECT holder, count(*) FROM copies INDEXED BY copies_holder WHERE holder != ?1"
-    " AND +study IN (SELECT study FROM studies WHERE decider = ?1) GROUP BY 1"
-)
-_COPIES = (
-    "SELECT holder, count(*) FROM copies JOIN studies USING (study)"
-    " WHERE +decider = ?1 AND +holder != ?1"
-)
-
 
 class _ByMember(Frozen):
     """Numbers of studies for each member, as in `CopyMemberView`."""
@@ -50,6 +41,16 @@ class _ByMember(Frozen):
     held_for_it: Counter[NodeId] = field(default_factory=Counter)
 
 
+class _Studies(Mutable):
+    """Numbers of studies, as in `CopiesView`."""
+
+    coordinated: int = 0
+    only_here: int = 0
+    foreign: int = 0
+    popular: int = 0
+    held: int = 0
+
+
 class CopyReport(Component):
     _context: NodeContext
     _store: CopyStore
@@ -58,49 +59,37 @@ class CopyReport(Component):
     async def overview(self, speed: float, space: Space) -> CopiesView:
         """All copies. `speed`: bytes per second that were copied lately; 0 if unknown."""
         node, config = self._context.node, self._context.config.config
-        late_s, owned = self._context.clock.wall_s() - LATE_S, owned_by(node)
+        late_s = self._context.clock.wall_s() - LATE_S
         by, spaces = _ByMember(), self._contacts.spaces.values()
         room = min((room_for_extra(s.offered_bytes, s.used_bytes) for s in spaces), default=0)
 
-        def read(con: sqlite3.Connection) -> tuple[list[int], list[str]]:
+        def read(con: sqlite3.Connection) -> tuple[_Studies, list[int], list[str]]:
             totals = con.execute(
-                f"SELECT count(*), total(good = 1), total({_OWED}),"  # noqa: S608
-                f" total({_OWED} * lacking * bytes), total(good < ?1 AND changed_s < ?2),"
-                f" total(NOT {owned}), total(wanted > ?1)"
-                " FROM studies WHERE decider = ?3 AND wanted >= 0",
+                f"SELECT total({_OWED}), total({_OWED} * lacking * bytes),"  # noqa: S608
+                " total(good < ?1 AND changed_s < ?2), (SELECT bytes FROM kept_for_others)"
+                " FROM (SELECT * FROM studies INDEXED BY studies_owed WHERE lacking > 0 UNION ALL"
+                "  SELECT * FROM studies INDEXED BY studies_uncounted"
+                "  WHERE good = 0 AND lacking = 0)"
+                " WHERE decider = ?3 AND wanted >= 0",
                 (config.copies_least, late_s, node, min(room, MAX_COPY_BYTES)),
             ).fetchone()
-            totals += con.execute(  # another clinic's study is listed only if it has a copy here
-                f"SELECT count(*), (SELECT bytes FROM kept_for_others) FROM studies"  # noqa: S608
-                f" WHERE NOT {owned}"
-            ).fetchone()
             totals += self._absent(con)
-            for counter, query in (
-                (by.holds, _HOLDS),
-                (by.unproved, f"{_COPIES} AND failed GROUP BY +holder"),
-                (by.excluded, f"{_COPIES} AND {EXCLUDED} GROUP BY +holder"),
-                (
-                    by.held_for_it,
-                    "SELECT decider, count(*) FROM studies WHERE decider != ? GROUP BY 1",
-                ),
-            ):
-                counter.update(dict(con.execute(query, (node,))))
-            return [*map(int, totals)], [*self._store.table.lost()]
+            return self._count(by), [*map(int, totals)], [*self._store.table.lost()]
 
-        totals, lost = await self._store.do(read)
-        studies, only_here, owed, owed_bytes, late, foreign, popular = totals[:7]
-        held, held_bytes, missing, deleted = totals[7:]
+        await self._store.complete_totals()
+        studies, totals, lost = await self._store.do(read)
+        owed, owed_bytes, late, held_bytes, missing, deleted = totals
         allowed = self._context.own_allowed_holders()
         return CopiesView(
             on=True,
             least=config.copies_least,
             most=config.copies_most,
-            studies=studies,
-            only_here=only_here,
+            studies=studies.coordinated,
+            only_here=studies.only_here,
             owed=owed,
             owed_bytes=owed_bytes,
             ready_s=_seconds(owed_bytes, speed),
-            held=held,
+            held=studies.held,
             held_bytes=held_bytes,
             offered_bytes=space.offered_bytes,
             away_until_us=self._away_until_us(node),
@@ -109,14 +98,40 @@ class CopyReport(Component):
                 for member in self._context.other_archives()
             ),
             late=late,
-            foreign=foreign,
-            popular=popular,
+            foreign=studies.foreign,
+            popular=studies.popular,
             lost=len(lost),
             lost_studies=tuple(lost),
             missing=missing,
             deleted=deleted,
             failing=space.failing,
         )
+
+    def _count(self, by: _ByMember) -> _Studies:
+        """Count the studies by the totals of their placements, and fill `by`."""
+        node, table, studies = self._context.node, self._store.table, _Studies()
+        owner_of, allowed_for = cache(table.owner_of), cache(table.allowed)
+        for total in self._store.shared.totals():
+            placed, count = total.placement, total.studies
+            is_foreign = node not in (placed.origin, owner_of(placed.origin))
+            if is_foreign:  # it is listed only if it has a copy here
+                studies.held += count
+            if placed.coordinator != node:
+                by.held_for_it[placed.coordinator] += count
+                continue
+            allowed = allowed_for(placed.origin)
+            for copy in placed.copies:
+                by.holds[copy.holder] += count
+                if copy.failed:
+                    by.unproved[copy.holder] += count
+                if allowed and copy.holder not in allowed:
+                    by.excluded[copy.holder] += count
+            if placed.wanted != RESTRICTED:
+                studies.coordinated += count
+                studies.only_here += count if placed.good == 1 else 0
+                studies.foreign += count if is_foreign else 0
+                studies.popular += count if placed.wanted > table.least else 0
+        return studies
 
     async def missing(self) -> tuple[list[str], int]:
         """Only the overview's `lost_studies` and `missing`, which is faster than all of it."""

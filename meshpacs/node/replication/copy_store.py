@@ -3,19 +3,22 @@
 A damaged file is renamed, and the tables are filled again from the archive.
 """
 
-from collections.abc import Collection, Iterable
+import sqlite3
+from collections.abc import Callable, Collection, Iterable
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 
 from meshpacs.common.ids import Digest, NodeId
 from meshpacs.common.structs import Frozen
 from meshpacs.mesh.replication.demand_table import DemandTable
-from meshpacs.mesh.replication.holder_sets import SharedStudies
 from meshpacs.mesh.replication.lease_table import LeaseTable
 from meshpacs.mesh.replication.offer_table import OfferTable
+from meshpacs.mesh.replication.shared_studies import SharedStudies
 from meshpacs.node.core.sqlite_store import SqliteStore
+
+T = TypeVar("T")
 
 SCHEMA = """
 -- Studies that a user here has fetched. They stay, as cached copies, when their leases end.
@@ -105,6 +108,23 @@ class CopyStore(SqliteStore):
         """Cached copies whose data is being deleted."""
         self.resumed: set[str] = set()
         """Studies whose restriction or erasure has just ended."""
+
+    async def do(self, work: Callable[[sqlite3.Connection], T]) -> T:
+        """Run work in one transaction, which also updates the totals of the leases."""
+
+        def with_totals(con: sqlite3.Connection) -> T:
+            changes = con.total_changes
+            result = work(con)
+            if con.total_changes != changes:
+                self.shared.keep_up()
+            return result
+
+        return await super().do(with_totals)
+
+    async def complete_totals(self) -> None:
+        """Sum the leases that `do` has left, as after an update. Other work runs in between."""
+        while not await super().do(lambda _: self.shared.keep_up()):
+            pass
 
     def fact(self, name: str, default: Any) -> Any:
         """The value last stored under this key."""

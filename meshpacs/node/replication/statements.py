@@ -1,30 +1,30 @@
 """`Statements`: publishes this node's holder sets, and confirms others' (PROTOCOL 10.13)."""
 
-from collections.abc import Awaitable, Callable, Collection
-from functools import partial
+from collections.abc import Awaitable, Callable, Collection, Iterator
 
 import trio
 
-from meshpacs.common.cache import Cache
 from meshpacs.common.ids import NodeId
 from meshpacs.common.limits import MAX_CONFIRMATIONS, MAX_MONITORED_MEMBERS
 from meshpacs.common.structs import Component
 from meshpacs.common.workers import Worker
 from meshpacs.mesh.protocol.messages import Confirmation, Confirmations, ConfirmCopies
 from meshpacs.mesh.replication.holder_sets import HolderSets, read_holder_sets
+from meshpacs.mesh.replication.shared_studies import Check
 from meshpacs.mesh.signed_notes.study_notes import Act
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.membership.membership import Membership
-from meshpacs.node.outgoing.gate import Gate, OtherMember
+from meshpacs.node.outgoing.gate import AnyOf, Gate, OtherMember
 from meshpacs.node.replication.copy_store import CopyStore
 from meshpacs.node.replication.replicator import Replicator
+from meshpacs.node.restrictions.patient_studies import OwnStudiesWhere
 from meshpacs.node.signed_notes.store import NoteStore
 
 FIRST_S, LONGEST_S = 30.0, 3600.0
 """The first and the longest pause, in seconds, between two counts of the sets. It doubles."""
 
-CHECKED_S = 30.0
-"""Seconds for which a check is not repeated, unless the lease table has changed."""
+CHECK_S = 10.0
+"""Seconds between two looks for statements that are not checked yet."""
 
 
 def statement_of(context: NodeContext, node: NodeId) -> HolderSets | None:
@@ -44,10 +44,8 @@ class Statements(Component):
     def __post_init__(self) -> None:
         self._started_s = self._published_s = trio.current_time()
         self.worker = Worker("holder_sets", self._keep_up, FIRST_S, delay_s=FIRST_S)
+        self.checker = Worker("confirmations", self._check_stops, CHECK_S)
         self._has_stopped = False
-        self._checked = Cache[Confirmation](
-            MAX_CONFIRMATIONS, CHECKED_S, self._context.revision.now, trio.current_time
-        )
         self._context.requests.serve(ConfirmCopies, self.confirm)
 
     def _members(self) -> dict[NodeId, HolderSets | None]:
@@ -70,37 +68,74 @@ class Statements(Component):
         members, corrections = self._members(), self._corrections(self._context.node)
         if len(members) > MAX_MONITORED_MEMBERS:  # the gossip grows with the square of their number
             return
-        new = await store.do(
-            lambda _: store.shared.state(members, made_s, stopped=stopped, corrections=corrections)
-        )
+        if (parts := self._copies.parts) is None:
+            return
+        await store.complete_totals()
+        unaccounted = await parts.watcher.unaccounted()
+        new = await store.call(
+            store.shared.state, members, made_s,
+            stopped=stopped, corrections=corrections, unaccounted=unaccounted,
+        )  # fmt: skip
         old, now_s = members.get(self._context.node), trio.current_time()
         is_due = old is None or old.is_outdated_by(new, now_s - self._published_s)
         if stopped or (is_due and not self._has_stopped):
             self._published_s, self._has_stopped = now_s, stopped
             await self._membership.publish_holder_sets(new)
 
-    async def confirm(self, asker: NodeId, request: ConfirmCopies) -> Confirmations:
-        """Check the statements of absent members, for a member or for this node itself."""
-        context = self._context
-        await self._apply_notes()
-        withheld = () if asker == context.node else await self._gate.withheld(OtherMember(asker))
-        found = [await self._check(*each, withheld) for each in request.absent[:MAX_CONFIRMATIONS]]
-        return Confirmations(tuple(found))
+    async def _check_stops(self) -> None:
+        """Check the statements of stopped members, so that searches only read the results."""
+        if (store := self._copies.store) is None:
+            return
+        await store.complete_totals()
+        for node, stated in self._members().items():
+            if stated is not None and stated.stopped and stated.partner(self._context.node):
+                await self._checked(store, node, stated)
 
-    async def _check(self, absent: NodeId, number: int, withheld: Collection[str]) -> Confirmation:
-        context, store, members = self._context, self._copies.store, self._members()
-        known, stated = context.roster.record(absent), members.get(absent)
-        if store is None or known is None or stated is None or context.home.restored.exists():
+    async def confirm(self, asker: NodeId, request: ConfirmCopies) -> Confirmations:
+        """Confirm the statements of absent members, to a member or to this node itself."""
+        await self._apply_notes()
+        is_own = asker == self._context.node
+        withheld = () if is_own else await self._gate.withheld(OtherMember(asker))
+        absent = request.absent[:MAX_CONFIRMATIONS]
+        return Confirmations(tuple([await self._confirm(*each, withheld) for each in absent]))
+
+    async def _confirm(
+        self, absent: NodeId, number: int, withheld: Collection[str]
+    ) -> Confirmation:
+        context, parts = self._context, self._copies.parts
+        known, stated = context.roster.record(absent), self._members().get(absent)
+        if parts is None or known is None or stated is None or context.home.restored.exists():
             return Confirmation()
         # A newer record shows that the member has run since. A lacking correction hides a name.
         if known.record.number != number or self._corrections(absent) < stated.corrections:
             return Confirmation()
-        check = partial(store.shared.confirm, absent, stated, members, withheld)
-        if withheld:  # they are no key for the cache, as listing them may read the whole archive
-            return await store.call(check)
-        revision = context.revision.now()
-        key = absent, number, await store.call(store.shared.changes)
-        if (found := self._checked.get(key)) is None:
-            found = await store.call(check)
-            self._checked.add(key, found, 1, revision)
-        return found
+        if not withheld:
+            return (await self._checked(parts.store, absent, stated)).confirmation
+        # In this order, a study that becomes an own one meanwhile is in one of the two lists.
+        own = await parts.watcher.unrecorded()
+        own += (await self._checked(parts.store, absent, stated)).also_owned
+        listed = await context.executor.read(lambda: frozenset(_listed(withheld, own)))
+        return (await self._checked(parts.store, absent, stated, listed)).confirmation
+
+    async def _checked(
+        self,
+        store: CopyStore,
+        absent: NodeId,
+        stated: HolderSets,
+        withheld: frozenset[str] = frozenset(),
+    ) -> Check:
+        if known := store.shared.known(absent, stated, withheld):
+            return known
+        await store.complete_totals()
+        return await store.call(store.shared.check, absent, stated, self._members(), withheld)
+
+
+def _listed(studies: Collection[str], own: Collection[str]) -> Iterator[str]:
+    """List withheld studies. A rule that would test the whole archive only tests the `own` ones."""
+    if isinstance(studies, AnyOf):
+        for part in studies.parts:
+            yield from _listed(part, own)
+    elif isinstance(studies, OwnStudiesWhere):
+        yield from (uid for uid in own if uid in studies)
+    else:
+        yield from studies

@@ -51,7 +51,7 @@ class ConfinedStudies(Component):
             owners = {*map(owner_of, archive.origins_of(uid, self._context.node))}
             return not owners or not owners.isdisjoint(confining)
 
-        return StudiesWhere(archive, is_kept)
+        return StudiesWhere(archive, is_kept, among=senders)
 
 
 @lru_cache(1)

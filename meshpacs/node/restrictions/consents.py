@@ -31,7 +31,7 @@ from meshpacs.node.core.context import NodeContext
 from meshpacs.node.patients.patient_links import PatientLinks
 from meshpacs.node.patients.patients import parse_patient_id
 from meshpacs.node.patients.views import PatientLink
-from meshpacs.node.restrictions.patient_studies import StudiesWhere
+from meshpacs.node.restrictions.patient_studies import OwnStudiesWhere
 from meshpacs.node.restrictions.restrictions import Restrictions
 from meshpacs.node.restrictions.table import ISSUERS, OPT_IN, DecisionTable, Purpose, read_consents
 from meshpacs.node.restrictions.views import Consent, ConsentView, RestrictionView
@@ -101,7 +101,7 @@ class Consents(Component):
                     self._lacks.clear()
                 self._changed.extend(numbers)
                 self._basis, self._linked = basis, links
-        return StudiesWhere(self._context.archive, self._is_lacking)
+        return OwnStudiesWhere(self._context.archive, self._is_lacking)
 
     def _is_lacking(self, study_uid: str) -> bool:
         """Whether a study needs a consent and has none.

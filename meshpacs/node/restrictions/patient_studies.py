@@ -72,10 +72,14 @@ class Coverage(Mutable):
 
 
 class StudiesWhere(Collection[str]):
-    """The studies that pass a test, which runs at each `in`. Iterating reads the whole archive."""
+    """The studies that pass a test, which runs at each `in`."""
 
-    def __init__(self, archive: Archive, test: Callable[[str], bool]) -> None:
+    def __init__(
+        self, archive: Archive, test: Callable[[str], bool], among: Collection[str] | None = None
+    ) -> None:
+        """Iterating reads the whole archive, unless `among` has all studies that can pass."""
         self._archive, self._test = archive, test
+        self._among = among
 
     def __contains__(self, study_uid: object) -> bool:
         return isinstance(study_uid, str) and self._test(study_uid)
@@ -84,10 +88,17 @@ class StudiesWhere(Collection[str]):
         return True
 
     def __iter__(self) -> Iterator[str]:
-        return filter(self._test, self._archive.study_uids())
+        if self._among is None:
+            return filter(self._test, self._archive.study_uids())
+        absent = self._archive.absent_studies(self._among)
+        return filter(self._test, sorted({*self._among}.difference(absent)))
 
     def __len__(self) -> int:
         return sum(1 for _ in self)
+
+
+class OwnStudiesWhere(StudiesWhere):
+    """Studies whose test only this clinic's own ones can pass."""
 
 
 class PatientStudies(Component):

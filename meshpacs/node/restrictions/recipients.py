@@ -19,7 +19,7 @@ from meshpacs.node.readers.grants import Grants
 from meshpacs.node.restrictions.confined import ConfinedStudies
 from meshpacs.node.restrictions.consents import Consents
 from meshpacs.node.restrictions.opt_outs import OptOuts
-from meshpacs.node.restrictions.patient_studies import Coverage, StudiesWhere
+from meshpacs.node.restrictions.patient_studies import Coverage, OwnStudiesWhere
 from meshpacs.node.restrictions.restrictions import Restrictions
 
 
@@ -86,7 +86,7 @@ class Recipients(Component):
             asked = self._grants.of_questions(to.node, uid)
             return uid in lacking and not any(each.has_consent for each in asked)
 
-        return StudiesWhere(self._context.archive, lacks)
+        return OwnStudiesWhere(self._context.archive, lacks)
 
     def studies(self, *reasons: No) -> Collection[str]:
         """The studies to which one of these reasons applies."""

@@ -29,12 +29,12 @@ from meshpacs.mesh.protocol.messages import (
 )
 from meshpacs.mesh.protocol.prng import Draws
 from meshpacs.mesh.replication import exchange
-from meshpacs.mesh.replication.holder_sets import SharedStudies
 from meshpacs.mesh.replication.lease_table import LeaseTable, StudyHolders
 from meshpacs.mesh.replication.offer_table import AcceptedStudy, OfferTable
 from meshpacs.mesh.replication.placement import Candidate
 from meshpacs.mesh.replication.policy import POLICY
 from meshpacs.mesh.replication.presence import ALWAYS, Attendance, count_hour
+from meshpacs.mesh.replication.shared_studies import SharedStudies
 
 BEGIN_S = 1_800_000_000
 

@@ -1,7 +1,8 @@
 """Histories in which nodes state their holder sets, and searches are judged by them.
 
-The rules know every disk. They leave out cached copies, and what a node has received in a run of
-which the asker's side of a partition has not heard: no protocol can know that.
+The rules know every disk, and state the user's promise: a search without a warning lacks none of an
+absent member's own or leased studies. The only exception is work of which no member on the asker's
+side has heard, before the member is expected back from its clean stop.
 """
 
 from collections import Counter
@@ -14,13 +15,14 @@ from meshpacs.mesh.replication.coverage import Coverage, coverage_of, witnesses
 from meshpacs.mesh.replication.holder_sets import HolderSets
 from meshpacs.mesh.replication.presence import Attendance
 from meshpacs.query.query import MemberAnswer, Status
-from meshpacs_sim.replication.copy_hosts import CopyHost, Disk
+from meshpacs_sim.replication.copy_hosts import HOUR_S, CopyHost, Disk
 from meshpacs_sim.verification.copy_histories import FAULTY_ROUNDS, CopyWorld
 from meshpacs_sim.verification.copy_rules import BrokenRule
 
 COVERAGE_RULES = ("CoveredLacksNothing", "GapsNameAllThatIsMissing")
 
-FAULTS = ("crash", "partition", "lose_disk", "roll_back", "delete")
+FAULTS = ("crash", "partition", "lose_disk", "roll_back", "delete", "full", "destroy")
+"""A destroyed node is revoked."""
 
 UNSEARCHED = (Status.TEXT_OFF, Status.REFUSED, Status.OUTSIDE)
 """Results of a member that is on, and cannot answer this query for this asker."""
@@ -33,6 +35,17 @@ class _Record(NamedTuple):
     stated: HolderSets | None
     studies: Mapping[str, int]
     """For the rules: the node's studies when it made the statement."""
+    away_until_hour: int = 0
+    is_revoked: bool = False
+
+    def excuses_unheard_work(self, now_s: int) -> bool:
+        """Whether the node has stopped, and is not due yet. These nodes are usually always on."""
+        if self.stated is None or not self.stated.stopped:
+            return False
+        return now_s < max(self.stated.made_s + HOUR_S, self.away_until_hour * HOUR_S)
+
+
+_NO_RECORD = _Record(0, None, {})
 
 
 class CoverageWorld(CopyWorld):
@@ -52,12 +65,18 @@ class CoverageWorld(CopyWorld):
             self._run_round(faults=True)
             for _ in range(3):
                 self._cause_fault()
-            for host in self.hosts:
-                if not host.running and self.draws.below("returns", 2):
-                    host.start()
-                    self._publish_start(host)
             if self.draws.below("heals", 2):
                 self._heal()
+            for host in self.hosts:
+                if not host.running and not host.destroyed and self.draws.below("returns", 2):
+                    self._start(host)
+
+    def _start(self, host: CopyHost) -> None:
+        """Start a node, sometimes without a connection."""
+        if not self.draws.below("connected", 4):
+            self._sides = dict.fromkeys(self.hosts, 0) | self._sides | {host: 2 + host.index}
+        host.start()
+        self._publish_start(host)
 
     def _cause_fault(self) -> None:
         """Stop or state at one node, or cause a fault. Then search."""
@@ -67,7 +86,8 @@ class CoverageWorld(CopyWorld):
             host.compare_archive()
             if host not in self.older:
                 stated = host.shared.state(self._statements(host), host.now_s, stopped=kind > 1)
-                self._publish(host, stated, _findable(host))
+                away_until_hour = self.now_s // HOUR_S + 48 * self.draws.below("away", 3)
+                self._publish(host, _Record(0, stated, _findable(host), away_until_hour))
             if kind > 1:
                 self._stop(host)
         elif not kind:
@@ -80,22 +100,31 @@ class CoverageWorld(CopyWorld):
         if (asker := self._host()).running and asker not in self.older:
             self._search(asker)
 
+    def _destroy(self, host: CopyHost) -> bool:
+        """Destroy a node, and let another one revoke it."""
+        founder = self._host()
+        if founder is host or not founder.running or not super()._destroy(host):
+            return False
+        self._publish(host, _Record(0, None, {}, is_revoked=True))
+        self.rosters[founder][host.node] = self._newest[host]
+        return True
+
     def _replace_disk(self, host: CopyHost, disk: Disk) -> None:
         self.rosters[host] = {}
         super()._replace_disk(host, disk)
 
     # ------------------------------------------------------------ gossip
 
-    def _publish(
-        self, host: CopyHost, stated: HolderSets | None, studies: Mapping[str, int]
-    ) -> None:
-        number = self._newest.get(host, _Record(0, None, {})).number + 1
-        self.rosters[host][host.node] = self._newest[host] = _Record(number, stated, studies)
+    def _publish(self, host: CopyHost, record: _Record) -> None:
+        """Give a record its number, and spread it."""
+        number = self._newest.get(host, _NO_RECORD).number + 1
+        self.rosters[host][host.node] = self._newest[host] = record._replace(number=number)
         self._gossip()
 
     def _publish_start(self, host: CopyHost) -> None:
-        _, stated, studies = self.rosters[host].get(host.node, _Record(0, None, {}))
-        self._publish(host, stated and replace(stated, stopped=False), studies)
+        last = self.rosters[host].get(host.node, _NO_RECORD)
+        stated = last.stated and replace(last.stated, stopped=False)
+        self._publish(host, _Record(0, stated, last.studies))
 
     def _gossip(self) -> None:
         for host in self.hosts:
@@ -105,8 +134,9 @@ class CoverageWorld(CopyWorld):
                         self.rosters[host][node] = record
 
     def _statements(self, host: CopyHost) -> dict[NodeId, HolderSets | None]:
-        roster = self.rosters[host]
-        return {node: roster[node].stated if node in roster else None for node in self.by_node}
+        """The members that a node knows, with their statements."""
+        records = {node: self.rosters[host].get(node, _NO_RECORD) for node in self.by_node}
+        return {node: each.stated for node, each in records.items() if not each.is_revoked}
 
     # ------------------------------------------------------------ searches
 
@@ -117,28 +147,35 @@ class CoverageWorld(CopyWorld):
         return UNSEARCHED[choice] if choice < len(UNSEARCHED) else Status.ANSWERED
 
     def _search(self, asker: CopyHost) -> None:
-        answers = [MemberAnswer(host.node, self._status(asker, host)) for host in self.hosts]
+        known, records = self._statements(asker), self.rosters[asker]
+        answers = [MemberAnswer(node, self._status(asker, self.by_node[node])) for node in known]
         off = [each.node for each in answers if each.status is Status.UNREACHABLE]
-        known = self._statements(asker)
         stated = {node: each for node in off if (each := known[node]) is not None}
         given = {
-            (witness, node): self.by_node[witness].shared.confirm(node, each, self.by_node)
+            (witness, node): self.by_node[witness].shared.check(node, each, known).confirmation
             for node, each in stated.items()
             for witness in witnesses(each, answers)
             if self.by_node[witness] not in self.older
         }
-        judged = {  # as at the time of each stop, since an overdue node's gap would hide faults
-            node: coverage_of(node, stated, answers, given, Attendance(), each.made_s)
-            for node, each in stated.items()
-        }
-        gaps = {node for node in off if node not in judged or not judged[node].is_covered}
-        self.answers["gap" if gaps else "covered" if off else "complete"] += 1
         found = Counter[str]()
         for answer in answers:
             if answer.status is Status.ANSWERED:
                 found |= Counter(self.by_node[answer.node].disk.archive)
-        for node, coverage in judged.items():
-            self._check(self.by_node[node], self.rosters[asker][node], coverage, found, gaps)
+
+        def checked_gaps(times_s: Mapping[NodeId, int]) -> set[NodeId]:
+            judged = {}
+            for node, at_s in times_s.items():
+                attendance = Attendance(away_until_hour=records[node].away_until_hour)
+                judged[node] = coverage_of(node, stated, answers, given, attendance, at_s)
+            gaps = {node for node in off if node not in judged or not judged[node].is_covered}
+            for node, each in judged.items():
+                self._check(self.by_node[node], records[node], each, found, gaps, times_s[node])
+            return gaps
+
+        gaps = checked_gaps(dict.fromkeys(stated, self.now_s))
+        self.answers["gap" if gaps else "covered" if off else "complete"] += 1
+        # Once more as if no node were overdue, since its gap can hide other faults.
+        checked_gaps({node: each.made_s for node, each in stated.items()})
 
     def _check(
         self,
@@ -147,22 +184,26 @@ class CoverageWorld(CopyWorld):
         coverage: Coverage,
         found: Counter[str],
         gaps: set[NodeId],
+        at_s: int,
     ) -> None:
         """Raise `BrokenRule` if the search lacks a study of an absent node, and does not say so."""
         now = _findable(host)
         stated = {uid: min(count, now[uid]) for uid, count in record.studies.items() if uid in now}
-        expected = now if record is self._newest[host] else stated
+        is_unheard = record is not self._newest[host]
+        expected = stated if is_unheard and record.excuses_unheard_work(at_s) else now
         missing = [uid for uid, count in expected.items() if found[uid] < count]
         if not gaps and missing:
             raise BrokenRule(COVERAGE_RULES[0], self, f"{host.index} has {missing[0]}")
         unnamed = [uid for uid in missing if gaps.isdisjoint((host.node, self.origins[uid]))]
         own = [uid for uid in stated if uid in host.disk.owned and not found[uid]]
-        if unnamed or len(own) > coverage.unreached:
+        if unnamed or len(own) > coverage.unreached + coverage.doubtful:
             raise BrokenRule(COVERAGE_RULES[1], self, f"{host.index} has {(unnamed or own)[0]}")
 
 
 def _findable(host: CopyHost) -> dict[str, int]:
     """The instances of a node's own and leased studies."""
+    if host.destroyed:
+        return {}
     disk, leased = host.disk, dict(host.leases_until(0))
     return {
         uid: count if uid in disk.owned else min(count, leased[uid])

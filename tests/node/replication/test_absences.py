@@ -142,7 +142,11 @@ async def test_a_holder_counts_only_if_it_could_answer(mesh, fault):
         del east.context.requests.handlers[ConfirmCopies]
     query = with_text(ALL_STUDIES, "lung") if fault == "no text index" else ALL_STUDIES
     _, gone = await absence(north, query=query)
-    assert (gone.covered, gone.percent) == (False, 100)
+    if fault == "no text index":
+        assert (gone.covered, gone.percent) == (False, 100)
+    else:
+        assert (gone.covered, gone.percent) == (False, None)
+        assert gone.what.startswith("Some of South's studies may be missing: East could not")
 
 
 async def test_a_holder_stops_counting_when_it_loses_its_copy(mesh, monkeypatch):
@@ -195,6 +199,37 @@ async def test_a_holder_is_not_covered_if_it_keeps_the_studies_of_a_revoked_clin
     found, _ = await absence(north, "East")
     assert (uids(found), found.covered) == ([], False)
     assert "East keeps studies of a clinic that has left the mesh." in missing_answers(found)
+
+
+@pytest.mark.parametrize("consent", ["opt-in", "opt-out"])
+async def test_a_study_in_no_set_is_a_gap_unless_it_is_withheld(mesh, consent):
+    north = await mesh.founder("North", **COPYING)
+    south = await mesh.member("South", north, **COPYING, readers_consent=consent)
+    await south.take_in(mesh.folder / "in", {"1": study(1)})
+    parts = south.service.copies.parts
+    await north.stop()
+    await parts.watcher.record_all()
+    # The lease table is like this for some seconds after a change to opt-out.
+    await parts.store.call(parts.store.set_restricted, STUDY, restricted=True)
+    await south.service.clean_stop.run()
+    sets = statement_of(south.context, south.context.node).sets
+    assert sets == (() if consent == "opt-in" else ((0, 1),))
+
+
+@pytest.mark.parametrize("consent", ["opt-in", "opt-out"])
+async def test_a_further_instance_at_a_holder_ends_the_cover_only_if_it_is_withheld(
+    mesh, monkeypatch, consent
+):
+    monkeypatch.setattr(absences, "VALID_S", 0)
+    north, east, south = await three_clinics(mesh, readers_consent=consent)
+    await south.take_in(mesh.folder / "in", {"1": study(1)})
+    await stop_cleanly(south, north, east)
+    assert (await absence(north))[1].covered
+    await east.take_in(mesh.folder / "more", {"2": instance(2, study=STUDY)})
+    for _ in ("before it is recorded", "afterwards"):
+        found, gone = await absence(north)
+        assert gone.covered == (STUDY in uids(found)) == (consent == "opt-out")
+        await east.service.copies.parts.watcher.record_all()
 
 
 async def test_a_study_with_two_owners_is_covered(mesh):

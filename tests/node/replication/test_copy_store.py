@@ -13,6 +13,7 @@ async def test_a_page_of_own_studies_does_not_read_all_of_them(tmp_path):
     def read_page(con):
         for number in range(STUDIES):
             store.table.hold_own(LeasedStudy(f"1.{number:03}", NODE, Digest(bytes(32)), 1, 1), 0)
+        store.shared.keep_up()
         con.set_progress_handler(lambda: steps.append(None), 1)
         return store.own_studies("1.007", 2)
 

@@ -1,0 +1,488 @@
+"""`SharedStudies`: makes this node's statements, and checks those of others (PROTOCOL 10.13).
+
+A digest is a sum (XOR) with one *term* for each study. Both jobs take the digests from
+`LeaseTotals`, so their cost does not grow with the number of studies.
+
+A member's statement shows the leases as that member knew them. Since then, studies here may have
+arrived, grown or lost their lease. So the node keeps a *history* of the terms that it shares with
+each member, and undoes the newest entries until it gets the stated digest. It confirms if it still
+has the instances of each term. The history only suggests terms: a lacking entry can cause a
+needless warning, but no false confirmation.
+"""
+
+import sqlite3
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Mapping
+from contextlib import suppress
+from enum import IntEnum
+from functools import cache
+from itertools import accumulate
+from math import inf
+from operator import xor
+from typing import NamedTuple
+
+from meshpacs.common.ids import NodeId
+from meshpacs.common.structs import Frozen, Mutable
+from meshpacs.mesh.protocol.messages import Confirmation
+from meshpacs.mesh.replication import holder_sets
+from meshpacs.mesh.replication.holder_sets import HolderSets, Partner
+from meshpacs.mesh.replication.lease_rows import LeaseRows
+from meshpacs.mesh.replication.lease_schema import RESTRICTED
+from meshpacs.mesh.replication.lease_totals import Change, LeaseTotals, Total, version_of
+
+BATCH = 1000
+"""Changed studies that are summed at once."""
+
+HISTORY = 4096
+"""Entries that the history keeps for each member and side."""
+
+MOST_RESULTS = 256
+"""Checks whose results are kept."""
+
+SCHEMA = """
+CREATE TABLE IF NOT EXISTS term_history (
+    member BLOB    NOT NULL,
+    side   INTEGER NOT NULL,
+    entry  INTEGER NOT NULL,               -- counts up for each member and side
+    study  INTEGER NOT NULL,
+    key    INTEGER NOT NULL,
+    old    INTEGER,                        -- the version before; NULL: the study had no term
+    new    INTEGER,
+    shrunk INTEGER NOT NULL DEFAULT 0,     -- this node's copy has lost instances since
+    PRIMARY KEY (member, side, entry)
+) WITHOUT ROWID;
+CREATE INDEX IF NOT EXISTS term_history_study ON term_history (study);
+
+-- Only these changes can make a confirmation false.
+CREATE TEMP TRIGGER IF NOT EXISTS own_copy_removed AFTER DELETE ON copies
+    WHEN OLD.holder = {node} BEGIN SELECT outdate_checks(); END;
+CREATE TEMP TRIGGER IF NOT EXISTS own_copy_changed AFTER UPDATE OF root ON copies
+    WHEN OLD.holder = {node} AND OLD.root != NEW.root BEGIN SELECT outdate_checks(); END;
+CREATE TEMP TRIGGER IF NOT EXISTS last_lease_ended AFTER UPDATE OF good ON studies
+    WHEN OLD.good > 0 AND NEW.good = 0 BEGIN SELECT outdate_checks(); END;
+CREATE TEMP TRIGGER IF NOT EXISTS owned_or_restricted AFTER UPDATE OF origin, wanted ON studies
+    WHEN OLD.origin != NEW.origin OR NEW.wanted < 0 BEGIN SELECT outdate_checks(); END;
+"""
+
+
+class Check(Frozen):
+    """The result of checking a statement."""
+
+    confirmation: Confirmation
+    also_owned: tuple[str, ...] = ()
+    """The confirmed studies of the absent member's sets that this node owns, too."""
+
+
+class _Side(IntEnum):
+    """The two kinds of studies that this node shares with a member."""
+
+    HOLDS = 0
+    """Those of the member's sets. A term is this node's version."""
+    OWNS = 1
+    """This node's own ones that the member keeps. A term is the member's version."""
+
+
+_Share = tuple[NodeId, _Side]
+
+
+class _Role(NamedTuple):
+    """The meaning of a placement for statements."""
+
+    keeper: NodeId | None
+    """The owner; None for an orphan."""
+    others: dict[NodeId, bool]
+    """The other holders, and whether each has all that this node has, and may pass it on."""
+    shares: dict[_Share, NodeId]
+    """The digests that the studies are in, each with the holder whose versions are the terms."""
+
+
+_RoleOf = Callable[[Total], _Role | None]
+
+
+class _Entry(NamedTuple):
+    """A row of the history."""
+
+    entry: int
+    study: int
+    key: int
+    old: int | None
+    new: int | None
+    shrunk: bool
+
+
+class _Digests(Mutable):
+    uids: int = 0
+    versions: int = 0
+    kept: int = 0
+
+
+class _Result(NamedTuple):
+    check: Check
+    valid_until: float
+    """The last count of the database's changes for which the check need not be repeated."""
+
+
+class SharedStudies:
+    """Only `known` may be called outside of the database's thread."""
+
+    def __init__(self, con: sqlite3.Connection, node: NodeId, table: LeaseRows) -> None:
+        """`table` must use the same database connection."""
+        self._con = con
+        self._node = node
+        self._table = table
+        self._totals = LeaseTotals(con, node)
+        self._members: frozenset[NodeId] | None = None
+        """The members at the last statement or check. Before that, each owner counts as one."""
+        self._results: dict[object, _Result] = {}
+        con.create_function("outdate_checks", 0, self._results.clear)
+        con.executescript(SCHEMA.format(node=f"x'{node.hex()}'"))
+
+    # ------------------------------------------------------------ totals
+
+    def keep_up(self) -> bool:
+        """Sum a batch of changed studies. Returns whether none is left."""
+        if changes := self._totals.update(BATCH):
+            self._add_to_history(changes)
+        return self._totals.is_current()
+
+    def totals(self) -> list[Total]:
+        """The present total of each placement."""
+        while not self.keep_up():
+            pass
+        return self._totals.all()
+
+    def _add_to_history(self, changes: list[Change]) -> None:
+        role_of = self._roles()
+        added: dict[_Share, list[tuple[int, int, int | None, int | None]]] = {}
+        for change in changes:
+            old, new = _terms(change.old, role_of), _terms(change.new, role_of)
+            for share, key in old | new:
+                versions = old.get((share, key)), new.get((share, key))
+                if versions[0] != versions[1]:
+                    added.setdefault(share, []).append((change.study, key, *versions))
+        for (member, side), entries in added.items():
+            (last,) = self._con.execute(
+                "SELECT coalesce(max(entry), 0) FROM term_history WHERE member = ? AND side = ?",
+                (member, side),
+            ).fetchone()
+            self._con.executemany(
+                "INSERT INTO term_history VALUES (?, ?, ?, ?, ?, ?, ?, 0)",
+                [(member, side, at, *each) for at, each in enumerate(entries, last + 1)],
+            )
+            self._con.execute(
+                "DELETE FROM term_history WHERE member = ? AND side = ? AND entry <= ?",
+                (member, side, last + len(entries) - HISTORY),
+            )
+        self._con.executemany(
+            "UPDATE term_history SET shrunk = 1 WHERE study = ?",
+            [(each.study,) for each in changes if each.has_shrunk],
+        )
+
+    def _set_members(self, members: Iterable[NodeId]) -> None:
+        if (present := frozenset(members)) != self._members:
+            self._members = present
+            self._results.clear()
+
+    def _roles(self) -> _RoleOf:
+        """A function that gives the present roles; None without a lease here, or if restricted."""
+        node, members = self._node, self._members
+        owner_of, allowed = cache(self._table.owner_of), cache(self._table.allowed)
+        roles: dict[bytes, _Role] = {}
+
+        def role_of(total: Total) -> _Role | None:
+            if known := roles.get(total.description):
+                return known
+            placed = total.placement
+            copies = {each.holder: each for each in placed.copies if not each.leaving}
+            if copies.pop(node, None) is None or placed.wanted == RESTRICTED:
+                return None
+            owner, may_hold = owner_of(placed.origin), allowed(placed.origin) or copies
+            holds_for = [*placed.other_coordinators]
+            keeper: NodeId | None = owner
+            shares: dict[_Share, NodeId] = {}
+            if owner == node:
+                shares = {(n, _Side.OWNS): n for n, copy in copies.items() if copy.is_contained}
+            elif owner in copies and (members is None or owner in members):
+                holds_for.append(owner)
+            else:
+                keeper = None
+                holds_for += copies
+            shares |= {(each, _Side.HOLDS): node for each in holds_for}
+            others = {n: c.has_all and not c.failed and n in may_hold for n, c in copies.items()}
+            return roles.setdefault(total.description, _Role(keeper, others, shares))
+
+        return role_of
+
+    # ------------------------------------------------------------ this node's statements
+
+    def left_out(self) -> list[str]:
+        """The own studies that are in no set: they are listed as restricted, deleted or lost."""
+        role_of = self._roles()
+        totals = (each for each in self.totals() if role_of(each) is None and self._is_own(each))
+        return [uid for each in totals for uid in self._totals.study_uids(each)]
+
+    def _is_own(self, total: Total) -> bool:
+        return self._table.owner_of(total.placement.origin) == self._node
+
+    def state(
+        self,
+        members: Mapping[NodeId, HolderSets | None],
+        made_s: int,
+        *,
+        stopped: bool,
+        corrections: int = 0,
+        unaccounted: int = 0,
+    ) -> HolderSets:
+        """Make a statement. `members` has all that answer queries, with their statements.
+
+        `unaccounted` counts the studies of `left_out` that a member would find in the archive.
+        """
+        self._set_members(members)
+        role_of = self._roles()
+        totals = [(each, role) for each in self.totals() if (role := role_of(each))]
+        digests: dict[NodeId, _Digests] = {}
+        sets = Counter[tuple[NodeId, ...]]({(): unaccounted + self._leaving_orphans(members)})
+        for total, role in totals:
+            if role.keeper not in (None, self._node):
+                continue
+            others, versions = [n for n in role.others if n in members], total.versions()
+            sets[tuple(node for node in others if role.others[node])] += total.studies
+            for node in others:
+                of_member = digests.setdefault(node, _Digests())
+                of_member.uids ^= total.keys
+                of_member.versions ^= versions[node]
+        for total, role in totals:
+            if (keeper := role.keeper) is None or keeper == self._node:
+                continue
+            if keeper in digests or len(digests) < holder_sets.MOST_PARTNERS:
+                digests.setdefault(keeper, _Digests()).kept ^= total.versions()[self._node]
+            else:
+                sets[()] += total.studies
+        partners = tuple(
+            Partner(
+                node[: holder_sets.PREFIX_BYTES], each.uids, each.versions, each.kept,
+                self._vouched(node, members[node], totals),
+            )
+            for node, each in digests.items()
+        )  # fmt: skip
+        masks = holder_sets.as_masks(+sets, [*digests])
+        return HolderSets(made_s, stopped, corrections, partners, masks)
+
+    def _leaving_orphans(self, members: Collection[NodeId]) -> int:
+        """Count the orphans whose lease here is ending. No other holder has them in a digest."""
+        count = 0
+        for total in self._totals.all():
+            placed = total.placement
+            leaving = {each.holder: each.leaving for each in placed.copies}
+            if leaving.get(self._node):
+                owner = self._table.owner_of(placed.origin)
+                if owner not in members or owner not in leaving:
+                    count += total.studies
+        return count
+
+    def _has_last_copy(self, holder: NodeId) -> bool:
+        """Whether a holder is ending the lease of a study that no other member is known to keep."""
+        found = self._con.execute(
+            "SELECT 1 FROM studies INDEXED BY studies_uncounted CROSS JOIN copies USING (study)"
+            " WHERE good = 0 AND holder = ? AND leaving",
+            (holder,),
+        )
+        return found.fetchone() is not None
+
+    def _vouched(
+        self, holder: NodeId, stated: HolderSets | None, totals: list[tuple[Total, _Role]]
+    ) -> int:
+        present = _sum(totals, (holder, _Side.OWNS)).versions
+        entry = stated.partner(self._node) if stated is not None and stated.stopped else None
+        if entry is not None and self._owns(holder, stated=entry.kept, present=present):
+            return entry.kept
+        return 0 if self._has_last_copy(holder) else present
+
+    # ------------------------------------------------------------ the statements of others
+
+    def known(
+        self, absent: NodeId, stated: HolderSets, withheld: frozenset[str] = frozenset()
+    ) -> Check | None:
+        """The result of an earlier `check`, if it is still valid. This reads no table.
+
+        A success lasts until a study here is lost, changed or restricted; a failure until anything
+        changes.
+        """
+        result = self._results.get((absent, stated, withheld))
+        with suppress(sqlite3.ProgrammingError):  # the database has just been closed
+            if result and self._con.total_changes <= result.valid_until:
+                return result.check
+        return None
+
+    def check(
+        self,
+        absent: NodeId,
+        stated: HolderSets,
+        members: Collection[NodeId],
+        withheld: frozenset[str] = frozenset(),
+    ) -> Check:
+        """Say whether this node still has the studies that an absent member has stated.
+
+        The asker cannot find the `withheld` studies here, so this node does not hold them.
+        """
+        self._set_members(members)
+        if known := self.known(absent, stated, withheld):
+            return known
+        if (entry := stated.partner(self._node)) is None:
+            return Check(Confirmation())
+        role_of = self._roles()
+        totals = [(each, role) for each in self.totals() if (role := role_of(each))]
+        also_owned = self._held(absent, entry, totals, withheld, by_uid=not stated.stopped)
+        holds = also_owned is not None
+        present = _sum(totals, (absent, _Side.OWNS)).versions
+        owns = self._owns(absent, stated=entry.kept, present=present)
+        check = Check(Confirmation(holds, owns), tuple(also_owned or ()))
+        if len(self._results) >= MOST_RESULTS:
+            del self._results[next(iter(self._results))]
+        valid_until = inf if holds and owns else self._con.total_changes
+        self._results[absent, stated, withheld] = _Result(check, valid_until)
+        return check
+
+    def _held(
+        self,
+        absent: NodeId,
+        entry: Partner,
+        totals: list[tuple[Total, _Role]],
+        withheld: Collection[str],
+        *,
+        by_uid: bool,
+    ) -> list[str] | None:
+        """None if a study of the member's sets is lacking here; else those that this node owns.
+
+        With `by_uid` any version counts, as the studies of a running member may have grown.
+        """
+        share, role_of = (absent, _Side.HOLDS), self._roles()
+        if not (stated := entry.uids if by_uid else entry.versions):
+            return []
+        present = _sum(totals, share)
+        difference = stated ^ (present.uids if by_uid else present.versions)
+        if (undone := self._undo(share, difference, by_uid=by_uid)) is None:
+            return None
+        former, later = undone
+        if not all(self._has(each, None if by_uid else term) for term, each in former.items()):
+            return None
+        studies = {each.study for each in former.values()}
+        for uid in withheld:
+            for (n,) in self._con.execute("SELECT study FROM studies WHERE study_uid = ?", (uid,)):
+                is_shared = any(s == share for s, _ in _terms(self._totals.of_study(n), role_of))
+                if n in studies or (is_shared and n not in later):
+                    return None
+        owned = (
+            each for each, role in totals if share in role.shares and role.keeper == self._node
+        )
+        uids = [uid for each in owned for uid in self._totals.study_uids(each)]
+        for study in sorted(studies):
+            rows = self._con.execute(
+                "SELECT study_uid, origin FROM studies WHERE study = ?", (study,)
+            )
+            uids += [uid for uid, origin in rows if self._table.owner_of(origin) == self._node]
+        return uids
+
+    def _owns(self, holder: NodeId, *, stated: int, present: int) -> bool:
+        """Whether this node has all of a holder's copies, except erased and restricted ones."""
+        if self._has_last_copy(holder):
+            return False
+        if stated in (0, present):
+            return True
+        roots = self._con.execute(
+            "SELECT root FROM withdrawn_copies WHERE holder = ? ORDER BY rowid DESC", (holder,)
+        )
+        withdrawn = [version_of(root) for (root,) in roots]
+        if stated in accumulate(withdrawn, xor, initial=present):  # they may exceed the history
+            return True
+        if (undone := self._undo((holder, _Side.OWNS), stated ^ present)) is None:
+            return False
+        former, _ = undone
+        return all(self._has(former[term], term) for term in former.keys() - withdrawn)
+
+    def _undo(
+        self, share: _Share, difference: int, *, by_uid: bool = False
+    ) -> tuple[dict[int, _Entry], set[int]] | None:
+        """Explain the difference between a stated digest and the present one; None if that fails.
+
+        Returns the terms that only the stated digest has, each with its newest entry, and the
+        studies whose present term it lacks.
+        """
+        if not difference:
+            return {}, set()
+        rows = self._con.execute(
+            "SELECT entry, study, key, old, new, shrunk FROM term_history"
+            " WHERE member = ? AND side = ? ORDER BY entry DESC",
+            share,
+        )
+        if (
+            terms := _terms_with_sum(difference, [*map(_Entry._make, rows)], by_uid=by_uid)
+        ) is None:
+            return None
+        former, later, role_of = {}, set(), self._roles()
+        for term, entry in terms.items():
+            version = _terms(self._totals.of_study(entry.study), role_of).get((share, entry.key))
+            if version is not None and (by_uid or version == term):
+                later.add(entry.study)
+            else:
+                former[term] = entry
+        return former, later
+
+    def _has(self, entry: _Entry, version: int | None) -> bool:
+        """Whether this node has all instances of a study's former version; with None, of any."""
+        study = self._totals.of_study(entry.study)
+        if study is None or study.keys != entry.key or study.placement.wanted == RESTRICTED:
+            return False
+        own = study.versions().get(self._node)
+        return own is not None and (version in (None, own) or not entry.shrunk)
+
+
+def _terms(study: Total | None, role_of: _RoleOf) -> dict[tuple[_Share, int], int]:
+    """A study's terms, by their digest and its key: a new study can get a removed one's row."""
+    if study is None or (role := role_of(study)) is None:
+        return {}
+    versions = study.versions()
+    return {(share, study.keys): versions[holder] for share, holder in role.shares.items()}
+
+
+def _sum(totals: Iterable[tuple[Total, _Role]], share: _Share) -> _Digests:
+    digests = _Digests()
+    for total, role in totals:
+        if holder := role.shares.get(share):
+            digests.uids ^= total.keys
+            digests.versions ^= total.versions()[holder]
+    return digests
+
+
+def _terms_with_sum(
+    wanted: int, history: list[_Entry], *, by_uid: bool
+) -> dict[int, _Entry] | None:
+    """Terms of the first entries of a history that have this sum, each with its newest entry.
+
+    A member hears of a new copy at once, but of other changes perhaps a day later. So any number of
+    additions is combined with any number of other entries.
+    """
+
+    def terms(entry: _Entry) -> list[int]:
+        return [entry.key if by_uid else v for v in (entry.old, entry.new) if v is not None]
+
+    def counts_by_sum(entries: list[_Entry]) -> dict[int, int]:
+        counts, total = {0: 0}, 0
+        for count, entry in enumerate(entries, 1):
+            for term in terms(entry):
+                total ^= term
+            counts.setdefault(total, count)
+        return counts
+
+    additions = [each for each in history if each.old is None]
+    others = [each for each in history if each.old is not None]
+    of_additions = counts_by_sum(additions)
+    for total, count in counts_by_sum(others).items():
+        if (added := of_additions.get(wanted ^ total)) is not None:
+            found: dict[int, _Entry] = {}
+            for entry in sorted(additions[:added] + others[:count]):
+                for term in terms(entry):
+                    if found.pop(term, None) is None:  # a term that occurs twice cancels out
+                        found[term] = entry
+            return found
+    return None

@@ -1,0 +1,151 @@
+"""A holder confirms a statement while it has all its instances, without reading all leases."""
+
+import hashlib
+import sqlite3
+
+import pytest
+
+from meshpacs.mesh.protocol.messages import LeasedStudy
+from meshpacs.mesh.replication import shared_studies
+from meshpacs.mesh.replication.lease_table import LEASE_S, LeaseTable
+from meshpacs.mesh.replication.shared_studies import SharedStudies
+
+OWNER, HOLDER, THIRD = (bytes([n]) * 32 for n in (1, 2, 3))
+MEMBERS = dict.fromkeys((OWNER, HOLDER, THIRD))
+
+
+def study(number, instances=2, origin=OWNER):
+    root = hashlib.sha256(f"{number} {instances}".encode()).digest()
+    return LeasedStudy(str(number), origin, root, instances, 1)
+
+
+class Node:
+    def __init__(self, node):
+        self.node, self.con = node, sqlite3.connect(":memory:", isolation_level=None)
+        self.table = LeaseTable(self.con, node, 2)
+        self.start()
+
+    def start(self):
+        self.shared = SharedStudies(self.con, self.node, self.table)
+
+    def state(self):
+        return self.shared.state(MEMBERS, 1, stopped=True)
+
+    def check(self, absent, stated, *withheld):
+        return self.shared.check(absent, stated, MEMBERS, frozenset(withheld)).confirmation
+
+
+def share(owner, holder, numbers):
+    for each in map(study, numbers):
+        owner.table.hold_own(each, 0)
+        holder.table.hold_copy(each, [OWNER], 0)
+        owner.table.record(HOLDER, LEASE_S, [(each, ())], 0)
+    owner.shared.totals()
+    holder.shared.totals()
+
+
+@pytest.fixture
+def pair():
+    nodes = Node(OWNER), Node(HOLDER)
+    share(*nodes, range(5))
+    return nodes
+
+
+HARMLESS = {
+    "an attachment": lambda table: table.hold_own(study(1, 3, HOLDER), 0),
+    "a third clinic's attachment": lambda table: table.hold_copy(study(1, 3), [THIRD], 0),
+    "a further holder": lambda table: table.set_holders(OWNER, "1", MEMBERS),
+    "an ending lease": lambda table: table.stop_renewing(["1"]),
+    "a further study": lambda table: table.hold_copy(study(9), [OWNER], 0),
+}
+LOSSES = {
+    "deleted": lambda table: table.forget_own("1"),
+    "shrunk": lambda table: table.hold_copy(study(1, 1), (), 0),
+    "restricted": lambda table: table.set_restricted("1", restricted=True),
+    "replaced": lambda table: [table.hold_copy(study(1, n), (), 0) for n in (1, 7)],
+}
+
+
+@pytest.mark.parametrize("loss", LOSSES)
+@pytest.mark.parametrize("change", HARMLESS)
+def test_a_holder_confirms_until_it_lacks_an_instance_even_after_a_restart(pair, change, loss):
+    owner, holder = pair
+    stated = owner.state()
+    HARMLESS[change](holder.table)
+    holder.shared.keep_up()
+    holder.start()
+    assert holder.check(OWNER, stated).holds
+    assert holder.check(OWNER, stated, "9").holds
+    assert not holder.check(OWNER, stated, "1").holds
+    LOSSES[loss](holder.table)
+    assert not holder.check(OWNER, stated).holds
+
+
+def test_a_failed_check_is_repeated_when_the_copy_is_back_and_a_success_is_kept(pair):
+    owner, holder = pair
+    stated = owner.state()
+    holder.table.forget_own("1")
+    assert not holder.check(OWNER, stated).holds
+    holder.table.hold_copy(study(1), [OWNER], 0)
+    assert holder.check(OWNER, stated).holds
+    holder.table.hold_own(study(9, origin=HOLDER), 0)
+    assert holder.shared.known(OWNER, stated).confirmation.holds
+
+
+def test_a_holder_confirms_if_the_owner_has_heard_of_new_copies_but_not_of_an_ending_lease(pair):
+    owner, holder = pair
+    holder.table.stop_renewing(["1"])
+    share(owner, holder, [7])
+    holder.table.hold_copy(study(8), [OWNER], 0)
+    assert holder.check(OWNER, owner.state()).holds
+
+
+def test_an_owner_confirms_a_grown_or_erased_study_but_not_a_lost_one(pair):
+    owner, holder = pair
+    stated = holder.state()
+    owner.table.hold_own(study(1, 3), 0)
+    owner.table.forget_study("2")
+    assert owner.check(HOLDER, stated).owns
+    owner.table.forget_own("3")
+    assert not owner.check(HOLDER, stated).owns
+    assert owner.shared.left_out() == ["3"]
+
+
+def test_an_ending_lease_is_a_gap_if_the_owner_lacks_the_study(pair):
+    owner, holder = pair
+    holder.table.stop_renewing(["1"])
+    owner.table.release(HOLDER, [study(1)], 0)
+    assert owner.check(HOLDER, holder.state()).owns
+    owner.table.forget_own("1")
+    assert not owner.check(HOLDER, holder.state()).owns
+    holder.table.set_holders(OWNER, "1", ())
+    assert holder.state().sets == ((0, 1),)
+
+
+def test_a_table_without_totals_is_summed_in_batches(pair, monkeypatch):
+    owner, _ = pair
+    stated = owner.state()
+    for table in ("placements", "summed", "unsummed", "summed_for", "term_history"):
+        owner.con.execute(f"DROP TABLE {table}")
+    monkeypatch.setattr(shared_studies, "BATCH", 2)
+    monkeypatch.setattr(shared_studies, "HISTORY", 3)
+    owner.start()
+    assert not owner.shared.keep_up()
+    assert owner.state() == stated
+    assert owner.con.execute("SELECT count(*) FROM term_history").fetchone() == (3,)
+
+
+def test_statements_and_checks_take_no_more_steps_with_more_studies(pair):
+    owner, holder = pair
+
+    def steps():
+        counted = []
+        for node in pair:
+            node.con.set_progress_handler(lambda: counted.append(1), 1)
+        assert holder.check(OWNER, owner.state()).holds
+        assert owner.check(HOLDER, holder.state()).owns
+        return len(counted)
+
+    few = steps()
+    share(owner, holder, range(5, 200))
+    assert steps() <= few + 20
