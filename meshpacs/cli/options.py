@@ -169,7 +169,7 @@ def config_fields(options: Mapping[str, Any]) -> dict[str, Any]:
 keep_option = click.option(
     "--keep",
     is_flag=True,
-    help="If an absent clinic hides studies, fetch them when it is back; see `meshpacs kept`.",
+    help="If a clinic is absent, ask it and fetch when it is back; see `meshpacs kept`.",
 )
 
 KEPT = (

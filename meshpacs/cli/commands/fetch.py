@@ -11,7 +11,7 @@ from meshpacs.cli.node_command import Answer, Output, caller_command
 from meshpacs.cli.options import FOLDER, KEPT, check_keep, keep_option
 from meshpacs.cli.output import Json, Line, Lines, listed, print_lines, progress_bar, warning
 from meshpacs.cli.wording import count_studies, duration, milliseconds, plural, size
-from meshpacs.common.errors import Unavailable
+from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.node.core.home import Home
 
 COMMANDS = {"Studies": {"fetch": "Copy a study from other clinics into this archive."}}
@@ -61,7 +61,8 @@ def fetch(
         body["emergency"] = emergency
     if to is not None and not home.is_of_service:
         body["to"] = str(to.absolute())
-    if keep and (found := _keep_if_out_of_reach(client, study_uid)):
+    found = _keep_if_incomplete(client, study_uid) if keep else {}
+    if "kept" in found and not found["matches"]:
         yield Answer({"kept": found["kept"]}, incomplete=True)
         yield Line("The study was not found, but it may be out of reach.", "bold yellow")
         yield from completeness(found["report"])
@@ -73,16 +74,26 @@ def fetch(
 
         done["exported"] = receive_study(client, study_uid, to.absolute())
         done["exported_to"] = str(to.absolute())
+    if "kept" in found:
+        done["kept"] = found["kept"]
     yield Answer(done, incomplete=done["partial"] or done["unheard"])
     yield from _result_lines(done)
+    if "kept" in found:
+        yield KEPT
 
 
-def _keep_if_out_of_reach(client: Client, study_uid: str) -> Json | None:
+def _keep_if_incomplete(client: Client, study_uid: str) -> Json:
+    """Search for a study, and return the answer. It has `kept` if the search was kept."""
     search = {"keys": [f"StudyInstanceUID={study_uid}"]}
     found = client.follow("/v1/find", search, lambda _: None, answer_s=FIND_S)
-    if found["matches"] or found["covered"]:
-        return None
-    return found | {"kept": client.post("/v1/kept", search, answer_s=FIND_S)}
+    if not found["complete"]:
+        try:
+            found["kept"] = client.post("/v1/kept", search, answer_s=FIND_S)
+        except LocalFault as fault:
+            if not found["matches"]:
+                raise
+            print_lines(warning(f"{fault.what} {fault.mend}"))  # the study can still be fetched
+    return found
 
 
 def _fetch(client: Client, body: Json) -> Json:

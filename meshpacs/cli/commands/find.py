@@ -149,16 +149,14 @@ def find(
     if is_for_script() and found["truncated"] and "limit" not in body and not words:
         found = _all_matches(client, body)
     is_lost = not found["matches"] and _lost(found["report"])
-    if keep and found["report"] and not _is_covered(found):
+    if keep and found["report"] and not found["complete"]:
         found["kept"] = client.post(
             "/v1/kept", {"text": words, "keys": body["keys"]}, answer_s=FIND_S
         )
     yield Answer(found, incomplete=is_lost or not found["complete"])
     yield from _found_lines(found)
     if keep:
-        yield (
-            KEPT if "kept" in found else "No clinic's studies are out of reach, so nothing is kept."
-        )
+        yield (KEPT if "kept" in found else "No clinic's answer is missing, so nothing is kept.")
     if not found["matches"] and (advice := _advice(keys)):
         yield advice
 

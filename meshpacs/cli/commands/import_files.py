@@ -13,7 +13,7 @@ from meshpacs.cli.client import Client, NodeNotRunning
 from meshpacs.cli.node_command import Answer, Output, caller_command
 from meshpacs.cli.output import Json, Line, Lines, listed, progress_text, warning
 from meshpacs.cli.wording import plural, size
-from meshpacs.common.errors import LocalFault, Refused
+from meshpacs.common.errors import LocalFault, MeshError, Refused
 from meshpacs.node.core.home import Home
 
 if TYPE_CHECKING:
@@ -179,7 +179,8 @@ def _import_events(home: Home, paths: list[Path], issuer: str) -> Iterator[Itera
             from meshpacs.node.incoming.receiver import import_offline
 
             try:
-                events = _offline_events(stack.enter_context(import_offline(home, paths, issuer)))
+                importing = stack.enter_context(import_offline(home, paths, issuer))
+                events = _offline_events(importing, home)
             except LocalFault as fault:
                 # After `up &` the node may have locked the home only now.
                 try:
@@ -221,13 +222,25 @@ def _send_files(home: Home, paths: list[Path], issuer: str) -> Generator[Json, N
     yield {"event": "imported", **counts, "finished": True}
 
 
-def _offline_events(importing: "OfflineImport") -> Iterator[Json]:
+def _offline_events(importing: "OfflineImport", home: Home) -> Iterator[Json]:
     """Yield the events that the admin API would send."""
     from meshpacs.node.core.view_json import to_json
 
     for outcome in importing:
         yield {"event": "file", **to_json(outcome)}
-    yield {"event": "imported", **to_json(importing.summary)}
+    summary = to_json(importing.summary)
+    if summary["stored"] and _may_have_members(home):
+        summary["awaits_start"] = True
+    yield {"event": "imported", **summary}
+
+
+def _may_have_members(home: Home) -> bool:
+    from meshpacs.node.core.init_join import read_stored_identity
+
+    try:
+        return len(read_stored_identity(home).roster.members()) > 1
+    except MeshError:  # the next start reports it
+        return True
 
 
 def import_lines(summary: Json, not_stored: list[Json]) -> Lines:
@@ -253,6 +266,12 @@ def import_lines(summary: Json, not_stored: list[Json]) -> Lines:
         if summary[key]
     ]
     yield Line(", ".join(parts) + ".", "yellow" if not_stored else "green")
+    if summary.get("awaits_start"):
+        yield Line(
+            "This node is not running. Other clinics will miss these studies until it starts, and "
+            "their searches may not warn of that.",
+            "yellow",
+        )
     if restricted is not None:
         yield "The erasures and corrections of the old home stay in force."
     if restricted:

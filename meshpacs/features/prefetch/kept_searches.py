@@ -1,7 +1,8 @@
-"""`KeptSearches`: searches that had a gap, which the prefetch repeats when a holder returns.
+"""`KeptSearches`: incomplete searches, which the prefetch repeats when a clinic returns.
 
-A kept search is for one patient or study. It ends when its answer has no gap and the studies are
-here, and its user sees that until it expires. It never uses emergency access.
+A kept search is for one patient or study. It ends when each clinic has itself answered once, its
+answer has no gap, and the studies are here. Its user sees that until it expires. It never uses
+emergency access.
 """
 
 import secrets
@@ -32,7 +33,7 @@ from meshpacs.query.merge import Match, QueryResult
 from meshpacs.query.naming import exact_values, named_in
 from meshpacs.query.order import moment_of
 from meshpacs.query.parser import parse_query
-from meshpacs.query.query import Query
+from meshpacs.query.query import MemberAnswer, Query
 from meshpacs.query.typed_search import ACCESSION, TypedSearch, read_search, typed_words
 
 DAY_S = 86_400
@@ -56,6 +57,8 @@ class KeptSearch(Frozen):
     wanted: tuple[str, ...] = ()
     """Those of the `found` studies that were not here."""
     state: KeptState = KeptState.WAITING
+    answered: tuple[str, ...] = ()
+    """The ids of the members that have answered it themselves. They may never all be on at once."""
 
     def read(self) -> TypedSearch:
         today = datetime.fromtimestamp(self.made_s, UTC).astimezone().date()
@@ -65,7 +68,7 @@ class KeptSearch(Frozen):
 class KeptPlan(Plan):
     search: KeptSearch
     gap_s: int = 0
-    """When the gap is expected to end; 0 if that is not known."""
+    """When the last awaited member is expected back; 0 if that is not known."""
     patients: tuple[StudyPatient, ...] = ()
     """Those of its last matches: a search by name may find a Patient ID that is restricted."""
 
@@ -197,11 +200,12 @@ class KeptSearches(Component):
         elif not (subject and subject.patient.patient_name) and _are_several(matches):
             state = KeptState.SEVERAL
         else:
-            missing = [e for e in (result.report.asked if result.report else ()) if e.is_missing]
+            asked = result.report.asked if result.report else ()
+            heard = {each.node.hex() for each in asked if not (each.is_missing or each.is_covered)}
+            search = replace(search, answered=tuple(sorted(heard.union(search.answered))))
+            missing = [e for e in asked if e.is_missing or e.node.hex() not in search.answered]
             plan.priors = dict([*zip(uids, matches, strict=True)][::-1][:MAX_KEPT_STUDIES])
-            plan.gap_s = (
-                max((e.absence.until_us for e in missing if e.absence), default=0) // SECOND
-            )
+            plan.gap_s = max(map(self._back_s, missing), default=0)
             plan.silent = tuple(each.node for each in missing)
         priors = plan.priors.items()
         plan.lacking = {uid for uid, m in priors if node not in m.holders or node in m.partial}
@@ -211,6 +215,12 @@ class KeptSearches(Component):
             wanted=tuple(dict.fromkeys((*search.wanted, *sorted(plan.lacking)))),
             state=state,
         )
+
+    def _back_s(self, absent: MemberAnswer) -> int:
+        """When a member's gap or its announced absence ends, whichever is later; 0 if unknown."""
+        member = self._context.roster.members().get(absent.node)
+        gap_s = absent.absence.until_us // SECOND if absent.absence else 0
+        return max(gap_s, member.away_until_s if member else 0)
 
     async def _is_secret(self, patients: Sequence[StudyPatient]) -> bool:
         return bool(await self._secret_patients([e.patient_id for e in patients if e.number]))

@@ -287,7 +287,7 @@ class Studies(Views):
             "silent": sum(
                 answer.status not in (Status.TRUNCATED, Status.ANSWERED) for answer in found.missing
             ),
-            "can_wait": any(each.is_missing for each in found.missing)
+            "can_wait": (bool(found.covered) or any(each.is_missing for each in found.missing))
             and not search.all_text
             and can_be_kept(search.text)
             and all(

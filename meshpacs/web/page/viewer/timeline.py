@@ -102,6 +102,7 @@ async def timeline_values(
         "possible": [[study_row(node, m, names) for m in each] for each in timeline.possible()],
         "missing": [names.get(member) or short(member) for member in timeline.uncovered],
         "gaps": [each.what for each in timeline.absences.values() if not each.covered],
+        "covered": [each.what for each in timeline.absences.values() if each.covered],
         "kept_text": "" if timeline.unsought else _as_typed(timeline.person.patient),
         "withholding": [names.get(member) or short(member) for member in timeline.withholding],
         "unsought": timeline.unsought,
