@@ -32,6 +32,7 @@ from rich.markup import escape
 from rich.table import Table
 
 from benchmarks import (
+    absence,
     browsers,
     collection,
     copies,
@@ -87,6 +88,7 @@ BENCHMARKS: dict[str, Callable[[BenchmarkContext], list[Figure]]] = {
 IN_MESH: dict[str, Callable[[Practice], list[Figure]]] = {
     "open": first_image.bench,
     "web": web.bench,
+    "absence": absence.bench,
     "dimse": dicom.bench,
 }
 """These share one start of the grown mesh. `dimse` is last, as it leaves studies to be copied."""

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from benchmarks import dicom, web
+from benchmarks import absence, dicom, web
 from benchmarks.measurement import BenchmarkContext, Figure, at_least, under
 from benchmarks.practice import AS_IF_ALONE, FAILURES, Practice, running_practice
 from meshpacs.mesh.replication.presence import WEEK, unpack_hours
@@ -79,6 +79,10 @@ def test_an_old_study_has_a_copy_and_is_fetched_over_the_line(mesh: GrownMesh) -
 def test_only_north_finds_the_restricted_patient(mesh: GrownMesh) -> None:
     keys = [f"PatientID={RESTRICTED.patient_id}"]
     assert [name for name in NAMES if ask(mesh, name, "/v1/find", keys=keys)["matches"]] == [NORTH]
+
+
+def test_searches_are_covered_while_the_practices_are_off(practice: Practice) -> None:
+    assert measured(absence.bench, practice)[absence.AT_HOLDER].goal == under(1.5)
 
 
 def test_each_request_is_compared_with_a_lone_node_and_orthanc(practice: Practice) -> None:
