@@ -1,5 +1,7 @@
 """A search says what an absent clinic hides, and warns only of a real gap."""
 
+import json
+
 import pytest
 
 from meshpacs.cli.commands.find import _missing
@@ -12,11 +14,13 @@ from meshpacs.node.replication.intervals import Intervals
 from meshpacs.node.replication.statements import statement_of
 from meshpacs.query.parser import parse_query
 from meshpacs.query.typed_text import with_text
+from meshpacs.web.admin_api import admin_app
 from meshpacs.web.admin_json import query_json
 from meshpacs.web.dicomweb.qido.parameters import missing_answers
 from tests.mesh.fetching.fetch_nodes import instance
 from tests.node.whole_nodes import ALL_STUDIES, local_mesh, study, uids
 from tests.waiting import until
+from tests.web.asgi_client import TOKEN, ask
 
 COPYING = {
     "copies_least": 2,
@@ -75,6 +79,9 @@ async def test_a_clean_stop_copies_the_last_study_and_is_covered_but_not_complet
         assert missing_answers(found) == ""
         assert query_json(found)["covered"]
     assert north.service.absences.searches["covered"] == 1
+    app = admin_app(north.service, token=TOKEN, host="127.0.0.1")
+    priors = json.loads((await ask(app, "POST", "/v1/patients/priors", {"study_uid": STUDY})).body)
+    assert (priors["missing"], priors["uncovered"]) == (["South"], [])
     done = await north.fetch(STUDY)
     assert (len(done.unheard), done.may_have_more, done.absences) == (1, [], (gone.what,))
 

@@ -8,8 +8,11 @@ from meshpacs.common.structs import replace
 from meshpacs.mesh.replication import coverage
 from meshpacs.mesh.replication.shared_studies import Check, SharedStudies
 from meshpacs.query.query import Status
+from meshpacs_sim.verification import coverage_histories
 from meshpacs_sim.verification.copy_rules import BrokenRule
 from meshpacs_sim.verification.coverage_histories import run_coverage_history
+
+pytestmark = pytest.mark.expensive
 
 
 def run(seeds):
@@ -22,6 +25,7 @@ def test_the_rules_hold_and_all_kinds_of_answers_occur():
 
 @pytest.mark.parametrize("believed", [{"holds": True}, {"owns": True}])
 def test_a_rule_breaks_if_members_confirm_what_they_have_lost(monkeypatch, believed):
+    monkeypatch.setattr(coverage_histories, "FAULTS", ("delete",))
     check = SharedStudies.check
     monkeypatch.setattr(
         SharedStudies, "check", lambda *a: Check(replace(check(*a).confirmation, **believed))
@@ -43,6 +47,7 @@ def test_a_rule_breaks_if_a_stop_is_believed_for_ever(monkeypatch):
 
 
 def test_a_rule_breaks_if_copies_for_a_former_member_are_no_gap(monkeypatch):
+    monkeypatch.setattr(coverage_histories, "FAULTS", ("crash", "destroy"))
     judged = coverage.Coverage
     monkeypatch.setattr(coverage, "Coverage", lambda **k: judged(**k | {"keeps_for_former": False}))
     with pytest.raises(BrokenRule):
