@@ -334,6 +334,7 @@ class Archive:
     correction = _on_index(stored_correction)
     losses = _on_index(index_reader.losses)
     lost_studies = _on_index(index_reader.lost_studies)
+    study_days = _on_index(index_reader.study_days)
     instance_counts = _on_index(index_reader.instance_counts)
     counts = _on_index(index_reader.counts)
     modalities_since = _on_index(index_reader.modalities_since)

@@ -1,6 +1,7 @@
 """Problems that an administrator must know of, each with its remedy."""
 
 from enum import IntEnum
+from typing import ClassVar
 
 from meshpacs.common.phrases import PLACEHOLDER, Phrase, phrase
 from meshpacs.common.structs import Frozen
@@ -58,6 +59,8 @@ class Problem(Frozen):
     what: str
     mend: str = ""
 
+    is_prominent: ClassVar[bool] = False
+
     @property
     def identity(self) -> str:
         """A text that stays the same until the problem ends, for alerts and metrics.
@@ -77,7 +80,13 @@ class Problem(Frozen):
 
     def format(self, **values: object) -> "Problem":
         """The problem with its two templates filled; see `phrases.py`."""
-        return Problem(self.level, phrase(self.what, **values), phrase(self.mend, **values))
+        return type(self)(self.level, phrase(self.what, **values), phrase(self.mend, **values))
+
+
+class ProminentNote(Problem):
+    """A note that changes no exit code, but that the page does not fold away with the others."""
+
+    is_prominent: ClassVar[bool] = True
 
 
 def _identity(message: str) -> str:

@@ -9,6 +9,7 @@ import threading
 from bisect import bisect_left
 from collections import OrderedDict
 from collections.abc import Iterable, Sequence
+from datetime import date
 from typing import NamedTuple
 
 from meshpacs.archive.files.blob_store import BlobName
@@ -18,6 +19,7 @@ from meshpacs.common.instances import Content, InstanceEntry, StudyState, study_
 from meshpacs.common.structs import Frozen
 from meshpacs.common.tally import NotDone
 from meshpacs.dataset.attributes import Record
+from meshpacs.dataset.dates import DAY_US
 
 STATES_KEPT = 65_536
 """Study states in the cache; one takes about 300 bytes."""
@@ -322,6 +324,22 @@ def instance_counts(con: sqlite3.Connection, study_uids: Iterable[str]) -> dict[
     """The number of visible instances of each of these studies."""
     count = "SELECT coalesce(sum(instance_count), 0) FROM studies WHERE study_uid = ?"
     return {uid: con.execute(count, (uid,)).fetchone()[0] for uid in study_uids}
+
+
+def study_days(con: sqlite3.Connection, study_uids: Iterable[str]) -> dict[str, int | None]:
+    """The date of each of these studies, in days since 1970; None if it is unknown.
+
+    A Study Date that is missing, invalid or later than the study's receipt counts as that day.
+    """
+    select = (
+        "SELECT min(day) FROM (SELECT study_date - ?2 AS day FROM studies"
+        "  WHERE study_uid = ?1 AND typeof(study_date) = 'integer'"
+        " UNION ALL SELECT (SELECT nullif(arrived_us, 0) / ?3 FROM instances"
+        "  WHERE instances.series = series.series LIMIT 1)"
+        " FROM studies JOIN series USING (study) WHERE study_uid = ?1)"
+    )
+    epoch = date(1970, 1, 1).toordinal()
+    return {uid: con.execute(select, (uid, epoch, DAY_US)).fetchone()[0] for uid in study_uids}
 
 
 def lost_studies(con: sqlite3.Connection, most: int) -> dict[str, Record | None]:

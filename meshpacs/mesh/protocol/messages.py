@@ -666,8 +666,23 @@ class LeasedStudy(Frozen):
     bytes: int
 
 
+class Reach(Frozen):
+    """The studies of one owner that no always-on member keeps."""
+
+    day: int
+    """The day of the youngest of them, since 1970."""
+    bytes: int
+    moves: bool
+    """Whether the owner's settings let them move to an always-on member."""
+
+
 class AskSpace(Message, tag=20):
     """Asks how much space a member has for copies. Sent hourly, it also shows who is online."""
+
+    ages: OmittedIfNone[tuple[tuple[int, int], ...]] = None
+    """For an always-on holder: the sender's copies there that could move, as days and bytes."""
+    reach: OmittedIfNone[Reach] = None
+    """The sender's studies that are missing at the always-on members, if there is such a member."""
 
 
 class Space(Message, tag=151):
@@ -677,6 +692,10 @@ class Space(Message, tag=151):
     used_bytes: int
     failing: bool = False
     """Whether the sender offers no space because its archive's disk is missing."""
+    limit_day: OmittedIfNone[int] = None
+    """The sender's age limit: only studies with a later day may displace others."""
+    excess_bytes: OmittedIfNone[int] = None
+    """In answer to `ages`: how many bytes of the oldest of these copies must make way."""
 
 
 class OfferAnswer(IntEnum):

@@ -23,6 +23,7 @@ Terms:
 - *gone*: absent for so many of its usual hours that its copies are replaced.
 - *demand*: the number of clinics that have used a study, weighted by how recently.
 - *extra copy*: one beyond `least`. Its lease is *surplus* once the coordinator wants it to end.
+- *move*: one more copy at a better place, after which the former one is an extra copy.
 
 The column `decider` and the messages named `Promises` mean coordinator and leases. They keep these
 names because stored files and metrics have them.
@@ -34,6 +35,7 @@ Read in this order:
 3. `offer_table.py`: how a missing copy is offered, accepted and leased.
 4. `exchange.py`: the conversations in which leases are renewed and copies released.
 5. `demand_table.py`: how uses raise the number of copies, and whose leases end again.
-6. `holder_sets.py` and `coverage.py`: how a search learns what an absent member hides.
-7. `lease_totals.py` and `shared_studies.py`: how that is stated and checked at a constant cost.
+6. `always_on.py` and `move_table.py`: how the youngest studies get the always-on space.
+7. `holder_sets.py` and `coverage.py`: how a search learns what an absent member hides.
+8. `lease_totals.py` and `shared_studies.py`: how that is stated and checked at a constant cost.
 """

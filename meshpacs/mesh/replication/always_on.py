@@ -18,7 +18,7 @@ from meshpacs.mesh.replication.extra_copies import room_for_extra, shortage
 from meshpacs.mesh.replication.placement import Candidate, is_always_on
 
 RECENT_DAYS = 7
-"""A study up to this age may take the last of an always-on member's space, and never makes way."""
+"""A study up to this age may take the last of an always-on member's space, and keeps it."""
 
 YOUNG_UP_TO = 0.7
 """Share of an always-on member's space that the copies within its age limit fill."""

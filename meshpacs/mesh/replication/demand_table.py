@@ -15,21 +15,16 @@ from meshpacs.mesh.protocol.messages import Space
 from meshpacs.mesh.replication import copy_count
 from meshpacs.mesh.replication.copy_count import demand
 from meshpacs.mesh.replication.extra_copies import choose_giving_way, shortage
-from meshpacs.mesh.replication.lease_schema import EXCLUDED
+from meshpacs.mesh.replication.lease_schema import COUNTS
 from meshpacs.mesh.replication.lease_table import LeaseTable
 from meshpacs.mesh.replication.policy import POLICY, Policy, Study
+from meshpacs.mesh.replication.study_ages import StudyAges
 
 Use = tuple[str, NodeId, int]
 """Study Instance UID, the clinic that has used the study, and the day since 1970."""
 
 # Release 0.2.0 has a row for each day on which a clinic has retrieved a study.
 _LATEST = "SELECT study_uid, max(day) FROM retrievals WHERE {} GROUP BY study_uid, clinic"
-
-_COUNTS = (
-    "(copies.root = studies.root AND NOT leaving AND NOT failed"
-    f" AND holder NOT IN gone AND NOT {EXCLUDED})"
-)
-"""SQL condition: the copy counts."""
 
 
 class StudyDemand(Frozen):
@@ -54,6 +49,7 @@ class DemandTable:
         self._table = table
         self._policy = policy
         self._reported = copy_count.DailyLimit()
+        self.ages = StudyAges(con, node)
 
     def note_uses(
         self,
@@ -82,6 +78,7 @@ class DemandTable:
             self._con.execute(
                 "DELETE FROM retrievals WHERE study_uid = ? AND clinic = ? AND day < ?", use
             )
+            self.ages.note_use(study_uid, day)
             noted[study_uid] = None
         self._con.executemany(
             "INSERT OR REPLACE INTO cached_at VALUES (?, ?, ?)",
@@ -96,6 +93,10 @@ class DemandTable:
         study is marked as one that may have surplus leases.
         """
         self.decide(study_uid, most, today)
+        self.end_unwanted(study_uid)
+
+    def end_unwanted(self, study_uid: str) -> None:
+        """Let a study's leases beyond the wanted number end, even if no holder lacks space."""
         self._con.execute("INSERT OR IGNORE INTO lowered VALUES (?)", (study_uid,))
 
     def forget_cached(self, member: NodeId, study_uids: Iterable[str]) -> None:
@@ -139,16 +140,36 @@ class DemandTable:
         found, least = self._wanted(study_uid), self._table.least
         if found is None or found[1] != self._node:
             return False
-        before = max(found[0], least)
-        uses = self._con.execute(_LATEST.format("study_uid = ?"), (study_uid,))
-        study = Study(study_uid, demand(today - day for _, day in uses), before, least, most)
+        study = self.study(study_uid, most, today)
         wanted = study.limited(self._policy.wanted_copies(study))
         stored = wanted if wanted > least else 0  # so that it follows a lower `least`
         if stored != found[0]:
             self._table.set_wanted(study_uid, stored)
-        if wanted < before:
-            self._con.execute("INSERT OR IGNORE INTO lowered VALUES (?)", (study_uid,))
-        return wanted > before
+        if wanted < study.wanted:
+            self.end_unwanted(study_uid)
+        return wanted > study.wanted
+
+    def study(self, study_uid: str, most: int, today: int) -> Study:
+        """Describe a listed study for the `Policy`. Without a date, its last change counts."""
+        number, wanted, day = self._con.execute(
+            "SELECT study, wanted, ifnull(day, changed_s / ?) FROM studies"
+            " LEFT JOIN ages USING (study) WHERE study_uid = ?",
+            (copy_count.DAY_S, study_uid),
+        ).fetchone()
+        uses = [day for _, day in self._con.execute(_LATEST.format("study_uid = ?"), (study_uid,))]
+        holders = self._con.execute(
+            f"SELECT holder FROM studies JOIN copies USING (study) WHERE study = ? AND {COUNTS}",  # noqa: S608
+            (number,),
+        )
+        return Study(
+            uid=study_uid,
+            demand=demand(today - used for used in uses),
+            wanted=max(wanted, self._table.least),
+            least=self._table.least,
+            most=most,
+            age_days=max(0, today - max([day, *uses])),
+            holders=tuple(NodeId(holder) for (holder,) in holders),
+        )
 
     def note_space(self, member: NodeId, space: Space) -> None:
         """Record whether extra copies must give way at a member, for its next renewal."""
@@ -167,7 +188,12 @@ class DemandTable:
 
         `hours` has the usual hours of this node, and of the members that can end surplus leases.
         """
-        shortages = dict(self._con.execute("SELECT node, bytes FROM shortages"))
+        shortages = dict(
+            self._con.execute(
+                "SELECT node, bytes FROM shortages"
+                " WHERE node NOT IN (SELECT node FROM always_on WHERE by_age)"
+            )
+        )
         found = [
             study_uid
             for (study_uid,) in self._con.execute(
@@ -178,9 +204,24 @@ class DemandTable:
             ).fetchall()
             if holder in self._ending(study_uid, hours, shortages)
         ]
+        found += self._displaced(holder, hours, shortages)
         if holder in shortages and holder in hours:
             found += self._giving_way(holder, hours, shortages)
         return tuple(dict.fromkeys(found))[:MAX_COPIES_PER_MESSAGE]
+
+    def _displaced(
+        self, holder: NodeId, hours: Mapping[NodeId, int], short: Collection[NodeId]
+    ) -> list[str]:
+        """The copies that make way at an always-on holder, and that are no longer needed."""
+        rows = self._con.execute(
+            f"SELECT study_uid, {COUNTS} AS counts FROM displaced"  # noqa: S608
+            " CROSS JOIN studies USING (study) CROSS JOIN copies USING (study, holder)"
+            " WHERE holder = ?2 AND decider = ?3 AND NOT leaving AND good - counts >= ?1 LIMIT ?4",
+            (self._table.least, holder, self._node, MAX_COPIES_PER_MESSAGE),
+        ).fetchall()
+        return [
+            uid for uid, counts in rows if not counts or holder in self._ending(uid, hours, short)
+        ]
 
     def _giving_way(
         self, holder: NodeId, hours: Mapping[NodeId, int], shortages: Mapping[NodeId, int]
@@ -192,7 +233,7 @@ class DemandTable:
         """
         missing = shortages[holder]
         for study_uid, size, leaving, counts in self._con.execute(
-            f"SELECT study_uid, size, leaving, {_COUNTS} AS counts"  # noqa: S608
+            f"SELECT study_uid, size, leaving, {COUNTS} AS counts"  # noqa: S608
             " FROM copies CROSS JOIN studies USING (study)"
             " WHERE holder = ?2 AND decider = ?3 AND good - counts >= ?1"
             " ORDER BY leaving DESC, good - counts - max(wanted, ?1) DESC, changed_s, study",
@@ -212,7 +253,8 @@ class DemandTable:
         """The holders of a study whose leases can end together, so that `least` copies stay.
 
         Every holder gets the same answer, so two that renew at once do not rely on each other.
-        Those that are `short` of space come first, and the node's policy cannot keep them.
+        Displaced copies come first, then those of holders that are `short` of space. The node's
+        policy cannot keep either.
         """
         number, extra, unwanted = self._con.execute(
             "SELECT study, good - ?1, (good - max(wanted, ?1)) * (study_uid IN lowered)"
@@ -222,13 +264,16 @@ class DemandTable:
         counted = self._con.execute(
             "SELECT holder, holder IN (SELECT clinic FROM cached_at WHERE study_uid = ?3)"  # noqa: S608
             f" FROM copies JOIN studies USING (study) WHERE study = ?1 AND holder != ?2"
-            f" AND {_COUNTS}",
+            f" AND {COUNTS}",
             (number, self._node, study_uid),
         ).fetchall()
         holders = {one: hours[one] for one, _ in counted if one in hours}
         users = [one for one, is_user in counted if is_user]
         own_hours = hours.get(self._node, 0)
-        ending = choose_giving_way(holders, short, own_hours, users, extra)
+        displaced = self._con.execute("SELECT holder FROM displaced WHERE study = ?", (number,))
+        ending = choose_giving_way(holders, [one for (one,) in displaced], own_hours, users, extra)
+        others = {one: its for one, its in holders.items() if one not in ending}
+        ending += choose_giving_way(others, short, own_hours, users, extra - len(ending))
         if unwanted > len(ending):
             others = {one: its for one, its in holders.items() if one not in ending}
             ending += self._policy.choose_surplus(others, own_hours, users, unwanted - len(ending))

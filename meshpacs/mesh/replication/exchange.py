@@ -34,7 +34,7 @@ def _renew(
     until_s, digests = table.renew(to, now_s)
     differing = yield messages.RenewPromises(until_s, digests)
     if not isinstance(differing, messages.DifferingGroups):
-        raise _unexpected(differing)
+        raise unexpected(differing)
     for group in differing.groups:
         if group >= len(digests):
             raise PeerFault("It named a group of leases that does not exist.")
@@ -60,7 +60,7 @@ def _send_leases(table: LeaseTable, to: NodeId, leases: messages.Promises) -> Co
     """Send leases, and note who else holds the studies."""
     noted = yield leases
     if not isinstance(noted, messages.Noted) or len(noted.holders) != len(leases.studies):
-        raise _unexpected(noted)
+        raise unexpected(noted)
     for (study, _), holders in zip(leases.studies, noted.holders, strict=True):
         table.set_holders(to, study.study_uid, holders)
 
@@ -73,7 +73,7 @@ def ask_release(
         asked = study_uids[at : at + MAX_COPIES_PER_MESSAGE]
         answer = yield messages.ReleaseCopies(table.held(asked))
         if not isinstance(answer, messages.Released) or not set(answer.studies) <= set(asked):
-            raise _unexpected(answer)
+            raise unexpected(answer)
         released += answer.studies
         table.resume_renewing(sorted(set(asked).difference(answer.studies)), now_s)
 
@@ -102,5 +102,6 @@ def answer(table: LeaseTable, peer: NodeId, message: Message, now_s: int) -> Mes
             raise PeerFault(f"A {type(message).__name__} came on a link for copies.")
 
 
-def _unexpected(message: Message) -> PeerFault:
+def unexpected(message: Message) -> PeerFault:
+    """The fault of a member whose message does not answer the request."""
     return PeerFault(f"A {type(message).__name__} came that does not answer the request.")

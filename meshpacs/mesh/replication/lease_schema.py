@@ -1,5 +1,7 @@
 """The tables of the `LeaseTable`, and conditions for queries on them."""
 
+from collections.abc import Iterable
+
 from meshpacs.common.ids import NodeId
 
 SCHEMA = """
@@ -93,6 +95,45 @@ CREATE TABLE IF NOT EXISTS other_leases (
 -- Copies of erased or restricted studies, until their holder renews its leases without them.
 CREATE TABLE IF NOT EXISTS withdrawn_copies (holder BLOB NOT NULL, root BLOB NOT NULL);
 
+-- The ages of own studies, in days since 1970. Unlike `retrievals`, it keeps the last use for good.
+CREATE TABLE IF NOT EXISTS ages (
+    study    INTEGER PRIMARY KEY,
+    date_day INTEGER NOT NULL,             -- its date, or its receipt if that is earlier
+    used_day INTEGER NOT NULL,
+    moves    INTEGER NOT NULL DEFAULT 0,   -- since that use
+    day      INTEGER AS (max(date_day, used_day)) STORED
+);
+CREATE INDEX IF NOT EXISTS ages_unmoved ON ages (day) WHERE moves = 0;
+
+-- Moves that are under way.
+CREATE TABLE IF NOT EXISTS moving (
+    study   INTEGER PRIMARY KEY,
+    target  BLOB    NOT NULL,
+    since_s INTEGER NOT NULL
+);
+
+-- Copies that must make way at a full always-on holder.
+CREATE TABLE IF NOT EXISTS displaced (
+    study  INTEGER NOT NULL,
+    holder BLOB    NOT NULL,
+    PRIMARY KEY (study, holder)
+) WITHOUT ROWID;
+
+-- A trigger, so that no study inherits these rows with the number of one that 0.5.0 has removed.
+CREATE TRIGGER IF NOT EXISTS forget_moves AFTER DELETE ON studies BEGIN
+    DELETE FROM ages WHERE study = OLD.study;
+    DELETE FROM moving WHERE study = OLD.study;
+    DELETE FROM displaced WHERE study = OLD.study;
+END;
+
+-- Members that are or were always on.
+CREATE TABLE IF NOT EXISTS always_on (
+    node      BLOB    PRIMARY KEY,
+    offered   INTEGER NOT NULL,            -- bytes, at the last clear change
+    most_used INTEGER NOT NULL,            -- bytes, since it was new, resized or emptied
+    by_age    INTEGER NOT NULL             -- only displaced copies give way there
+) WITHOUT ROWID;
+
 -- Members at which extra copies must give way, by the space that they have last reported.
 CREATE TABLE IF NOT EXISTS shortages (node BLOB PRIMARY KEY, bytes INTEGER NOT NULL) WITHOUT ROWID;
 """
@@ -105,6 +146,17 @@ EXCLUDED = (
     " WHERE allowed.origin = studies.origin AND allowed.holder = copies.holder))"
 )
 """SQL condition: the study's owner does not allow this copy."""
+
+COUNTS = (
+    "(copies.root = studies.root AND NOT leaving AND NOT failed"
+    f" AND holder NOT IN gone AND NOT {EXCLUDED})"
+)
+"""SQL condition: the copy counts."""
+
+
+def listed(nodes: Iterable[NodeId]) -> str:
+    """These members as an SQL list."""
+    return "(" + ", ".join(f"x'{node.hex()}'" for node in nodes) + ")"
 
 
 def owned_by(node: NodeId) -> str:

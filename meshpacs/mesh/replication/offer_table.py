@@ -6,7 +6,7 @@ offer can be repeated. The tables are in the database of the `LeaseTable`.
 
 import sqlite3
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from types import MappingProxyType
 from typing import Any
 
@@ -141,13 +141,15 @@ class OfferTable:
         hours: Mapping[NodeId, int],
         now_s: int,
         others: Iterable[Candidate] = (),
+        is_too_old: Callable[[Candidate, LeasedStudy, int], bool] = lambda *_: False,
     ) -> dict[NodeId, tuple[StudyHolders, ...]]:
         """Choose holders for the studies that lack copies; return what to offer to each member now.
 
         The offers are in the order in which copies shall be made. `members` has this node, too,
         which repairs its own copy if it is damaged. `hours` has the usual hours of all of them.
         `others` are not partners, and get only studies that they use, or a needed copy that fits
-        nowhere. They include the members that are full.
+        nowhere. They include the members that are full. A member for which a study `is_too_old`
+        gets it only if no other can.
         """
         self._end_offers(now_s)
         open_offers = Counter[NodeId]()
@@ -190,7 +192,14 @@ class OfferTable:
                     and open_offers[member.node] < OPEN_OFFERS
                     and (nth < owed.needed or _takes_extra(member, study))
                 ]
-                chosen = self._choose(owed, able, hours)
+                suited = [
+                    one
+                    for one in able
+                    if one.node in (self._node, *owed.holders) or not is_too_old(one, study, now_s)
+                ]
+                chosen = self._choose(owed, suited, hours)
+                if chosen is None and suited != able:
+                    chosen = self._choose(owed, able, hours)
                 if chosen is None:
                     if nth < owed.needed:
                         unplaced.append(owed)
@@ -200,18 +209,28 @@ class OfferTable:
                 free[chosen.node] = replace(chosen, used_bytes=chosen.used_bytes + study.bytes)
                 due.append(chosen.node)
             for holder in due:
-                offers.setdefault(holder, []).append(self._note_offer(owed, holder, now_s))
+                self.note_offer(study, holder, now_s)
+                offers.setdefault(holder, []).append((study, owed.holders))
         for holder, owed in self._ask_for_space(unplaced, free.values()):
-            offers.setdefault(holder, []).append(self._note_offer(owed, holder, now_s))
+            self.note_offer(owed.study, holder, now_s)
+            offers.setdefault(holder, []).append((owed.study, owed.holders))
         return {holder: tuple(some) for holder, some in offers.items()}
 
-    def _note_offer(self, owed: OwedStudy, holder: NodeId, now_s: int) -> StudyHolders:
+    def note_offer(self, study: LeasedStudy, holder: NodeId, now_s: int) -> None:
+        """Record that a study is offered to a member, or offered again."""
         self._con.execute(
             "INSERT INTO offers VALUES (?1, ?2, ?3, ?4, 0, ?5, 0) ON CONFLICT DO UPDATE"
             " SET root = excluded.root, due_s = excluded.due_s",
-            (owed.study.study_uid, holder, owed.study.root, now_s, now_s + ASK_AGAIN_S),
+            (study.study_uid, holder, study.root, now_s, now_s + ASK_AGAIN_S),
         )
-        return owed.study, owed.holders
+
+    def is_copying_owed(self) -> bool:
+        """Whether a member has an open offer of a study that lacks copies."""
+        found = self._con.execute(
+            "SELECT 1 FROM offers CROSS JOIN studies USING (study_uid)"
+            " WHERE NOT refused AND lacking > 0"
+        )
+        return found.fetchone() is not None
 
     def _ask_for_space(
         self, unplaced: Collection[OwedStudy], members: Iterable[Candidate]
@@ -222,7 +241,11 @@ class OfferTable:
         """
         if not unplaced:
             return
-        busy = {holder for (holder,) in self._con.execute("SELECT DISTINCT holder FROM offers")}
+        rows = self._con.execute(
+            "SELECT DISTINCT holder FROM offers WHERE study_uid NOT IN"
+            " (SELECT study_uid FROM moving CROSS JOIN studies USING (study) WHERE NOT lacking)"
+        )
+        busy = {holder for (holder,) in rows}
         left = sorted(unplaced, key=lambda owed: owed.study.bytes)
         for member in (one for one in members if one.node not in busy):
             for owed in left:
@@ -248,7 +271,8 @@ class OfferTable:
         self._con.execute(
             "DELETE FROM offers WHERE since_s > ?1"  # the clock was wrong
             " OR CASE refused WHEN 1 THEN due_s NOT BETWEEN ?1 + 1 AND ?1 + ?2 ELSE NOT EXISTS"
-            " (SELECT 1 FROM studies WHERE studies.study_uid = offers.study_uid AND lacking > 0"
+            " (SELECT 1 FROM studies WHERE studies.study_uid = offers.study_uid"
+            "  AND (lacking > 0 OR (study, offers.holder) IN (SELECT study, target FROM moving))"
             "  AND NOT EXISTS (SELECT 1 FROM copies WHERE copies.study = studies.study"
             "   AND copies.holder = offers.holder AND copies.root = studies.root AND NOT leaving))"
             " END",

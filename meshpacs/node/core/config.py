@@ -354,6 +354,11 @@ class Config(Frozen):
         'Members that may store the studies of this clinic: "*" for all, or names or ids.',
         kind="members",
     )] = ("*",)
+    copies_moves: Annotated[bool, Setting(
+        "copies.moves", "false",
+        "Move the copies of this clinic's studies, so that nodes that are always on have the most "
+        "recent ones.",
+    )] = True
     copies_limits: Annotated[tuple[str, ...], Setting(
         "copies.limits", '["mon-fri 08:00-18:00 2 Mbit/s", "sat,sun unlimited", "20 Mbit/s"]',
         "Bandwidth limits for replication in each direction, by local time, of at least 0.1 "

@@ -13,7 +13,7 @@ from meshpacs.common.ids import SECOND, NodeId
 from meshpacs.common.limits import MAX_CONFIRMATIONS, MAX_MEMBERS
 from meshpacs.common.members import Member
 from meshpacs.common.phrases import joined, phrase
-from meshpacs.common.problems import Health, Problem
+from meshpacs.common.problems import Health, Problem, ProminentNote
 from meshpacs.common.structs import Component, replace
 from meshpacs.mesh.protocol.messages import Confirmation, Confirmations, ConfirmCopies
 from meshpacs.mesh.replication.coverage import Coverage, coverage_of, witnesses
@@ -38,6 +38,9 @@ SILENT_S = 30.0
 
 LATE_HOURS = 2
 """Usual hours that a member may have missed, and still be expected at its next opening."""
+
+LARGE_PERCENT = 20
+"""Share of the studies from which a forecast gap is shown prominently."""
 
 SHORTFALLS = 3
 """Maximum periods that the forecast names."""
@@ -289,7 +292,8 @@ class Absences(Component):
             )
             named = joined(*(WEEKDAYS[day] for day in sorted(weekdays)), by=", ")
             when = phrase("Every day") if len(weekdays) >= 7 else phrase("On {days}", days=named)
-            yield Problem(
+            kind = ProminentNote if percent >= LARGE_PERCENT else Problem
+            yield kind(
                 Health.FINE,
                 "{when} from {start} to {stop}, about {n} % of the studies in the mesh will be "
                 "out of reach.",

@@ -53,6 +53,8 @@ class _StudyNow(Frozen):
     erased: bool
     """Whether part of the study was erased at all members."""
     given_up: bool
+    day: int | None
+    """The study's date, in days since 1970."""
 
 
 class ArchiveWatcher:
@@ -219,7 +221,7 @@ class ArchiveWatcher:
     def _read(self, uids: Sequence[str]) -> list[_StudyNow]:
         archive = self._executor.archive
         lost, restricted = {loss.study_uid for loss in archive.losses()}, self._rules.restricted()
-        studies = []
+        days, studies = archive.study_days(uids), []
         for uid in uids:
             entries = archive.study_entries(uid)
             size = sum(entry.size_bytes for entry in entries)
@@ -230,7 +232,9 @@ class ArchiveWatcher:
             # An incomplete study counts as lost, so that its missing instances are fetched back.
             lacks = uid in lost or self._rules.is_incomplete(uid)
             given_up = self._rules.is_given_up(uid, archive)
-            studies.append(_StudyNow(study, own, lacks, uid in restricted, erased, given_up))
+            studies.append(
+                _StudyNow(study, own, lacks, uid in restricted, erased, given_up, days[uid])
+            )
         return studies
 
     def _note_study(self, now: _StudyNow, now_s: int) -> NodeId | None:
@@ -260,6 +264,8 @@ class ArchiveWatcher:
             store.table.hold_copy(replace(study, origin=copy.origin), (), now_s)
             coordinator = None if copy.decider == self._node else copy.decider
         store.set_restricted(uid, restricted=now.restricted)
+        if now.own:
+            store.demand.ages.note_dates({uid: now.day})
         return coordinator
 
     async def incomplete(self) -> tuple[str, ...]:

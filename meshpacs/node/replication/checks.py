@@ -1,18 +1,23 @@
 """Health checks of replication: studies with too few copies, and why."""
 
+import math
 from collections.abc import Collection, Iterator, Sequence
 
 from meshpacs.common.ids import SECOND, Micros, NodeId
+from meshpacs.common.limits import GIB
 from meshpacs.common.phrases import counted, joined, phrase
-from meshpacs.common.problems import Health, Problem
+from meshpacs.common.problems import Health, Problem, ProminentNote
 from meshpacs.mesh.replication.lease_schema import owned_by
 from meshpacs.node.core.checks import day_of
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.replication.copy_store import CopyStore
-from meshpacs.node.replication.views import CopiesView, CopyMemberView
+from meshpacs.node.replication.views import AlwaysOnView, CopiesView, CopyMemberView
 
 UNCONFIRMED_US = 7 * 86_400 * SECOND
 """Time without an answer after which a holder is reported, whatever its usual hours are."""
+
+NOON_US = 12 * 3600 * SECOND
+"""Added to the start of a day in UTC, so that it has the same date in local time."""
 
 SHOWN = 10
 """Maximum lost studies that a problem names."""
@@ -56,6 +61,8 @@ def copy_problems(
             "This node offers no space for the studies of other clinics.",
             "Set copies.space_gib in config.toml: replication needs space at the members.",
         )
+    if copies.always_on is not None:
+        yield from _reach_notes(copies.always_on, now_us)
     apart = [member.name for member in copies.members if not member.takes_part]
     if copies.least > 1 and apart:
         yield Problem(
@@ -71,6 +78,47 @@ def copy_problems(
             "copies, and while this node is gone it may pass them on to each other.",
             "Ask them to update.",
         ).format(names=", ".join(older))
+
+
+def _reach_notes(reach: AlwaysOnView, now_us: Micros) -> Iterator[Problem]:
+    """Say how far back the always-on nodes have the mesh's studies, and what would cover all."""
+    names = ", ".join(reach.names)
+    if not reach.missing_bytes:
+        what = phrase("The always-on nodes ({names}) have all shared studies.", names=names)
+    elif reach.since_us > now_us:
+        what = phrase(
+            "The always-on nodes ({names}) lack {n} GiB of studies, including some of today.",
+            names=names,
+            n=_gib(reach.missing_bytes),
+        )
+    else:
+        what = phrase(
+            "The always-on nodes ({names}) have the studies made or used since {day}. They lack "
+            "{n} GiB of older ones.",
+            names=names,
+            day=day_of(reach.since_us + NOON_US),
+            n=_gib(reach.missing_bytes),
+        )
+    if reach.unknown:
+        left_out = "This leaves out {names}: no report has come, or an older version runs there."
+        what = joined(what, phrase(left_out, names=", ".join(reach.unknown)))
+    if not reach.missing_bytes:
+        yield Problem(Health.FINE, what)
+        return
+    remedies = []
+    if reach.lacking_bytes:
+        more = "{n} GiB more in copies.space_gib there would cover all."
+        remedies.append(phrase(more, n=math.ceil(reach.lacking_bytes / GIB)))
+    if reach.unmoved:
+        barred = "The settings under [copies] at {names} keep studies from moving there."
+        remedies.append(phrase(barred, names=", ".join(reach.unmoved)))
+    if not remedies:
+        remedies.append(phrase("There is space for all. Copies move while their owners are on."))
+    yield ProminentNote(Health.FINE, what, joined(*remedies))
+
+
+def _gib(size: int) -> str:
+    return phrase("under 1") if size < GIB else str(round(size / GIB))
 
 
 def missing_studies(

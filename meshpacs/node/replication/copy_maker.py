@@ -38,6 +38,9 @@ from meshpacs.node.replication.pending_writes import PendingWrites
 COPIES_AT_ONCE = 4
 """Studies that are copied at the same time, so that small ones do not wait for round trips."""
 
+FURTHER_AT_ONCE = 2
+"""Running copies from which no move or extra copy begins, so that a needed one need not wait."""
+
 LOOK_S = 15.0
 """Poll interval in seconds for copies whose next attempt is due."""
 
@@ -172,12 +175,14 @@ class CopyMaker(Component):
         await self._used.store(self._note_fetched)
         if len(self._running) >= COPIES_AT_ONCE:
             return
-        now_s = self._context.clock.wall_s()
+        now_s, least = self._context.clock.wall_s(), max(2, self._store.table.least)
         for accepted in await self._store.do(
             lambda _: self._store.offers.next_accepted(COPIES_AT_ONCE + len(self._running), now_s)
         ):
             uid = accepted.study.study_uid
-            if uid not in self._running and len(self._running) < COPIES_AT_ONCE:
+            is_further = self._node not in accepted.holders and len(accepted.holders) >= least
+            most = FURTHER_AT_ONCE if is_further else COPIES_AT_ONCE
+            if uid not in self._running and len(self._running) < most:
                 self._running[uid] = trio.CancelScope()
                 self._copier.start_soon(self._copy, accepted)
 

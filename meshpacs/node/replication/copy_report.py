@@ -27,7 +27,8 @@ NO_SPACE = Space(0, 0)
 
 _OWED = (
     "(lacking > 0 AND (good < ?1 OR bytes <= ?4 OR study IN absent"
-    " OR study_uid IN (SELECT study_uid FROM offers WHERE NOT refused)))"
+    " OR study_uid IN (SELECT study_uid FROM offers WHERE NOT refused)"
+    "  AND study NOT IN (SELECT study FROM moving)))"
 )
 """SQL condition: a study is owed a copy. An extra copy for which members lack space is not owed."""
 
@@ -211,9 +212,11 @@ class CopyReport(Component):
                     holder, name_of(holder), state, until_us, held, confirmed_us
                 )
             coming = con.execute(
-                "SELECT holder FROM offers WHERE study_uid = ? AND NOT refused", (study_uid,)
+                "SELECT holder FROM offers WHERE study_uid = ? AND NOT refused"
+                " AND (? OR holder IN (SELECT target FROM moving WHERE study = ?))",
+                (study_uid, lacking, number),
             ).fetchall()
-            for (holder,) in coming if lacking else ():
+            for (holder,) in coming:
                 copies[holder] = CopyView(holder, name_of(holder), CopyState.COPYING)
             plan = _plan(coordinator, node, names, lacking, [holder for (holder,) in coming])
             wanted = 1 if wanted == RESTRICTED else max(wanted, least)

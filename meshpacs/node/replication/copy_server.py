@@ -35,6 +35,7 @@ from meshpacs.node.core.context import NodeContext
 from meshpacs.node.replication.copy_maker import CopyMaker
 from meshpacs.node.replication.copy_store import CopyStore
 from meshpacs.node.replication.hourly_contacts import HourlyContacts
+from meshpacs.node.replication.moves import Moves
 from meshpacs.node.replication.storage_proofs import StorageProofs
 from meshpacs.node.replication.study_rules import StudyRules
 from meshpacs.node.replication.takeover import Takeover
@@ -56,6 +57,7 @@ class CopyServer(Component):
     _rules: StudyRules
     _takeover: Takeover
     _demand: UsageReports
+    _moves: Moves
 
     async def serve(self, link: Link) -> None:
         """Answer one member until its link ends. Never raises for the member's faults."""
@@ -87,7 +89,8 @@ class CopyServer(Component):
             case AskSpace():
                 space, now_s = await self._maker.space(), self._context.clock.wall_s()
                 awaited = await self._store.call(self._store.offers.awaited_bytes, now_s)
-                return replace(space, used_bytes=space.used_bytes + awaited)
+                space = replace(space, used_bytes=space.used_bytes + awaited)
+                return await self._moves.answer(peer, message, space)
             case ProveCopies():
                 return await self._proofs.answer(message)
             case OfferCopies(studies):
@@ -96,9 +99,7 @@ class CopyServer(Component):
                 has_space = peer in self._contacts.spaces
                 return await self._demand.answer(peer, message, has_space=has_space)
             case _:
-                # Older versions would not end a surplus lease.
-                outdated, hours = self._context.outdated_members(), self._contacts.hours()
-                hours = {node: its for node, its in hours.items() if node not in outdated}
+                hours = self._contacts.current_hours()
                 answer = await self._store.call(self._answer_from_table, peer, message, hours)
                 if isinstance(message, Promises) and not message.groups:
                     self._on_copied(sum(study.bytes for study, _ in message.studies))

@@ -12,8 +12,10 @@ import msgspec
 
 from meshpacs.common.ids import Digest, NodeId
 from meshpacs.common.structs import Frozen
+from meshpacs.mesh.protocol.messages import Space
 from meshpacs.mesh.replication.demand_table import DemandTable
 from meshpacs.mesh.replication.lease_table import LeaseTable
+from meshpacs.mesh.replication.move_table import MoveTable
 from meshpacs.mesh.replication.offer_table import OfferTable
 from meshpacs.mesh.replication.shared_studies import SharedStudies
 from meshpacs.node.core.sqlite_store import SqliteStore
@@ -103,6 +105,7 @@ class CopyStore(SqliteStore):
         self.table = LeaseTable(con, node, least, started_s)
         self.offers = OfferTable(con, node, self.table)
         self.demand = DemandTable(con, node, self.table)
+        self.moves = MoveTable(con, node, self.table, self.offers, self.demand)
         self.shared = SharedStudies(con, node, self.table)
         self.dropping: set[str] = set()
         """Cached copies whose data is being deleted."""
@@ -136,6 +139,11 @@ class CopyStore(SqliteStore):
         self._con.execute(
             "INSERT OR REPLACE INTO facts VALUES (?, ?)", (name, msgspec.json.encode(value))
         )
+
+    def note_space(self, member: NodeId, space: Space) -> None:
+        """Record the space that a member has reported, for extra copies and for moves."""
+        self.demand.note_space(member, space)
+        self.moves.displaced.note_space(member, space)
 
     # ------------------------------------------------------------ this node's archive
 

@@ -19,7 +19,7 @@ from meshpacs.common.logger import log
 from meshpacs.common.members import Member
 from meshpacs.common.structs import Mutable, field
 from meshpacs.common.workers import UNTIL_WOKEN, Worker, logged
-from meshpacs.mesh.protocol.messages import AskSpace, Space
+from meshpacs.mesh.protocol.messages import AskSpace, Reach, Space
 from meshpacs.mesh.replication import presence
 from meshpacs.mesh.replication.exchange import renew_leases
 from meshpacs.mesh.replication.placement import NEARLY_FULL, Candidate
@@ -108,6 +108,8 @@ class HourlyContacts:
         """Members that did not answer, with their `_ways` then."""
         self.spaces: dict[NodeId, Space] = {}
         """The space offered by each member that was online at the last contact."""
+        self.reach: Reach | None = None
+        """This clinic's studies that no always-on member has. Each contact reports them."""
         self.attendance: dict[NodeId, presence.Attendance] = {}
         """Presence of the members that take part."""
         self.gone: frozenset[NodeId] = frozenset()
@@ -132,6 +134,11 @@ class HourlyContacts:
             for node, member in self._context.roster.members().items()
             if member.hours
         }
+
+    def current_hours(self) -> dict[NodeId, int]:
+        """`hours` without the members whose release is too old to end a surplus lease."""
+        outdated = self._context.outdated_members()
+        return {node: its for node, its in self.hours().items() if node not in outdated}
 
     def candidates(self) -> list[Candidate]:
         """The members that get offers: this node, and the partners that each owner allows."""
@@ -402,10 +409,11 @@ class HourlyContacts:
         try:
             with trio.move_on_after(CONTACT_S):
                 async with self._limiter, self._links.requests(peer) as requests:
-                    space = self.spaces[peer] = await requests.ask_for(Space, AskSpace())
+                    request = AskSpace(reach=self.reach)
+                    space = self.spaces[peer] = await requests.ask_for(Space, request)
                     answered = True
                     self._memory.heard[peer.hex()] = self._context.clock.wall_s()
-                    await self._store.call(self._store.demand.note_space, peer, space)
+                    await self._store.call(self._store.note_space, peer, space)
                     if not was_online or self._boots.get(peer) != requests.boot:
                         # It may have made copies just before it stopped, and not reported them.
                         await self._store.call(self._store.offers.repeat_offers, peer)

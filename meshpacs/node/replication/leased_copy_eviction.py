@@ -10,10 +10,12 @@ from meshpacs.common.limits import GIB
 from meshpacs.common.logger import log
 from meshpacs.common.structs import Component
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
+from meshpacs.mesh.protocol.messages import Space
 from meshpacs.mesh.replication.exchange import ask_release
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.replication.copy_store import CopyStore
 from meshpacs.node.replication.link_pool import Requests
+from meshpacs.node.replication.moves import Moves
 from meshpacs.node.replication.study_rules import StudyRules
 
 
@@ -23,12 +25,23 @@ class LeasedCopyEviction(Component):
     _fetcher: FetchManager
     """Blocked for each study while it is deleted."""
     _rules: StudyRules
+    _moves: Moves
 
     async def check(self) -> None:
-        """Stop renewing the leases of copies that exceed the space or are not allowed here."""
+        """Stop renewing the leases of copies that exceed the space or are not allowed here.
+
+        At a node that is always on, the copies within its age limit go last.
+        """
         archive, config = self._context.archive, self._context.config.config
         free = await self._context.executor.read(archive.free_bytes)
         missing = archive.keep_free_bytes + LOW_DISK_BYTES - free
+        held = await self._store.call(self._store.offers.held_bytes)
+        excess = max(held - config.copies_space_gib * GIB, missing)
+        limit_day = self._moves.limit_day(Space(max(0, held - excess), held))
+
+        def is_young_or_kept(uid: str) -> bool:
+            day = archive.study_days([uid])[uid]
+            return bool(day and limit_day and day > limit_day) or self._rules.must_stay(uid)
 
         def check() -> None:
             self._store.table.forget_lost(self._context.clock.wall_s())
@@ -36,8 +49,9 @@ class LeasedCopyEviction(Component):
             self._store.table.stop_renewing(
                 uid for uid in excluded if not self._rules.must_stay(uid)
             )
-            excess = self._store.offers.held_bytes() - config.copies_space_gib * GIB
-            self._store.table.make_space(max(excess, missing), self._rules.must_stay)
+            if limit_day is not None:
+                self._store.table.make_space(excess, is_young_or_kept)
+            self._store.table.make_space(excess, self._rules.must_stay)
 
         await self._store.call(check)
 

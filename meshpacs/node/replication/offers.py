@@ -1,7 +1,8 @@
-"""`Offers`: offers the studies that lack copies to other members."""
+"""`Offers`: offers the studies that lack copies to other members, and then those that move."""
 
 from collections import deque
 from collections.abc import Sequence
+from functools import partial
 
 import trio
 
@@ -10,7 +11,7 @@ from meshpacs.common.ids import NodeId, short
 from meshpacs.common.logger import log
 from meshpacs.common.structs import Component
 from meshpacs.common.workers import Worker
-from meshpacs.mesh.protocol.messages import OfferAnswer, OfferAnswers, OfferCopies
+from meshpacs.mesh.protocol.messages import AskSpace, OfferAnswer, OfferAnswers, OfferCopies, Space
 from meshpacs.mesh.replication.lease_table import StudyHolders
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.replication.copy_maker import CopyMaker
@@ -33,6 +34,8 @@ Otherwise the fastest member would get all studies.
 
 PAUSE_S = 0.5
 """Shortest time in seconds between two rounds, as leases arrive one after another."""
+
+_ByHolder = dict[NodeId, tuple[StudyHolders, ...]]
 
 
 class Offers(Component):
@@ -76,18 +79,32 @@ class Offers(Component):
     async def _offer_owed(self) -> None:
         contacts = self.contacts
         candidates, hours, now_s = (contacts.candidates(), contacts.hours(), self._clock.wall_s())
-        others = contacts.online().values()
-        offers = await self._store.call(
-            self._store.offers.plan_offers, candidates, hours, now_s, others
-        )
-        for holder, studies in offers.items():
+        others, current = contacts.online().values(), contacts.current_hours()
+        store, config = self._store, self._context.config.config
+
+        def plan() -> tuple[_ByHolder, _ByHolder]:
+            store.moves.configure(is_on=config.copies_moves, most=config.copies_most)
+            store.moves.end_moves(now_s)
+            owed = store.offers.plan_offers(
+                candidates, hours, now_s, others, store.moves.is_too_old
+            )
+            return owed, store.moves.plan_moves(others, current, now_s)
+
+        owed, moving = await store.call(plan)
+        for holder, studies in owed.items():
             self.worker.start_soon(self._offer, holder, studies)
+        for holder, studies in moving.items():
+            self.worker.start_soon(partial(self._offer, holder, studies, are_moves=True))
         await trio.sleep(PAUSE_S)
 
-    async def _offer(self, holder: NodeId, studies: Sequence[StudyHolders]) -> None:
+    async def _offer(
+        self, holder: NodeId, studies: Sequence[StudyHolders], *, are_moves: bool = False
+    ) -> None:
         offers, wall_s = self._store.offers, self._clock.wall_s
         try:
             answers = await self._ask(holder, studies)
+            if are_moves:  # other owners fill the member too, faster than hourly contacts show
+                await self._ask_space(holder)
         except (Unavailable, PeerFault) as fault:
             log.info("offer_failed", peer=short(holder), cause=fault.what)
             self.contacts.lost(holder)
@@ -104,6 +121,11 @@ class Offers(Component):
                 return
             await self.contacts.contact(holder)  # it has less space than it had
         self.worker.wake()
+
+    async def _ask_space(self, holder: NodeId) -> None:
+        async with self._links.requests(holder) as requests:
+            space = self.contacts.spaces[holder] = await requests.ask_for(Space, AskSpace())
+        await self._store.call(self._store.note_space, holder, space)
 
     async def _ask(
         self, holder: NodeId, studies: Sequence[StudyHolders]

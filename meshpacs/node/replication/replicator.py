@@ -44,6 +44,7 @@ from meshpacs.node.replication.intervals import Intervals
 from meshpacs.node.replication.last_copies import LastCopies
 from meshpacs.node.replication.leased_copy_eviction import LeasedCopyEviction
 from meshpacs.node.replication.link_pool import LinkPool
+from meshpacs.node.replication.moves import Moves
 from meshpacs.node.replication.offer_check import OfferCheck
 from meshpacs.node.replication.offers import Offers
 from meshpacs.node.replication.pending_writes import PendingWrites
@@ -86,6 +87,7 @@ class ReplicationParts(Frozen):
     report: CopyReport
     takeover: Takeover
     cache: FetchedCache
+    moves: Moves
 
 
 class Replicator:
@@ -241,6 +243,7 @@ class Replicator:
             *parts.maker.workers,
             Worker("storage_proofs", parts.proofs.reread, times.hour_s),
             parts.offers.worker,
+            parts.moves.worker,
             Worker("usage_reports", report_uses, times.uses_s, prepare=ready),
             Worker("cache", partial(parts.cache.keep_up, times), times.uses_s, prepare=ready),
             Worker("lost_studies", note_lost, times.look_s),
@@ -251,7 +254,8 @@ class Replicator:
         context, times = self._context, self._times
         maker = CopyMaker(context, store, self._fetcher, links, self._used, self._rules.restricted)
         offers = Offers(context, store, links, maker, times)
-        space = LeasedCopyEviction(context, store, self._fetcher, self._rules)
+        moves = Moves(context, store, times, offers.worker.wake)
+        space = LeasedCopyEviction(context, store, self._fetcher, self._rules, moves)
         proofs = StorageProofs(context, store, times)
 
         def renew_now(coordinator: NodeId) -> None:
@@ -269,10 +273,10 @@ class Replicator:
             times,
             # No lease is renewed for a study that was lost while the node was off.
             hourly=(watcher.wait_compared, space.check, space.remove_released),
-            asks=(demand.report, space.ask_release, proofs.ask),
+            asks=(demand.report, space.ask_release, moves.contact, proofs.ask),
             on_change=offers.worker.wake,
         )
-        offers.contacts = contacts
+        offers.contacts = moves.contacts = contacts
         report = CopyReport(context, store, contacts)
         cache = FetchedCache(
             context, store, self._fetcher, links, contacts, watcher, self._rules, self._is_needed
@@ -287,21 +291,26 @@ class Replicator:
         takeover = Takeover(context, store, self._rules, recount)
         server = CopyServer(
             context, store, maker, contacts, proofs, self._bulk_server, offers.note_copied,
-            self._rules, takeover, demand,
+            self._rules, takeover, demand, moves,
         )  # fmt: skip
         return ReplicationParts(
-            store, watcher, offers, maker, contacts, demand, proofs, server, report, takeover, cache
-        )
+            store, watcher, offers, maker, contacts, demand, proofs, server, report, takeover,
+            cache, moves,
+        )  # fmt: skip
 
     async def overview(self) -> CopiesView:
         """All copies, as this node knows them."""
         parts = self._parts
         if parts is not None:
             arriving = await self._catch_up(parts)
-            view = await parts.report.overview(parts.offers.speed(), await parts.maker.space())
+            space = await parts.maker.space()
+            view = await parts.report.overview(parts.offers.speed(), space)
             lost = await self._still_lost(view.lost_studies)
             view = replace(
-                view, cache=await parts.cache.view(), incomplete=await _incomplete(parts)
+                view,
+                always_on=await parts.moves.view(space),
+                cache=await parts.cache.view(),
+                incomplete=await _incomplete(parts),
             )
             return replace(view, arriving=arriving, lost=len(lost), lost_studies=lost[:LOST_LISTED])
         config = self._context.config.config

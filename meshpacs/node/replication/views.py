@@ -54,6 +54,22 @@ class CacheView(Frozen):
     """Studies that were dropped from the cache since replication was started."""
 
 
+class AlwaysOnView(Frozen):
+    """How far back the members that are always on have the mesh's studies, as last reported."""
+
+    names: tuple[str, ...]
+    since_us: Micros
+    """They have the studies that were made or used since this day; 0 if they have all."""
+    missing_bytes: int
+    """The size of the studies that none of them has."""
+    lacking_bytes: int
+    """How much more space they would have to offer for all studies."""
+    unmoved: tuple[str, ...]
+    """Owners of missing studies whose settings keep these from moving."""
+    unknown: tuple[str, ...]
+    """Owners that have not reported, and whose studies are left out."""
+
+
 class CopiesView(Frozen):
     """Copies of studies at several clinics, as this node knows them."""
 
@@ -99,6 +115,8 @@ class CopiesView(Frozen):
     popular: int = 0
     """Coordinated studies whose demand gives them more than `least` copies."""
     cache: CacheView = CacheView()
+    always_on: AlwaysOnView | None = None
+    """None unless some members close, and others are always on and have answered."""
 
 
 class PopularStudyView(Frozen):

@@ -4,7 +4,7 @@
 leaves to chance: usual hours, partners, the hourly contact, and the time that images take.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from typing import Protocol
 
 from meshpacs.common.ids import NodeId
@@ -75,19 +75,17 @@ class Clinic(UsingHost):
         self.disk.renewed_s.clear()
         self._space = (-1, Space(0, 0))
 
-    def usual_hours(self) -> Mapping[NodeId, int]:
-        """The usual online hours that the members have published."""
-        return self._mesh.hours
-
     # ------------------------------------------------------------ users
 
     def store(self, uid: str, instances: int) -> None:
         """Receive a new study, even while the node is down."""
         self._mesh.add(self, uid, instances)
         self.disk.owned.add(uid)
+        today = self.world.days[uid] = self.now_s // DAY_S
         if self.running:
             self.table.hold_own(leased_study(uid, self.node, instances), self.now_s)
-            self.demand.decide(uid, self.most, self.now_s // DAY_S)
+            self.demand.ages.note_dates({uid: today})
+            self.demand.decide(uid, self.most, today)
             self._mesh.wake(self)
 
     def use(self, uid: str, instances: int = 0) -> None:
@@ -106,7 +104,9 @@ class Clinic(UsingHost):
             changes = self.disk.con.total_changes
             if self._space[0] != changes:
                 self._space = changes, self.space()
-            answer: Message = self._space[1]
+            answer: Message = self.age_reports.answer(
+                asker.node, request, self._space[1], self.now_s
+            )
         else:
             answer = super().answer(asker, request)
             self._mesh.wake(self)
@@ -203,20 +203,22 @@ class Clinic(UsingHost):
         space = self.spaces.get(node)
         return space is not None and space.used_bytes >= NEARLY_FULL * space.offered_bytes
 
+    def _online(self) -> dict[NodeId, Candidate]:
+        present = self._present(self.spaces)
+        return {node: member for node, member in super()._online().items() if node in present}
+
     def _plan_offers(self) -> dict[NodeId, tuple[StudyHolders, ...]]:
-        if not self.table.owed(1):
+        if not self.table.owed(1) and not self.disk.con.execute("SELECT 1 FROM moving").fetchone():
             return {}
-        hours, spaces = self._mesh.hours, self.spaces
-        online = {
-            node: Candidate(node, its, spaces[node].offered_bytes, spaces[node].used_bytes)
-            for node, its in self._present(spaces).items()
-        }
+        hours, online = self._mesh.hours, self._online()
         able = {node: member.hours for node, member in online.items() if member.free_bytes > 0}
         roomy = {node: its for node, its in able.items() if not self._is_nearly_full(node)}
         partners = self.world.policy.choose_partners(self.node, hours[self.node], roomy or able)
         members = [Candidate(self.node, hours[self.node], ANY_BYTES, 0)]
         members += [online[node] for node in partners]
-        return self.offers.plan_offers(members, hours, self.now_s, online.values())
+        return self.offers.plan_offers(
+            members, hours, self.now_s, online.values(), self.moves.is_too_old
+        )
 
     def _begin_copies(self) -> Task:
         """Begin to copy accepted studies. One that is in the cache gets its lease at once."""

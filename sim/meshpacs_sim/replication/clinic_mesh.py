@@ -71,11 +71,11 @@ class ClinicMesh(CopyMesh):
             clinic.space_bytes = round(space_gb * 1000 * MEGA)
             clinic.cache_bytes = round(table.cache_gb * 1000 * MEGA)
             clinic.most, clinic.decides_unused = self.policy.most, decides_unused
+            clinic.moves_copies = self.policy.moves
             self.by_node[clinic.node] = clinic
         self._admit(0)
         self._warnings = SearchWarnings(self.hosts, self._attendance)
-        self.hours: dict[NodeId, int] = dict.fromkeys(self.by_node, 0)
-        """The usual hours that the members have published."""
+        self.hours = dict.fromkeys(self.by_node, 0)
         self.away_until_hour: dict[NodeId, int] = {}
         self.holders: dict[int, set[int]] = {}
         """By study, the clinics that have it, with a lease or not."""
@@ -421,5 +421,7 @@ class ClinicMesh(CopyMesh):
                 "copies_held": sum(held),
                 "copies_cached": sum(len(clinic.cached()) for clinic in self.clinics),
                 "fullest": max(held),
+                "copies_moved": self.moved.total,
+                "most_moves": self.moved.most,
             }
         )

@@ -103,6 +103,26 @@ class CopyChecks(Protocol):
     def lost(self, host: "CopyHost") -> None: ...
 
 
+class MoveCounts:
+    """Counts the moves of all studies, apart from the counts that their owners keep."""
+
+    def __init__(self) -> None:
+        self.total = 0
+        self.most = 0
+        """The most moves of one study without a use between them."""
+        self._since_use = Counter[str]()
+
+    def note_move(self, uid: str) -> None:
+        """Count a finished move."""
+        self.total += 1
+        self._since_use[uid] += 1
+        self.most = max(self.most, self._since_use[uid])
+
+    def note_use(self, uid: str) -> None:
+        """Count a study's moves anew, because its coordinator has heard of a use."""
+        del self._since_use[uid]
+
+
 class CopyHost:
     """One simulated node that makes and keeps copies."""
 
@@ -264,8 +284,13 @@ class CopyHost:
                 yield from self.converse(peer, steps)
                 self.disk.renewed_s[peer.node] = self.now_s
                 self._prove(peer)
+            yield from self._report_ages(peer)
         except Unreached:
             self.spaces.pop(peer.node, None)
+
+    def _report_ages(self, _peer: "CopyHost") -> Task:
+        """Do nothing: only the copies of a `UsingHost` move."""
+        yield from ()
 
     def _note_space(self, member: NodeId, space: Space) -> None:
         self.spaces[member] = space
@@ -287,16 +312,20 @@ class CopyHost:
                 self.table.set_proved(peer.node, uid, proved=proved)
 
     def _plan_offers(self) -> dict[NodeId, tuple[StudyHolders, ...]]:
+        hours = self.world.hours
         candidates = [
-            Candidate(node, ALWAYS, space.offered_bytes, space.used_bytes)
+            Candidate(node, hours.get(node, ALWAYS), space.offered_bytes, space.used_bytes)
             for node, space in self.spaces.items()
         ]
         candidates.append(Candidate(self.node, ALWAYS, ANY_BYTES, 0))
-        return self.offers.plan_offers(candidates, {}, self.now_s)
+        return self.offers.plan_offers(candidates, hours, self.now_s)
 
     def _offer(self) -> Task:
         """Offer the studies that lack copies."""
-        for node, studies in self._plan_offers().items():
+        yield from self._send_offers(self._plan_offers())
+
+    def _send_offers(self, offers: dict[NodeId, tuple[StudyHolders, ...]]) -> Task:
+        for node, studies in offers.items():
             if node == self.node:
                 self.answer(self, OfferCopies(studies))
                 continue
@@ -412,6 +441,11 @@ class CopyMesh:
         self.by_node: dict[NodeId, CopyHost] = {}
         self.origins: dict[str, NodeId] = {}
         """The owner of each study."""
+        self.days: dict[str, int] = {}
+        """The date of each study, in days since 1970."""
+        self.hours: dict[NodeId, int] = {}
+        """The usual hours that the members have published."""
+        self.moved = MoveCounts()
         self.round_hours = 0
         self.news = Counter[str]()
         """Counts of the last round's messages that a settled mesh would not need to send."""

@@ -43,6 +43,10 @@ class PolicyRunner(Policy):
         self.notes_uses = not (table.strategy == "even" or self.rule or self.planned is not None)
         """Whether clinics report uses and have caches, and the table limits the copies."""
         self.least, self.most = (table.least, table.most) if self.notes_uses else (1, clinics)
+        self.moves = table.moves and self.notes_uses and isinstance(policy, Policy)
+        """Whether copies move. A class that only resembles a `Policy` lacks the decisions."""
+        if self.moves:
+            self.gain_hours = policy.gain_hours
 
     def overrides(self, method: str) -> bool:
         """Whether the policy differs from that of real nodes in a method."""
@@ -79,10 +83,16 @@ class PolicyRunner(Policy):
             return None
         if self.planned is not None:
             return able[self.random.integers(len(able))]
-        chosen = self._policy.place_copy(able, [each for each in users if each in able], *rest)
-        if chosen is not None and chosen not in able:
-            raise wrong_result(self._policy.place_copy, chosen, "one of the candidates, or None")
-        return chosen
+        able_users = [each for each in users if each in able]
+        return _one(able, self._policy.place_copy, able, able_users, *rest)
+
+    def extend_hours(self, study: Study, candidates: Collection[Candidate], hours: Any) -> Any:
+        return _one(candidates, self._policy.extend_hours, study, candidates, hours)
+
+    def make_way(
+        self, study: Study, holder: NodeId, candidates: Collection[Candidate], hours: Any
+    ) -> Any:
+        return _one(candidates, self._policy.make_way, study, holder, candidates, hours)
 
     def choose_surplus(self, holders: Mapping[NodeId, int], *rest: Any) -> list[NodeId]:
         if (count := rest[-1]) <= 0:
@@ -113,6 +123,14 @@ class PolicyRunner(Policy):
             self.pushed += len(holders) - (clinic in holders)
             self._fetches += 1
         return Requests(*np.unique(np.array(pairs, np.int64).reshape(-1, 2), axis=0).T)
+
+
+def _one(candidates: Collection[Candidate], method: Callable[..., Any], *given: Any) -> Any:
+    """Call a method that must return one of the `candidates`, or None."""
+    chosen = method(*given)
+    if chosen is not None and chosen not in candidates:
+        raise wrong_result(method, chosen, "one of the candidates, or None")
+    return chosen
 
 
 def _some(allowed: Iterable[Any], what: str, method: Callable[..., Any], *given: Any) -> list[Any]:

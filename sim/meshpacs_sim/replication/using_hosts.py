@@ -1,10 +1,12 @@
-"""Simulated nodes whose users fetch studies: demand and the cache, as in `node/replication/`."""
+"""Simulated nodes whose users fetch studies: demand, moves and cache, as in `node/replication/`."""
 
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 
 from meshpacs.common.ids import NodeId
 from meshpacs.common.structs import replace
 from meshpacs.mesh.protocol.messages import (
+    AskSpace,
     DifferingGroups,
     Message,
     Noted,
@@ -15,7 +17,10 @@ from meshpacs.mesh.protocol.messages import (
 )
 from meshpacs.mesh.replication.copy_count import DAY_S
 from meshpacs.mesh.replication.demand_table import DemandTable
+from meshpacs.mesh.replication.displaced_copies import AgeReports
 from meshpacs.mesh.replication.lru import CachedCopy, choose_dropped
+from meshpacs.mesh.replication.move_table import MoveTable
+from meshpacs.mesh.replication.placement import Candidate
 from meshpacs.mesh.replication.presence import ALWAYS
 from meshpacs_sim.replication.copy_hosts import (
     ANY_BYTES,
@@ -28,24 +33,31 @@ from meshpacs_sim.replication.copy_hosts import (
 
 
 class UsingHost(CopyHost):
-    """One node, with the `DemandTable` and a cache."""
+    """One node, with the `DemandTable`, the `MoveTable` and a cache."""
 
     most = 4
     cache_bytes = ANY_BYTES
     decides_unused = False
     """Whether the policy may want more than `least` copies of a study that nobody has used."""
+    moves_copies = False
     demand: DemandTable
+    moves: MoveTable
     _decided_day = 0
 
     def start(self) -> None:
         super().start()
         self.demand = DemandTable(self.disk.con, self.node, self.table, self.world.policy)
+        self.moves = MoveTable(
+            self.disk.con, self.node, self.table, self.offers, self.demand, self.world.policy
+        )
+        self.moves.configure(is_on=self.moves_copies, most=self.most)
+        self.age_reports = AgeReports()
         self._decided_day = 0
         self.update_wanted()
 
     def usual_hours(self) -> Mapping[NodeId, int]:
         """The usual hours of all members."""
-        return dict.fromkeys(self.world.by_node, ALWAYS)
+        return self.world.hours or dict.fromkeys(self.world.by_node, ALWAYS)
 
     def size_of(self, uid: str) -> int:
         """The bytes that a study takes here."""
@@ -61,7 +73,11 @@ class UsingHost(CopyHost):
         if isinstance(request, ReportRetrievals):
             today = self.now_s // DAY_S
             self.demand.note_uses(asker.node, request.retrievals, request.cached, self.most, today)
+            for uid, _, _ in request.retrievals:
+                self.world.moved.note_use(uid)
             return Noted()
+        if isinstance(request, AskSpace):
+            return self.age_reports.answer(asker.node, request, self.space(), self.now_s)
         answer = super().answer(asker, request)
         if isinstance(answer, DifferingGroups):
             return replace(answer, surplus=self.demand.surplus(asker.node, self.usual_hours()))
@@ -72,7 +88,35 @@ class UsingHost(CopyHost):
     def _note_space(self, member: NodeId, space: Space) -> None:
         if space != self.spaces.get(member):
             self.demand.note_space(member, space)
+        self.moves.displaced.note_space(member, space)
         super()._note_space(member, space)
+
+    # ------------------------------------------------------------ moves
+
+    def _report_ages(self, peer: CopyHost) -> Task:
+        steps = self.moves.contact(peer.node, self.usual_hours(), self.now_s)
+        yield from self.converse(peer, steps)
+
+    def _online(self) -> dict[NodeId, Candidate]:
+        """The members that can be offered studies."""
+        hours = self.usual_hours()
+        return {
+            node: Candidate(node, hours[node], space.offered_bytes, space.used_bytes)
+            for node, space in self.spaces.items()
+        }
+
+    def _offer(self) -> Task:
+        """Offer the studies that lack copies, and then those that move."""
+        for uid in self.moves.end_moves(self.now_s):
+            self.world.moved.note_move(uid)
+        yield from super()._offer()
+        offers = self.moves.plan_moves(self._online().values(), self.usual_hours(), self.now_s)
+        yield from self._send_offers(offers)
+        for node in offers:
+            with suppress(Unreached):
+                space = yield from self.ask(self.world.by_node[node], AskSpace())
+                assert isinstance(space, Space)
+                self._note_space(node, space)
 
     # ------------------------------------------------------------ demand
 
@@ -90,6 +134,8 @@ class UsingHost(CopyHost):
         """Once a day, age the demand for all studies and update their wanted numbers of copies."""
         if self._decided_day != (today := self.now_s // DAY_S):
             self._decided_day = today
+            ages = self.demand.ages
+            ages.note_dates({uid: self.world.days.get(uid) for uid in ages.undated()})
             self.demand.update_wanted(self.most, today)
             for uid in self.disk.archive if self.decides_unused else ():
                 self.demand.decide(uid, self.most, today)

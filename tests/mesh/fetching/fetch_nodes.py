@@ -47,6 +47,7 @@ def instance(
     sop_class: str = CT,
     study: str = STUDY,
     variant: int = 0,
+    study_date: str = "",
 ) -> bytes:
     """A Part 10 file; equal arguments give equal bytes, another `variant` other ones."""
     meta = FileMetaDataset()
@@ -60,6 +61,8 @@ def instance(
     data.SeriesInstanceUID = f"{study}.{series}"
     data.Modality = modality
     data.PatientID = "7"
+    if study_date:
+        data.StudyDate = study_date
     data.PatientName = "Muster^Anna"
     data.add_new(0x7FE00010, "OB", random.Random(f"{number} {series} {variant}").randbytes(size))
     out = io.BytesIO()

@@ -15,6 +15,8 @@ HOUR = 3600
 DAY = 24 * HOUR
 NOW = 1_800_000_000
 
+OFFICE = sum(1 << 24 * day + hour for day in range(5) for hour in range(8, 18))
+
 
 def new_book(node=NORTH, *, least=2, started_s=0):
     return LeaseTable(sqlite3.connect(":memory:", isolation_level=None), node, least, started_s)

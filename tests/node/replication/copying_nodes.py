@@ -34,9 +34,11 @@ class CopyingNode(FetchNode):
         super().__init__(name, folder, mesh, nodes)
         self.times = times
         self.boot = 0
+        self.usual_hours = ALWAYS
         self.settings = SimpleNamespace(
             copies_least=2,
             copies_most=4,
+            copies_moves=True,
             copies_space_gib=1,
             copies_members=("*",),
             copies_cache_gib=inf,
@@ -111,8 +113,8 @@ class CopyingNode(FetchNode):
         await self.ended.wait()
 
     async def publish_hours(self, hours):
-        """As `Membership`. All are always online, but for tests that stop them."""
-        self.nodes.hours[self.node] = pack_hours(ALWAYS) if hours else b""
+        """As `Membership`. The test sets the hours, instead of weeks of learning."""
+        self.nodes.hours[self.node] = pack_hours(self.usual_hours) if hours else b""
 
     def unreachable_since(self, _peer):
         return None

@@ -1,0 +1,282 @@
+"""`MoveTable`: moves the copies of a node's own studies to where they are needed (PROTOCOL 10.14).
+
+A *move* is the offer of one more copy, for one of two reasons: the member adds hours in which the
+study's holders are off, or it takes over a copy that makes way at a full always-on holder. A move
+itself removes nothing. The former copy is an extra one afterwards, and ends as all extra copies do,
+so `least` copies stay whichever node crashes. A study never counts as lacking a copy for a move.
+"""
+
+import sqlite3
+from collections.abc import Iterable, Mapping
+
+from meshpacs.common.ids import NodeId
+from meshpacs.common.structs import Mutable, field, replace
+from meshpacs.mesh.protocol.messages import LeasedStudy
+from meshpacs.mesh.replication.always_on import (
+    MOST_MOVES,
+    RECENT_DAYS,
+    room_for_displaced,
+    room_for_study,
+)
+from meshpacs.mesh.replication.copy_count import DAY_S
+from meshpacs.mesh.replication.demand_table import DemandTable
+from meshpacs.mesh.replication.displaced_copies import DisplacedCopies
+from meshpacs.mesh.replication.exchange import Conversation
+from meshpacs.mesh.replication.lease_schema import COUNTS, listed
+from meshpacs.mesh.replication.lease_table import LeaseTable, StudyHolders
+from meshpacs.mesh.replication.offer_table import OfferTable
+from meshpacs.mesh.replication.placement import Candidate, is_always_on
+from meshpacs.mesh.replication.policy import POLICY, Policy
+
+OPEN_MOVES = 32
+"""Maximum moves of one owner that are under way. More begin once half of them are done."""
+
+MOVE_S = 4 * DAY_S
+"""Seconds for which a move keeps its target, which may have accepted the study before a weekend.
+With a second target the study could get two further copies."""
+
+_STUDY = "studies.study_uid, origin, studies.root, instances, bytes"
+
+_MAY_MOVE = (
+    "+decider = :node AND wanted >= 0 AND good >= :least"
+    " AND study NOT IN (SELECT study FROM moving)"
+)
+"""SQL condition: a study has its needed copies, and is not moving."""
+
+
+class _Round(Mutable):
+    """The state of one round of planning."""
+
+    members: dict[NodeId, Candidate]
+    """The members that are online. Their used space includes the moves of this round."""
+    hours: Mapping[NodeId, int]
+    now_s: int
+    left: int = 0
+    """How many more moves may begin."""
+    offers: dict[NodeId, list[StudyHolders]] = field(default_factory=dict)
+
+    @property
+    def today(self) -> int:
+        return self.now_s // DAY_S
+
+
+class MoveTable:
+    """The moves of one node's studies. They are off until `configure`."""
+
+    def __init__(
+        self,
+        con: sqlite3.Connection,
+        node: NodeId,
+        table: LeaseTable,
+        offers: OfferTable,
+        demand: DemandTable,
+        policy: Policy = POLICY,
+    ) -> None:
+        """The three tables must use the same database connection."""
+        self._con = con
+        self._node = node
+        self._table = table
+        self._offers = offers
+        self._demand = demand
+        self._policy = policy
+        self.displaced = DisplacedCopies(con, node, table)
+        self._most = table.least
+        self._is_on = False
+        self._has_backlog = False
+        """Whether the next round looks at all studies, and not only at the recent ones."""
+
+    def configure(self, *, is_on: bool, most: int) -> None:
+        """Apply `copies.moves` and `copies.most`. With a `least` of 1 no study leaves its owner."""
+        self._is_on, self._most = is_on and self._table.least > 1, most
+        if not self._is_on:
+            self.displaced.clear()
+
+    def contact(self, member: NodeId, hours: Mapping[NodeId, int], now_s: int) -> Conversation:
+        """Find out which copies make way at a member whose space was just noted."""
+        if self._is_on:
+            yield from self.displaced.update(member, hours, now_s)
+            self._has_backlog = True
+
+    def is_too_old(self, member: Candidate, study: LeasedStudy, now_s: int) -> bool:
+        """Whether a new copy at an always-on member would soon have to make way."""
+        if not self._is_on or not is_always_on(member.hours):
+            return False
+        day, today = self._demand.ages.day(study.study_uid), now_s // DAY_S
+        if day is None or today - day <= RECENT_DAYS:
+            return False
+        return study.bytes > self._room(member, day, today)
+
+    def end_moves(self, now_s: int) -> list[str]:
+        """Close the moves that are done or void; return the studies that have moved."""
+        moved = []
+        for number, study_uid, origin, target, good, is_done, is_void in self._con.execute(
+            "SELECT study, study_uid, origin, target, good, EXISTS (SELECT 1 FROM copies"  # noqa: S608
+            f"  WHERE copies.study = studies.study AND holder = target AND {COUNTS}),"
+            " wanted < 0 OR decider != ? OR target IN gone OR since_s NOT BETWEEN ? AND ?"
+            " FROM moving CROSS JOIN studies USING (study)",
+            (self._node, now_s - MOVE_S, now_s),
+        ).fetchall():
+            if is_done:
+                moved.append(study_uid)
+                self._con.execute("UPDATE ages SET moves = moves + 1 WHERE study = ?", (number,))
+                if good > self._most:
+                    self._demand.end_unwanted(study_uid)
+            if is_done or is_void or not self._is_allowed(target, origin):
+                self._con.execute("DELETE FROM moving WHERE study = ?", (number,))
+        return moved
+
+    def plan_moves(
+        self, online: Iterable[Candidate], hours: Mapping[NodeId, int], now_s: int
+    ) -> dict[NodeId, tuple[StudyHolders, ...]]:
+        """Return the studies to offer to each member now. Nothing moves while a copy is owed.
+
+        Call it after `end_moves` and `OfferTable.plan_offers`. `hours` has the usual hours of this
+        node, and of the members that can end surplus leases; only their copies move.
+        """
+        if not self._is_on or self._offers.is_copying_owed():
+            return {}
+        this = _Round({one.node: one for one in online if one.node in hours}, hours, now_s)
+        self._repeat_offers(this)
+        under_way, unanswered = self._con.execute(
+            "SELECT count(*), total(heard_s = 0) FROM moving CROSS JOIN studies USING (study)"
+            " CROSS JOIN offers USING (study_uid) WHERE holder = target AND NOT refused"
+        ).fetchone()
+        # A member's reported space lacks the studies that it has not accepted yet.
+        if not unanswered and 2 * under_way <= OPEN_MOVES:
+            this.left = OPEN_MOVES - under_way
+            self._extend_hours(this, since_day=this.today - RECENT_DAYS)
+            if self._has_backlog:
+                self._make_way(this)
+                self._extend_hours(this, since_day=0)
+                self._has_backlog = not this.left
+        return {member: tuple(some) for member, some in this.offers.items()}
+
+    def _repeat_offers(self, this: _Round) -> None:
+        """Repeat the offers that are due. One that has ended needs free space at its target."""
+        for target, is_open, *row in self._con.execute(
+            f"SELECT target, holder IS NOT NULL, {_STUDY}"  # noqa: S608
+            " FROM moving CROSS JOIN studies USING (study)"
+            " LEFT JOIN offers ON (offers.study_uid, holder) = (studies.study_uid, target)"
+            " WHERE holder IS NULL OR NOT refused AND (due_s <= ? OR offers.root != studies.root)",
+            (this.now_s,),
+        ).fetchall():
+            study, member = LeasedStudy(*row), this.members.get(target)
+            if member is not None and (is_open or study.bytes <= member.free_bytes):
+                self._offer(this, study, target)
+
+    def _make_way(self, this: _Round) -> None:
+        """Begin to replace the displaced copies that are still needed, the oldest first."""
+        for holder, moves, *row in self._con.execute(
+            f"SELECT holder, moves, {_STUDY} FROM displaced CROSS JOIN studies USING (study)"  # noqa: S608
+            " CROSS JOIN ages USING (study) CROSS JOIN copies USING (study, holder)"
+            f" WHERE {_MAY_MOVE} AND {COUNTS} AND good = :least AND moves < {MOST_MOVES}"
+            " GROUP BY study ORDER BY day, study",
+            self._values(),
+        ).fetchall():
+            if not this.left:
+                return
+            leased = LeasedStudy(*row)
+            able = [
+                one
+                for one in self._candidates(this, leased)
+                if leased.bytes <= room_for_displaced(one)
+                and not (moves and is_always_on(one.hours))  # it must be able to leave there, too
+            ]
+            study = self._demand.study(leased.study_uid, self._most, this.today)
+            if able and this.hours.keys() >= set(study.holders):
+                self._begin(this, leased, self._policy.make_way(study, holder, able, this.hours))
+
+    def _extend_hours(self, this: _Round, *, since_day: int) -> None:
+        """Begin moves to the members that add hours, the newest studies first."""
+        own_hours, gain = this.hours.get(self._node, 0), self._policy.gain_hours
+        for member in sorted(this.members.values(), key=lambda one: -one.hours.bit_count()):
+            added = member.hours & ~own_hours
+            if added.bit_count() >= gain and self._is_allowed(member.node, self._node):
+                alike = [
+                    one for one, its in this.hours.items() if (added & ~its).bit_count() < gain
+                ]
+                self._extend_to(this, member.node, [member.node, *alike], since_day)
+
+    def _extend_to(
+        self, this: _Round, target: NodeId, alike: Iterable[NodeId], since_day: int
+    ) -> None:
+        """Ask the policy about the studies that fit at `target`, and that none of `alike` holds.
+
+        The query leaves the others out, as a policy cannot be asked hourly about a whole archive.
+        """
+        for day, *row in self._con.execute(
+            f"SELECT day, {_STUDY} FROM ages CROSS JOIN studies USING (study)"  # noqa: S608
+            " WHERE day >= :since_day AND moves = 0 AND NOT EXISTS (SELECT 1 FROM copies"
+            f"  WHERE copies.study = studies.study AND +holder IN {listed(alike)} AND {COUNTS})"
+            f" AND {_MAY_MOVE} ORDER BY day DESC, study DESC",
+            self._values() | {"since_day": since_day},
+        ):
+            leased, room = LeasedStudy(*row), self._room(this.members[target], day, this.today)
+            if not this.left or not room:
+                return
+            if leased.bytes > room:
+                continue
+            able = [
+                one
+                for one in self._candidates(this, leased)
+                if leased.bytes <= self._room(one, day, this.today)
+            ]
+            study = self._demand.study(leased.study_uid, self._most, this.today)
+            if able and this.hours.keys() >= set(study.holders):
+                self._begin(this, leased, self._policy.extend_hours(study, able, this.hours))
+
+    def _values(self) -> dict[str, object]:
+        return {"node": self._node, "least": self._table.least}
+
+    def _room(self, member: Candidate, day: int, today: int) -> int:
+        limit_day = self.displaced.limit_day(member.node)
+        return room_for_study(member, day=day, limit_day=limit_day, today=today)
+
+    def _is_allowed(self, member: NodeId, origin: NodeId) -> bool:
+        allowed = self._table.allowed(origin)
+        return not allowed or member in allowed
+
+    def _candidates(self, this: _Round, study: LeasedStudy) -> list[Candidate]:
+        """The allowed members that lack a study, and have not refused it or failed its proof."""
+        rows = self._con.execute(
+            "SELECT holder FROM offers WHERE study_uid = ?1 UNION SELECT holder"  # noqa: S608
+            " FROM studies JOIN copies USING (study) WHERE study_uid = ?1"
+            f" AND (failed OR {COUNTS} OR (study, holder) IN displaced)",
+            (study.study_uid,),
+        )
+        settled = {holder for (holder,) in rows}
+        return [
+            member
+            for node, member in this.members.items()
+            if node not in settled and self._is_allowed(node, study.origin)
+        ]
+
+    def _begin(self, this: _Round, study: LeasedStudy, target: Candidate | None) -> None:
+        """Begin a move. A study with more than `most` copies must lose its surplus ones first."""
+        if target is None:
+            return
+        (copies,) = self._con.execute(
+            "SELECT count(*) FROM studies JOIN copies USING (study, root)"
+            " WHERE study_uid = ? AND holder != ? AND holder NOT IN gone",
+            (study.study_uid, target.node),
+        ).fetchone()
+        if copies > self._most:
+            self._demand.end_unwanted(study.study_uid)
+            return
+        self._con.execute(
+            "INSERT INTO moving SELECT study, ?, ? FROM studies WHERE study_uid = ?",
+            (target.node, this.now_s, study.study_uid),
+        )
+        this.left -= 1
+        this.members[target.node] = replace(target, used_bytes=target.used_bytes + study.bytes)
+        self._offer(this, study, target.node)
+
+    def _offer(self, this: _Round, study: LeasedStudy, target: NodeId) -> None:
+        rows = self._con.execute(
+            "SELECT holder FROM studies JOIN copies USING (study)"
+            " WHERE study_uid = ? AND holder NOT IN gone ORDER BY holder",
+            (study.study_uid,),
+        )
+        offer = study, tuple(NodeId(holder) for (holder,) in rows)
+        self._offers.note_offer(study, target, this.now_s)
+        this.offers.setdefault(target, []).append(offer)
