@@ -261,7 +261,7 @@ class ReplicationForm(Form):
     name = "replication"
     keys = (
         *("copies.least", "copies.most", "copies.space_gib", "copies.cache_gib", "copies.limits"),
-        *("prefetch.enabled", "prefetch.priors", "prefetch.days"),
+        *("copies.moves", "prefetch.enabled", "prefetch.priors", "prefetch.days"),
     )
 
     def fields(self, config: Config) -> Fields:
