@@ -248,6 +248,11 @@ without a copy
 {totals["copies_made"]:,.0f} copies were made, {needed:,.0f} of them were needed
 {totals["copies_held"] / max(1, totals["studies"]):.2f} clinics hold a study; the \
 fullest clinic holds {fullest:.2f} times the mean"""
+    if moved := totals.get("copies_moved"):
+        text += (
+            f"\n{moved:,.0f} of the copies made were moves; at most {totals['most_moves']:.0f} of "
+            "one study between two uses"
+        )
     if searches := totals.get("searches"):
         warned, covered = (totals[f"searches_{each}"] / searches for each in ("warned", "covered"))
         text += (

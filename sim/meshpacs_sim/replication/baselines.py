@@ -8,6 +8,7 @@ from meshpacs.mesh.replication.placement import NEARLY_FULL
 from meshpacs_sim.replication.calendar import Calendar
 from meshpacs_sim.replication.copies_table import CopiesTable
 from meshpacs_sim.replication.holders import pack
+from meshpacs_sim.replication.moves import MovingCopies
 from meshpacs_sim.replication.studies import Requests
 from meshpacs_sim.replication.years import CopySimulation
 from meshpacs_sim.strategies.placement import Placement
@@ -22,7 +23,9 @@ def simulation_of(
     table: CopiesTable, calendar: Calendar, seed: int, contents: int = 0
 ) -> CopySimulation:
     """Create the variant of the fast model (`years.py`) that suits the table's policy."""
-    kind = Baseline if isinstance(table.policy, Placement | Replication) else CopySimulation
+    if isinstance(table.policy, Placement | Replication):
+        return Baseline(table, calendar, seed, contents)
+    kind = MovingCopies if table.has_moves else CopySimulation
     return kind(table, calendar, seed, contents)
 
 
@@ -42,7 +45,7 @@ class Baseline(CopySimulation):
     def _free_space(self, hour: int) -> None:
         """End leases beyond the placement's number: most copies first, then the oldest."""
         full = set(np.flatnonzero(self.used > NEARLY_FULL * self._offered).tolist())
-        for clinic in sorted(full - {clinic for _, clinic in self._removal.leaving()}):
+        for clinic in sorted(full - self._removal.clinics()):
             studies = self.held.of(clinic, self.studies.starts[hour])
             studies = studies[self.studies.origins[studies] != clinic]
             count = self.held.count(studies, self._everybody)

@@ -9,10 +9,10 @@ from meshpacs.mesh.replication.policy import Policy
 from meshpacs_sim.choices import OneOf
 from meshpacs_sim.replication.policies import POLICIES, Even, NoCopies
 from meshpacs_sim.strategies.placement import PLACEMENTS, Placement
-from meshpacs_sim.strategies.replication import REPLICATIONS
+from meshpacs_sim.strategies.replication import REPLICATIONS, Replication
 
 MAX_STUDIES = 100_000_000
-"""Maximum studies of one run. Each needs 20 bytes, and 8 for every 64 clinics."""
+"""Maximum studies of one run. Each needs 25 bytes, and 24 for every 64 clinics."""
 
 MAX_CLINICS = 2_000
 
@@ -120,6 +120,12 @@ class CopiesTable:
         if not isinstance(self.strategy, str):
             return self.strategy
         return Even(self.even_copies) if self.strategy == "even" else NAMED[self.strategy]()
+
+    @property
+    def has_moves(self) -> bool:
+        """Whether copies move. A class that only resembles a `Policy` lacks the decisions."""
+        is_baseline = self.strategy == "even" or isinstance(self.policy, Placement | Replication)
+        return self.moves and self.least > 1 and isinstance(self.policy, Policy) and not is_baseline
 
     @property
     def policy_name(self) -> str:

@@ -46,6 +46,10 @@ class Holders:
         bits = self._words[clinic // BITS, :until] & np.uint64(1 << clinic % BITS)
         return np.flatnonzero(bits)
 
+    def clinics(self, study: int) -> list[int]:
+        """The holders of one study."""
+        return unpack(self._words[:, study])
+
     def has(self, studies: Int64s, clinics: Int64s | int) -> Bools:
         """For each study, whether a clinic holds it.
 

@@ -34,6 +34,8 @@ class Removal:
         self._leased = np.zeros((size, size), np.int64)
         """By holder and coordinator: the hour until which all leases last."""
         self._leaving: list[Leaving] = []
+        self.leaving = Holders(len(origins), size)
+        """The copies whose leases are not renewed."""
 
     def renew(self, hour: int, online: Bools) -> None:
         """Renew the leases that are a day old, where both are online."""
@@ -44,10 +46,11 @@ class Removal:
         """Stop renewing the leases of these copies."""
         if len(surplus):
             self._leaving.append(Leaving(clinic, surplus, hour + LEASE_S // HOUR_S))
+            self.leaving.add(surplus, clinic)
 
-    def leaving(self) -> set[tuple[int, int]]:
-        """The copies whose leases are not renewed, as pairs of study and clinic."""
-        return {(study, each.clinic) for each in self._leaving for study in each.studies.tolist()}
+    def clinics(self) -> set[int]:
+        """The clinics that have copies whose leases are not renewed."""
+        return {each.clinic for each in self._leaving}
 
     def finish(self, hour: int, online: Bools, gone: Bools) -> list[tuple[int, Int64s]]:
         """Remove the copies that may go now, and return them by clinic.
@@ -66,9 +69,7 @@ class Removal:
                 leased[coordinator] = True
                 leased[each.clinic] = False
                 kept = self._held.count(asked, pack(leased & ~gone[coordinator]))
-                for other in leaving:
-                    if leased[other.clinic]:
-                        kept -= np.isin(asked, other.studies)
+                kept -= self.leaving.count(asked, pack(leased))
                 free = asked[kept >= self._least]
                 self._held.remove(free, each.clinic)
                 removed.append((each.clinic, free))
@@ -76,6 +77,7 @@ class Removal:
             # the lease. Copies that are still refused then get new leases.
             again = ~online[coordinators] | (hour < each.hour + STILL_KEPT_S // HOUR_S)
             again &= self._held.has(each.studies, each.clinic)
+            self.leaving.remove(each.studies[~again], each.clinic)
             leaving[number] = each._replace(studies=each.studies[again])
         self._leaving = [each for each in leaving if len(each.studies)]
         return removed

@@ -25,7 +25,7 @@ TOTALS = (
     *(f"{what}_{kind}" for kind in ("all", "rare", "popular") for what in ("requests", "served")),
     *("disks_lost", "disks_with_losses", "studies_lost", "studies_lost_before_copy"),
     *(f"copies_{what}" for what in ("made", "needless", "removed", "held", "cached")),
-    *("fullest", "copy_days"),
+    *("fullest", "copy_days", "copies_moved", "most_moves"),
 )
 """Results of a simulation of copies. docs/simulator.md explains them."""
 

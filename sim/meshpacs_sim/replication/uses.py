@@ -9,7 +9,7 @@ from meshpacs.mesh.replication.copy_count import KEPT_DAYS, demand
 from meshpacs.mesh.replication.lru import CachedCopy
 from meshpacs_sim.replication.holders import Holders
 from meshpacs_sim.replication.policy_runner import PolicyRunner
-from meshpacs_sim.replication.studies import Int16s, Requests
+from meshpacs_sim.replication.studies import DAY, Requests, Studies
 from meshpacs_sim.strategies.strategy import Bools, Int64s
 
 FORGET_EVERY = 28
@@ -19,9 +19,14 @@ FORGET_EVERY = 28
 class Uses:
     """The day of each clinic's latest use of each study."""
 
-    def __init__(self, owners: Int16s) -> None:
-        """Begin without any uses. `owners` has the owner of each study."""
-        self._owners = owners
+    def __init__(self, studies: Studies, first_hour: int) -> None:
+        """Begin without any uses. `first_hour` is that of the calendar."""
+        self._owners = owners = studies.origins
+        by_hour = np.diff(studies.starts)
+        self.days = np.repeat(
+            (first_hour + np.arange(len(by_hour), dtype=np.int32)) // DAY, by_hour
+        )
+        """For each study, the day of its latest use, or else of its receipt."""
         self._by_owner = np.zeros(len(owners), np.int32)
         """The day of the owner's latest use of each study.
 
@@ -32,6 +37,7 @@ class Uses:
     def note(self, uses: Requests, day: int) -> list[int]:
         """Record uses, and return the studies among them that several clinics have used."""
         clinics, studies = uses
+        self.days[studies] = day
         own = self._owners[studies] == clinics
         self._by_owner[studies[own]] = day
         for study, clinic in zip(studies[~own].tolist(), clinics[~own].tolist(), strict=True):

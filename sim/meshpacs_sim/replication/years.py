@@ -65,7 +65,7 @@ class CopySimulation:
         self._wanted = self._policy.first_copies()
         self._needs_several = bool((self._wanted > 2).any())
         """Whether new studies need more than one copy."""
-        self._uses = Uses(self.studies.origins)
+        self._uses = Uses(self.studies, calendar.first_hour)
         self._caches = Caches(count, size, int(table.cache_gb * 1000 / table.study_mb))
         self._copied = np.zeros(count, np.bool_)
         """Studies that have had a copy at another clinic."""
@@ -122,6 +122,10 @@ class CopySimulation:
     @property
     def _now_s(self) -> int:
         return (self.calendar.first_hour + self._hour - 1) * 3600
+
+    @property
+    def _today(self) -> int:
+        return (self.calendar.first_hour + self._hour - 1) // DAY
 
     def _run_hour(self) -> None:
         hour = self._hour
@@ -344,8 +348,9 @@ class CopySimulation:
             else:
                 if is_extra:
                     possible = [each for each in possible if self._room_for_extra(each)]
-                able = [self._candidates[each] for each in possible]
-                using = [self._candidates[each] for each in users if each in possible]
+                preferred = self._preferred(possible, studies[0])
+                able = [self._candidates[each] for each in preferred]
+                using = [self._candidates[each] for each in users if each in preferred]
                 chosen = self._policy.place_copy(able, using, cached, hours, self._study_bytes)
                 if chosen is None:
                     break
@@ -370,6 +375,10 @@ class CopySimulation:
             sends[source] -= count
             receives[target] -= count
         return studies
+
+    def _preferred(self, clinics: list[int], study: int) -> list[int]:  # noqa: ARG002
+        """The clinics among which the policy chooses a study's next holder: all, without moves."""
+        return clinics
 
     def _room_for_extra(self, clinic: int) -> int:
         """How many extra copies a clinic can still be given."""
@@ -418,28 +427,34 @@ class CopySimulation:
             studies = studies[np.lexsort((studies, self._wanted[studies] - count))]
             # By owner: each coordinator covers the shortage, as it knows only its own studies.
             freed, ending = Counter[int](), []
-            leaving = self._removal.leaving()
-            for study in sorted(studies.tolist(), key=lambda each: (each, clinic) not in leaving):
+            leaving = set(studies[self._removal.leaving.has(studies, clinic)].tolist())
+            for study in sorted(studies.tolist(), key=lambda each: each not in leaving):
                 owner = int(self.studies.origins[study])
                 if freed[owner] >= missing[clinic]:
                     continue
-                if (study, clinic) not in leaving:
-                    if node not in self._giving_way(study, owner, short, leaving):
+                if study not in leaving:
+                    if node not in self._giving_way(study, owner, short):
                         continue
                     ending.append(study)
                 freed[owner] += size
             self._removal.begin(clinic, np.array(ending, np.int64), hour)
 
-    def _giving_way(
-        self, study: int, owner: int, short: Collection[NodeId], leaving: set[tuple[int, int]]
-    ) -> list[NodeId]:
+    def _giving_way(self, study: int, owner: int, short: Collection[NodeId]) -> list[NodeId]:
         """The holders of a study that are `short` of space and whose leases can end."""
-        counted = unpack(self.held.among(np.array([study]), self._counted[owner])[:, 0])
-        nodes = [self._nodes[each] for each in counted if (study, each) not in leaving]
+        nodes = self._staying_holders(study)
         hours = {node: self._members[node].hours for node in nodes}
         users = [self._nodes[each] for each in self._uses.clinics(study)]
         own_hours = hours.pop(self._nodes[owner], 0)
         return choose_giving_way(hours, short, own_hours, users, len(nodes) - self._table.least)
+
+    def _staying_holders(self, study: int) -> tuple[NodeId, ...]:
+        """The holders of a study that its owner counts, and whose leases are renewed."""
+        gone, leaving = (
+            self._gone[self.studies.origins[study]],
+            self._removal.leaving.clinics(study),
+        )
+        counted = (each for each in self.held.clinics(study) if not gone[each])
+        return tuple(self._nodes[each] for each in counted if each not in leaving)
 
     def _replace_partner(self, partner: int) -> None:
         """Let the clinics that have this partner choose their partners anew."""
@@ -477,14 +492,14 @@ class CopySimulation:
         clinics, studies = served
         fetched = ~self.held.has(studies, clinics)
         self._caches.add(studies[fetched], clinics[fetched], self._now_s)
-        day = (self.calendar.first_hour + hour) // DAY
+        day = self._today
         deciding = self._uses.note(served, day)
         if self._policy.overrides("wanted_copies"):  # then one user may matter
             deciding = studies.tolist()
         if hour % DAY == 0:
             self._uses.forget_old(day)
             deciding += np.flatnonzero(self._wanted > self._policy.least).tolist()
-        more = [study for study in dict.fromkeys(deciding) if self._decide(study, day)]
+        more = [study for study in dict.fromkeys(deciding) if self._decide(study)]
         if more:
             self._examine(np.array(more))
         online = self.calendar.online[hour]
@@ -495,10 +510,22 @@ class CopySimulation:
         confirmed &= ~np.isin(oldest.studies, more)  # real nodes offer these within seconds
         self._caches.remove(oldest.studies[confirmed], oldest.clinics[confirmed])
 
-    def _decide(self, study: int, day: int) -> bool:
+    def _facts(self, study: int, *, with_holders: bool = True) -> Study:
+        """What the policy is told about a study."""
+        return Study(
+            uid=str(study),
+            demand=self._uses.demand(study, self._today),
+            wanted=int(self._wanted[study]),
+            least=self._policy.least,
+            most=self._policy.most,
+            age_days=self._today - int(self._uses.days[study]),
+            holders=self._staying_holders(study) if with_holders else (),
+        )
+
+    def _decide(self, study: int) -> bool:
         """Set how many clinics should hold a study, and return whether that number has grown."""
         before, policy = int(self._wanted[study]), self._policy
-        facts = Study(str(study), self._uses.demand(study, day), before, policy.least, policy.most)
+        facts = self._facts(study, with_holders=policy.overrides("wanted_copies"))
         wanted = self._wanted[study] = policy.wanted_copies(facts)
         if wanted < before:
             self._end_leases(study, wanted)
