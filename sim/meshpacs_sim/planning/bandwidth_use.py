@@ -7,7 +7,7 @@ from fractions import Fraction
 from meshpacs_sim.figures.figure import percent, plain
 from meshpacs_sim.planning.evaluation import Evaluation, Variant
 from meshpacs_sim.planning.opening_hours import DAY, HOURS, WEEK, hour_name
-from meshpacs_sim.simulation.transfers import COPY, FETCH, Transfer, to_bps
+from meshpacs_sim.simulation.transfers import COPY, FETCH, MOVE, Transfer, to_bps
 
 FULL = Fraction(4, 5)
 """Share of the bandwidth above which an hour counts as full, because queues start to grow."""
@@ -152,7 +152,7 @@ class TransferTimes:
 
 def copies_from(variant: Variant, site: int) -> TransferTimes:
     """The durations of the copies that a site sends, counted from when the study is made."""
-    return TransferTimes(variant, lambda each: each.src == site and each.rank >= COPY)
+    return TransferTimes(variant, lambda each: each.src == site and COPY <= each.rank < MOVE)
 
 
 def fetches_to(variant: Variant, site: int) -> TransferTimes:

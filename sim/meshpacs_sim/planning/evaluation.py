@@ -9,20 +9,15 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from fractions import Fraction
 
+from meshpacs_sim.planning.copies import StudyCopies
 from meshpacs_sim.planning.opening_hours import ALL_WEEK, HOURS, SharedWeek
 from meshpacs_sim.planning.plan import Plan
 from meshpacs_sim.planning.query_simulation import EngineAnswers, simulate_lookups
 from meshpacs_sim.planning.repetition import PriorAvailability, Repetition
-from meshpacs_sim.planning.studies import PlanWorkload, StudyCopies
+from meshpacs_sim.planning.studies import PlanWorkload
 from meshpacs_sim.statistics.intervals import Estimate
 from meshpacs_sim.statistics.replications import Paired, difference_of, share_over
 from meshpacs_sim.units import Progress
-
-SAMPLED_STUDIES = 256
-"""Number of old studies of each site whose holders are examined.
-
-If each study has only one copy, a single study is enough.
-"""
 
 
 class Reachability:
@@ -32,10 +27,9 @@ class Reachability:
         """Examine the holders of some studies of each site."""
         self._week = week
         self._rates = [site.studies_per_day for site in work.plan.site]
-        study_copies = StudyCopies(copies, week, like_nodes=bool(work.plan.least))
-        sample = range(SAMPLED_STUDIES if copies > 1 else 1)
+        study_copies = StudyCopies(work, week, copies)
         self._holders = [
-            Counter(study_copies.holders(work.old_study(site, turn)) for turn in sample)
+            Counter(map(study_copies.holders, study_copies.sample(site)))
             for site in range(len(work.plan.site))
         ]
         """For each site, how many of its sampled studies have each set of holders."""
@@ -212,7 +206,7 @@ def _variants(plan: Plan, works: list[PlanWorkload]) -> list[Variant]:
 
 def _answerable(plan: Plan, works: list[PlanWorkload], week: SharedWeek) -> int:
     """Number of lookups of priors from elsewhere for which a holder is open."""
-    copies = StudyCopies(plan.holders, week, like_nodes=bool(plan.least))
+    copies = StudyCopies(works[0], week, plan.holders)
     return sum(
         bool(copies.holders(lookup.study) & (lookup.open_sites(week) | 1 << lookup.site))
         for work in works

@@ -38,6 +38,9 @@ from meshpacs_sim.workload.clinics import CODES
 MAX_SITES = 40
 """Maximum sites of one plan: the engine takes two minutes for a weekday of forty (measured)."""
 
+ANY_SPACE_GB = 1_000_000.0
+"""The space of a site that has no limit."""
+
 Count = Annotated[int, Meta(ge=0, le=100_000)]
 Mbit = Annotated[float, Meta(ge=0.064, le=100_000)]
 """A bandwidth in Mbit/s, of at least 64 kbit/s (an ISDN channel)."""
@@ -75,6 +78,9 @@ class Site:
     limits: tuple[str, ...] = ()
     """Speed limits of copies, as `copies.limits` in the node's `config.toml`:
     `["mon-fri 08:00-18:00 2 Mbit/s"]`."""
+    space_gb: Annotated[float, Meta(ge=0, le=1_000_000)] = ANY_SPACE_GB
+    """Space that the site offers for the studies of others; the default means no limit. Needs
+    `least`."""
 
     @property
     def studies_per_day(self) -> int:
@@ -136,6 +142,8 @@ class Plan:
     seed: Annotated[int, Meta(ge=0, le=(1 << 63) - 1)] = 1
     """Seed of all random numbers."""
     prefetch: Prefetch | None = None
+    moves: bool = True
+    """As `copies.moves` in the nodes' `config.toml`. Without effect unless `least` is set."""
 
     def __post_init__(self) -> None:
         """Check values that depend on each other.
@@ -150,6 +158,12 @@ class Plan:
         names = [site.name for site in self.site]
         for number, site in enumerate(self.site):
             _check(number, site, names)
+            if site.space_gb < ANY_SPACE_GB and not self.least:
+                raise InvalidValue(
+                    f"site[{number}].space_gb",
+                    "limits only copies that are placed as by real nodes",
+                    "Write least = 2 at the top of the file.",
+                )
         for key, copies in (("copies", self.copies), ("least", self.least)):
             if copies > len(self.site):
                 raise InvalidValue(

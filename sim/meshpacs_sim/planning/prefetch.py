@@ -134,7 +134,7 @@ class PrefetchModel:
         while uniform() * (1 + settings.priors_a_patient) >= 1:  # a geometric distribution
             is_elsewhere = sums[-1] and 100 * uniform() < plan.elsewhere_percent
             maker = bisect_right(sums, uniform() * sums[-1]) if is_elsewhere else site
-            age, count = uniform(), plan.archive_days * plan.site[maker].studies_per_day
+            age, count = uniform(), self._work.old_count(maker)
             old = self._work.old_study(maker, int(age * count))
             described = Prior(str(len(priors)), f"{age:.12f}", region())
             is_opened = 100 * uniform() < settings.opened_percent

@@ -17,8 +17,9 @@ from meshpacs.query.query import Status
 from meshpacs_sim.churn.schedule import follow
 from meshpacs_sim.graphs.graph import Graph
 from meshpacs_sim.lab.engine_metrics import QUERY_MESSAGES
+from meshpacs_sim.planning.copies import StudyCopies
 from meshpacs_sim.planning.opening_hours import SharedWeek
-from meshpacs_sim.planning.studies import Lookup, PlanWorkload, Study, StudyCopies
+from meshpacs_sim.planning.studies import Lookup, PlanWorkload, Study
 from meshpacs_sim.simulation.bandwidth import RECORD_HEAD_BYTES, LimitedNetwork
 from meshpacs_sim.simulation.conditions import Bandwidth, Conditions
 from meshpacs_sim.simulation.events import UNLINKED
@@ -131,7 +132,7 @@ def _arrivals(work: PlanWorkload, week: SharedWeek) -> Iterator[Arrival]:
 
     Copying is assumed to take no time.
     """
-    copies = StudyCopies(work.plan.holders, week, like_nodes=bool(work.plan.least))
+    copies = StudyCopies(work, week, work.plan.holders)
     old = {each.study.number: each.study for each in work.lookups if each.study.when < 0}
     for study in old.values():
         yield from _stored(study, copies)
@@ -145,7 +146,7 @@ def _arrivals(work: PlanWorkload, week: SharedWeek) -> Iterator[Arrival]:
 
 def _stored(study: Study, copies: StudyCopies) -> Iterator[Arrival]:
     sizes = study.modality, study.instances, study.size_bytes
-    for site in (study.site, *copies.copied_to(study)):
+    for site in copies.sites(study):
         # Each study has a patient of its own, so that the search for that patient finds only it.
         yield Arrival(study.when, site, NEW, study.number, study.number, *sizes)
 

@@ -9,11 +9,12 @@ from dataclasses import dataclass
 from enum import IntEnum
 from heapq import merge
 
+from meshpacs_sim.planning.copies import StudyCopies
 from meshpacs_sim.planning.opening_hours import DAY, SharedWeek
 from meshpacs_sim.planning.prefetch import PrefetchModel, PrefetchResult
 from meshpacs_sim.planning.query_simulation import EngineAnswers
-from meshpacs_sim.planning.studies import Lookup, PlanWorkload, Study, StudyCopies
-from meshpacs_sim.simulation.transfers import COPY, FETCH, MessageLoad, TransferModel
+from meshpacs_sim.planning.studies import Lookup, PlanWorkload, Study
+from meshpacs_sim.simulation.transfers import COPY, FETCH, MOVE, MessageLoad, TransferModel
 from meshpacs_sim.units import MINUTE_US
 
 
@@ -58,7 +59,7 @@ class Repetition:
         """
         self._work, self._week, self._answers = work, week, answers
         plan = work.plan
-        self._copies = StudyCopies(copies, week, like_nodes=bool(plan.least))
+        self._copies = StudyCopies(work, week, copies)
         self.network = TransferModel(
             plan.speeds_mbit,
             plan.days,
@@ -118,7 +119,7 @@ class Repetition:
         self._move_images(minute)
         arrived = self.network.arrived
         for transfer in arrived[self._arrivals_seen :]:
-            if transfer.rank >= COPY:
+            if transfer.rank >= COPY and transfer.study in self._holders:
                 self._holders[transfer.study] |= 1 << transfer.dst
         self._arrivals_seen = len(arrived)
 
@@ -132,6 +133,8 @@ class Repetition:
         self._holders[study.number] = 1 << study.site
         for rank, site in enumerate(self._copies.copied_to(study), COPY):
             self.network.begin(rank, study.number, study.site, site, study.size_bytes)
+        for moved, source, target in self._copies.moves(study):
+            self.network.begin(MOVE, moved.number, source, target, moved.size_bytes)
 
     def _look_up(self, lookup: Lookup) -> None:
         study, site, minute = lookup.study, lookup.site, lookup.when // MINUTE_US

@@ -14,7 +14,7 @@ from meshpacs_sim.planning.bandwidth_use import bandwidth_uses, warnings_of
 from meshpacs_sim.planning.evaluation import Evaluation
 from meshpacs_sim.planning.opening_hours import HOURS, hour_name
 from meshpacs_sim.planning.repetition import PriorAvailability
-from meshpacs_sim.simulation.transfers import FETCH, PREFETCH
+from meshpacs_sim.simulation.transfers import FETCH, MOVE, PREFETCH
 from meshpacs_sim.table_files import to_csv, writing
 from meshpacs_sim.units import HOUR_US
 
@@ -193,7 +193,7 @@ def _transfer_rows(evaluation: Evaluation) -> Iterable[Sequence[object]]:
                 yield (
                     variant.name,
                     repeat,
-                    {FETCH: "fetch", PREFETCH: "prefetch"}.get(transfer.rank, "copy"),
+                    {FETCH: "fetch", PREFETCH: "prefetch", MOVE: "move"}.get(transfer.rank, "copy"),
                     names[transfer.src],
                     names[transfer.dst],
                     transfer.size_bytes,

@@ -1,4 +1,4 @@
-"""The random studies and lookups of a plan, and the sites that keep copies of each study.
+"""The random studies and lookups of a plan.
 
 Every value is drawn from the seed, a number and a word. So the studies and lookups are the same
 whatever copies, opening hours and bandwidths are compared (common random numbers).
@@ -6,13 +6,13 @@ whatever copies, opening hours and bandwidths are compared (common random number
 
 from bisect import bisect_right
 from collections.abc import Iterator
-from itertools import accumulate
+from itertools import accumulate, pairwise
+from statistics import fmean
 from typing import NamedTuple
 
-from meshpacs.common.ids import Micros, NodeId
+from meshpacs.common.ids import Micros
 from meshpacs.mesh.protocol.prng import draw, word
-from meshpacs.mesh.replication.placement import Candidate, choose_holder
-from meshpacs_sim.planning.opening_hours import DAY, HOURS, WEEK, SharedWeek
+from meshpacs_sim.planning.opening_hours import DAY, WEEK, SharedWeek
 from meshpacs_sim.planning.plan import Plan
 from meshpacs_sim.simulation.distributions import SCALE, exponential, pick, rank_of
 from meshpacs_sim.units import MINUTE_US
@@ -44,6 +44,11 @@ class Study(NamedTuple):
     order: tuple[int, ...]
     """All other sites, in the order in which they would receive copies."""
 
+    @property
+    def turn(self) -> int:
+        """The study's number within its site; later studies have higher ones."""
+        return self.number - (self.site << _SITE_SHIFT)
+
 
 class Lookup(NamedTuple):
     """A site searches for a prior study."""
@@ -69,6 +74,8 @@ class PlanWorkload:
         self._modality_sums = [_modality_sums(plan, site) for site in range(len(plan.site))]
         week = plan.week
         activity = [_activity(plan, week, site) for site in range(len(plan.site))]
+        self._busy_shares = [sum(days) / 7 / max(1, *days) for _, days in activity]
+        """For each site, the studies of an average day as a share of those of the busiest."""
         studies = [
             self._study(number, _FIRST_NEW + turn, when)
             for number, site in enumerate(plan.site)
@@ -90,12 +97,23 @@ class PlanWorkload:
         """One of the studies that a site made before the simulated days."""
         return self._study(site, turn, -1)
 
+    def old_count(self, site: int) -> int:
+        """The number of studies that a site made before the simulated days."""
+        return self.plan.archive_days * self.plan.site[site].studies_per_day
+
+    def archive_bytes(self, site: int) -> float:
+        """The expected size of the studies that a site made before the simulated days."""
+        sums = self._modality_sums[site]
+        frequencies = [high - low for low, high in pairwise((0, *sums))]
+        mean_bytes = fmean([each.mean_bytes for each in MODALITIES], frequencies)
+        return self.old_count(site) * self._busy_shares[site] * mean_bytes
+
     def fetches_images(self, lookup: Lookup) -> bool:
         """Whether the images are fetched if the study is found at another site."""
         return self._below(lookup.number, _LOOKUP, 5, 100) < self.plan.fetched_percent
 
     def _times(
-        self, site: int, purpose: int, per_day: int, sums: list[int], busiest_day: int
+        self, site: int, purpose: int, per_day: int, sums: list[int], days: list[int]
     ) -> Iterator[tuple[int, Micros]]:
         """The times of a Poisson process whose rate follows the site's activity."""
         if not per_day or not sums[-1]:
@@ -103,7 +121,7 @@ class PlanWorkload:
         gaps, position, turn = exponential(), 0, 0
         while True:
             gap = gaps[pick(draw(self.seed, site, purpose, 2 * turn))]
-            position += max(1, gap * busiest_day // (per_day * SCALE))
+            position += max(1, gap * max(days) // (per_day * SCALE))
             if position >= sums[-1]:
                 return
             minute = bisect_right(sums, position)
@@ -141,8 +159,7 @@ class PlanWorkload:
         if new_studies and self._below(number, _LOOKUP, 2, 100) < plan.recent_percent:
             study = self._by_site[maker][self._below(number, _LOOKUP, 3, new_studies)]
         else:
-            old_studies = plan.archive_days * plan.site[maker].studies_per_day
-            study = self.old_study(maker, self._below(number, _LOOKUP, 4, old_studies))
+            study = self.old_study(maker, self._below(number, _LOOKUP, 4, self.old_count(maker)))
         return Lookup(number, when, site, study)
 
     def _below(self, number: int, purpose: int, counter: int, bound: int) -> int:
@@ -158,8 +175,8 @@ def _modality_sums(plan: Plan, site: int) -> list[int]:
     return list(accumulate(frequencies))
 
 
-def _activity(plan: Plan, shared_week: SharedWeek, site: int) -> tuple[list[int], int]:
-    """Running sums of a site's activity in each minute, and the activity of its busiest weekday."""
+def _activity(plan: Plan, shared_week: SharedWeek, site: int) -> tuple[list[int], list[int]]:
+    """Running sums of a site's activity in each minute, and the activity of each weekday."""
     ahead = plan.minutes_ahead(site)
     week, days = [0] * WEEK, [0] * 8
     for start, end, mask in shared_week.stretches(0, WEEK):
@@ -170,58 +187,4 @@ def _activity(plan: Plan, shared_week: SharedWeek, site: int) -> tuple[list[int]
                 week[minute] = OFFICE[hour] * clinics.WEEK[day]
                 days[day] += week[minute]
     sums = list(accumulate(week[minute % WEEK] for minute in range(plan.days * DAY)))
-    return sums, max(days)
-
-
-def _usual_hours(week: SharedWeek, site: int) -> int:
-    """The hours of the week in which a site is open for at least half an hour, as bits."""
-    return sum(1 << hour for hour in range(HOURS) if 2 * week.open_share(site, hour) >= 1)
-
-
-class StudyCopies:
-    """Chooses the sites that keep copies of each study."""
-
-    def __init__(self, copies: int, week: SharedWeek, *, like_nodes: bool = False) -> None:
-        """`copies` includes the original at the site that made the study.
-
-        With `like_nodes`, sites are chosen by their opening hours, as real nodes choose them.
-        """
-        self._others = copies - 1
-        sites = range(len(week.sites))
-        self._reachable = [week.ever_connected_with(site) for site in sites]
-        self._hours = [_usual_hours(week, site) for site in sites] if like_nodes else []
-
-    def copied_to(self, study: Study) -> tuple[int, ...]:
-        """The sites that receive a copy, in this order.
-
-        A chosen site that can never connect to the study's own site receives no copy, and no other
-        site replaces it. So adding one more copy leaves all the others where they are.
-        """
-        reachable = self._reachable[study.site]
-        if self._hours:
-            return self._complementary(study, reachable)
-        return tuple(site for site in study.order[: self._others] if reachable >> site & 1)
-
-    def _complementary(self, study: Study, reachable: int) -> tuple[int, ...]:
-        """The sites that real nodes would choose for the copies of a study.
-
-        Among sites with nearly equal hours, real nodes prefer the emptiest; here, chance decides
-        which one that is.
-        """
-        able = [
-            Candidate(NodeId(bytes([site])), self._hours[site], len(study.order), place)
-            for place, site in enumerate(study.order)
-            if reachable >> site & 1
-        ]
-        chosen: list[int] = []
-        while able and len(chosen) < self._others:
-            hours = [self._hours[site] for site in (study.site, *chosen)]
-            holder = choose_holder(able, hours, 0)
-            assert holder is not None
-            able.remove(holder)
-            chosen.append(holder.node[0])
-        return tuple(chosen)
-
-    def holders(self, study: Study) -> int:
-        """All sites that keep the study, once the copies have arrived."""
-        return 1 << study.site | sum(1 << site for site in self.copied_to(study))
+    return sums, days

@@ -17,8 +17,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from math import inf
 
-FETCH, PREFETCH, COPY = 0, 0.5, 1
-"""Ranks of transfers. Further copies have the ranks 2, 3 and so on."""
+FETCH, PREFETCH, COPY, MOVE = 0, 0.5, 1, 100
+"""Ranks of transfers. Further copies have the ranks 2, 3 and so on; moves come last."""
 
 RELAY_MBIT = 20
 """Speed of all transfers together that one site relays: the default of `relay.limits`."""

@@ -40,6 +40,12 @@ class Modality:
     instance_bytes: int
     """Size of one instance."""
 
+    @property
+    def mean_bytes(self) -> float:
+        """The mean size of a study."""
+        drawn = lognormal(self.instances * 16, self.spread_percent)
+        return self.instance_bytes * sum(max(1, each // 16) for each in drawn) / len(drawn)
+
     def draw_size(self, bits: int) -> tuple[int, int]:
         """Instances and bytes of a study, drawn with 64 random bits."""
         instances = max(1, lognormal(self.instances * 16, self.spread_percent)[pick(bits)] // 16)

@@ -5,11 +5,12 @@ from functools import cache
 
 import pytest
 
+from meshpacs_sim.planning.copies import StudyCopies
 from meshpacs_sim.planning.evaluation import Reachability
 from meshpacs_sim.planning.plan import Plan
 from meshpacs_sim.planning.query_simulation import EngineAnswers, simulate_lookups
 from meshpacs_sim.planning.repetition import PriorAvailability, Repetition
-from meshpacs_sim.planning.studies import PlanWorkload, StudyCopies
+from meshpacs_sim.planning.studies import PlanWorkload
 from meshpacs_sim.units import MINUTE_US
 from tests.sim.planning.sample_plans import no_messages, plan, plan_with_different_hours, site
 
@@ -148,10 +149,10 @@ def test_with_least_copies_go_to_sites_that_are_open_when_the_others_are_closed(
         least=2,
     )
     work = PlanWorkload(example, 0)
-    copies = StudyCopies(example.holders, example.week, like_nodes=True)
+    copies = StudyCopies(work, example.week, example.holders)
     chosen = {copies.copied_to(work.old_study(0, turn)) for turn in range(40)}
     assert chosen == {(2,), (3,)}
-    all_holders = StudyCopies(5, example.week, like_nodes=True).copied_to(work.old_study(0, 0))
+    all_holders = StudyCopies(work, example.week, 5).copied_to(work.old_study(0, 0))
     assert sorted(all_holders) == [1, 2, 3]
 
 
@@ -159,7 +160,7 @@ def test_with_least_copies_go_to_sites_that_are_open_when_the_others_are_closed(
 @pytest.mark.parametrize("seed", range(2))
 def test_all_open_sites_answer_and_all_holders_among_them_find_the_study(seed: int) -> None:
     work, answers = simulated(seed)
-    copies = StudyCopies(work.plan.copies, work.plan.week)
+    copies = StudyCopies(work, work.plan.week, work.plan.copies)
     assert answers.refused == 0
     assert len(answers.answered_by) == len(work.lookups)
     # In the minute in which a site opens, its node is still linking.
