@@ -249,10 +249,7 @@ without a copy
 {totals["copies_held"] / max(1, totals["studies"]):.2f} clinics hold a study; the \
 fullest clinic holds {fullest:.2f} times the mean"""
     if moved := totals.get("copies_moved"):
-        text += (
-            f"\n{moved:,.0f} of the copies made were moves; at most {totals['most_moves']:.0f} of "
-            "one study between two uses"
-        )
+        text += f"\n{moved:,.0f} moves, at most {totals['most_moves']:.0f} of a study between uses"
     if searches := totals.get("searches"):
         warned, covered = (totals[f"searches_{each}"] / searches for each in ("warned", "covered"))
         text += (

@@ -4,8 +4,9 @@ Once a day, each always-on holder sets its age limit, and each owner lists its s
 gain hours. Every hour, the owners that are online work on these lists and on their new and used
 studies, with the bandwidth that the needed copies have left.
 
-Not modelled: the age of the owners' reports, a use that keeps a copy which is already leaving, and
-that a node of a large mesh knows the space of only some members.
+Not modelled: the age of the owners' reports, a use that keeps a copy which is already leaving,
+moves of a study with more than `most` copies, and that a node of a large mesh knows the space of
+only some members.
 """
 
 import heapq
@@ -238,7 +239,7 @@ class MovingCopies(CopySimulation):
         self._moves[studies] += 1
         self._count_made(sent, maybe_needless=False)
         totals = self._totals
-        totals["copies_moved"] += len(sent)
+        totals["copies_moved"] += len(studies)
         totals["most_moves"] = max(totals["most_moves"], int(self._moves[studies].max()))
         return studies
 

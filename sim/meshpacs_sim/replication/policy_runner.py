@@ -43,8 +43,7 @@ class PolicyRunner(Policy):
         self.notes_uses = not (table.strategy == "even" or self.rule or self.planned is not None)
         """Whether clinics report uses and have caches, and the table limits the copies."""
         self.least, self.most = (table.least, table.most) if self.notes_uses else (1, clinics)
-        self.moves = table.moves and self.notes_uses and isinstance(policy, Policy)
-        """Whether copies move. A class that only resembles a `Policy` lacks the decisions."""
+        self.moves = table.has_moves
         if self.moves:
             self.gain_hours = policy.gain_hours
 
