@@ -42,8 +42,7 @@ def name_of(table: CopiesTable) -> str:
     if (name := table.policy_name) != "meshpacs":
         return {"even": "spread evenly", "none": "no replication"}.get(name, name)
     leases = f"{table.least} copies" if table.least == table.most else "square-root leases"
-    name = f"{leases} and cache" if table.cache_gb else leases
-    return name if table.moves else f"{name}, no moves"
+    return f"{leases} and cache" if table.cache_gb else leases
 
 
 def by_conditions(summaries: Sequence[Summary]) -> dict[str, tuple[Group, Policies]]:
@@ -56,7 +55,10 @@ def by_conditions(summaries: Sequence[Summary]) -> dict[str, tuple[Group, Polici
         values, table = each.group.values, each.group.scenario.copies
         words = short_values(values, [key for key, of_policy in keys.items() if not of_policy])
         if table.days:
-            found.setdefault(words, {}).setdefault(name_of(table), []).append(each)
+            name = name_of(table)
+            if keys.get("copies.moves") and not table.moves:
+                name += ", no moves"
+            found.setdefault(words, {}).setdefault(name, []).append(each)
     return {
         words: (max((each.group for its in some.values() for each in its), key=_likeness), some)
         for words, some in found.items()
