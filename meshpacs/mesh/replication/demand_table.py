@@ -122,6 +122,11 @@ class DemandTable:
             " WHERE study_uid = lowered.study_uid AND good > max(wanted, ?))",
             (self._table.least,),
         )
+        self._con.execute(  # a holder renews a surplus lease again if its release was refused
+            "INSERT OR IGNORE INTO lowered SELECT study_uid"
+            " FROM ages CROSS JOIN studies USING (study) WHERE moves > 0 AND good > ?",
+            (most,),
+        )
         for (study_uid,) in self._con.execute(
             "SELECT study_uid FROM studies WHERE wanted > 0"
             " UNION SELECT study_uid FROM retrievals GROUP BY 1 HAVING count(*) > 1"

@@ -48,7 +48,8 @@ class _Round(Mutable):
     """The state of one round of planning."""
 
     members: dict[NodeId, Candidate]
-    """The members that are online. Their used space includes the moves of this round."""
+    """The members that are online. Their used space includes the moves of this round once for each
+    owner that is online, because all of these may be filling the same room now."""
     hours: Mapping[NodeId, int]
     now_s: int
     left: int = 0
@@ -148,7 +149,7 @@ class MoveTable:
             if self._has_backlog:
                 self._make_way(this)
                 self._extend_hours(this, since_day=0)
-                self._has_backlog = not this.left
+                self._has_backlog = this.left < OPEN_MOVES - under_way
         return {member: tuple(some) for member, some in this.offers.items()}
 
     def _repeat_offers(self, this: _Round) -> None:
@@ -268,7 +269,8 @@ class MoveTable:
             (target.node, this.now_s, study.study_uid),
         )
         this.left -= 1
-        this.members[target.node] = replace(target, used_bytes=target.used_bytes + study.bytes)
+        used_bytes = target.used_bytes + study.bytes * len(this.members)
+        this.members[target.node] = replace(target, used_bytes=used_bytes)
         self._offer(this, study, target.node)
 
     def _offer(self, this: _Round, study: LeasedStudy, target: NodeId) -> None:
