@@ -98,7 +98,7 @@ class Clinic:
     def retrieved(self, study: Study) -> dict[str, bytes]:
         target = self.folder / f"got-{time.monotonic_ns()}"
         target.mkdir()
-        dicom_clients.get(self.port, "MESHPACS", study.uid, target / "files")
+        dicom_clients.get(self.port, "MESHPACS", study.uid, target)
         return pixels(target)
 
     def check_study(self, study: Study, when: str) -> None:
