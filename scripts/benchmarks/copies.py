@@ -40,6 +40,7 @@ from meshpacs.mesh.replication import exchange
 from meshpacs.mesh.replication.lease_table import LEASE_S, LeaseTable
 from meshpacs.mesh.replication.placement import Candidate
 from meshpacs.mesh.replication.presence import ALWAYS
+from meshpacs.mesh.replication.shared_studies import SharedStudies
 from meshpacs.node.replication.copy_store import CopyStore
 from meshpacs.node.replication.hourly_contacts import COUNTED_AT_ONCE
 
@@ -61,8 +62,10 @@ def bench(context: BenchmarkContext) -> list[Figure]:
         file = folder / "copies.sqlite"
         con = sqlite3.connect(file, isolation_level=None)
         table, holder = LeaseTable(con, NORTH, 2), _table(SOUTH)
+        shared = SharedStudies(con, NORTH, table)
         con.execute("BEGIN")
         _fill(table, holder, count)
+        shared.totals()
         con.execute("COMMIT")
         until_s, digests = holder.renew(NORTH, NOW_S)
         works: dict[str, Callable[[], object]] = {
@@ -78,6 +81,7 @@ def bench(context: BenchmarkContext) -> list[Figure]:
                 began_s = process_time()
                 con.execute("BEGIN")
                 work()
+                shared.totals()
                 con.execute("COMMIT")
                 times[name].append((process_time() - began_s) * 1000)
         hourly = _bytes_a_day(holder, table, count) / 24 / 1e6
@@ -108,6 +112,7 @@ def _decide(file: Path, rounds: int) -> tuple[tuple[float, ...], tuple[float, ..
         def note(gone: list[NodeId]) -> bool:
             began_s = thread_time()
             more = store.table.set_gone(gone, COUNTED_AT_ONCE)
+            store.shared.keep_up()
             longest[-1] = max(longest[-1], (thread_time() - began_s) * 1000)
             return more
 

@@ -57,7 +57,8 @@ def priors(study_uid: str, home: Home) -> Output:
     yield table or "No other study of this patient was found."
     if any(each["relation"] == "possible" for each in others):
         yield f"Decide with `meshpacs patient confirm {study_uid} UID`, or reject."
-    if uncovered := found.get("uncovered", found["missing"]):
+    uncovered = found["uncovered" if "uncovered" in found else "missing"]  # 0.5.0 lacks the key
+    if uncovered:
         yield f"There may be more at {', '.join(uncovered)}."
     for name in found["missing"]:
         if name not in uncovered:
