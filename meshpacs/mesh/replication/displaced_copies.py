@@ -17,6 +17,7 @@ from meshpacs.mesh.replication.always_on import (
     MOST_MOVES,
     RECENT_DAYS,
     AgeGroup,
+    AgeLimit,
     age_limit,
     group_by_age,
     room_for_displaced,
@@ -33,6 +34,11 @@ REPORTED_FROM = 0.5
 REPORT_VALID_S = 4 * DAY_S
 """Seconds for which a holder relies on an owner's report: a long weekend."""
 
+REPORT_AGAIN_S = 6 * 3600
+REPORT_AGAIN_SHARE = 0.02
+"""A report reads all copies at the holder. So it is repeated only after this time, or when the
+holder's free bytes have changed by this share of its space."""
+
 GROWN, SHRUNK = 1.05, 0.8
 """Factors by which an always-on member's space must change to count as another size."""
 
@@ -42,6 +48,8 @@ class AgeReports:
 
     def __init__(self) -> None:
         self._reports: dict[NodeId, tuple[int, Sequence[AgeGroup]]] = {}
+        self._limit_day: int | None = None
+        """The age limit at the last report."""
 
     def answer(self, owner: NodeId, request: AskSpace, space: Space, now_s: int) -> Space:
         """Add the age limit to this node's `space`, and the excess of an owner that reports.
@@ -49,20 +57,23 @@ class AgeReports:
         Raises:
             PeerFault: the report is too long.
         """
-        if request.ages is not None:
-            if len(request.ages) > MAX_AGE_GROUPS:
-                raise PeerFault("It reported the ages of its copies in too many groups.")
-            self._reports[owner] = now_s, request.ages
-        if not self._reports:
-            return space
+        if request.ages is None:
+            return replace(space, limit_day=self._limit_day)
+        if len(request.ages) > MAX_AGE_GROUPS:
+            raise PeerFault("It reported the ages of its copies in too many groups.")
+        self._reports[owner] = now_s, request.ages
+        limit = self.limit(space, now_s)
+        self._limit_day = limit.day
+        return replace(space, limit_day=limit.day, excess_bytes=limit.excess_bytes[owner])
+
+    def limit(self, space: Space, now_s: int) -> AgeLimit:
+        """This node's age limit if it has this space."""
         valid = {
             node: groups
             for node, (reported_s, groups) in self._reports.items()
             if 0 <= now_s - reported_s <= REPORT_VALID_S
         }
-        limit = age_limit(valid, offered_bytes=space.offered_bytes, used_bytes=space.used_bytes)
-        excess = None if request.ages is None else limit.excess_bytes[owner]
-        return replace(space, limit_day=limit.day, excess_bytes=excess)
+        return age_limit(valid, offered_bytes=space.offered_bytes, used_bytes=space.used_bytes)
 
 
 class DisplacedCopies:
@@ -77,10 +88,16 @@ class DisplacedCopies:
         """Each member's last known space, even if it is off now."""
         self._own_limits: dict[NodeId, int | None] = {}
         """The age limits that this node has computed for holders of a release before 0.6.0."""
+        self._reported: dict[NodeId, tuple[int, Space]] = {}
+        """The time of the last report to each holder, and its answer."""
+        self.revision = 0
+        """Counts the news that may let older studies move: more room, and displaced copies."""
 
     def note_space(self, member: NodeId, space: Space) -> None:
         """Remember the space and the age limit that a member has reported."""
-        self._spaces[member] = space
+        before, self._spaces[member] = self._spaces.get(member), space
+        if before is None or _free_bytes(space) > _free_bytes(before):
+            self.revision += 1
 
     def limit_day(self, member: NodeId) -> int | None:
         """The age limit of an always-on member, if one is known."""
@@ -91,6 +108,7 @@ class DisplacedCopies:
 
     def clear(self) -> None:
         """Let no copy make way by its age any more, because moves are off."""
+        self._reported.clear()
         self._con.execute("DELETE FROM displaced")
         self._con.execute("UPDATE always_on SET by_age = 0 WHERE by_age")
 
@@ -110,13 +128,16 @@ class DisplacedCopies:
         if space.used_bytes <= REPORTED_FROM * space.offered_bytes:
             self._mark(holder, set())
             return
+        if not self._is_report_due(holder, space, now_s):
+            return
         movable = self._movable(holder, hours)
         days = self._con.execute(f"SELECT day, sum(size) FROM ({movable}) GROUP BY day")  # noqa: S608
         request = AskSpace(group_by_age(days.fetchall()))
         answer = yield request
         if not isinstance(answer, Space):
             raise unexpected(answer)
-        self._spaces[holder] = answer
+        self._spaces[holder], self._reported[holder] = answer, (now_s, answer)
+        self.revision += 1
         if answer.excess_bytes is None:  # an older holder: decide as if nobody else had reported
             answer = AgeReports().answer(self._node, request, answer, now_s)
             self._own_limits[holder] = answer.limit_day
@@ -125,6 +146,18 @@ class DisplacedCopies:
         if answer.used_bytes <= answer.offered_bytes:  # else a needed copy may wait for the space
             before_day -= RECENT_DAYS + 1
         self._mark(holder, self._oldest(movable, excess, before_day) if excess else set())
+
+    def _is_report_due(self, holder: NodeId, space: Space, now_s: int) -> bool:
+        if holder not in self._reported:
+            return True
+        reported_s, then = self._reported[holder]
+        change = abs(_free_bytes(space) - _free_bytes(then))
+        has_restarted = space.limit_day is None and then.limit_day is not None
+        return (
+            has_restarted
+            or change >= REPORT_AGAIN_SHARE * space.offered_bytes
+            or not 0 <= now_s - reported_s < REPORT_AGAIN_S
+        )
 
     def _note_size(self, holder: NodeId, space: Space, hours: Mapping[NodeId, int]) -> None:
         """Record an always-on member's space. If it is new, resized or emptied, all may move again.
@@ -204,3 +237,7 @@ class DisplacedCopies:
         self._con.executemany(
             "INSERT INTO displaced VALUES (?, ?)", [(number, holder) for number in numbers - before]
         )
+
+
+def _free_bytes(space: Space) -> int:
+    return space.offered_bytes - space.used_bytes

@@ -27,6 +27,7 @@ from meshpacs.mesh.replication.lease_table import LeaseTable, StudyHolders
 from meshpacs.mesh.replication.offer_table import OfferTable
 from meshpacs.mesh.replication.placement import Candidate, is_always_on
 from meshpacs.mesh.replication.policy import POLICY, Policy
+from meshpacs.mesh.replication.presence import HOUR_S
 
 OPEN_MOVES = 32
 """Maximum moves of one owner that are under way. More begin once half of them are done."""
@@ -85,18 +86,23 @@ class MoveTable:
         self._is_on = False
         self._has_backlog = False
         """Whether the next round looks at all studies, and not only at the recent ones."""
+        self._contacted: object = None
+        """What was known at the last contact. A change, or the next hour, makes a backlog."""
 
     def configure(self, *, is_on: bool, most: int) -> None:
         """Apply `copies.moves` and `copies.most`. With a `least` of 1 no study leaves its owner."""
         self._is_on, self._most = is_on and self._table.least > 1, most
         if not self._is_on:
+            self._contacted = None
             self.displaced.clear()
 
     def contact(self, member: NodeId, hours: Mapping[NodeId, int], now_s: int) -> Conversation:
         """Find out which copies make way at a member whose space was just noted."""
         if self._is_on:
             yield from self.displaced.update(member, hours, now_s)
-            self._has_backlog = True
+            known = now_s // HOUR_S, self.displaced.revision, dict(hours)
+            self._has_backlog |= known != self._contacted
+            self._contacted = known
 
     def is_too_old(self, member: Candidate, study: LeasedStudy, now_s: int) -> bool:
         """Whether a new copy at an always-on member would soon have to make way."""

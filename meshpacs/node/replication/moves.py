@@ -81,7 +81,7 @@ class Moves(Component):
         node, now_s = self._context.node, self._context.clock.wall_s()
         if not is_always_on(self.contacts.hours().get(node, 0)):
             return None
-        reported = self._reports.answer(node, AskSpace(), space, now_s).limit_day
+        reported = self._reports.limit(space, now_s).day
         return reported or now_s // DAY_S - RECENT_DAYS - 1
 
     async def _note_dates(self) -> None:
