@@ -75,6 +75,8 @@ class Moves(Component):
         hours, now_s = self.contacts.current_hours(), self._context.clock.wall_s()
         await requests.exchange(self._store, lambda _: moves.contact(peer, hours, now_s))
         self._on_change()
+        if self.contacts.reach is None:  # the members' hours may not have been known before
+            self.worker.wake()
 
     def limit_day(self, space: Space) -> int | None:
         """This node's age limit if it had this space; None unless it is always on."""

@@ -14,6 +14,8 @@ from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.mesh.replication.mesh_of_tables import DAY, NOW, OFFICE
 from tests.node.replication.copying_nodes import eventually
 
+pytestmark = pytest.mark.expensive
+
 YEARS = range(2001, 2009)
 
 

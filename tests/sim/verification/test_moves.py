@@ -13,6 +13,8 @@ from meshpacs_sim.verification.copy_histories import CopyWorld
 from meshpacs_sim.verification.copy_rules import check_liveness
 from tests.mesh.replication.mesh_of_tables import OFFICE
 
+pytestmark = pytest.mark.expensive
+
 
 class OlderHost(UsingHost):
     """Answers as release 0.5.0, which ignores the ages."""
