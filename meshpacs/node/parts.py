@@ -264,6 +264,7 @@ class NodeParts:
             context, self.fetcher.holdings, self.naming,
             lambda report: self.absences.explain(report),  # noqa: PLW0108 - set later
             lambda: self.gate.withheld(LinkVisitor()),
+            lambda: self.absences.expect_search(),  # noqa: PLW0108 - set later
         )  # fmt: skip
         self.patients = Patients(
             self.patient_links, self.finder.find_quickly, lambda: context.config.config.issuer,

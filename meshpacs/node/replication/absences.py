@@ -10,7 +10,7 @@ import trio
 from meshpacs.common.cache import Cache
 from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import SECOND, NodeId
-from meshpacs.common.limits import MAX_CONFIRMATIONS, MAX_MEMBERS
+from meshpacs.common.limits import MAX_CONFIRMATIONS, MAX_MEMBERS, MAX_MONITORED_MEMBERS
 from meshpacs.common.members import Member
 from meshpacs.common.phrases import joined, phrase
 from meshpacs.common.problems import Health, Problem, ProminentNote
@@ -65,8 +65,36 @@ class Absences(Component):
         )
         self.searches = Counter(dict.fromkeys(("complete", "covered", "gap"), 0))
         """This node's searches since its start, by what the members' absences have hidden."""
+        self._asking_ahead: trio.Event | None = None
+        """The end of the requests that `expect_search` has begun."""
 
     # ------------------------------------------------------------ searches
+
+    def expect_search(self) -> None:
+        """Begin to ask the neighbours about the members that have stopped.
+
+        A dial takes several round trips, which then pass while the search runs.
+        """
+        context, checker = self._context, self._statements.checker
+        members = context.roster.members()
+        is_ready = checker.is_running and self._asking_ahead is None
+        if not is_ready or len(members) > MAX_MONITORED_MEMBERS:
+            return
+        linked = [node for node in members if context.connections.control(node)]
+        known = {n: statement_of(context, n) for n in members if n not in (context.node, *linked)}
+        stopped = {node: each for node, each in known.items() if each and each.stopped}
+        if linked and 0 < len(stopped) <= MAX_CONFIRMATIONS:
+            self._asking_ahead = trio.Event()
+            checker.start_soon(self._ask_ahead, stopped, linked, self._asking_ahead)
+
+    async def _ask_ahead(
+        self, stopped: Mapping[NodeId, HolderSets], linked: Iterable[NodeId], ended: trio.Event
+    ) -> None:
+        try:
+            await self._confirmations(stopped, [MemberAnswer(n, Status.ANSWERED) for n in linked])
+        finally:
+            self._asking_ahead = None
+            ended.set()
 
     async def explain(self, report: CompletenessReport) -> CompletenessReport:
         """Add to each unreachable member of a report what its absence hides."""
@@ -74,6 +102,8 @@ class Absences(Component):
         if off and not report.cancelled:
             known = {node: statement_of(self._context, node) for node in off[:MAX_CONFIRMATIONS]}
             stated = {node: each for node, each in known.items() if each is not None}
+            if self._asking_ahead is not None:
+                await self._asking_ahead.wait()
             given = await self._confirmations(stated, report.members)
             roster, now_s = self._context.roster.members(), self._context.clock.wall_s()
             attendance = {node: self._attendance(roster[node]) for node in stated if node in roster}
@@ -97,7 +127,7 @@ class Absences(Component):
     ) -> dict[tuple[NodeId, NodeId], Confirmation]:
         context, revision = self._context, self._context.revision.now()
         absent: dict[NodeId, list[tuple[NodeId, int]]] = {}
-        for node, sets in stated.items():
+        for node, sets in sorted(stated.items()):
             if known := context.roster.record(node):
                 for witness in witnesses(sets, answers):
                     absent.setdefault(witness, []).append((node, known.record.number))
@@ -292,13 +322,13 @@ class Absences(Component):
             )
             named = joined(*(WEEKDAYS[day] for day in sorted(weekdays)), by=", ")
             when = phrase("Every day") if len(weekdays) >= 7 else phrase("On {days}", days=named)
-            kind = ProminentNote if percent >= LARGE_PERCENT else Problem
-            yield kind(
-                Health.FINE,
+            what = phrase(
                 "{when} from {start} to {stop}, about {n} % of the studies in the mesh will be "
                 "out of reach.",
-                remedy,
-            ).format(when=when, start=start, stop=stop, n=percent)
+                when=when, start=start, stop=stop, n=percent,
+            )  # fmt: skip
+            kind = ProminentNote if percent >= LARGE_PERCENT else Problem
+            yield kind(Health.FINE, what, remedy)
 
 
 def _percent(share: float) -> int:

@@ -85,13 +85,16 @@ class Finder:
         naming: Naming,
         explain: Explain,
         restricted: Callable[[], Awaitable[Container[str]]],
+        on_search: Callable[[], None],
     ) -> None:
         """`holdings` asks holders which instances they have, if their answers differ.
 
-        `restricted` returns the studies whose UIDs no other member may learn.
+        `restricted` returns the studies whose UIDs no other member may learn. `on_search` is called
+        before each query to the mesh.
         """
         self.restricted = restricted
         self._explain = explain
+        self._on_search = on_search
         self.context = context
         self.holdings = holdings
         self._naming = naming
@@ -287,6 +290,7 @@ class Finder:
     ) -> PendingQuery:
         context = self.context
         query, limits = await self._naming.prepare(query, for_own=for_own)
+        self._on_search()
         pending = PendingQuery(
             query,
             expected,

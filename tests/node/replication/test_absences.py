@@ -66,6 +66,24 @@ def printed(found, name):
     return _missing(next(m for m in query_json(found)["report"]["members"] if m["name"] == name))
 
 
+async def test_a_holder_is_asked_once_and_before_the_search_has_ended(mesh, monkeypatch):
+    monkeypatch.setattr(absences, "VALID_S", 600)
+    north, east, south = await three_clinics(mesh)
+    await south.take_in(mesh.folder / "in", {"1": study(1)})
+    stopped = south.context.node
+    await stop_cleanly(south, north, east)
+    await until(lambda: north.context.connections.control(stopped) is None)
+    asked, ask_members = [], absences.ask_members
+    monkeypatch.setattr(absences, "ask_members", lambda *a: asked.append(a[1]) or ask_members(*a))
+    monkeypatch.setattr(north.context.revision, "now", lambda: 0)
+    north.service.absences.__post_init__()  # its caches then last, whatever else happens
+    north.service.absences.expect_search()
+    await until(lambda: asked)
+    _, gone = await absence(north)
+    assert gone.covered
+    assert asked == [[east.context.node]]
+
+
 async def test_a_clean_stop_copies_the_last_study_and_is_covered_but_not_complete(mesh):
     north, east, south = await three_clinics(mesh)
     await south.take_in(mesh.folder / "in", {"1": study(1)})
