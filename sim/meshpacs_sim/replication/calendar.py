@@ -99,7 +99,9 @@ class Calendar:
         )
         """The activity of an average clinic on an average day."""
         self.activity[: 24 * LEARNING_DAYS] = 0
-        for clinic, hour in enumerate(self.joins):
+        for clinic in np.flatnonzero(self.joins):
+            hour = self.joins[clinic]
+            self.online[hour, clinic] = True  # even on a holiday
             self.online[:hour, clinic] = False
             self.activity[:hour, clinic] = 0
 
