@@ -124,8 +124,9 @@ class CopiesTable:
     @property
     def has_moves(self) -> bool:
         """Whether copies move. A class that only resembles a `Policy` lacks the decisions."""
-        is_baseline = self.strategy == "even" or isinstance(self.policy, Placement | Replication)
-        return self.moves and self.least > 1 and isinstance(self.policy, Policy) and not is_baseline
+        if self.strategy == "even" or isinstance(self.policy, Placement | Replication):
+            return False
+        return self.moves and self.least > 1 and isinstance(self.policy, Policy)
 
     @property
     def policy_name(self) -> str:

@@ -246,7 +246,7 @@ class MovingCopies(CopySimulation):
     def _alike(self, studies: Int64s) -> Bools:
         """A mask of the studies for which the policy decides as for the first one."""
         if self._has_own_rules:
-            return np.equal(studies, studies[0])
+            return np.isin(studies, studies[:1])
         states = np.vstack(
             (
                 self.held.among(studies, self._everybody),
