@@ -90,4 +90,5 @@ def test_only_clinics_that_close_switch_off_hard():
 def test_a_node_is_off_until_it_joins_and_changes_no_other_absence():
     early, late = (calendar(holidays=10, outages=4, join_days=(0, day)) for day in (0, 100))
     early.online[: 24 * (LEARNING_DAYS + 100), 1] = False
+    early.online[late.joins[1], 1] = True
     assert (late.online == early.online).all()
