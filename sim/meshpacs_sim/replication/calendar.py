@@ -99,7 +99,7 @@ class Calendar:
         )
         """The activity of an average clinic on an average day."""
         self.activity[: 24 * LEARNING_DAYS] = 0
-        for clinic in np.flatnonzero(self.joins):
+        for clinic in np.flatnonzero(self.joins).tolist():
             hour = self.joins[clinic]
             self.online[hour, clinic] = True  # even on a holiday
             self.online[:hour, clinic] = False
