@@ -89,7 +89,7 @@ class _Role(NamedTuple):
     """The meaning of a placement for statements."""
 
     keeper: NodeId | None
-    """The owner; None for an orphan."""
+    """The owner for which the study is kept; None for an orphan."""
     others: dict[NodeId, bool]
     """The other holders, and whether each has all that this node has, and may pass it on."""
     shares: dict[_Share, NodeId]
@@ -204,6 +204,8 @@ class SharedStudies:
                 shares = {(n, _Side.OWNS): n for n, copy in copies.items() if copy.is_contained}
             elif owner in copies and (members is None or owner in members):
                 holds_for.append(owner)
+            elif further := [n for n in holds_for if n in copies and n in (members or copies)]:
+                keeper = further[0]  # it has added to the study, and has named the holders
             else:
                 keeper = None
                 holds_for += copies
@@ -260,7 +262,8 @@ class SharedStudies:
                 sets[()] += total.studies
         partners = tuple(
             Partner(
-                node[: holder_sets.PREFIX_BYTES], each.uids, each.versions, each.kept,
+                node[: holder_sets.PREFIX_BYTES], each.uids, each.versions,
+                self._kept(node, members[node], each.kept),
                 self._vouched(node, members[node], totals),
             )
             for node, each in digests.items()
@@ -288,6 +291,20 @@ class SharedStudies:
             (holder,),
         )
         return found.fetchone() is not None
+
+    def _kept(self, owner: NodeId, stated: HolderSets | None, present: int) -> int:
+        """The digest of the copies for an owner, as the owner has vouched for it if that is true.
+
+        A stopped owner cannot follow when a study here gets a further owner, or loses its lease.
+        Its value still has all the copies that are kept for it.
+        """
+        entry = stated.partner(self._node) if stated is not None and stated.stopped else None
+        if entry is None or not present:
+            return present
+        if (undone := self._undo((owner, _Side.HOLDS), entry.vouched ^ present)) is None:
+            return present
+        _, later = undone
+        return present if later else entry.vouched
 
     def _vouched(
         self, holder: NodeId, stated: HolderSets | None, totals: list[tuple[Total, _Role]]

@@ -81,6 +81,29 @@ def test_a_holder_confirms_until_it_lacks_an_instance_even_after_a_restart(pair,
     assert not holder.check(OWNER, stated).holds
 
 
+@pytest.mark.parametrize("attacher", [HOLDER, THIRD])
+def test_an_absent_owner_still_vouches_for_a_holder_after_an_attachment(pair, attacher):
+    owner, holder = pair
+    of_owner, grown, third = owner.state(), study(1, 3, attacher), Node(THIRD)
+    if attacher == HOLDER:
+        holder.table.hold_own(grown, 0)
+    else:
+        third.table.hold_own(grown, 0)
+        holder.table.hold_copy(grown, [THIRD], 0)
+        (named,) = third.table.record(HOLDER, LEASE_S, [(grown, ())], 0)
+        holder.table.set_holders(THIRD, "1", named)
+        assert holder.state().sets == ()
+        assert holder.state().partner(THIRD).kept == third.state().partner(HOLDER).vouched
+
+    def is_vouched():
+        stated = holder.shared.state(MEMBERS | {OWNER: of_owner}, 2, stopped=True)
+        return stated.partner(OWNER).kept == of_owner.partner(HOLDER).vouched
+
+    assert is_vouched()
+    holder.table.hold_copy(study(2, 3), [OWNER], 0)  # an instance that the owner has not stated
+    assert not is_vouched()
+
+
 def test_a_failed_check_is_repeated_when_the_copy_is_back_and_a_success_is_kept(pair):
     owner, holder = pair
     stated = owner.state()
