@@ -224,6 +224,8 @@ def parse_options() -> argparse.Namespace:
         parser.error(str(error))
     if len(names) < len(options.images):
         parser.error("the folders of --images need different names")
+    if options.folder and not options.folder.is_dir():
+        parser.error(f"--folder {options.folder} does not exist")
     return options
 
 

@@ -83,38 +83,51 @@ def copy_problems(
 def _reach_notes(reach: AlwaysOnView, now_us: Micros) -> Iterator[Problem]:
     """Say how far back the always-on nodes have the mesh's studies, and what would cover all."""
     names = ", ".join(reach.names)
+    if reach.unmoved:
+        yield Problem(
+            Health.FINE,
+            "The always-on nodes ({names}) lack studies of {owners}, whose settings keep them from "
+            "moving there.",
+            "Check least, members and moves under [copies] in config.toml at these clinics.",
+        ).format(names=names, owners=", ".join(reach.unmoved))
+    what = _reach(names, reach, now_us)
+    if reach.unmoved:
+        what = joined(what, phrase("This leaves out {names}.", names=", ".join(reach.unmoved)))
+    if reach.unknown:
+        left_out = "This leaves out {names}: no report has come, or an older version runs there."
+        what = joined(what, phrase(left_out, names=", ".join(reach.unknown)))
+    if reach.lacking_bytes:
+        remedy = phrase(
+            "{n} GiB more in copies.space_gib there would cover all. This node hears of it within "
+            "an hour.",
+            n=math.ceil(reach.lacking_bytes / GIB),
+        )
+        yield ProminentNote(Health.FINE, what, remedy)
+    elif reach.missing_bytes:
+        remedy = phrase("There is space for all. Copies move while their owners are on.")
+        yield ProminentNote(Health.FINE, what, remedy)
+    elif not reach.unmoved:
+        yield Problem(Health.FINE, what)
+
+
+def _reach(names: str, reach: AlwaysOnView, now_us: Micros) -> str:
     if not reach.missing_bytes:
-        what = phrase("The always-on nodes ({names}) have all shared studies.", names=names)
-    elif reach.since_us > now_us:
-        what = phrase(
+        return phrase(
+            "The always-on nodes ({names}) have all shared studies, as last reported.", names=names
+        )
+    if reach.since_us > now_us:
+        return phrase(
             "The always-on nodes ({names}) lack {n} GiB of studies, including some of today.",
             names=names,
             n=_gib(reach.missing_bytes),
         )
-    else:
-        what = phrase(
-            "The always-on nodes ({names}) have the studies made or used since {day}. They lack "
-            "{n} GiB of older ones.",
-            names=names,
-            day=day_of(reach.since_us + NOON_US),
-            n=_gib(reach.missing_bytes),
-        )
-    if reach.unknown:
-        left_out = "This leaves out {names}: no report has come, or an older version runs there."
-        what = joined(what, phrase(left_out, names=", ".join(reach.unknown)))
-    if not reach.missing_bytes:
-        yield Problem(Health.FINE, what)
-        return
-    remedies = []
-    if reach.lacking_bytes:
-        more = "{n} GiB more in copies.space_gib there would cover all."
-        remedies.append(phrase(more, n=math.ceil(reach.lacking_bytes / GIB)))
-    if reach.unmoved:
-        barred = "The settings under [copies] at {names} keep studies from moving there."
-        remedies.append(phrase(barred, names=", ".join(reach.unmoved)))
-    if not remedies:
-        remedies.append(phrase("There is space for all. Copies move while their owners are on."))
-    yield ProminentNote(Health.FINE, what, joined(*remedies))
+    return phrase(
+        "The always-on nodes ({names}) have the studies made or used since {day}, as last "
+        "reported. They lack {n} GiB of older ones.",
+        names=names,
+        day=day_of(reach.since_us + NOON_US),
+        n=_gib(reach.missing_bytes),
+    )
 
 
 def _gib(size: int) -> str:

@@ -145,7 +145,9 @@ class Moves(Component):
         """How far back the always-on members reach. `own` is this node's space."""
         context, (always_on, closing) = self._context, self._members()
         spaces = self.contacts.spaces | {context.node: own}
-        if not always_on or not closing or any(one not in spaces for one in always_on):
+        unreachable_since = context.connections.unreachable_since
+        are_on = all(one in spaces and unreachable_since(one) is None for one in always_on)
+        if not (always_on and closing and are_on):
             return None
         hubs = {one: spaces[one] for one in always_on}
         known = await self._store.call(self._reaches)
@@ -154,17 +156,18 @@ class Moves(Component):
             reaches[context.node] = self.contacts.reach
         if not reaches:
             return None
-        missing = {one: reach for one, reach in reaches.items() if reach.bytes}
-        missing_bytes = sum(reach.bytes for reach in missing.values())
+        missing = [reach for reach in reaches.values() if reach.bytes and reach.moves]
+        unmoved = [one for one, reach in reaches.items() if reach.bytes and not reach.moves]
+        missing_bytes = sum(reach.bytes for reach in missing)
         all_bytes = missing_bytes + sum(space.used_bytes for space in hubs.values())
         lacking = all_bytes / PLACED_UP_TO - sum(space.offered_bytes for space in hubs.values())
         today = context.clock.wall_s() // DAY_S
-        since_day = max((min(reach.day, today) + 1 for reach in missing.values()), default=0)
+        since_day = max((min(reach.day, today) + 1 for reach in missing), default=0)
         return AlwaysOnView(
             names=tuple(sorted(map(context.name_of, hubs))),
             since_us=since_day * DAY_S * SECOND,
             missing_bytes=missing_bytes,
             lacking_bytes=max(0, math.ceil(lacking)) if missing else 0,
-            unmoved=tuple(sorted(context.name_of(n) for n, r in missing.items() if not r.moves)),
+            unmoved=tuple(sorted(map(context.name_of, unmoved))),
             unknown=tuple(sorted(context.name_of(n) for n in closing if n not in reaches)),
         )

@@ -65,7 +65,7 @@ class AlwaysOnView(Frozen):
     lacking_bytes: int
     """How much more space they would have to offer for all studies."""
     unmoved: tuple[str, ...]
-    """Owners of missing studies whose settings keep these from moving."""
+    """Owners whose settings keep their missing studies from moving. These are left out."""
     unknown: tuple[str, ...]
     """Owners that have not reported, and whose studies are left out."""
 
