@@ -307,7 +307,7 @@ async def test_a_copy_that_is_missing_for_days_and_one_without_proof_are_counted
         def three_days_pass(con):
             con.execute("UPDATE copies SET failed = 1 WHERE until_s < (1 << 40)")
             con.execute("UPDATE studies SET changed_s = changed_s - 3 * 86400 - 1")
-            con.execute("UPDATE studies SET good = 1 WHERE study_uid LIKE '%.2'")
+            con.execute("UPDATE studies SET good = 1, lacking = 1 WHERE study_uid LIKE '%.2'")
 
         await store.do(three_days_pass)
         after = await nord.service.copies.overview()
