@@ -39,13 +39,13 @@ class SearchWarnings:
     def count(self, now_s: int, *, is_found: bool) -> None:
         """Count a search. Its warning is false if its study is found all the same."""
         self.totals["searches"] += 1
-        if off := [each for each in self._hosts if each.started_s and not each.running]:
+        if off := [each for each in self._hosts if not each.running]:
             is_covered = self._are_covered(off, now_s)
             self.totals["searches_covered" if is_covered else "searches_warned"] += 1
             self.totals["searches_warned_falsely"] += is_found and not is_covered
 
     def _are_covered(self, off: Collection[CopyHost], now_s: int) -> bool:
-        if any(each in self._crashed for each in off):
+        if any(each in self._crashed or not each.started_s for each in off):
             return False
         stated, by_node = self._statements, {each.node: each for each in self._hosts}
         answers = [
