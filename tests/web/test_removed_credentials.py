@@ -28,7 +28,7 @@ async def test_changes_while_the_node_is_off_are_audited_with_their_user_and_tim
         last_us = pending_changes(node.home.folder)[-1].at_us
         act_for(ActingUser(""))
         await node.start()
-        await until(lambda: not pending_changes(node.home.folder))
+        await until(lambda: not (node.home.folder / "pending-changes.json").exists())
         entries = await node.service.audit.who("", "")
         assert [(each.user, each.detail) for each in entries] == [
             ("root", "token of ohif added as staff"),
@@ -72,7 +72,7 @@ async def test_a_restore_does_not_bring_back_the_second_factor_of_a_lost_phone(t
         older = file.read_bytes()
         change_user(file, "eva", reset_factor=True)
         await node.start()
-        await until(lambda: not pending_changes(node.home.folder))
+        await until(lambda: not (node.home.folder / "pending-changes.json").exists())
         file.write_bytes(older)
         await keep_removed(node.service)
         assert read_users(file)[0].factor_state(of_all=False) == "demanded"
@@ -106,7 +106,7 @@ async def test_withdrawn_rights_stay_so_after_a_snapshot_unless_they_were_given_
         for role in (UserRole.VIEWER, UserRole.STAFF):
             change_user(users, "tom", role=role)
         await keep_removed(await node.start())
-        await until(lambda: not pending_changes(node.home.folder))
+        await until(lambda: not (node.home.folder / "pending-changes.json").exists())
         await other.start()
         await until(lambda: read_ae_registry(aes)[0].services == ("echo",))
         assert not read_ae_registry(aes)[0].may_reject

@@ -17,7 +17,7 @@ async def test_a_released_copy_stays_if_it_is_needed_before_it_is_deleted(
     await eventually(lambda: anna.counted() == {STUDY: 2})
     store = bert.parts.store
     rules = replace(bert.rules, is_held=lambda _: needed_by == "a hold")
-    space = LeasedCopyEviction(bert.context, store, bert.fetcher, rules)
+    space = LeasedCopyEviction(bert.context, store, bert.fetcher, rules, bert.parts.moves)
     if needed_by == "a person":
         store.note_fetched(STUDY)
     store.table.forget_own(STUDY)
