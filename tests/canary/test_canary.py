@@ -240,6 +240,8 @@ def test_the_previous_release_refuses_the_home_or_keeps_its_decisions(tmp_path):
         canary.decide()
         north = canary.north
         wait_until(lambda: canary.decisions() == DECIDED)
+        config = north.home / "config.toml"  # that of an updated home lacks the newer keys
+        config.write_text(config.read_text().replace("moves = true\n", ""))
         for release in (previous, None):
             north.end()
             north.release = release
