@@ -67,7 +67,7 @@ _STOCK_NAMES = frozenset(map(_folded, _STOCK.split(",")))
 _TEST_MARK = re.compile("zz+test")
 """The beginning of a test patient's name, which sorts it last. No real name begins so."""
 
-_DESCRIPTIONS = _folded(
+DESCRIPTIONS = _folded(
     "baby boy girl babyboy babygirl bb bg newborn infant twin neugeborenes säugling junge mädchen"
     " zwilling sohn tochter patient patientin male female männlich weiblich"
 )
@@ -76,7 +76,7 @@ _DESCRIPTIONS = _folded(
 _PARTICLES = _folded("thi van von der den de la del di da al el bin binti")
 """Parts of names that a large share of a population has."""
 
-_COMMON = _UNIDENTIFIED | _DESCRIPTIONS | _PARTICLES
+_COMMON = _UNIDENTIFIED | DESCRIPTIONS | _PARTICLES
 """The words that do not tell two patients apart."""
 
 
@@ -88,7 +88,7 @@ def _is_placeholder(words: Collection[str]) -> bool:
     if not _UNIDENTIFIED.isdisjoint(stems):  # one such word beside a name may be a name, too
         return not any(len(word) > 1 and word.isalpha() for word in stems - _COMMON - _ALIASES)
     plain = frozenset(word for word in words if not word.isdecimal())
-    return bool(plain) and (plain in _STOCK_NAMES or plain <= _DESCRIPTIONS)
+    return bool(plain) and (plain in _STOCK_NAMES or plain <= DESCRIPTIONS)
 
 
 def is_placeholder(name: str) -> bool:
@@ -123,7 +123,7 @@ def is_covered(
         parts = [{key(word) for word in part if word not in _COMMON} for part in group if part]
         if len(group[0]) == 1:
             parts[0] = {key(group[0][0])}
-        is_described = any(word in _DESCRIPTIONS for part in group[1:] for word in part)
+        is_described = any(word in DESCRIPTIONS for part in group[1:] for word in part)
         for words in named:
             is_similar = len(words & set[str]().union(*parts)) > 1 and not is_described
             is_similar &= (words < stored or stored < words) and not is_unspaced
@@ -147,7 +147,7 @@ def is_whole(patient: NamedPatient) -> bool:
 def is_distinct(patient: NamedPatient) -> bool:
     """Whether a node may name a patient by itself. Twins who are both `Huber^Baby` are not."""
     given = [word for group in _components(patient.name) for part in group[1:] for word in part]
-    return is_whole(patient) and not (given and {*given} <= _DESCRIPTIONS)
+    return is_whole(patient) and not (given and {*given} <= DESCRIPTIONS)
 
 
 def is_abbreviated(name: str) -> bool:

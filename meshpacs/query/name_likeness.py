@@ -1,0 +1,119 @@
+"""Says how alike two names are. `same_person.py` decides what that means for their patients."""
+
+import unicodedata
+from contextlib import suppress
+from enum import IntEnum, auto
+from functools import lru_cache
+from itertools import product
+
+from meshpacs.dataset.person_names import TRANSLITERATED, are_same_name, fold_groups, wild_card
+from meshpacs.query.naming import DESCRIPTIONS, is_placeholder
+
+MOST_CHARACTERS = 256
+"""Only so much of a name is searched for spellings. A valid PN value has at most 194."""
+
+_TITLES = frozenset({"dr", "prof", "med", "mr", "mrs", "herr", "frau"})
+
+
+class Likeness(IntEnum):
+    """How two names compare. Of several component groups, the lowest value counts."""
+
+    EQUAL = auto()
+    """They differ at most in case, accents and the spelling of umlauts."""
+    SPELLING = auto()
+    """They differ in order, titles, punctuation, character set, or a further name."""
+    OTHER_FAMILY_NAME = auto()
+    OTHER_GIVEN_NAME = auto()
+    PARTIAL = auto()
+    """One is abbreviated, has lost letters, is in another script, or is a newborn's `Baby`."""
+    UNRELATED = auto()
+    ONE_MISSING = auto()
+    BOTH_MISSING = auto()
+    PLACEHOLDER = auto()
+    SAME_PLACEHOLDER = auto()
+    TWO_PLACEHOLDERS = auto()
+
+
+class _Group:
+    """The words of one folded component group. Transliterated umlauts are reduced: `ue` is `u`."""
+
+    def __init__(self, group: str) -> None:
+        plain = TRANSLITERATED.sub("", group.replace("'", "").replace("\ufffd", "?"))
+        family, *further = plain.split("^" if "^" in plain else ",")[:3]
+        self.family = _words(family)
+        self.given = _words(" ".join(further))
+        self.words = {*self.family, *self.given}
+        self.letters = "".join((*self.family, *self.given))
+        self.scripts = {unicodedata.name(c, "")[:3] for c in self.letters if c.isalpha()}
+        self.is_newborn = not DESCRIPTIONS.isdisjoint(self.given)
+        self.proper_words = {*self.family} if {*self.given} <= DESCRIPTIONS else self.words
+
+
+def _words(text: str) -> list[str]:
+    # Vowel signs, as in Devanagari, are part of a word, though `\w` does not match them.
+    kept = (c if c == "?" or unicodedata.category(c)[0] in "LMN" else " " for c in text)
+    words = [word for word in "".join(kept).split() if word.strip("?")]
+    return [word for word in words if word not in _TITLES] or words
+
+
+@lru_cache(maxsize=1024)
+def likeness(one: str, other: str) -> Likeness:
+    """Compare two PN values. Their order does not matter."""
+    if are_same_name(one, other):
+        return Likeness.SAME_PLACEHOLDER if _names_nobody(one, other) else Likeness.EQUAL
+    ours, theirs = _groups(one), _groups(other)
+    if not (ours and theirs):
+        return Likeness.ONE_MISSING if ours or theirs else Likeness.BOTH_MISSING
+    if _names_nobody(one, other):
+        is_same = ours[0].words == theirs[0].words
+        return Likeness.SAME_PLACEHOLDER if is_same else Likeness.TWO_PLACEHOLDERS
+    if _names_nobody(one) or _names_nobody(other):
+        return Likeness.PLACEHOLDER
+    comparable = (pair for pair in product(ours, theirs) if pair[0].scripts & pair[1].scripts)
+    return min((_of_groups(*pair) for pair in comparable), default=Likeness.PARTIAL)
+
+
+def _names_nobody(*names: str) -> bool:
+    return all(is_placeholder(name) or not any(map(str.isalpha, name)) for name in names)
+
+
+def _groups(name: str) -> list[_Group]:
+    with suppress(UnicodeError):  # UTF-8 that was read as Latin-1
+        name = name.encode("latin-1").decode()
+    return [each for each in map(_Group, fold_groups(name[:MOST_CHARACTERS])) if each.words]
+
+
+def _of_groups(one: _Group, other: _Group) -> Likeness:
+    if one.words == other.words or one.letters == other.letters:
+        return Likeness.SPELLING
+    if one.is_newborn and other.is_newborn and one.given != other.given:
+        return Likeness.OTHER_GIVEN_NAME  # twins may differ in one further letter
+    common = one.words & other.words
+    if len(common) > 1 and common in (one.words, other.words):
+        return Likeness.SPELLING
+    if _is_part(one, other) or _is_part(other, one):
+        return Likeness.PARTIAL
+    if one.given and other.given and _has_given_names(one, other):
+        return Likeness.OTHER_FAMILY_NAME
+    return Likeness.OTHER_GIVEN_NAME if common else Likeness.UNRELATED
+
+
+def _has_given_names(one: _Group, other: _Group) -> bool:
+    """Whether the given names are equal, except that one name may have further ones."""
+    return all(ours == theirs for ours, theirs in zip(one.given, other.given, strict=False))
+
+
+def _is_part(part: _Group, whole: _Group) -> bool:
+    """Whether each word of a name stands for a word of another. `?` is a lost letter."""
+    left = sorted(whole.words - part.words)
+    for word in sorted(part.proper_words - whole.words):
+        if (full := next((each for each in left if _stands_for(word, each)), None)) is None:
+            return False
+        left.remove(full)
+    return True
+
+
+def _stands_for(word: str, full: str) -> bool:
+    if len(word) == 1:
+        return word.isascii() and word.isalpha() and full.startswith(word)
+    return "?" in word and wild_card(word.replace("?", "*")).fullmatch(full) is not None

@@ -1,0 +1,80 @@
+"""The comparison of two patients."""
+
+import pytest
+
+from meshpacs.dataset.attributes import tag_of
+from meshpacs.query.same_person import Demographics, Ids, Reason, compare, compare_records
+from tests.patient_pairs import PAIRS, each_pair, keywords
+
+EVA = Demographics("Müller^Eva", "19700214", "4711", "NORTH")
+
+
+@each_pair
+def test_each_pair_of_the_manual_has_its_verdict_and_reason(pair):
+    reason = compare(pair.one, pair.other)
+    assert (reason.verdict.value, reason.text) == (pair.verdict, pair.reason)
+    assert reason.is_probable == (pair.prior == "certain")
+    assert reason.is_id_confirmed == (reason.is_probable or reason is Reason.GIVEN_NAME)
+    records = ({tag_of(k): (v,) for k, v in keywords(e).items()} for e in (pair.other, pair.one))
+    assert compare_records(*records, Ids.ONE_ISSUER) is reason
+
+
+def test_the_manual_has_a_pair_for_each_reason_at_one_issuer():
+    assert {compare(e.one, e.other) for e in PAIRS} == {*Reason} - {Reason.UNKNOWN_ISSUER}
+
+
+@each_pair
+def test_another_id_or_issuer_is_at_best_doubtful_unless_it_is_linked(pair):
+    linked = compare(pair.one, pair.other._replace(number=pair.one.number))
+    for other in (pair.other._replace(number="9"), pair.other._replace(issuer="SOUTH")):
+        assert not compare(pair.one, other).is_id_confirmed
+        assert compare(pair.one, other, Ids.LINKED) is linked
+
+
+@pytest.mark.parametrize(
+    ("name", "born", "reason"),
+    [
+        ("Müller^Eva", "1970-02-14", Reason.EQUAL),
+        ("Müller^Eva", "00000000", Reason.NAMESAKE),
+        ("Roth^Eva", "19700214", Reason.UNKNOWN_ISSUER),
+        ("", "19700214", Reason.UNKNOWN_ISSUER),
+        ("Fremd^Karl", "19400101", Reason.STRANGER),
+    ],
+)
+def test_without_an_issuer_both_name_and_birth_date_must_agree(name, born, reason):
+    assert compare(EVA, Demographics(name, born, "4711")) is reason
+
+
+def test_the_study_stands_in_for_a_missing_id():
+    one = EVA._replace(number="", study_uid="1.2")
+    assert compare(one, one).is_same
+    assert compare(one, one._replace(study_uid="1.3")) is Reason.NAMESAKE
+
+
+@pytest.mark.parametrize(
+    "name",
+    ["MULLER^EVA^^", "Eva^Müller", "Müller, Eva", "Müller-Roth^Eva", "MÃ¼ller^Eva", "M?ller^Eva",
+     "M\ufffdller^Eva", "Müller^E", "Müller", "MüllerEva", "Мюллер^Ева", "Müller^Eva^^Dr.", "^^"],
+)  # fmt: skip
+def test_a_spelling_never_makes_two_people(name):
+    assert compare(EVA, EVA._replace(patient_name=name)).is_probable
+    for born in ("", "19000101", "19400101"):
+        assert not compare(EVA, EVA._replace(patient_name=name, birth_date=born)).is_other
+
+
+@pytest.mark.parametrize(
+    ("one", "other"),
+    [
+        ("Roth^Baby Boy", "Roth^Baby Girl"),
+        ("Roth^Zwilling 1", "Roth^Zwilling 2"),
+        ("Roth^Anna Maria", "Roth^Anna Lena"),
+        ("Roth^Daniel", "Roth^Daniela"),
+        ("Roth^R", "Roth^Ida"),
+        ("王^小", "王^小明"),
+        ("शर्मा^रीना", "शर्मा^रानी"),
+        ("Trauma^Alpha", "Trauma^Bravo"),
+    ],
+)
+def test_twins_are_doubtful(one, other):
+    twins = (EVA._replace(patient_name=name) for name in (one, other))
+    assert compare(*twins) is Reason.GIVEN_NAME
