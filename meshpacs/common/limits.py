@@ -450,6 +450,12 @@ MAX_REFUSED_MESSAGES = 1_000
 """Refused messages of practice software that wait for staff. Further ones are only refused."""
 MAX_REFUSED_BYTES = 256 * MIB
 """The total size of the refused messages that wait for staff."""
+MAX_COUNTED_ORDERS = 5_000
+"""Order messages that are kept in case staff declare their department imaging."""
+MAX_COUNTED_BYTES = 64 * MIB
+"""The total size of those messages."""
+MAX_DEPARTMENTS = 200
+"""Departments that are listed although they have neither a decision nor a kept order."""
 MAX_QUESTION_CHARACTERS = 4_000
 """The text of a question to another clinic, or of an answer."""
 MAX_QUESTION_STUDIES = 20

@@ -52,6 +52,15 @@ CREATE INDEX IF NOT EXISTS by_issuer ON orders ({_ISSUER});
 CREATE TABLE IF NOT EXISTS refused (
     name TEXT PRIMARY KEY, expires_s REAL, document BLOB, data BLOB
 );
+CREATE TABLE IF NOT EXISTS counted (
+    name TEXT PRIMARY KEY, expires_s REAL, sender TEXT, code TEXT, orders TEXT,
+    document BLOB, data BLOB
+);
+CREATE INDEX IF NOT EXISTS by_department ON counted (sender, code);
+CREATE TABLE IF NOT EXISTS departments (
+    sender TEXT, code TEXT, expires_s REAL, counted INTEGER DEFAULT 0,
+    decision TEXT DEFAULT 'undecided', modality TEXT DEFAULT '', PRIMARY KEY (sender, code)
+);
 CREATE TABLE IF NOT EXISTS proposals (name TEXT PRIMARY KEY, expires_s REAL, document BLOB);
 CREATE TABLE IF NOT EXISTS handled (digest BLOB PRIMARY KEY, expires_s REAL) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS updates (digest BLOB PRIMARY KEY, expires_s REAL, sent_s REAL);
@@ -64,7 +73,7 @@ CREATE TABLE IF NOT EXISTS new_ids (
 CREATE INDEX IF NOT EXISTS by_new_id ON new_ids (patient_id);
 """
 
-REMOVABLE = "orders", "refused", "proposals", "reports", "new_ids"
+REMOVABLE = "orders", "refused", "counted", "proposals", "reports", "new_ids"
 """The tables whose rows have names, and follow erasures."""
 
 
@@ -148,6 +157,10 @@ class RefusedMessage(Frozen):
     """The status of a report."""
     summary: str = ""
     """A report's numbers and service, and the beginning of its text, to choose its study by."""
+    departments: tuple[str, ...] = ()
+    """The codes in OBR-24. A decision about one of them retries the message."""
+    only: tuple[str, ...] = ()
+    """If the message was accepted: the digests of those of its orders that were not applied."""
 
     @property
     def is_report(self) -> bool:
@@ -194,6 +207,11 @@ class PracticeStore(Component):
     def is_used(self) -> bool:
         return self._store.exists
 
+    @property
+    def file(self) -> SqliteStore:
+        """For `DepartmentStore`, which has the tables `departments` and `counted`."""
+        return self._store
+
     def now_s(self) -> float:
         return self._context.clock.wall() / SECOND
 
@@ -206,7 +224,7 @@ class PracticeStore(Component):
 
     async def _expire(self) -> None:
         if self.is_used:
-            for table in (*REMOVABLE, "handled", "updates", "ended"):
+            for table in (*REMOVABLE, "handled", "updates", "ended", "departments"):
                 await self._rows(f"DELETE FROM {table} WHERE expires_s < ?", self.now_s())
             await self._store.empty_log()
 
@@ -231,6 +249,9 @@ class PracticeStore(Component):
         """Remember a message. Call it after its effect, which a crash may therefore repeat."""
         rows = [(each, self.now_s() + KEPT_S) for each in digests]
         await self._store.execute_many("REPLACE INTO handled VALUES (?, ?)", rows)
+
+    async def forget_handled(self, *digests: bytes) -> None:
+        await self._store.execute_many("DELETE FROM handled WHERE digest = ?", zip(digests))
 
     async def note_update(self, source: Source, patient_id: str, sent_s: float) -> bool:
         """Remember when a patient's data was sent. False if its sender has sent later data."""
@@ -331,15 +352,15 @@ class PracticeStore(Component):
         data: bytes,
         fault: MeshError,
         patients: tuple[StudyPatient, ...] = (),
-        study_uid: str = "",
-        status: str = "",
-        summary: str = "",
     ) -> bool:
+        """Like `keep_refused`, for a message that has just arrived."""
+        message = RefusedMessage(name_for(data), source, kind, "", self.now_s(), patients, "")
+        return await self.keep_refused(message, data, fault)
+
+    async def keep_refused(self, message: RefusedMessage, data: bytes, fault: MeshError) -> bool:
         """Keep a message for staff, only once if it is repeated. False: too many are waiting."""
-        name, now_s = name_for(data), self.now_s()
-        refused = RefusedMessage(
-            name, source, kind, _reason(fault), now_s, patients, study_uid, status, summary
-        )
+        name, now_s = message.name, self.now_s()
+        refused = replace(message, reason=_reason(fault))
 
         def work(con: Connection) -> bool:
             others = "SELECT count(*), total(length(data)) FROM refused WHERE name != ?"
@@ -418,7 +439,7 @@ class PracticeStore(Component):
         for proposal in await self.proposals():
             patients = proposal.old, proposal.new
             rows += ((proposal.name, Subject("", each, proposal.received_s)) for each in patients)
-        for message in await self.refused():
+        for message in (*await self.refused(), *await self._select(RefusedMessage, "counted")):
             for patient in await self._patients_in(message, resolver):
                 subject = Subject(
                     message.study_uid,
@@ -438,7 +459,8 @@ class PracticeStore(Component):
         if message.patients:
             return [*message.patients]
         select = (
-            "SELECT value FROM refused, json_each(?)"
+            "SELECT value FROM json_each(?),"
+            " (SELECT name, data FROM refused UNION ALL SELECT name, data FROM counted)"
             " WHERE name = ? AND instr(data, CAST(value AS BLOB))"
         )
         erased = resolver.erased_ids(message.received_s)

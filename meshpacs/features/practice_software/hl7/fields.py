@@ -7,6 +7,7 @@ from datetime import datetime
 from itertools import islice
 from typing import NamedTuple
 
+from meshpacs.common import limits
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.structs import replace
 from meshpacs.dicom.scp.worklist_entries import InvalidValue
@@ -20,7 +21,7 @@ from meshpacs.features.practice_software.hl7.codec import (
 )
 from meshpacs.features.practice_software.model.examinations import side_in
 from meshpacs.node.patients.views import StudyPatient
-from meshpacs.node.worklist.practice_store import OrderNumbers, Source
+from meshpacs.node.worklist.practice_store import OrderNumbers, RefusedMessage, Source
 
 MOST_CHARACTERS = 200
 """Characters of an identifier or name that are read. Longer ones are too long for DICOM anyway."""
@@ -61,11 +62,16 @@ ONLY_NEWS = "The message needs no action."
 
 
 class Arrival(NamedTuple):
-    """How a message comes to be applied, if it has waited."""
+    """How a message comes to be applied."""
 
     received_s: float | None = None
+    """Its arrival time, if it has waited."""
     study_uid: str = ""
     """The study that staff have chosen for its report."""
+    only: tuple[str, ...] = ()
+    """The digests of the orders that are left to apply; empty for all."""
+    data: bytes = b""
+    """The message as it was sent."""
 
 
 class Found(NamedTuple):
@@ -121,6 +127,39 @@ def located(
 
 def event_of(message: Message) -> Found:
     return first_of(at(message.first("MSH"), 9, 2), at(message.first("EVN"), 1))
+
+
+def kind_of(message: Message) -> str:
+    return f"{at(message.first('MSH'), 9).text}^{event_of(message).text}".strip("^")
+
+
+def department_of(obr: Segment) -> str:
+    """The code in OBR-24, the Diagnostic Service Section ID."""
+    return at(obr, 24).text.upper()
+
+
+def departments_in(message: Message) -> tuple[str, ...]:
+    codes = map(department_of, message.all("OBR")[: limits.MAX_HL7_GROUPS])
+    return tuple(sorted({*codes} - {""}))
+
+
+def as_waiting(message: Message, name: str, own_issuer: str, received_s: float) -> RefusedMessage:
+    """The record under which a message is kept, as yet without a reason."""
+    named = (*message.all("PID"), *message.all("MRG"))[: 2 * limits.MAX_HL7_GROUPS]
+    found = dict.fromkeys(patient_of(each, own_issuer) for each in named)
+    study_uid = ""
+    with suppress(Refusal):
+        study_uid = study_in(message).text
+    return RefusedMessage(
+        name=name,
+        source=source_of(message.first("MSH")),
+        kind=kind_of(message),
+        reason="",
+        received_s=received_s,
+        patients=tuple(each for each in found if each.number or each.patient_name),
+        study_uid=study_uid,
+        departments=departments_in(message),
+    )
 
 
 def source_of(header: Segment) -> Source:

@@ -18,6 +18,7 @@ from meshpacs.common import limits
 from meshpacs.common.acting_user import ActingUser, act_for
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.logger import log
+from meshpacs.common.structs import replace
 from meshpacs.common.workers import fault_of, log_fault, logged
 from meshpacs.features.practice_software.hl7 import codec, fields
 from meshpacs.features.practice_software.hl7.codec import Code, Message, Place, Refusal, Segment
@@ -153,7 +154,7 @@ class Receiver:
         the time counts only for a control ID that has come with different contents.
         """
         header, known = message.first("MSH"), self._store.was_handled
-        other = OTHER_TYPES & {header.text(9), _kind_of(message)}
+        other = OTHER_TYPES & {header.text(9), fields.kind_of(message)}
         if other and not message.all("MSH")[1:]:
             self._store.ignored[min(other)] += 1
             return fields.NOT_FOR_IMAGING
@@ -170,23 +171,19 @@ class Receiver:
         subject, _ = TYPES[header.text(9)]
         await join_former_ids(self._node, message)
         if unused := await self._appliers[subject](message, arrival):
-            self._store.ignored[_kind_of(message)] += 1
+            self._store.ignored[fields.kind_of(message)] += 1
         else:
             await self._store.note_handled(reused if is_used else control_id, content, exact)
         return unused
 
     async def _keep(self, data: bytes, message: Message, refusal: Refusal) -> Refusal:
         """Keep a refused message for staff. Returns the refusal, which says so if that failed."""
-        header, own_issuer, study_uid = message.first("MSH"), self._node.patients.own_issuer, ""
-        named = (*message.all("PID"), *message.all("MRG"))[: 2 * limits.MAX_HL7_GROUPS]
-        found = dict.fromkeys(fields.patient_of(each, own_issuer) for each in named)
-        patients = tuple(each for each in found if each.number or each.patient_name)
-        with suppress(Refusal):
-            study_uid = fields.study_in(message).text
         with logged("hl7_refusal_not_kept"):
-            source, kind = fields.source_of(header), _kind_of(message)
-            about = study_uid, *self._describe(message, refusal)
-            if await self._store.refuse(source, kind, data, refusal, patients, *about):
+            own_issuer, now_s = self._node.patients.own_issuer, self._store.now_s()
+            status, summary = self._describe(message, refusal)
+            waiting = fields.as_waiting(message, name_for(data), own_issuer, now_s)
+            waiting = replace(waiting, status=status, summary=summary)
+            if await self._store.keep_refused(waiting, data, refusal):
                 return refusal
         if not isinstance(refusal, NoStudy):
             return refusal
@@ -203,10 +200,6 @@ class Receiver:
             for each in read_reports(message, "", field, now_s):
                 return each.version.status, each.summary
         return "", ""
-
-
-def _kind_of(message: Message) -> str:
-    return f"{at(message.first('MSH'), 9).text}^{fields.event_of(message).text}".strip("^")
 
 
 def _check_structure(message: Message) -> None:
