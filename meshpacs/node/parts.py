@@ -358,10 +358,16 @@ class NodeParts:
     ) -> None:
         ownership, manifests = self.ownership, self.manifest_store
         rules = StudyRules(
-            ownership.owns, ownership.owner_of, self.holds.is_held, self.erasures.is_erased,
-            self.recipients.kept_inside, ownership.is_incomplete,
-            partial(still_lost, context, notes), manifests.signed, self._hidden.held_by,
-        )  # fmt: skip
+            owns=ownership.owns,
+            owner_of=ownership.owner_of,
+            is_held=self.holds.is_held,
+            is_erased=self.erasures.is_erased,
+            restricted=self.recipients.kept_inside,
+            is_incomplete=ownership.is_incomplete,
+            still_lost=partial(still_lost, context, notes),
+            sign=manifests.signed,
+            verified_by=self._hidden.held_by,
+        )
         self.copies = copies = Replicator(
             context, self.membership, self.fetcher, self._bulk_server, self.member_sources,
             manifests, rules, self.access, times,

@@ -2,18 +2,12 @@
 
 from collections.abc import Awaitable, Callable, Collection
 
-import trio
-
 from meshpacs.archive.archive import Archive
 from meshpacs.common.ids import Digest, NodeId
 from meshpacs.common.structs import Frozen
 
 
-async def _unverified(_member: NodeId, _study_uid: str, _roots: Collection[Digest]) -> None:
-    await trio.lowlevel.checkpoint()
-
-
-class StudyRules(Frozen):
+class StudyRules(Frozen, kw_only=True):
     """Functions for worker threads. Studies are named by their UID."""
 
     owns: Callable[[str], bool]
@@ -26,15 +20,13 @@ class StudyRules(Frozen):
     """Whether instances of a study were erased at all members. They may have been stored again."""
     restricted: Callable[[], Collection[str]]
     """The studies that no other clinic may have."""
-    is_incomplete: Callable[[str], bool] = lambda _study_uid: False
+    is_incomplete: Callable[[str], bool]
     """Whether a study has new instances here while it lacks some of this clinic's older ones."""
-    still_lost: Callable[[Collection[str]], tuple[str, ...]] = tuple
+    still_lost: Callable[[Collection[str]], tuple[str, ...]]
     """The given lost studies that are neither back in the archive nor erased."""
-    sign: Callable[[str], object] = lambda _study_uid: None
+    sign: Callable[[str], object]
     """Signs this node's manifest of a study, which proves what it has received."""
-    verified_by: Callable[
-        [NodeId, str, Collection[Digest]], Awaitable[Collection[Digest] | None]
-    ] = _unverified
+    verified_by: Callable[[NodeId, str, Collection[Digest]], Awaitable[Collection[Digest] | None]]
     """Async: has a member verify contents, and returns the intact ones; None if it cannot."""
 
     def owners(self, study_uid: str, archive: Archive) -> list[NodeId]:

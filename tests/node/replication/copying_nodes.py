@@ -50,6 +50,10 @@ class CopyingNode(FetchNode):
             is_held=lambda _: False,
             is_erased=lambda _: False,
             restricted=tuple,
+            is_incomplete=lambda _: False,
+            still_lost=tuple,
+            sign=lambda _: None,
+            verified_by=lambda *_: trio.lowlevel.checkpoint(),
         )
 
     def origins(self, uid):
