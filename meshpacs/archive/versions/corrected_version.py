@@ -4,7 +4,7 @@ This produces the same kind of rules as a study that was sent again (stored_corr
 """
 
 import sqlite3
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import cache
 
 from meshpacs.archive.context import Storage
@@ -21,14 +21,17 @@ from meshpacs.archive.index.stored_corrections import (
     stored_correction,
 )
 from meshpacs.archive.versions.active_version import Difference
+from meshpacs.archive.versions.added_instances import added_instances, are_listed_together
 from meshpacs.archive.versions.comparison import common_source
 from meshpacs.archive.versions.conflicts import store_correction
 from meshpacs.archive.versions.reindexing import read_headers, reindex_study
 from meshpacs.common.clock import wall_us
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.structs import Frozen
-from meshpacs.dataset.attributes import Record
+from meshpacs.dataset.attributes import Record, Value, tag_of
 from meshpacs.transcoding.corrections import merged, text_values
+
+PATIENT_TAGS = IDENTITY | {tag_of("PatientSex")}
 
 
 class PatientCorrection(Frozen):
@@ -43,6 +46,8 @@ class PatientCorrection(Frozen):
     """The correcting member's id in hexadecimal digits."""
     scope: int = 0
     """The index in `SCOPES` that says which images arriving later are corrected too."""
+    history: Correction = ()
+    """For a withdrawal: all rules that the study has had, including those that have ended."""
 
 
 class CorrectedImages(Frozen):
@@ -52,6 +57,8 @@ class CorrectedImages(Frozen):
     """The number of images that change."""
     differences: tuple[Difference, ...]
     """`used` is the value after the correction, `other` the one before."""
+    taken_along: int = 0
+    """Those of the images that were added with the values of a correction that is withdrawn."""
 
 
 def preview_correction(storage: Storage, wanted: PatientCorrection) -> CorrectedImages:
@@ -62,7 +69,7 @@ def preview_correction(storage: Storage, wanted: PatientCorrection) -> Corrected
     """
     headers = read_headers(storage, wanted.study_uid)
     with storage.index.reading() as con:
-        return _changes(con, wanted, headers, "")[1]
+        return _changes(storage, con, wanted, headers, "")[1]
 
 
 def correct_patient(storage: Storage, wanted: PatientCorrection) -> CorrectedImages:
@@ -75,7 +82,7 @@ def correct_patient(storage: Storage, wanted: PatientCorrection) -> CorrectedIma
     source = common_source(storage, wanted.study_uid)
 
     def change(tx: IndexTransaction, headers: Mapping[int, Header]) -> CorrectedImages:
-        correction, changes = _changes(tx.con, wanted, headers, source)
+        correction, changes = _changes(storage, tx.con, wanted, headers, source)
         if changes.images and correction:
             store_correction(tx, wanted.study_uid, correction, wanted.came_from)
         elif changes.images:  # `use_versions` can use it again
@@ -89,23 +96,69 @@ def correct_patient(storage: Storage, wanted: PatientCorrection) -> CorrectedIma
 
 
 def _changes(
-    con: sqlite3.Connection, wanted: PatientCorrection, headers: Mapping[int, Header], source: str
+    storage: Storage,
+    con: sqlite3.Connection,
+    wanted: PatientCorrection,
+    headers: Mapping[int, Header],
+    source: str,
 ) -> tuple[Correction, CorrectedImages]:
     """Compute the study's new correction, and its effect on the images."""
     before = stored_correction(con, wanted.study_uid)
     files = [header.record for header in headers.values()]
     selected = [record for record in files if wanted.selects(_shown(record, before))]
     others = [record for record in files if not wanted.selects(_shown(record, before))]
+    taken_along = 0
     if wanted.values is None:
         needed = {find_rule(before, record) for record in others}
-        after = tuple(r for r in before if r in needed or not any(map(r.applies_to, selected)))
+        left = tuple(
+            rule
+            for rule in before
+            if rule in needed or not any(find_rule((rule,), record) for record in selected)
+        )
+        history = tuple(dict.fromkeys((*wanted.history, *before)))
+        added = added_instances(storage, con, wanted.study_uid, headers, history)
+        after = _with_added(headers, added, before=before, left=left)
+        taken_along = sum(
+            _shown(each, after) not in (_shown(each, left), _shown(each, before)) for each in files
+        )
     else:
         after = _with_values(before, wanted.values, selected, others, wanted.scope, source)
         if all(_is_void(find_rule(after, record)) for record in files):
             after = ()
-    found = [_differences(_shown(each, before), _shown(each, after)) for each in selected]
+    found = [_differences(_shown(each, before), _shown(each, after)) for each in files]
     differences = dict.fromkeys(difference for each in found for difference in each)
-    return after, CorrectedImages(sum(map(bool, found)), tuple(differences))
+    return after, CorrectedImages(sum(map(bool, found)), tuple(differences), taken_along)
+
+
+def _with_added(
+    headers: Mapping[int, Header], added: Collection[int], *, before: Correction, left: Correction
+) -> Correction:
+    """Extend the rules that a withdrawal has `left`, so that `added` instances follow their images.
+
+    Their images are the other instances that had the same patient `before`. If those become several
+    patients again, nothing tells whose the added ones are, so they stay as they were received.
+    """
+    tags = sorted({tag for rule in before for tag in rule.tags} & PATIENT_TAGS)
+
+    def patient(key: int, correction: Correction) -> tuple[tuple[int, Value], ...]:
+        shown = _shown(headers[key].record, correction)
+        return tuple((tag, shown.get(tag, ())) for tag in PATIENT_TAGS)
+
+    originals = sorted(headers.keys() - added)
+    changes = dict.fromkeys((patient(key, before), patient(key, left)) for key in originals)
+    followers: dict[tuple[Value, ...], set[int]] = {}
+    for key in sorted(added):
+        was, now = dict(patient(key, before)), dict(patient(key, left))
+        theirs = [dict(new) for old, new in changes if are_listed_together(dict(old), was)]
+        if theirs and now not in theirs and all(are_listed_together(theirs[0], e) for e in theirs):
+            followers.setdefault(tuple(theirs[0][tag] for tag in tags), set()).add(key)
+    after = left
+    for values, keys in followers.items():
+        texts = {tag: "\\".join(map(str, value)) for tag, value in zip(tags, values, strict=True)}
+        selected = [headers[key].record for key in sorted(keys)]
+        others = [header.record for key, header in headers.items() if key not in keys]
+        after = _with_values(after, texts, selected, others, scope=0, source="")
+    return after
 
 
 def _shown(record: Record, correction: Correction) -> Record:

@@ -206,6 +206,13 @@ class Corrections:
             lambda: archive.use_versions(study_uid, newer=newer)
         )
 
+    def history(self, study_uid: str) -> tuple[Rule, ...]:
+        """The rules of all published corrections of a study, even ended ones, the oldest first."""
+        store = self._store
+        notes = store.table.notes.about(store.digest(study_uid), Act.CORRECT)
+        rules = (read_rule(store.unseal(study_uid, each.note.sealed) or b"") for each in notes)
+        return tuple(sorted(filter(None, rules), key=lambda rule: rule.at_s))
+
     def check_can_withdraw(self, study_uid: str) -> None:
         """Check that no other clinic has corrected a study, unless this one is a founder.
 

@@ -11,6 +11,12 @@ def correction_findings(view: PatientCorrectionView) -> Iterator[str]:
     """Sentences about the studies that a correction does not change."""
     if not view.studies:
         yield phrase("Nothing changes: the patient already has these values.")
+    if n := sum(each.taken_along for each in view.studies):
+        yield phrase(
+            "Reports, attachments and images that were added since the correction change, too: "
+            "{n}. Check that they are this patient's.",
+            n=n,
+        )
     for study in view.elsewhere:
         names, uid = ", ".join(study.names), study.study_uid
         yield phrase("Only {names} can correct the study {uid}.", names=names, uid=uid)

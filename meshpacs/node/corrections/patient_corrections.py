@@ -155,7 +155,11 @@ class PatientCorrections(Component):
             differing = await self._check_one_person(studies, values, local_only=is_listed)
         selects, came_from = partial(_is_selected, patient_id, part), self._context.node.hex()
         scope = 2 if part.instances else 1 if part.series else 0
-        wanted = {uid: PatientCorrection(uid, values, selects, came_from, scope) for uid in studies}
+        history = self._corrections.history
+        wanted = {
+            uid: PatientCorrection(uid, values, selects, came_from, scope, history(uid))
+            for uid in studies
+        }
         await self._keep_objections(studies, wanted, confirmed=confirmed)
         views, is_by_staff = [], confirmed and not is_listed
         entries = await self._entries_of(studies) if is_by_staff else set()
@@ -172,6 +176,7 @@ class PatientCorrections(Component):
                         description=first_text(match.record, DESCRIPTION).strip(),
                         images=changes.images,
                         differences=difference_views(changes.differences),
+                        taken_along=changes.taken_along,
                     )
                 )
                 if confirmed:

@@ -61,6 +61,8 @@ class CorrectedStudyView(Frozen):
     """The number of images that change."""
     differences: tuple[DifferenceView, ...]
     """`used` is the value after the correction, `other` the one before."""
+    taken_along: int = 0
+    """Those of the images that were added with the values of a correction that is undone."""
 
 
 class UncorrectableView(Frozen):
