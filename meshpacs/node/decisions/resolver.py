@@ -12,7 +12,6 @@ from typing import NamedTuple, TypeVar
 from meshpacs.archive.index.stored_corrections import read_rule
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.structs import Component
-from meshpacs.dataset.person_names import are_same_name
 from meshpacs.dataset.uids import uid_from
 from meshpacs.mesh.signed_notes.study_notes import (
     ERASURES,
@@ -29,6 +28,7 @@ from meshpacs.node.patients.person import patient_in
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.signed_notes.store import NoteStore
 from meshpacs.query.naming import is_placeholder
+from meshpacs.query.same_person import Ids, Reason, compare
 
 Key = TypeVar("Key")
 
@@ -66,13 +66,16 @@ def detached_uid(study_uid: str, patient: StudyPatient) -> str:
 
 
 def is_another_person(named: StudyPatient, present: StudyPatient) -> bool:
-    """Whether two of Patient ID, name and birth date differ. One may be a typing error."""
-    names = named.patient_name, present.patient_name
-    pairs = (named.number, present.number), (named.birth_date, present.birth_date)
-    differences = sum(all(pair) and pair[0] != pair[1] for pair in pairs)
-    differences += all(names) and not are_same_name(*names)
-    is_identified = named.number == present.number and is_placeholder(named.patient_name)
-    return differences > 1 and not is_identified
+    """Whether a corrected study, now of `present`, has left the patient that a row names.
+
+    In doubt it has, unless the correction fixes one value, or identifies an unidentified patient.
+    """
+    reason = compare(named, present, Ids.LINKED)
+    if named.number and present.number and named.number != present.number:
+        return not reason.is_consistent
+    if reason is Reason.PLACEHOLDER:
+        return not is_placeholder(named.patient_name)
+    return not (reason.is_id_confirmed or reason.is_same_or(Reason.UNCONFIRMED))
 
 
 class Resolver(Component):

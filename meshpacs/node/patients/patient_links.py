@@ -12,7 +12,7 @@ from meshpacs.common.limits import MAX_IDS_OF_PERSON, MAX_PATIENT_LINKS
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.node.core.pending_changes import record_change
-from meshpacs.node.patients.person import Known, Person, are_same, is_meant, patient_in
+from meshpacs.node.patients.person import Known, Person, is_meant, is_named_by, patient_in
 from meshpacs.node.patients.views import PatientLink, StudyPatient
 from meshpacs.query.merge import Match
 
@@ -56,11 +56,7 @@ class _Decisions:
 
     def about(self, patient: Known) -> Iterator[tuple[PatientLink, Known, Known]]:
         """Like `naming`, but only the decisions about this person."""
-        return (
-            each
-            for each in self.naming(patient.number)
-            if each[1] == patient or are_same(each[1], patient)
-        )
+        return (each for each in self.naming(patient.number) if is_named_by(patient, each[1]))
 
 
 class _Graph:
@@ -121,7 +117,7 @@ class _Graph:
     ) -> None:
         """Like `PatientLinks.decide`, in memory. It changes nothing if it raises."""
         both = self.links, self.rejections
-        former = {e for e, _, end in self.links.about(one) if end == other or are_same(end, other)}
+        former = {e for e, _, end in self.links.about(one) if is_named_by(other, end)}
         former |= {each for each, *pair in self.rejections_of(one) if is_meant(other, *pair[::-1])}
         count = sum(len(each.all) for each in both) - len(former)
         if same is not None and count >= MAX_PATIENT_LINKS:

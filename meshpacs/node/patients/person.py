@@ -33,6 +33,7 @@ from meshpacs.node.patients.views import Relation, StudyPatient
 from meshpacs.query.matching import matches, universal
 from meshpacs.query.merge import Match
 from meshpacs.query.query import Query, Rules
+from meshpacs.query.same_person import compare
 
 BIRTH_DATE = tag_of("PatientBirthDate")
 
@@ -90,6 +91,16 @@ def are_same_at_one_issuer(one: StudyPatient, other: StudyPatient) -> bool:
     """Whether two patients are one person, given that one issuer assigned both Patient IDs."""
     one, other = (replace(each, issuer="any") for each in (one, other))
     return are_identical(one, other) or are_same(one, other)
+
+
+def is_named_by(patient: Known, named: Known) -> bool:
+    """Whether a decision of staff about `named` is about a patient.
+
+    Restrictions follow links, so it is enough that the name or the birth date confirms the ID.
+    """
+    if isinstance(patient, PatientId) or isinstance(named, PatientId):
+        return (patient.number, patient.issuer) == (named.number, named.issuer)
+    return patient == named or compare(patient, named).is_id_confirmed
 
 
 def is_meant(patient: StudyPatient, meant: StudyPatient, instead_of: StudyPatient) -> bool:

@@ -6,10 +6,8 @@ from enum import Enum, auto
 from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Frozen
 from meshpacs.features.practice_software.model.results import Channel, OrderReference
-from meshpacs.node.decisions.resolver import WRONG_PATIENT
-from meshpacs.node.patients.person import are_same_at_one_issuer
+from meshpacs.node.decisions.resolver import WRONG_PATIENT, is_another_person
 from meshpacs.node.patients.views import StudyPatient
-from meshpacs.query.naming import is_placeholder
 
 WRONG_ENTRY = phrase("The modality reports that the wrong worklist entry was chosen.")
 REASSIGNED = phrase(
@@ -77,8 +75,7 @@ def has_chart(addressed: StudyPatient, people: Iterable[StudyPatient]) -> bool:
     Receivers file by the Patient ID, so even a typing error in it reaches another chart.
     """
     return any(
-        each.number == addressed.number
-        and (are_same_at_one_issuer(each, addressed) or is_placeholder(addressed.patient_name))
+        each.number == addressed.number and not is_another_person(addressed, each)
         for each in people
     )
 
