@@ -124,6 +124,11 @@ class Member:
         """Whether the member's release takes questions from colleagues (18)."""
         return self._is_at_least(0, 4)
 
+    @property
+    def confirms_on_control_link(self) -> bool:
+        """Whether the member answers `ConfirmCopies` on a control link, too (PROTOCOL 10.13)."""
+        return self._is_at_least(0, 6)
+
     def _is_at_least(self, *release: int) -> bool:
         """Whether the member runs this release or a later one. An unknown version counts as new."""
         return not () < version_number(self.version) < release

@@ -12,6 +12,7 @@ from testbed.nodes import Broken
 from testbed.past_years import FIRST_STUDY
 
 AT_HOLDER = "a search at the hub: all practices off : on"
+AT_PRACTICE = "a search at North: South and East off : on"
 
 
 def bench(practice: Practice) -> list[Figure]:
@@ -41,6 +42,7 @@ def bench(practice: Practice) -> list[Figure]:
         *two_off,
         hub_alone,
         ratio(AT_HOLDER, hub_alone.values, hub_on.values, under(1.5)),
+        ratio(AT_PRACTICE, two_off[0].values, north_on.values, under(1.5)),
         Figure("the stop of a practice", "ms", tuple(stops_ms), "with its statement"),
     ]
 

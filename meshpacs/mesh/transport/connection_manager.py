@@ -28,6 +28,8 @@ from meshpacs.mesh.protocol.engine import Engine
 from meshpacs.mesh.protocol.messages import (
     Called,
     Closed,
+    Confirmations,
+    ConfirmCopies,
     Goodbye,
     Hints,
     LinkPurpose,
@@ -144,6 +146,9 @@ class ConnectionManager:
         self.watcher: Watcher | None = None
         self.on_called: Callable[[NodeId, NodeId, bytes], None] = lambda *_: None
         """Gets the neighbour, caller and token of a call on a control link (PROTOCOL 14.7)."""
+        self.on_confirmation: Callable[[Link, ConfirmCopies | Confirmations], None]
+        """Gets requests for confirmations, and their answers, on control links (PROTOCOL 10.13)."""
+        self.on_confirmation = lambda *_: None
         self._driver: Driver
         self._nursery: trio.Nursery
         self._links: dict[NodeId, list[ManagedLink]] = {}
@@ -583,14 +588,16 @@ class ConnectionManager:
                 self.meters.of(peer).set_error(error.what, error.mend, self.meters.wall())
 
     def _receive_here(self, managed: ManagedLink, message: Message) -> bool:
-        """Handle monitoring messages and calls. Return False for a message for the engine."""
+        """Handle monitoring, calls and confirmations. Return False for the engine's messages."""
         if isinstance(message, Goodbye):
             managed.goodbye = message
         elif isinstance(message, Hints) and self.watcher is not None:
             self.watcher.receive_hints(managed.peer, message)
         elif isinstance(message, Called):
             self.on_called(managed.peer, message.caller, message.token)
-        return isinstance(message, Goodbye | Hints | Called)
+        elif isinstance(message, ConfirmCopies | Confirmations):
+            self.on_confirmation(managed.link, message)
+        return isinstance(message, Goodbye | Hints | Called | ConfirmCopies | Confirmations)
 
 
 def _say_goodbye(managed: ManagedLink, *, stops: bool) -> None:

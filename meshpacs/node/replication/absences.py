@@ -2,33 +2,27 @@
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from time import localtime
 
 import trio
 
 from meshpacs.common.cache import Cache
-from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import SECOND, NodeId
 from meshpacs.common.limits import MAX_CONFIRMATIONS, MAX_MEMBERS, MAX_MONITORED_MEMBERS
 from meshpacs.common.members import Member
 from meshpacs.common.phrases import joined, phrase
 from meshpacs.common.problems import Health, Problem, ProminentNote
 from meshpacs.common.structs import Component, replace
-from meshpacs.mesh.protocol.messages import Confirmation, Confirmations, ConfirmCopies
+from meshpacs.mesh.protocol.messages import Confirmation, ConfirmCopies
 from meshpacs.mesh.replication.coverage import Coverage, coverage_of, witnesses
 from meshpacs.mesh.replication.forecast import Shortfall, forecast, return_hour
 from meshpacs.mesh.replication.holder_sets import HolderSets
 from meshpacs.mesh.replication.presence import ALWAYS, HOUR_S, Attendance, unpack_hours
-from meshpacs.mesh.transport.link import Link
 from meshpacs.node.core.checks import WEEKDAYS, day_of, time_of
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.core.member_requests import ask_members, request
+from meshpacs.node.replication.confirmation_requests import ConfirmationRequests
 from meshpacs.node.replication.statements import Statements, statement_of
 from meshpacs.query.query import Absence, CompletenessReport, MemberAnswer, Status
-
-CONFIRM_S = 1.5
-"""Seconds that a search waits for confirmations."""
 
 VALID_S = 1.0
 """Seconds for which a member's confirmations serve the further queries of one search."""
@@ -57,6 +51,7 @@ class Absences(Component):
     """Whether this clinic seeks or has emergency access, to studies that only their owner has."""
 
     def __post_init__(self) -> None:
+        self._requests = ConfirmationRequests(self._context, self._statements)
         self._given, self._silent = (
             Cache[Sequence[Confirmation]](
                 MAX_MEMBERS, valid_s, self._context.revision.now, trio.current_time
@@ -73,7 +68,7 @@ class Absences(Component):
     def expect_search(self) -> None:
         """Begin to ask the neighbours about the members that have stopped.
 
-        A dial takes several round trips, which then pass while the search runs.
+        Their answers then arrive while the search runs.
         """
         context, checker = self._context, self._statements.checker
         members = context.roster.members()
@@ -138,7 +133,7 @@ class Absences(Component):
         }
         given = {n: self._given.get(key) or self._silent.get(key) for n, key in asked.items()}
         if due := {node: asked[node][1] for node, each in given.items() if each is None}:
-            for node, each in (await self._ask(due)).items():
+            for node, each in (await self._requests.ask(due)).items():
                 given[node] = each
                 if node != context.node:  # its own results are always at hand
                     (self._given if each else self._silent).add(asked[node], each, 1, revision)
@@ -147,32 +142,6 @@ class Absences(Component):
             for witness, some in absent.items()
             for (node, _), each in zip(some, given[witness] or (), strict=False)
         }
-
-    async def _ask(
-        self, due: Mapping[NodeId, ConfirmCopies]
-    ) -> dict[NodeId, Sequence[Confirmation]]:
-        """The confirmations of each member; none of an older release, or of one that is late."""
-        own = self._context.node
-        given: dict[NodeId, Sequence[Confirmation]] = dict.fromkeys(due, ())
-
-        async def ask(link: Link) -> None:
-            given[link.peer] = (await request(link, due[link.peer], Confirmations)).confirmations
-
-        async def check_here() -> None:
-            with trio.move_on_after(CONFIRM_S), suppress(MeshError):  # `status` reports the disk
-                given[own] = (await self._statements.confirm(own, due[own])).confirmations
-
-        others = [node for node in due if node != own]
-        if not others:
-            await check_here()
-            return given
-        async with trio.open_nursery() as nursery:
-            if own in due:
-                nursery.start_soon(check_here)
-            await ask_members(
-                self._context.connections, others, ask, CONFIRM_S, "copies_unconfirmed"
-            )
-        return given
 
     def _absence(
         self, node: NodeId, coverage: Coverage | None, stated: Mapping[NodeId, HolderSets]

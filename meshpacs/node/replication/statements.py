@@ -46,7 +46,6 @@ class Statements(Component):
         self.worker = Worker("holder_sets", self._keep_up, FIRST_S, delay_s=FIRST_S)
         self.checker = Worker("confirmations", self._check_stops, CHECK_S)
         self._has_stopped = False
-        self._context.requests.serve(ConfirmCopies, self.confirm)
 
     def _members(self) -> dict[NodeId, HolderSets | None]:
         members = self._context.roster.members().values()

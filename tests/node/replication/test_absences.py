@@ -3,15 +3,17 @@
 import json
 
 import pytest
+import trio
 
 from meshpacs.cli.commands.find import _missing
 from meshpacs.common.ids import SECOND
+from meshpacs.common.members import Member
 from meshpacs.dataset.attributes import PATIENT_NAME, Level
 from meshpacs.mesh.protocol.messages import ConfirmCopies
 from meshpacs.mesh.replication.holder_sets import HolderSets
 from meshpacs.node.replication import absences
 from meshpacs.node.replication.intervals import Intervals
-from meshpacs.node.replication.statements import statement_of
+from meshpacs.node.replication.statements import Statements, statement_of
 from meshpacs.query.parser import parse_query
 from meshpacs.query.typed_text import with_text
 from meshpacs.web.admin_api import admin_app
@@ -73,15 +75,30 @@ async def test_a_holder_is_asked_once_and_before_the_search_has_ended(mesh, monk
     stopped = south.context.node
     await stop_cleanly(south, north, east)
     await until(lambda: north.context.connections.control(stopped) is None)
-    asked, ask_members = [], absences.ask_members
-    monkeypatch.setattr(absences, "ask_members", lambda *a: asked.append(a[1]) or ask_members(*a))
+    asked, confirm = [], Statements.confirm
+    monkeypatch.setattr(Statements, "confirm", lambda *a: asked.append(a[1]) or confirm(*a))
+    del east.context.requests.handlers[ConfirmCopies]  # a neighbour needs no bulk link
     monkeypatch.setattr(north.context.revision, "now", lambda: 0)
     north.service.absences.__post_init__()  # its caches then last, whatever else happens
     north.service.absences.expect_search()
     await until(lambda: asked)
     _, gone = await absence(north)
     assert gone.covered
-    assert asked == [[east.context.node]]
+    assert asked == [north.context.node]
+
+
+async def test_requests_at_the_same_time_each_get_their_own_answer(mesh):
+    north, east, _ = await three_clinics(mesh)
+    holder, counts = east.context.node, {}
+
+    async def ask_about(count):
+        due = {holder: ConfirmCopies(((holder, 0),) * count)}
+        counts[count] = len((await north.service.absences._requests.ask(due))[holder])
+
+    async with trio.open_nursery() as nursery:
+        for count in (1, 2, 3):
+            nursery.start_soon(ask_about, count)
+    assert counts == {1: 1, 2: 2, 3: 3}
 
 
 async def test_a_clean_stop_copies_the_last_study_and_is_covered_but_not_complete(mesh):
@@ -151,7 +168,7 @@ async def test_a_stopped_clinic_is_a_gap_once_it_is_expected_back(mesh, is_annou
 
 
 @pytest.mark.parametrize("fault", ["deleted", "older", "no text index", "correction"])
-async def test_a_holder_counts_only_if_it_could_answer(mesh, fault):
+async def test_a_holder_counts_only_if_it_could_answer(mesh, fault, monkeypatch):
     north, east, south = await three_clinics(mesh, search_text=fault != "no text index")
     await south.take_in(mesh.folder / "in", {"1": study(1)})
     if fault == "correction":
@@ -164,6 +181,7 @@ async def test_a_holder_counts_only_if_it_could_answer(mesh, fault):
     if fault == "deleted":
         await east.service.copies.store.call(east.service.copies.store.note_deleted, STUDY, None)
     elif fault == "older":
+        monkeypatch.setattr(Member, "confirms_on_control_link", False)
         del east.context.requests.handlers[ConfirmCopies]
     query = with_text(ALL_STUDIES, "lung") if fault == "no text index" else ALL_STUDIES
     _, gone = await absence(north, query=query)
