@@ -100,6 +100,7 @@ class Network:
             pacer=CopyPacer(partial(_copy_speed, config)),
         )
         self.crypto = RosterCrypto(identity, roster)
+        gossip = RosterGossip(roster)
         engine = Engine(
             node=identity.node,
             mesh=roster.mesh,
@@ -110,7 +111,7 @@ class Network:
             roster_head=roster.head(),
             boots=boots,
             settings=settings,
-            gossip=RosterGossip(roster),
+            gossip=gossip,
         )
         roster_store = RosterStore(
             RosterLog(home.roster_log), executor.keep_boots, roster.everything
@@ -129,7 +130,7 @@ class Network:
             connections=connections,
             engine_driver=EngineDriver(engine, clock, connections, executor, roster_store),
         )
-        self.membership = Membership(self.context)
+        self.membership = Membership(self.context, gossip)
         self.acceptor = CallAcceptor(
             authenticator, roster.members, connections.relay, connections.serve
         )

@@ -378,7 +378,7 @@ class NodeParts:
         self.absences: Absences = Absences(
             context, self._statements, copies.absent_hours, self.emergencies.is_under_way
         )
-        self.clean_stop = CleanStop(context, copies, self._statements)
+        self.clean_stop = CleanStop(context, self.membership, copies, self._statements)
         ask = partial(ask_everyone, context)
         self.study_states = StudyStates(
             context, ownership, self.note_exchange, self._services, self.fetcher, ask,

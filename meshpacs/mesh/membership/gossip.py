@@ -80,6 +80,11 @@ class RosterGossip:
         neighbour = self._neighbours.get(peer)
         return neighbour is not None and neighbour.settled
 
+    def has_heard(self, peer: NodeId) -> bool:
+        """Whether a neighbour has answered the `Heads` that followed this node's last news."""
+        neighbour = self._neighbours.get(peer)
+        return neighbour is None or not neighbour.answers_due
+
     def greeted(self, peer: NodeId, digest: bytes) -> None:
         """Record the roster digest from the `Hello` of a link that is not a control link."""
         contact = self._contacts.setdefault(peer, _Contact())

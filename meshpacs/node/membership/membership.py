@@ -17,6 +17,7 @@ from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import replace
 from meshpacs.common.workers import Worker
 from meshpacs.mesh.membership.founder_chains import Close, Founder, Retire, Revoke, write_entry
+from meshpacs.mesh.membership.gossip import RosterGossip
 from meshpacs.mesh.membership.invite import make_invite, read_invite, write_invite
 from meshpacs.mesh.membership.keys import FounderKey
 from meshpacs.mesh.membership.node_record import NodeRecord, sign_record
@@ -44,6 +45,9 @@ AWAY_MOST_S = 92 * 86_400
 RECORD_CHECK_S = 30.0
 """Seconds between two checks that the roster has this node's current record."""
 
+HEARD_POLL_S = 0.01
+"""Seconds between two looks at whether the neighbours have this node's record."""
+
 ENGINE_S = 4.0
 """Seconds in which a stored founder's entry must reach the engine, even if the caller is cancelled.
 Below the 5 s that a stop may take after its last copies."""
@@ -54,9 +58,10 @@ Decision = Revoke | Retire | Founder | Close
 
 
 class Membership:
-    def __init__(self, context: NodeContext) -> None:
+    def __init__(self, context: NodeContext, gossip: RosterGossip) -> None:
         """Publishes nothing before `publish` or `run`."""
         self._context = context
+        self._gossip = gossip
         self._entry_lock = trio.Lock()
         """Held while a founder's entry is written, so that no two get the same number."""
         self._destinations: tuple[str, ...] | None = None
@@ -208,6 +213,12 @@ class Membership:
             shares = len(self._destinations or ())
             log.info("record_published", name=name, addresses=list(addresses), shares=shares)
         return changed
+
+    async def wait_heard(self) -> None:
+        """Wait until each neighbour has received all that this node has published."""
+        neighbours = self._context.connections.neighbours
+        while not all(map(self._gossip.has_heard, neighbours())):
+            await trio.sleep(HEARD_POLL_S)
 
     # ------------------------------------------------------------ invites
 

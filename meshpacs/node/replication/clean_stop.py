@@ -9,6 +9,7 @@ from meshpacs.common.limits import FINISH_COPIES_S
 from meshpacs.common.logger import log
 from meshpacs.common.structs import Component
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.membership.membership import Membership
 from meshpacs.node.replication.replicator import ReplicationParts, Replicator
 from meshpacs.node.replication.statements import Statements
 
@@ -18,6 +19,7 @@ STATE_S = 3.0
 
 class CleanStop(Component):
     _context: NodeContext
+    _membership: Membership
     _copies: Replicator
     _statements: Statements
 
@@ -35,7 +37,11 @@ class CleanStop(Component):
                 await parts.contacts.publish_hours()  # an absence may just have been announced
                 await self._state(parts)
                 self._uncopied = await self.finish_copies()
+            deadline_s = trio.current_time() + STATE_S
             await self._state(parts)
+            # On a busy line the statement is still in a buffer, which closing the link can discard.
+            with trio.move_on_at(deadline_s):
+                await self._membership.wait_heard()
         else:
             self._uncopied = 0
         if self._uncopied:

@@ -101,7 +101,9 @@ def test_a_link_between_equal_rosters_settles_after_four_messages() -> None:
     network.add(ANNA, mesh.roster)
     network.add(BERT, mesh.copy())
     network.link(ANNA, BERT)
+    assert not network.nodes[ANNA].has_heard(BERT)
     network.run()
+    assert network.nodes[ANNA].has_heard(BERT)
     assert network.messages == 4, "two heads, two empty answers"
     assert network.nodes[ANNA].settled(BERT)
     assert network.nodes[BERT].settled(ANNA)

@@ -42,6 +42,17 @@ async def test_a_stop_that_is_cut_short_during_a_copy_is_clean_and_names_its_gap
         await until(is_stopped)
 
 
+async def test_a_stop_ends_only_when_the_neighbours_have_its_statement(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        *others, south = await three_clinics(mesh)
+        own = south.context.node
+        await until(lambda: len(south.context.connections.neighbours()) == len(others))
+        await south.service.clean_stop.run()
+        last = statement_of(south.context, own)
+        assert last.stopped
+        assert [statement_of(each.context, own) for each in others] == [last, last]
+
+
 async def test_a_stop_reports_the_studies_that_have_no_copy(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         alone = await mesh.founder("North", **COPYING)
