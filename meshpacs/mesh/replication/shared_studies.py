@@ -260,6 +260,13 @@ class SharedStudies:
                 digests.setdefault(keeper, _Digests()).kept ^= total.versions()[self._node]
             else:
                 sets[()] += total.studies
+        for owner, versions in self._ending_last_copies(members).items():
+            if owner in digests or len(digests) < holder_sets.MOST_PARTNERS:
+                # Without any `kept` the owner is not asked, and may have lost its disk unnoticed.
+                of_owner = digests.setdefault(owner, _Digests())
+                of_owner.kept = of_owner.kept or versions
+            else:
+                sets[()] += 1
         partners = tuple(
             Partner(
                 node[: holder_sets.PREFIX_BYTES], each.uids, each.versions,
@@ -282,6 +289,18 @@ class SharedStudies:
                 if owner not in members or owner not in leaving:
                     count += total.studies
         return count
+
+    def _ending_last_copies(self, members: Collection[NodeId]) -> dict[NodeId, int]:
+        """By owner, the digest of the ending leases of studies that no third member holds."""
+        digests: dict[NodeId, int] = {}
+        for total in self._totals.all():
+            placed = total.placement
+            owner = self._table.owner_of(placed.origin)
+            staying = [each.holder for each in placed.copies if not each.leaving]
+            is_last = staying == [owner] and owner != self._node and owner in members
+            if is_last and placed.wanted != RESTRICTED:
+                digests[owner] = digests.get(owner, 0) ^ total.versions().get(self._node, 0)
+        return digests
 
     def _has_last_copy(self, holder: NodeId) -> bool:
         """Whether a holder is ending the lease of a study that no other member is known to keep."""

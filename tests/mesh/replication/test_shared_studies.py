@@ -145,6 +145,18 @@ def test_an_ending_lease_is_a_gap_if_the_owner_lacks_the_study(pair):
     assert holder.state().sets == ((0, 1),)
 
 
+@pytest.mark.parametrize("has_heard", [False, True])
+def test_only_an_owner_with_its_disk_confirms_a_holder_whose_leases_all_end(pair, has_heard):
+    owner, holder = pair
+    holder.table.stop_renewing(map(str, range(5)))
+    if has_heard:
+        owner.table.release(HOLDER, [*map(study, range(5))], 0)
+    stated = holder.state()
+    assert stated.partner(OWNER).kept
+    assert owner.check(HOLDER, stated).owns
+    assert not Node(OWNER).check(HOLDER, stated).owns
+
+
 def test_a_table_without_totals_is_summed_in_batches(pair, monkeypatch):
     owner, _ = pair
     stated = owner.state()
