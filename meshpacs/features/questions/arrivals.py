@@ -60,6 +60,19 @@ class Arrivals(Component):
         """The studies that the cache must keep."""
         return {uid for each in self._current() for uid in each.study_uids}
 
+    async def lacks_confined(self, sender: NodeId) -> bool:
+        """Whether a question from this clinic opens a study that has no copies, and is not here."""
+        context, confined = self._context, list[str]()
+        for each in self._store:
+            is_readable = each.gives_grant and not each.is_expired(context.clock.wall_s())
+            if each.peer == sender and not each.is_sent and is_readable:
+                if any(uid in each.unfetched for uid in each.confined):
+                    return True
+                confined += each.confined
+        if not confined:
+            return False
+        return bool(await context.executor.read(context.archive.absent_studies, confined))
+
     async def _fetch_due(self) -> None:
         await trio.lowlevel.checkpoint()
         wanted = [(each, uid) for each in self._current() for uid in each.unfetched]

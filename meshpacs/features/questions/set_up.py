@@ -23,6 +23,7 @@ def set_up(node: NodeService, reports: Reports) -> Questions:
         node.membership.find_member,
     )  # fmt: skip
     node.copies.pinned.append(arrivals.kept)
+    node.absences.lacks_confined = arrivals.lacks_confined
     node.decisions.follow(questions.reconcile, Home.questions)
     node.before_serving(exchange.start)
     node.add_workers(*questions.workers)

@@ -11,7 +11,7 @@ that, so a clean stop is believed only until the node is expected back.
 from collections.abc import Collection, Iterable, Mapping
 
 from meshpacs.common.ids import NodeId
-from meshpacs.common.structs import Frozen
+from meshpacs.common.structs import Frozen, replace
 from meshpacs.mesh.protocol.messages import Confirmation
 from meshpacs.mesh.replication.holder_sets import HolderSets
 from meshpacs.mesh.replication.presence import HOUR_S, WEEK, Attendance
@@ -51,6 +51,11 @@ class Coverage(Frozen):
     def awaits_return(self) -> bool:
         """Whether there is a gap that only the member's own return is sure to end."""
         return bool(self.doubtful or self.since_s or self.unconfirmed or self.keeps_for_former)
+
+    def with_uncopied_study(self) -> "Coverage":
+        """Add a study that only the absent member has, and that its statement must not count."""
+        studies, unreached = self.studies + 1, self.unreached + 1
+        return replace(self, studies=studies, unreached=unreached, awaited=(*self.awaited, ()))
 
 
 def is_stop_believed(stated: HolderSets, member: Attendance, now_s: int) -> bool:

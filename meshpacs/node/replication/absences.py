@@ -1,7 +1,7 @@
 """`Absences`: says what absent clinics hide from a search, now and in the coming week."""
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from time import localtime
 
 import trio
@@ -60,6 +60,8 @@ class Absences(Component):
         )
         self.searches = Counter(dict.fromkeys(("complete", "covered", "gap"), 0))
         """This node's searches since its start, by what the members' absences have hidden."""
+        self.lacks_confined: Callable[[NodeId], Awaitable[bool]] | None = None
+        """Whether a member shows this clinic alone a study that is not here. No set has it."""
         self._asking_ahead: trio.Event | None = None
         """The end of the requests that `expect_search` has begun."""
 
@@ -106,6 +108,9 @@ class Absences(Component):
                 node: coverage_of(node, stated, report.members, given, each, now_s)
                 for node, each in attendance.items()
             }
+            for node, coverage in found.items():
+                if coverage.is_covered and self.lacks_confined and await self.lacks_confined(node):
+                    found[node] = coverage.with_uncopied_study()
             members = (
                 replace(each, absence=self._absence(each.node, found.get(each.node), stated))
                 if each.status is Status.UNREACHABLE

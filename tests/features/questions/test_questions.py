@@ -14,6 +14,7 @@ from meshpacs.node.outgoing.gate import CollectionReader, CopyHolder, LinkVisito
 from tests.node.backup.test_backup import save
 from tests.node.backup.test_old_home_import import correct
 from tests.node.readers.practices import ANNA, OTHER, STUDY, image, listed, practices, receive
+from tests.node.replication.test_absences import absence, stop_cleanly
 from tests.node.restrictions.test_consents import choose
 from tests.node.restrictions.test_covered_studies import restored
 from tests.waiting import until
@@ -144,6 +145,22 @@ async def test_under_opt_in_a_study_goes_no_further_until_a_consent(three, is_wi
     await west.service.consents.give("Muster-7")
     await west.service.decisions.reconcile(())
     await until(lambda: NEW not in sued.service.recipients.kept_inside())
+
+
+@pytest.mark.parametrize("is_fetched", [False, True])
+async def test_a_stopped_sender_is_a_gap_while_a_confined_study_is_only_there(three, is_fetched):
+    west, sued = three.west, three.sued
+    if is_fetched:
+        await ask_under_opt_in(three)
+    else:
+        sued.service.questions._arrivals._fetch = AsyncMock()
+        await choose(west, "opt-in")
+        await receive(west, image(NEW))
+        await west.service.questions.send("sued", (NEW,), TEXT, consent=True)
+        await reaches(west, "delivered")
+    await stop_cleanly(west, sued, three.nord)
+    assert (await absence(three.nord, "West"))[1].covered
+    assert (await absence(sued, "West"))[1].covered == is_fetched
 
 
 async def test_a_consent_does_not_follow_a_study_to_another_patient(three):
