@@ -28,6 +28,9 @@ from tests.campaigns.lifecycle import (  # noqa: F401 - steps
 )
 from tests.campaigns.lifecycle.hosts import Simulation
 from tests.campaigns.lifecycle.model import DAY_S
+from tests.campaigns.lifecycle.pairs.rules import check_effects
+from tests.campaigns.lifecycle.pairs.steps import pair_steps
+from tests.campaigns.lifecycle.pairs.world import PairsWorld
 from tests.campaigns.lifecycle.practice import steps as practice_steps
 from tests.campaigns.lifecycle.practice.rules import check_practice
 from tests.campaigns.lifecycle.practice.world import PracticeWorld
@@ -98,7 +101,7 @@ class Subject(NamedTuple):
 
     world: type[World]
     sizes: tuple[int, ...]
-    steps: Callable[[int, int, Collection[str], World], Iterator[Step]]
+    steps: Callable[[int, int, Collection[str], World], Iterable[Step]]
     following: Callable[[World], AbstractContextManager[object]]
     check: Callable[[World], Awaitable[None]]
 
@@ -108,6 +111,7 @@ SUBJECTS = {
     "orders": Subject(
         PracticeWorld, (2,), practice_steps.random_steps, lambda _: nullcontext(), check_practice
     ),
+    "pairs": Subject(PairsWorld, (2,), pair_steps, lambda _: nullcontext(), check_effects),
 }
 
 
@@ -245,7 +249,10 @@ def _logged_errors() -> Iterator[list[str]]:
 
 def add_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
-        "--subject", choices=SUBJECTS, default="images", help="`orders` has practice software"
+        "--subject",
+        choices=SUBJECTS,
+        default="images",
+        help="`orders` has practice software; `pairs` has 192 histories of two decisions",
     )
     parser.add_argument("--histories", type=int, default=300, help="each has the next seed")
     parser.add_argument("--steps", type=int, default=40, help="of each history")

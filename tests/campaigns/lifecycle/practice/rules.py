@@ -1,11 +1,6 @@
 """The four rules of `practice_software/model/`, checked after each step."""
 
-from contextlib import suppress
-from functools import partial
-
-from meshpacs.common.errors import MeshError, Unavailable
-from meshpacs.features.practice_software.hl7.result_messages import send_message
-from meshpacs.features.practice_software.model.results import Channel
+from meshpacs.common.errors import MeshError
 from meshpacs.query.order import NEWEST_FIRST
 from meshpacs.query.query import Level, Query
 from tests.campaigns.lifecycle.hosts import on
@@ -14,18 +9,10 @@ from tests.campaigns.lifecycle.practice.steps import last_accepted
 from tests.campaigns.lifecycle.practice.world import EXAMINATIONS, Filing
 from tests.campaigns.lifecycle.world import Rule
 
-QUIET_S = 125
-"""Seconds after which a study's images count as complete."""
-
 
 async def check_practice(world):
     waiting = await world.waiting()
-    await world.settle(QUIET_S)
-    results = world.founder.service.results
-    results.connect({Channel.HL7: partial(send_message, world.founder.service.context)}, "")
-    for _ in range(3):  # a withdrawal, the link and the reports wait for each other
-        with on(world.founder.host), suppress(Unavailable):
-            await results._send_all(Channel.HL7)
+    await world.send_results()
     await _check_worklist(world)
     for number, study in world.studies.items():
         if not study.erased_as:

@@ -8,17 +8,24 @@ import re
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
+from functools import partial
 from typing import NamedTuple
 
 import trio
 
+from meshpacs.common.errors import Unavailable
 from meshpacs.features.practice_software.hl7.early_reports import EarlyReports
 from meshpacs.features.practice_software.hl7.mllp import Frame
 from meshpacs.features.practice_software.hl7.receiver import Receiver
+from meshpacs.features.practice_software.hl7.result_messages import send_message
+from meshpacs.features.practice_software.model.results import Channel
 from tests.campaigns.lifecycle.hosts import Host, on
 from tests.campaigns.lifecycle.images import study_uid
 from tests.campaigns.lifecycle.world import Rule, World
 from tests.features.practice_software.hl7.messages import message, segment
+
+QUIET_S = 125
+"""Seconds after which a study's images count as complete."""
 
 PEOPLE = {
     "A": ("Muster^Anna", "19700101"),
@@ -121,10 +128,14 @@ class PracticeWorld(World):
 
     # ------------------------------------------------------------ sending
 
+    @property
+    def now(self):
+        return f"{datetime.fromtimestamp(self.simulation.wall_ns() / 1e9, UTC):%Y%m%d%H%M%S}+0000"
+
     def write(self, exam, kind):
         """Make the next message about an examination."""
         own, number = EXAMINATIONS[exam], len(self.written) + 1
-        now = f"{datetime.fromtimestamp(self.simulation.wall_ns() / 1e9, UTC):%Y%m%d%H%M%S}+0000"
+        now = self.now
         pid, obr = (
             self.pid(own.person),
             {
@@ -190,6 +201,15 @@ class PracticeWorld(World):
         return {each for each in self.written if (each.text.encode(),) in rows}
 
     # ------------------------------------------------------------ receiving
+
+    async def send_results(self):
+        """Let the studies become complete, and the node send what is due."""
+        await self.settle(QUIET_S)
+        node = self.founder.service
+        node.results.connect({Channel.HL7: partial(send_message, node.context)}, "")
+        for _ in range(3):  # a withdrawal, the link and the reports wait for each other
+            with on(self.founder.host), suppress(Unavailable):
+                await node.results._send_all(Channel.HL7)
 
     async def switch_receiver(self, mode):
         """`mode` is `on`, `off`, or `mute`: it files results, and its answers get lost."""
