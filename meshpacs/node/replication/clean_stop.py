@@ -35,10 +35,12 @@ class CleanStop(Component):
         if (parts := self._copies.parts) is not None:
             with trio.move_on_after(FINISH_COPIES_S), suppress(MeshError):  # a failing disk
                 await parts.contacts.publish_hours()  # an absence may just have been announced
-                await self._state(parts)
+                # A disk that is only slow gets all the time: the statement comes before any copy.
+                is_readable = parts.watcher.compared.is_set()
+                await self._state(parts, FINISH_COPIES_S if is_readable else STATE_S)
                 self._uncopied = await self.finish_copies()
             deadline_s = trio.current_time() + STATE_S
-            await self._state(parts)
+            await self._state(parts, STATE_S)
             # On a busy line the statement is still in a buffer, which closing the link can discard.
             with trio.move_on_at(deadline_s):
                 await self._membership.wait_heard()
@@ -67,9 +69,9 @@ class CleanStop(Component):
                 break
         return await store.call(store.uncopied)
 
-    async def _state(self, parts: ReplicationParts) -> None:
+    async def _state(self, parts: ReplicationParts, within_s: float) -> None:
         """Record all acknowledged instances, and publish the statement of a stopped node."""
-        with trio.move_on_after(STATE_S), suppress(MeshError):  # a failing disk
+        with trio.move_on_after(within_s), suppress(MeshError):  # a failing disk
             await parts.watcher.record_all()
             self._uncopied = await parts.store.call(parts.store.uncopied)
             await self._statements.publish(parts.store, self._context.clock.wall_s(), stopped=True)

@@ -53,6 +53,15 @@ async def test_a_stop_ends_only_when_the_neighbours_have_its_statement(tmp_path)
         assert [statement_of(each.context, own) for each in others] == [last, last]
 
 
+async def test_a_slow_disk_may_take_the_time_of_the_copies_for_the_statement(tmp_path, monkeypatch):
+    monkeypatch.setattr(clean_stop, "STATE_S", 0)
+    async with local_mesh(tmp_path) as mesh:
+        node = (await mesh.founder("North", **COPYING)).service
+        await node.copies.parts.watcher.wait_compared()
+        await node.clean_stop.run()
+        assert statement_of(node.context, node.node).stopped
+
+
 async def test_a_stop_reports_the_studies_that_have_no_copy(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         alone = await mesh.founder("North", **COPYING)
