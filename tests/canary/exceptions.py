@@ -82,6 +82,7 @@ NOT_PLANTED = {
         "table position of results.sqlite",
         "table results of results.sqlite",
         "table ended of performed-steps.sqlite",
+        "table departments of practice.sqlite",
         "table ended of practice.sqlite",
         "table handled of practice.sqlite",
         "table reports of practice.sqlite",

@@ -113,13 +113,15 @@ def _pid(patient):
 
 
 def _order(patient, owner):
-    """An order with its worklist entry, and one that is refused."""
+    """An order with its worklist entry, one that is refused, and one that is only counted."""
     accession = f"A{patient.number}"
     obr = f"OBR|1|{accession}||X^Chest{'|' * 14}{accession}{'|' * 6}CT"
     order = _pid(patient), f"ORC|NW|{accession}", obr, f"ZDS|{patient.study}"
     assert owner.send_hl7("ORM^O01", *order) == "AA"
     assert owner.send_hl7("ADT^A47", _pid(patient), f"MRG|former-{patient.fate}") == "AA"
     assert owner.send_hl7("ORM^O01", _pid(patient), "ORC|CA|unknown") != "AA"
+    potassium = f"ORC|NW|L{patient.number}", f"OBR|1|||K^Potassium{'|' * 20}H1"
+    assert owner.send_hl7("ORM^O01", _pid(patient), *potassium) == "AA"
 
 
 def _examine(patient, owner):

@@ -38,6 +38,30 @@ def list_waiting(home: Home) -> Output:
         yield "No message is waiting for staff."
     if ignored := ", ".join(f"{n} {kind}" for kind, n in document.get("ignored", {}).items()):
         yield f"Messages that have needed no action since the node started: {ignored}."
+    if departments := document.get("departments"):
+        yield "Departments (decide with `meshpacs practice department`):"
+        yield from (f"  {_department(each)}" for each in departments)
+
+
+@node_command(practice)
+@click.argument("code")
+@click.argument("decision", type=click.Choice(["imaging", "other", "undecided"]))
+@click.option("--modality", default="", help="The modality of its orders that name none.")
+@click.option("--sender", help="The application in MSH-3, unless CODE is listed for only one.")
+def department(code: str, decision: str, modality: str, sender: str | None, home: Home) -> Output:
+    """Decide whether the department CODE does imaging. Exits with 1 if its messages still wait."""
+    body = {"code": code, "decision": decision, "modality": modality, "sender": sender}
+    document = Client(home).post("/v1/practice/department", body, answer_s=None)
+    yield Answer(document, incomplete=bool(document["reasons"]))
+    yield f"{_department(document['department'])}."
+    settled = plural(document["settled"], "message")
+    if decision == "imaging":
+        yield f"Applied {settled}."
+    else:
+        yield f"Took {settled} off the waiting list. Existing worklist entries stay."
+    yield from (f"Refused: {reason}" for reason in dict.fromkeys(document["reasons"]))
+    if decision == "imaging" and document["reasons"] and not modality:
+        yield "If its orders name no modality, repeat this command with --modality."
 
 
 @node_command(practice)
@@ -106,6 +130,13 @@ def _post(home: Home, path: str, names: tuple[str, ...], *, every: bool, **more:
     client = Client(home)
     chosen = names or [each["name"] for each in client.get("/v1/practice")["refused"]]
     return client.post(path, {"names": chosen, **more}, answer_s=None)
+
+
+def _department(department: Json) -> str:
+    sender = department["sender"] or "an unknown sender"
+    decision = ", ".join(filter(None, (department["decision"], department["modality"])))
+    counts = ", ".join(f"{department[key]} {key}" for key in ("counted", "kept", "waiting"))
+    return f"{department['code']} of {sender}: {decision}; messages: {counts}"
 
 
 def _origin(message: Json) -> str:

@@ -1,6 +1,6 @@
 """The routes of `meshpacs practice`."""
 
-from meshpacs.features.practice_software import patient_changes, waiting
+from meshpacs.features.practice_software import departments, patient_changes, waiting
 from meshpacs.features.practice_software.set_up import PracticeSoftware
 from meshpacs.node.core.routes import Routes
 from meshpacs.node.service import NodeService
@@ -16,6 +16,13 @@ async def _waiting(node: NodeService, practice_software: PracticeSoftware) -> ob
 @ROUTES.add("POST /v1/practice/retry")
 async def _retry(node: NodeService, *, names: list[str], study_uid: str = "") -> object:
     return await waiting.retry(node, names, study_uid)
+
+
+@ROUTES.add("POST /v1/practice/department")
+async def _department(
+    node: NodeService, *, code: str, decision: str, sender: str | None = None, modality: str = ""
+) -> object:
+    return await departments.decide(node, code, decision, sender=sender, modality=modality)
 
 
 @ROUTES.add("POST /v1/practice/dismiss")

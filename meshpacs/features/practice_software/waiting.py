@@ -6,6 +6,8 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset.attributes import PATIENT_ID
+from meshpacs.features.practice_software.department_store import Department
+from meshpacs.features.practice_software.departments import departments
 from meshpacs.features.practice_software.hl7.server import is_listed
 from meshpacs.features.practice_software.studies import own_studies_with, patient_ids_in
 from meshpacs.node.audit.messages import Event
@@ -23,6 +25,7 @@ class WaitingView(Frozen):
     """Hosts that have connected since the start, and are not in `hl7.hosts`."""
     ignored: dict[str, int]
     """For each kind of message, how many have needed no action since the start."""
+    departments: list[Department]
 
 
 class RetriedView(Frozen):
@@ -36,7 +39,11 @@ async def waiting(node: NodeService, hl7_senders: RecentCallers) -> WaitingView:
     refused = (each.host for each in hl7_senders.all() if each.rejected == "unlisted")
     hosts = [each for each in refused if not is_listed(each, listed)]
     return WaitingView(
-        await store.refused(), await store.proposals(), hosts, dict(sorted(store.ignored.items()))
+        await store.refused(),
+        await store.proposals(),
+        hosts,
+        dict(sorted(store.ignored.items())),
+        await departments(store),
     )
 
 

@@ -168,7 +168,7 @@ class GdtRequests(Component):
             "device": record[Field.RECEIVER], "procedure": procedure, "charset": record.charset,
             "file": name.of_result, "test": test,
         }  # fmt: skip
-        notes = described * (described != entry.description), record[Field.COMMENT]
+        notes = described if described != entry.description else "", record[Field.COMMENT]
         comments = {"RequestedProcedureComments": text} if (text := " ".join(notes).strip()) else {}
         mention = Mention(source, numbers, entry.patient)
         await place_order(

@@ -6,6 +6,7 @@ from contextlib import suppress
 from meshpacs.common.acting_user import ActingUser, act_for
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.workers import Worker
+from meshpacs.features.practice_software.departments import apply_kept_orders
 from meshpacs.features.practice_software.hl7.receiver import Receiver
 from meshpacs.features.practice_software.studies import messages_about
 from meshpacs.node.core.study_changes import LOOK_S, Changed, StudyChanges
@@ -17,7 +18,8 @@ from meshpacs.node.worklist.practice_store import RefusedMessage
 class EarlyReports:
     """Retries the refused reports.
 
-    It tries all of them at the start, as their images may have arrived just before a stop.
+    It tries all of them at the start, as their images may have arrived just before a stop. The
+    kept orders of imaging departments go first, since a report may name one.
     """
 
     def __init__(self, node: NodeService, receiver: Receiver) -> None:
@@ -26,6 +28,7 @@ class EarlyReports:
         self.worker = Worker("early_reports", changes.poll, LOOK_S, prepare=self._retry_all)
 
     async def _retry_all(self) -> None:
+        await apply_kept_orders(self._node.practice_store)
         await self._retry(await self._receiver.refused_reports())
 
     async def _retry_for(self, changed: Changed) -> None:

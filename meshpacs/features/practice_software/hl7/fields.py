@@ -68,6 +68,8 @@ class Arrival(NamedTuple):
     """Its arrival time, if it has waited."""
     study_uid: str = ""
     """The study that staff have chosen for its report."""
+    name: str = ""
+    """The name under which it has waited."""
     only: tuple[str, ...] = ()
     """The digests of the orders that are left to apply; empty for all."""
     data: bytes = b""

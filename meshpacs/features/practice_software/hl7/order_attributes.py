@@ -72,7 +72,7 @@ def order_attributes(message: Message, order: Message, part: Message) -> Attribu
         "RequestingPhysician": first_of(name_in(obr, 16), name_in(orc, 12)).text[: LONGEST["PN"]],
         "RequestedProcedureComments": notes_in(notes.values()),
         "ImagingServiceRequestComments": _comment(
-            [reason * (len(reason) > LONGEST["LO"]), *diagnoses], obr.at(31)
+            [reason if len(reason) > LONGEST["LO"] else "", *diagnoses], obr.at(31)
         ),
     }
     deleted = {"MedicalAlerts": 13, "PatientState": 12, "ReasonForTheRequestedProcedure": 31}
@@ -92,11 +92,12 @@ def step_attributes(obr: Segment, ipc: Segment, described: str) -> Attributes:
         for each in further
         if each.casefold() != side_in(each) and not fields.side_code(each, "")
     ]
+    may_be_cut = len(described) > LONGEST["LO"] - len(", bilateral")
     found = {
         PROTOCOLS: _codes(ipc, 6) or _codes(obr, 4, start=4),
         "ScheduledStationName": plain_text(ipc.text(7))[: LONGEST["SH"]],
         "CommentsOnTheScheduledProcedureStep": _comment(
-            [described * (len(described) > LONGEST["LO"] - len(", bilateral")), *further], obr.at(4)
+            [described if may_be_cut else "", *further], obr.at(4)
         ),
     }
     return {keyword: value for keyword, value in found.items() if value}

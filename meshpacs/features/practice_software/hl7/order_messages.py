@@ -19,11 +19,13 @@ from meshpacs.dicom.scp.worklist_entries import (
     read_entry,
 )
 from meshpacs.features.practice_software import orders
-from meshpacs.features.practice_software.hl7 import fields, order_attributes, services
+from meshpacs.features.practice_software.hl7 import fields, order_attributes, other_orders, services
 from meshpacs.features.practice_software.hl7.codec import Code, Message, Place, Refusal, Segment
 from meshpacs.features.practice_software.hl7.fields import Arrival, Found, at, first_of, name_in
 from meshpacs.features.practice_software.hl7.order_attributes import PRIORITIES
-from meshpacs.features.practice_software.hl7.services import Purpose
+from meshpacs.features.practice_software.hl7.other_orders import OtherOrder, service_digest
+from meshpacs.features.practice_software.hl7.services import Purpose, Triage
+from meshpacs.features.practice_software.hl7.triage import triage_for
 from meshpacs.features.practice_software.model.examinations import (
     Intent,
     fitted_description,
@@ -31,10 +33,9 @@ from meshpacs.features.practice_software.model.examinations import (
     side_in,
 )
 from meshpacs.features.practice_software.patient_changes import keep_objections
-from meshpacs.node.core.config import Config
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.service import NodeService
-from meshpacs.node.worklist.practice_store import OrderNumbers, PlacedOrder, Source, name_for
+from meshpacs.node.worklist.practice_store import OrderNumbers, PlacedOrder, Source
 from meshpacs.typed.modalities import codes_of
 
 NEW, CHANGES = ("NW", "SN", "CH", "RO", "PA"), ("XO", "XX", "XR")
@@ -58,7 +59,7 @@ REPEATED = {"application": 5, "facility": 6, "version": 12, "charset": 18}
 """The fields of MSH that the results of an order repeat."""
 
 
-class _Request(Frozen):
+class _Request(Frozen, kw_only=True):
     """One examination of a message."""
 
     intent: Intent
@@ -71,6 +72,7 @@ class _Request(Frozen):
     details: dict[str, str]
     study: Place
     identifiers: Identifiers
+    default_modality: str
     only_changes: bool = False
     """Whether the message only changes the examination, without saying that it is to be done."""
 
@@ -79,18 +81,9 @@ class _Request(Frozen):
         return self.intent is Intent.CANCEL
 
 
-class _Other(Frozen):
-    """An order or appointment that is not for imaging, unless it is in the worklist already."""
-
-    numbers: OrderNumbers
-    intent: Intent
-    doubt: Place | None
-    """The field at which it is refused, if it may be for imaging after all."""
-
-
 class _Requests(Frozen):
     imaging: list[_Request] = field(default_factory=list)
-    others: list[_Other] = field(default_factory=list)
+    others: list[OtherOrder] = field(default_factory=list)
 
 
 async def apply_orders(node: NodeService, message: Message, arrival: Arrival) -> str:
@@ -101,17 +94,20 @@ async def apply_orders(node: NodeService, message: Message, arrival: Arrival) ->
     header, pid, store = message.first("MSH"), message.first("PID"), node.practice_store
     source = fields.source_of(header)
     sent_s = fields.sent_s(header, arrival.received_s or store.now_s())
-    requests = await _read_requests(node, source, message)
+    requests = await _read_requests(node, source, message, arrival.only)
+    if arrival.only:
+        placing = (each.numbers for each in requests.imaging if not each.cancels)
+        await other_orders.forget(store, source, placing)
     patients, checked = fields.patients_of(pid, node.patients.own_issuer), []
-    others = [each.numbers for each in requests.others]
+    others = [*requests.others]
     for request in requests.imaging:
         related = await store.orders_with(request.numbers)
         if (
             request.cancels
             and not related
-            and await _is_of_other_order(node, source, request.numbers)
+            and await other_orders.was_counted(store, source, request.numbers)
         ):
-            others.append(request.numbers)
+            others.append(OtherOrder(request.numbers, request.intent, Purpose.OTHER, request.place))
             continue
         patient = await _patient_of(node, source, patients, related)
         mention = orders.Mention(
@@ -129,6 +125,8 @@ async def apply_orders(node: NodeService, message: Message, arrival: Arrival) ->
                 None if request.cancels else await _order(node, message, request, mention, known)
             )
         checked.append((request.place, places, order or mention))
+    if others:
+        await other_orders.set_aside(node, message, arrival, others, has_imaging=bool(checked))
     for former in patients[1:] if checked else ():
         await keep_objections(node, former.patient_id, patients[0].patient_id)
     for place, places, each in checked:
@@ -137,32 +135,32 @@ async def apply_orders(node: NodeService, message: Message, arrival: Arrival) ->
                 await orders.place_order(node, each)
             else:
                 await orders.cancel_order(node, each)
-    if others:
-        await store.note_handled(*(digest for each in others for digest in _digests(source, each)))
     return "" if checked else fields.NOT_FOR_IMAGING if others else fields.ONLY_NEWS
 
 
-async def _read_requests(node: NodeService, source: Source, message: Message) -> _Requests:
+async def _read_requests(
+    node: NodeService, source: Source, message: Message, only: Collection[str]
+) -> _Requests:
     """The requests of a message. One about a stored order is for imaging, whatever it looks like.
 
-    Raises `Refusal`, also for any other one with signs both of imaging and of something else.
+    If `only` has digests, the other requests are left out. Raises `Refusal`.
     """
-    config = node.context.config.config
-    requests = await trio.to_thread.run_sync(_requests, message, config, ())
+    triage = await triage_for(node, message)
+    requests = await trio.to_thread.run_sync(_requests, message, triage, ())
     stored = [e.numbers for e in requests.others if await _is_stored(node, source, e, requests)]
     if stored:
-        requests = await trio.to_thread.run_sync(_requests, message, config, stored)
-    for each in requests.others:
-        if each.doubt:
-            fault = LocalFault(
-                "It is not certain that this is an order for imaging.",
-                "If it is, change the worklist by hand, and have the sender name the modality.",
-            )
-            raise Refusal(each.doubt, Code.TABLE_VALUE_NOT_FOUND, fault)
-    return requests
+        requests = await trio.to_thread.run_sync(_requests, message, triage, stored)
+    if not only:
+        return requests
+    return _Requests(
+        imaging=[e for e in requests.imaging if service_digest(source, e.numbers) in only],
+        others=[e for e in requests.others if service_digest(source, e.numbers) in only],
+    )
 
 
-async def _is_stored(node: NodeService, source: Source, other: _Other, among: _Requests) -> bool:
+async def _is_stored(
+    node: NodeService, source: Source, other: OtherOrder, among: _Requests
+) -> bool:
     """Whether a request is about a stored examination, and not a test or drug under its number."""
     numbers = other.numbers
     related = await orders.related_orders(node, source, numbers)
@@ -175,7 +173,11 @@ async def _is_stored(node: NodeService, source: Source, other: _Other, among: _R
     beside += (each.numbers for each in among.others if each is not other)
     if other.intent is Intent.NEW or any(map(numbers.agree_with, beside)):
         return False
-    return not await _is_of_other_order(node, source, numbers)
+    store = node.practice_store
+    return not (
+        await other_orders.was_counted(store, source, numbers)
+        or await other_orders.was_doubted(store, source, numbers)
+    )
 
 
 async def _patient_of(
@@ -191,18 +193,6 @@ async def _patient_of(
         if sent[0].number != order.patient.number in later:
             return order.patient
     return next((p for p in sent if any(p.number == e.patient.number for e in related)), sent[0])
-
-
-def _digests(source: Source, numbers: OrderNumbers) -> list[bytes]:
-    """The digests by which the node remembers an order that is not for imaging."""
-    given = enumerate((numbers.placer, numbers.filler))
-    return [
-        bytes.fromhex(name_for(source, numbers.of_appointment, *each)) for each in given if each[1]
-    ]
-
-
-async def _is_of_other_order(node: NodeService, source: Source, numbers: OrderNumbers) -> bool:
-    return any([await node.practice_store.was_handled(each) for each in _digests(source, numbers)])
 
 
 async def _order(
@@ -226,7 +216,7 @@ async def _order(
     values |= {key: found.text for key, found in sent.items() if found.text}
     if start := fields.moment_of(request.start, header):
         values |= {"date": f"{start:%Y%m%d}", "time": f"{start:%H%M}"}
-    usual = node.context.config.config.hl7_modality
+    usual = request.default_modality
     if not values["modality"] or (usual and codes_of(usual)[0] in codes_of(values["modality"])):
         values["modality"] = usual  # XR can mean CR or DX
     if not values["modality"]:
@@ -241,11 +231,11 @@ async def _order(
     return orders.Order(mention, entry, request.identifiers, details)
 
 
-def _requests(message: Message, config: Config, stored: Collection[OrderNumbers]) -> _Requests:
+def _requests(message: Message, triage: Triage, stored: Collection[OrderNumbers]) -> _Requests:
     """The examinations of a message, each with numbers of its own. `stored` ones always count."""
     is_siu = message.first("MSH").text(9) == "SIU"
-    read = [*(_appointments if is_siu else _orders)(message, config, stored)]
-    found = _Requests(others=[each for each in read if isinstance(each, _Other)])
+    read = [*(_appointments if is_siu else _orders)(message, triage, stored)]
+    found = _Requests(others=[each for each in read if isinstance(each, OtherOrder)])
     requests = _by_step([each for each in read if isinstance(each, _Request)])
     if len(requests) > limits.MAX_HL7_GROUPS:
         raise fields.too_many(requests[-1].place, limits.MAX_HL7_GROUPS)
@@ -288,8 +278,8 @@ def _by_step(requests: list[_Request]) -> list[_Request]:
 
 
 def _orders(
-    message: Message, config: Config, stored: Collection[OrderNumbers]
-) -> Iterator[_Request | _Other]:
+    message: Message, triage: Triage, stored: Collection[OrderNumbers]
+) -> Iterator[_Request | OtherOrder]:
     """The examinations of an order message, and its other orders."""
     if not (groups := message.groups("ORC")):
         raise fields.missing(Place("ORC"))
@@ -303,11 +293,12 @@ def _orders(
         intent = Intent.CANCEL if cancels else Intent.NEW if control in NEW else Intent.CHANGE
         only_changes = not cancels and control in CHANGES and state != "SC"
         for part in group.groups("OBR") or [group]:
-            obr, purpose = part.first("OBR"), services.purpose_of(part)
-            numbers, _ = _numbers_in(orc, obr, Segment("IPC"), config.hl7_accession_field)
+            obr, purpose = part.first("OBR"), triage.purpose_of(orc, part)
+            numbers, _ = _numbers_in(orc, obr, Segment("IPC"), triage.accession_field)
             if purpose is not Purpose.IMAGING and numbers not in stored:
-                is_doubtful = purpose is Purpose.DOUBTFUL and (cancels or is_due)
-                yield _Other(numbers, intent, obr.at(24) if is_doubtful else None)
+                if not (cancels or is_due):
+                    purpose = Purpose.OTHER  # news would have no effect on an imaging order either
+                yield OtherOrder(numbers, intent, purpose, obr.at(24), fields.department_of(obr))
             elif not cancels and (state == "HD" or control in HOLDING):
                 fault = LocalFault(
                     "The order is on hold.", "Cancel its entry, or tell the technician."
@@ -317,7 +308,7 @@ def _orders(
                 raise fields.unsupported(at(orc, 1), ", ".join(known))
             elif cancels or (is_due and not (control == "PA" and has_children)):
                 for ipc in part.all("IPC") or [Segment("IPC")]:
-                    request = _examination(message, group, part, ipc, config.hl7_accession_field)
+                    request = _examination(message, group, part, ipc, triage)
                     yield replace(request, intent=intent, only_changes=only_changes)
 
 
@@ -332,10 +323,10 @@ def _numbers_in(
 
 
 def _examination(
-    message: Message, order: Message, part: Message, ipc: Segment, accession_field: str
+    message: Message, order: Message, part: Message, ipc: Segment, triage: Triage
 ) -> _Request:
     orc, obr, study = order.first("ORC"), part.first("OBR"), fields.study_in(part, ipc)
-    numbers, of_accession = _numbers_in(orc, obr, ipc, accession_field)
+    numbers, of_accession = _numbers_in(orc, obr, ipc, triage.accession_field)
     numbers = replace(numbers, study_uid=study.text)
     if {fields.coded_side(obr), fields.described_side(obr)} == {"left", "right"}:
         fault = LocalFault("The description and the code name different sides.")
@@ -345,37 +336,42 @@ def _examination(
         at(timing, 7), at(orc, 7, 4), at(obr, 27, 4), at(obr, 36), at(obr, 7), at(obr, 6)
     )
     section = first_of(at(ipc, 5), at(obr, 24)) if ipc else at(obr, 24)
-    modality = services.modality_of(section.text) or services.modality_in(
-        obr.text(4), obr.text(4, 2)
-    )
     described = obr.text(4, 2) or obr.text(44, 2) or obr.text(4, 5) or obr.text(4)
     values = {
         "accession": Found(numbers.accession, of_accession),
-        "modality": Found(modality, section.place),
+        "modality": Found(triage.modality_of(obr, ipc), section.place),
         "station": Found(ipc.text(9) if len(ipc.text(9)) <= 16 else "", ipc.at(9)),
         "description": Found(described, obr.at(4)),
         "referrer": first_of(name_in(message.first("PV1"), 8), name_in(obr, 16), name_in(orc, 12)),
     }
-    procedure_id, step_id = fields.step_ids(obr, ipc, accession_field)
+    procedure_id, step_id = fields.step_ids(obr, ipc, triage.accession_field)
     details = {
         "service": at(obr, 4).text, "procedure_id": procedure_id, "step_id": step_id,
         "placer_namespace": first_of(at(orc, 2, 2), at(obr, 2, 2)).text,
     }  # fmt: skip
     identifiers = Identifiers(
-        procedure_id=procedure_id * (len(procedure_id) <= 16),
-        step_id=step_id * (len(step_id) <= 16),
+        procedure_id=procedure_id if len(procedure_id) <= 16 else "",
+        step_id=step_id if len(step_id) <= 16 else "",
         attributes=order_attributes.order_attributes(message, order, part),
         step_attributes=order_attributes.step_attributes(obr, ipc, described),
         allergies=order_attributes.allergies_in(message, "IAM"),
     )
     return _Request(
-        Intent.NEW, numbers, orc.at(2), start, values, details, study.place, identifiers
+        intent=Intent.NEW,
+        numbers=numbers,
+        place=orc.at(2),
+        start=start,
+        values=values,
+        details=details,
+        study=study.place,
+        identifiers=identifiers,
+        default_modality=triage.default_for(fields.department_of(obr)),
     )
 
 
 def _appointments(
-    message: Message, config: Config, stored: Collection[OrderNumbers]
-) -> Iterator[_Request | _Other]:
+    message: Message, triage: Triage, stored: Collection[OrderNumbers]
+) -> Iterator[_Request | OtherOrder]:
     """Like `_orders`. An appointment for an order is that order, and makes no second entry."""
     sch, aig, ail = map(message.first, ("SCH", "AIG", "AIL"))
     event, study = fields.event_of(message).text, fields.study_in(message)
@@ -405,12 +401,12 @@ def _appointments(
             aig.text(4), aig.text(3), ais.text(3), described.text, ail.text(3)
         )
         purpose = services.purpose_of_appointment(
-            described.text, resources=resources, has_default=bool(config.hl7_modality)
+            described.text, resources=resources, has_default=bool(triage.default_modality)
         )
         named = replace(numbers, service=first_of(at(ais, 3), at(ais, 3, 2)).text)
         is_imaging = purpose is Purpose.IMAGING or modality or study.text or named in stored
         if numbers.of_appointment and not (is_imaging or cancels):
-            yield _Other(named, intent, ais.at(3) if purpose is Purpose.DOUBTFUL else None)
+            yield OtherOrder(named, intent, purpose, ais.at(3))
             continue
         values = {
             "modality": Found(modality, ais.at(3)),
@@ -420,5 +416,14 @@ def _appointments(
         own, service = numbers, at(ais, 3).text
         if not cancels and (numbers.of_appointment or listed[1:]):
             own = replace(numbers, service=service or described.text, side=side_in(described.text))
-        details = {"service": service}
-        yield _Request(intent, own, sch.at(1), start, values, details, study.place, identifiers)
+        yield _Request(
+            intent=intent,
+            numbers=own,
+            place=sch.at(1),
+            start=start,
+            values=values,
+            details={"service": service},
+            study=study.place,
+            identifiers=identifiers,
+            default_modality=triage.default_modality,
+        )

@@ -31,6 +31,7 @@ from meshpacs.features.practice_software.hl7.report_contents import DOCUMENTS
 from meshpacs.features.practice_software.hl7.report_messages import apply_reports
 from meshpacs.features.practice_software.hl7.report_studies import NoStudy
 from meshpacs.features.practice_software.hl7.sent_reports import read_reports
+from meshpacs.features.practice_software.hl7.triage import triage_for
 from meshpacs.features.practice_software.orders import NO_SUCH_ORDER
 from meshpacs.features.practice_software.studies import messages_about
 from meshpacs.features.reports.reports import Reports
@@ -95,7 +96,7 @@ class Receiver:
                     return None
                 message = await self._parse(data)
                 act_for(ActingUser(f"HL7 {at(message.first('MSH'), 3).text}".strip(), host))
-                unused = await self._apply_once(message, Arrival())
+                unused = await self._apply_once(message, Arrival(data=data))
                 if await self._store.is_refused(name := name_for(data)):
                     await self._store.remove([name])
             except Refusal as error:
@@ -135,8 +136,11 @@ class Receiver:
             return [e for e in await self._store.refused() if e.is_report]
 
     async def _retry(self, refused: RefusedMessage, data: bytes, study_uid: str) -> None:
+        arrival = Arrival(
+            refused.received_s, study_uid, name=refused.name, only=refused.only, data=data
+        )
         async with self._one:
-            await self._apply_once(await self._parse(data), Arrival(refused.received_s, study_uid))
+            await self._apply_once(await self._parse(data), arrival)
 
     async def _parse(self, data: bytes) -> Message:
         if data.endswith(CUT):
@@ -159,7 +163,7 @@ class Receiver:
             self._store.ignored[min(other)] += 1
             return fields.NOT_FOR_IMAGING
         _check_structure(message)
-        sender = fields.source_of(header), header.text(10)
+        sender = fields.source_of(header), header.text(10), *arrival.only
         body = name_for(header.repetitions(9), [str(each.fields) for each in message.segments[1:]])
         control_id, reused, content, exact = (
             bytes.fromhex(name_for(sender, *parts))
@@ -180,7 +184,7 @@ class Receiver:
         """Keep a refused message for staff. Returns the refusal, which says so if that failed."""
         with logged("hl7_refusal_not_kept"):
             own_issuer, now_s = self._node.patients.own_issuer, self._store.now_s()
-            status, summary = self._describe(message, refusal)
+            status, summary = await self._describe(message, refusal)
             waiting = fields.as_waiting(message, name_for(data), own_issuer, now_s)
             waiting = replace(waiting, status=status, summary=summary)
             if await self._store.keep_refused(waiting, data, refusal):
@@ -190,14 +194,14 @@ class Receiver:
         fault = LocalFault("The report has no study, and was not kept.", "Send it again later.")
         return Refusal(refusal.place, Code.APPLICATION_INTERNAL_ERROR, fault)
 
-    def _describe(self, message: Message, refusal: Refusal) -> tuple[str, str]:
+    async def _describe(self, message: Message, refusal: Refusal) -> tuple[str, str]:
         """The status and the summary of a report that lacks its study; empty for other messages."""
-        field, now_s = self._node.context.config.config.hl7_accession_field, self._store.now_s()
         is_report = message.first("MSH").text(9) in ("ORU", "MDM")
         if is_report and (
             isinstance(refusal, NoStudy) or refusal.code is Code.UNKNOWN_KEY_IDENTIFIER
         ):
-            for each in read_reports(message, "", field, now_s):
+            triage = await triage_for(self._node, message)
+            for each in read_reports(message, "", triage, self._store.now_s()):
                 return each.version.status, each.summary
         return "", ""
 

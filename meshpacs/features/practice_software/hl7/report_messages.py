@@ -7,6 +7,7 @@ from collections.abc import Collection
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.structs import replace
+from meshpacs.features.practice_software.department_store import DepartmentStore
 from meshpacs.features.practice_software.hl7 import fields
 from meshpacs.features.practice_software.hl7.codec import Code, Message, Place, Refusal
 from meshpacs.features.practice_software.hl7.report_studies import (
@@ -18,6 +19,7 @@ from meshpacs.features.practice_software.hl7.report_studies import (
     study_of,
 )
 from meshpacs.features.practice_software.hl7.sent_reports import SentReport, read_reports
+from meshpacs.features.practice_software.hl7.triage import triage_for
 from meshpacs.features.reports.reports import Reports
 from meshpacs.features.reports.versions import NOTICES, Lineage, is_current
 from meshpacs.features.reports.views import ReportStatus, ReportView
@@ -37,10 +39,9 @@ async def apply_reports(
 
     Returns why the message needs no action; "" if it has had an effect.
     """
-    store, field = node.practice_store, node.context.config.config.hl7_accession_field
-    sent = [
-        *read_reports(message, node.patients.own_issuer, field, arrival.received_s or store.now_s())
-    ]
+    store, triage = node.practice_store, await triage_for(node, message)
+    received_s = arrival.received_s or store.now_s()
+    sent = [*read_reports(message, node.patients.own_issuer, triage, received_s)]
     if arrival.study_uid and any(each.contents != sent[0].contents for each in sent):
         fault = LocalFault("The message has several reports.", "Have them sent one by one.")
         raise Refusal(sent[-1].place, Code.UNKNOWN_KEY_IDENTIFIER, fault)
@@ -69,7 +70,10 @@ async def apply_reports(
             has_waited=arrival.received_s is not None,
         )
         outcomes.append(await _store(node, reports, each, study_uid, lineage, stored))
-    return "" if "" in outcomes else next(iter(outcomes), fields.ONLY_NEWS)
+    if all(each == fields.NOT_FOR_IMAGING for each in outcomes):
+        await DepartmentStore(store).count(source.application, fields.departments_in(message))
+        return fields.NOT_FOR_IMAGING
+    return "" if "" in outcomes else outcomes[0]
 
 
 async def _place(
@@ -123,19 +127,19 @@ async def _without_study(
     """Why a report without a study needs no action. Raises `Refusal` if it has to wait."""
     if isinstance(fault, SeveralStudies):
         raise fault
-    if report.is_other and not await orders_for(node, report):
-        return fields.NOT_FOR_IMAGING
-    if not report.withdraws:
-        if report.contents:
-            raise fault
-        return fields.ONLY_NEWS
-    if await _is_filed(node, reports, report, fault.named):
+    if report.withdraws and await _is_filed(node, reports, report, fault.named):
         elsewhere = LocalFault(
             "The withdrawn report may be in a study that this message does not fit.",
             "Confirm any change of the patient, or choose the study.",
         )
         raise Refusal(report.place, fault.code, elsewhere) from fault
-    return NOT_STORED
+    if report.is_other and not await orders_for(node, report):
+        return fields.NOT_FOR_IMAGING
+    if report.withdraws:
+        return NOT_STORED
+    if report.contents:
+        raise fault
+    return fields.ONLY_NEWS
 
 
 async def _store(

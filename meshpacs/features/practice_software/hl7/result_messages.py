@@ -98,7 +98,8 @@ def _texts(reports: tuple[ReportView, ...]) -> Iterator[str]:
     for report in reports:
         signature = f"\n-- {report.signer}, {_signed(report):%Y-%m-%d %H:%M}" if reports[1:] else ""
         text = "See the PDF document in the study." if report.is_pdf else report.text
-        yield "Addendum:\n" * report.is_addendum + text + signature
+        heading = "Addendum:\n" if report.is_addendum else ""
+        yield heading + text + signature
 
 
 def _signed(report: ReportView) -> datetime:

@@ -5,7 +5,7 @@ from collections.abc import Iterator, Sequence
 from meshpacs.common.ids import SECOND, Micros
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.uids import uid_from
-from meshpacs.features.practice_software.hl7 import fields, services
+from meshpacs.features.practice_software.hl7 import fields
 from meshpacs.features.practice_software.hl7.codec import (
     Message,
     Place,
@@ -23,6 +23,7 @@ from meshpacs.features.practice_software.hl7.report_contents import (
     quoted_in,
     status_of,
 )
+from meshpacs.features.practice_software.hl7.services import Triage
 from meshpacs.features.reports.versions import examination_uid, precedes
 from meshpacs.features.reports.views import ReportStatus, ReportView
 from meshpacs.node.patients.views import StudyPatient
@@ -56,7 +57,7 @@ class SentReport(Frozen):
     confirms: bool
     """Whether it only changes the status of a text that was sent before."""
     is_other: bool
-    """Whether it is clearly not about imaging."""
+    """Whether it is only counted, unless it names an order or study."""
 
     @property
     def withdraws(self) -> bool:
@@ -65,7 +66,7 @@ class SentReport(Frozen):
     @property
     def ended_document(self) -> str:
         """The digest of the numbered document that it replaces or withdraws; empty if none."""
-        return self.parent or self.document * (self.withdraws or self.is_edit)
+        return self.parent or (self.document if self.withdraws or self.is_edit else "")
 
     @property
     def summary(self) -> str:
@@ -107,11 +108,12 @@ class SentReport(Frozen):
         names = [(a, b) for a, b in zip(own.names, ended.names, strict=True) if a and b]
         details = [(a, b) for a, b in zip(own.details, ended.details, strict=True) if a and b]
         is_meant = bool(names) and all(a == b for a, b in names + details)
-        return is_meant and precedes(self.version, ended.signed_us, ended.sent_us + has_waited)
+        until_us = ended.sent_us + 1 if has_waited else ended.sent_us
+        return is_meant and precedes(self.version, ended.signed_us, until_us)
 
 
 def read_reports(
-    message: Message, own_issuer: str, accession_field: str, received_s: float
+    message: Message, own_issuer: str, triage: Triage, received_s: float
 ) -> Iterator[SentReport]:
     """The reports of a message. Raises `Refusal`."""
     header, event = message.first("MSH"), fields.event_of(message).text
@@ -119,7 +121,7 @@ def read_reports(
     for group in message.groups("PID") or [message]:
         pid = group.first("PID")
         for part, observed in [(group, group)] if header.text(9) == "MDM" else parts_of(group):
-            txa, is_other = part.first("TXA"), services.is_other_result(observed)
+            txa, is_other = part.first("TXA"), triage.is_other_result(observed)
             try:
                 (version, is_dated), contents = (
                     _version(observed, header, event, sent_us),
@@ -130,11 +132,11 @@ def read_reports(
                     continue
                 raise
             own, parent = (first_of(at(txa, n), at(txa, n, 3)).text for n in (12, 13))
-            numbers, place = _numbers(part, accession_field)
+            numbers, place = _numbers(part, triage.accession_field)
             # A withdrawal may follow each of several versions that have one time.
             times = (
-                version.signed_us * is_dated,
-                sent_us * (version.status is ReportStatus.WITHDRAWN),
+                version.signed_us if is_dated else 0,
+                sent_us if version.status is ReportStatus.WITHDRAWN else 0,
             )
             # In the other events, the parent is the report that an addendum adds to.
             replaces = parent not in ("", own) and event in REPLACEMENTS

@@ -7,7 +7,7 @@ from starlette.responses import Response
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.dataset.person_names import person_name
-from meshpacs.features.practice_software import patient_changes, waiting
+from meshpacs.features.practice_software import departments, patient_changes, waiting
 from meshpacs.features.practice_software.hl7.server import is_listed
 from meshpacs.features.practice_software.results.own_study import own_study
 from meshpacs.features.whole_node import WholeNode
@@ -41,6 +41,7 @@ class PracticeViews(Views):
             request,
             "practice.html",
             refused=[(each, await self._choices(each)) for each in view.refused[:SHOWN]],
+            departments=view.departments,
             ignored=view.ignored,
             proposals=view.proposals[:SHOWN],
             results=[(e, await own_study(context, e.study_uid)) for e in results[:SHOWN]],
@@ -76,6 +77,22 @@ class PracticeViews(Views):
         except LocalFault as fault:
             return await self.show(request, fault)
         return redirect(request, f"/practice?done={done}")
+
+    @post("/practice/department", UserRole.STAFF)
+    async def decide_department(self, request: Request) -> Response:
+        form = await read_form(request)
+        decision = form.get("decision", "")
+        try:
+            decided = await departments.decide(
+                self._node,
+                form.get("code", ""),
+                decision,
+                sender=form.get("sender"),
+                modality=form.get("modality", "") if decision == "imaging" else "",
+            )
+        except LocalFault as fault:
+            return await self.show(request, fault)
+        return redirect(request, f"/practice?done={'refused' if decided.reasons else 'applied'}")
 
     @post("/practice/results", UserRole.STAFF)
     async def decide_result(self, request: Request) -> Response:

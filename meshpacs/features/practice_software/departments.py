@@ -1,0 +1,147 @@
+"""Lists the departments of HL7 senders, and applies staff's decision whether one does imaging."""
+
+from collections import Counter
+
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.structs import Frozen, replace
+from meshpacs.features.practice_software.department_store import (
+    Decision,
+    Department,
+    DepartmentStore,
+)
+from meshpacs.features.practice_software.hl7.services import is_imaging_section
+from meshpacs.features.practice_software.orders import NO_SUCH_ORDER
+from meshpacs.node.audit.messages import Event
+from meshpacs.node.service import NodeService
+from meshpacs.node.worklist.practice_store import PracticeStore, RefusedMessage, name_for
+from meshpacs.typed.modalities import read_modality
+
+
+class DecidedView(Frozen, kw_only=True):
+    department: Department
+    settled: int
+    """The number of kept and refused messages that are now applied, or only counted."""
+    reasons: list[str]
+    """The reason for each of the department's messages that still waits."""
+
+
+async def departments(store: PracticeStore) -> list[Department]:
+    """The departments that staff may want to decide about, those with refused messages first."""
+    found = {(each.sender, each.code): each for each in await DepartmentStore(store).all()}
+    waiting = Counter(
+        (each.source.application, code)
+        for each in await store.refused()
+        for code in each.departments
+    )
+    for (sender, code), count in waiting.items():
+        if (sender, code) in found or not is_imaging_section(code):
+            known = found.get((sender, code), Department(sender=sender, code=code))
+            found[sender, code] = replace(known, waiting=count)
+    return sorted(found.values(), key=lambda each: (not each.waiting, each.sender, each.code))
+
+
+async def decide(
+    node: NodeService, code: str, decision: str, *, sender: str | None = None, modality: str = ""
+) -> DecidedView:
+    """Store a decision, and apply it to the department's messages. Worklist entries stay.
+
+    Raises:
+        LocalFault: a value is invalid, or the department is not known without its `sender`.
+    """
+    store, code, modality = node.practice_store, code.strip().upper(), modality.strip()
+    if not code or decision not in [*Decision]:
+        raise LocalFault("Give the code of a department, and imaging, other or undecided.")
+    if modality and decision != Decision.IMAGING:
+        raise LocalFault("Only an imaging department has a modality.")
+    department = Department(
+        sender=await _sender_of(store, code) if sender is None else sender,
+        code=code,
+        decision=Decision(decision),
+        modality=read_modality(modality) if modality else "",
+    )
+    await DepartmentStore(store).decide(department)
+    detail = f"HL7 department {code} of {department.sender}: {decision} {department.modality}"
+    node.audit.note(Event.CHANGED, detail=detail.strip())
+    settled, reasons = await _retry_messages(store, department)
+    listed = (
+        e for e in await departments(store) if (e.sender, e.code) == (department.sender, code)
+    )
+    return DecidedView(department=next(listed, department), settled=settled, reasons=reasons)
+
+
+async def apply_kept_orders(store: PracticeStore) -> None:
+    """Finish the decisions that a stop, or a full list of refused messages, has interrupted."""
+    for each in await DepartmentStore(store).all():
+        if each.decision is Decision.IMAGING and each.kept:
+            await _retry_messages(store, each)
+
+
+async def _sender_of(store: PracticeStore, code: str) -> str:
+    senders = [each.sender for each in await departments(store) if each.code == code]
+    if not senders:
+        raise LocalFault(
+            "The department {code} is not listed.",
+            "Check the code with `meshpacs practice list`, or add --sender.",
+        ).format(code=code)
+    if len(senders) > 1:
+        raise LocalFault(
+            "Several senders have the department {code}: {senders}.", "Choose one with --sender."
+        ).format(code=code, senders=", ".join(senders))
+    return senders[0]
+
+
+async def _retry_messages(store: PracticeStore, department: Department) -> tuple[int, list[str]]:
+    """Retry a department's messages. Returns how many are settled, and why the others are not.
+
+    Their arrival gives the order, so that a cancellation follows the order that it cancels.
+    """
+    settled, reasons = 0, []
+    messages = [
+        each
+        for each in await store.refused()
+        if each.source.application == department.sender
+        and (department.code in each.departments or NO_SUCH_ORDER in each.reason)
+    ]
+    refused = {each.name for each in messages}
+    messages += await _due(store, department)
+    while messages:
+        for each in sorted(messages, key=lambda each: each.received_s):
+            try:
+                await (store.retry(each.name) if each.name in refused else _apply_kept(store, each))
+                settled += 1
+            except _NoRoom as fault:
+                return settled, [*reasons, str(fault)]
+            except LocalFault as fault:
+                if department.code in each.departments:
+                    reasons.append(str(fault))
+        messages = await _due(store, department)  # cancellations that have come meanwhile
+    return settled, reasons
+
+
+async def _due(store: PracticeStore, department: Department) -> list[RefusedMessage]:
+    """A department's kept messages, if the latest decision says that it does imaging."""
+    table = DepartmentStore(store)
+    latest = (await table.decided(department.sender)).get(department.code)
+    return await table.kept(latest) if latest and latest.decision is Decision.IMAGING else []
+
+
+class _NoRoom(LocalFault):
+    """A kept message cannot be applied, and the list of refused messages is full."""
+
+
+async def _apply_kept(store: PracticeStore, message: RefusedMessage) -> None:
+    """Apply a kept message. If that raises `LocalFault`, it now waits among the refused ones."""
+    data = await DepartmentStore(store).data_of(message.name)
+    if data is None:
+        return
+    try:
+        await store.retries[message.source.format](message, data, "")
+    except LocalFault as fault:
+        if not await store.keep_refused(replace(message, name=name_for(message.name)), data, fault):
+            raise _NoRoom(
+                "Too many messages are waiting, so the other orders stay kept.",
+                "Deal with the refused messages, and decide again.",
+            ) from fault
+        await store.remove([message.name])
+        raise
+    await store.remove([message.name])
