@@ -351,7 +351,9 @@ class NodeParts:
         self.corrections = Corrections(context, exchange, self.holds, ownership, self.access)
         of_instances = InstanceErasures(erasures, exchange.store)
         self.rejections = Rejections(context, ownership, of_instances, gate, audit)
-        self.moves = SeriesMoves(context, ownership, of_instances, recipients, gate, audit)
+        self.moves = SeriesMoves(
+            context, ownership, of_instances, recipients, gate, audit, self.decisions
+        )
 
     def _create_replication(
         self, context: NodeContext, notes: NoteStore, times: Intervals | None
@@ -410,7 +412,7 @@ class NodeParts:
         self._text_indexing = TextIndexing(context)
         self.patient_corrections = PatientCorrections(
             context, self.corrections, self.audit, self.finder.find_quickly, self.patients,
-            self.restrictions, self.opt_outs, self.decisions,
+            self.restrictions, self.opt_outs, self.decisions, self.practice_store,
         )  # fmt: skip
         self.delivery = DeliveryService(
             context, self.membership, self.gate, self.access, self.retrievals

@@ -102,6 +102,10 @@ def correct(
 
 
 def _move(client: Client, body: Json, *, yes: bool) -> Output:
+    from meshpacs.node.core.view_json import from_json
+    from meshpacs.node.corrections.findings import move_findings
+    from meshpacs.node.corrections.views import MoveView
+
     def describe(view: Json) -> str:
         images = plural(view["images"], "image")
         if body["undo"]:
@@ -110,10 +114,14 @@ def _move(client: Client, body: Json, *, yes: bool) -> Output:
 
     if not yes:
         preview = client.post("/v1/correct/move", body, answer_s=None)
-        ask(f"Move {describe(preview)} at all clinics?")
+        ask(
+            f"Move {describe(preview)} at all clinics?",
+            *move_findings(from_json(MoveView, preview)),
+        )
     done = client.post("/v1/correct/move", body | {"confirmed": True}, answer_s=None)
     yield Answer(done)
     yield f"Moved {describe(done)}."
+    yield from move_findings(from_json(MoveView, done))
     yield "`meshpacs erase --list` shows which clinics have hidden the wrong ones."
 
 

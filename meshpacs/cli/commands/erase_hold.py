@@ -85,6 +85,9 @@ def erase(
     studies or one. For --stop and --approve, STUDY_UID can also be an id from this list, or
     `expired` for all erasures with that reason.
 
+    During a legal hold or the retention period, only a misfiled series or instance can be erased,
+    with --reason wrong-patient. It is hidden at once, and deleted after they have ended.
+
     If several clinics have received the study, each erases its own part. The founding clinic can
     erase the studies of a clinic that has left without a successor.
 

@@ -9,20 +9,45 @@ from collections.abc import Awaitable, Callable, Collection
 from msgspec import json
 
 from meshpacs.common.limits import MAX_KEPT_MEASUREMENTS
-from meshpacs.common.structs import Component
+from meshpacs.common.structs import Component, replace
 from meshpacs.features.reports.marks import Measurement
 from meshpacs.features.reports.store import ReportStore, StudyOrigin
+from meshpacs.node.core.study_events import MovedInstances
 
 
 class Measurements(Component):
     _store: ReportStore
     _origin: Callable[[str], Awaitable[StudyOrigin]]
     """Finds a study's origin, and refuses a study that may not be read."""
+    _erased: Callable[[str, Collection[str]], Awaitable[Collection[str]]]
+    """Finds the erased ones among some images of a study."""
 
     async def of(self, study_uid: str, user: str) -> list[Measurement]:
+        """A user's measurements. Those of an erased image are hidden for as long as it is."""
         select = "SELECT content FROM measurements WHERE study_uid = ? AND user = ? ORDER BY rowid"
         rows = await self._store.execute(select, study_uid, user) if self._store.exists else []
-        return [json.decode(content, type=Measurement) for (content,) in rows]
+        kept = [json.decode(content, type=Measurement) for (content,) in rows]
+        erased = await self._erased(study_uid, {each.image for each in kept}) if kept else ()
+        return [each for each in kept if each.image not in erased]
+
+    async def follow_move(self, moved: MovedInstances) -> None:
+        """Give all users' measurements of moved images to the study that now has these."""
+        if not await self._store.measured(moved.source):
+            return
+        origin = await self._origin(moved.target)
+
+        def work(con: sqlite3.Connection) -> None:
+            select = "SELECT rowid, content FROM measurements WHERE study_uid = ?"
+            for rowid, content in con.execute(select, (moved.source,)).fetchall():
+                measurement = json.decode(content, type=Measurement)
+                if image := moved.new_uids.get(measurement.image):
+                    con.execute(
+                        "UPDATE OR REPLACE measurements"
+                        " SET study_uid = ?, origin = ?, erased = ?, content = ? WHERE rowid = ?",
+                        (*origin, json.encode(replace(measurement, image=image)), rowid),
+                    )
+
+        await self._store.do(work)
 
     async def change(
         self, study_uid: str, user: str, made: Collection[Measurement], removed: Collection[str]

@@ -1,6 +1,7 @@
 """`Reports`: lists, drafts, signs and receives the reports of a study."""
 
 from collections.abc import Sequence
+from functools import partial
 from hashlib import sha256
 from itertools import zip_longest
 
@@ -73,7 +74,9 @@ class Reports(Component):
     def __post_init__(self) -> None:
         self._context = self._finder.context
         self.store, self._archived = self.submissions.store, self.submissions.archived
-        self.measurements = Measurements(self.store, self._origin)
+        erased = partial(self._context.executor.read, self._ownership.erased_among)
+        self.measurements = Measurements(self.store, self._origin, erased)
+        self._context.events.moved.add(self.measurements.follow_move)
         self._signing = trio.Lock()
 
     # ------------------------------------------------------------ reading

@@ -5,7 +5,7 @@ instead; see `decisions/`. `Archive.changed_studies` is the durable way to follo
 """
 
 from collections import Counter
-from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from typing import Generic, TypeVar
 
@@ -26,6 +26,15 @@ class RemovedStudy(Frozen):
     """Why it was removed, for the audit log."""
     holders: tuple[NodeId, ...] | None = None
     """The other members that have it; None if that is not known."""
+
+
+class MovedInstances(Frozen, kw_only=True):
+    """Instances that are now in another study, under other UIDs."""
+
+    source: str
+    target: str
+    new_uids: Mapping[str, str]
+    """Their SOP Instance UIDs in the target, by those in the source."""
 
 
 class Listeners(Generic[T]):
@@ -58,6 +67,8 @@ class StudyEvents(Frozen):
     """The study is hidden here, because its owner has erased or restricted it."""
     parts_erased: Listeners[Collection[InstanceEntry]] = field(default_factory=Listeners)
     """A user has erased these series or instances, which the note names only by digests."""
+    moved: Listeners[MovedInstances] = field(default_factory=Listeners)
+    """The source's instances are erased next. An interrupted move tells this again."""
     restored: Listeners[str] = field(default_factory=Listeners)
     """The study is visible again, because its erasure was stopped."""
     restricted: Listeners[list[str]] = field(default_factory=Listeners)

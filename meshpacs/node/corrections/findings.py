@@ -3,8 +3,8 @@
 from collections.abc import Iterator
 
 from meshpacs.common.phrases import counted, phrase
-from meshpacs.node.corrections.views import PatientCorrectionView, VersionsView
-from meshpacs.node.erasure.findings import RESULTS_WITHDRAWN
+from meshpacs.node.corrections.views import MoveView, PatientCorrectionView, VersionsView
+from meshpacs.node.erasure.findings import RESULTS_WITHDRAWN, kept_findings
 
 
 def correction_findings(view: PatientCorrectionView) -> Iterator[str]:
@@ -38,6 +38,18 @@ def correction_findings(view: PatientCorrectionView) -> Iterator[str]:
         yield phrase(
             "The practice software has received results with the former data. They are withdrawn "
             "only if no image stays with that patient and Patient ID."
+        )
+
+
+def move_findings(view: MoveView) -> Iterator[str]:
+    """What a move means for the study that the images leave."""
+    yield from kept_findings(view.kept_until, is_held=view.is_held)
+    if view.results_withdrawn:
+        yield RESULTS_WITHDRAWN
+    elif view.has_results:
+        yield phrase(
+            "The practice software has received results of the former study. The chart keeps them, "
+            "unless a report or the last image is moved. Check whether they describe these images."
         )
 
 

@@ -5,7 +5,7 @@ also those of earlier releases, serve ordinary instances. `moves.json` has each 
 first copy, so that it can be continued after a crash, and undone.
 """
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from hashlib import sha256
 from pathlib import Path
 from uuid import UUID
@@ -23,8 +23,10 @@ from meshpacs.dataset.character_sets import default_codec
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.corrections.patient_corrections import StudyPart, are_two, describe_patient
+from meshpacs.node.core.study_events import MovedInstances
+from meshpacs.node.corrections.patient_corrections import StudyPart, describe_patient
 from meshpacs.node.corrections.views import MoveView
+from meshpacs.node.decisions.node_decisions import NodeDecisions
 from meshpacs.node.erasure.instance_erasures import InstanceErasures
 from meshpacs.node.outgoing.gate import Gate, LocalUser, OpenStudy
 from meshpacs.node.ownership.ownership import Ownership
@@ -32,6 +34,7 @@ from meshpacs.node.patients.person import PERSON_TAGS
 from meshpacs.node.restrictions.recipients import No, Recipients
 from meshpacs.query.delivery import is_uid
 from meshpacs.query.query import Query
+from meshpacs.query.same_person import Ids, compare_records
 from meshpacs.transcoding.moved_instance import moved, study_values
 
 REASON = "wrong-patient"
@@ -65,6 +68,7 @@ class SeriesMoves(Component):
     _recipients: Recipients
     _gate: Gate
     _audit: AuditLog
+    _decisions: NodeDecisions
 
     def __post_init__(self) -> None:
         self._file = JsonFile(self._context.home.moves_file, _Document, "undo no earlier moves")
@@ -79,7 +83,7 @@ class SeriesMoves(Component):
         async with self._moving:
             entries, view = await self._context.executor.read(self._check, source, part, target)
             instances = {entry.sop_uid: entry.series_uid for entry in entries}
-            await self._erasures.erase(source, REASON, instances, confirmed=False)
+            view = await self._with_consequences(view, source, instances)
             if not confirmed:
                 return view
             move = _Move(source, target, self._context.clock.wall(), instances)
@@ -87,10 +91,32 @@ class SeriesMoves(Component):
             move = next(begun, move)
             await self._save(move, move)
             await self._copy(move, entries)
-            erasures = await self._erasures.erase(source, REASON, instances)
+            new_uids = {uid: move.new_uid(uid) for uid in instances}
+            event = MovedInstances(source=source, target=target, new_uids=new_uids)
+            erasures, withdrawn = await self._leave_source(event)
             await self._save(move, replace(move, erasures=erasures))
             self._note(move, "moved")
-            return MoveView(view.images, view.source_patient, view.target_patient, moved=True)
+            return replace(view, moved=True, results_withdrawn=withdrawn)
+
+    async def _with_consequences(
+        self, view: MoveView, study_uid: str, instances: Collection[str]
+    ) -> MoveView:
+        """Check that instances can leave a study, and add what that means to the view."""
+        erasure = await self._erasures.preview(study_uid, REASON, instances)
+        return replace(
+            view,
+            kept_until=erasure.kept_until,
+            is_held=erasure.is_held,
+            has_results=erasure.traces.has_results,
+        )
+
+    async def _leave_source(self, event: MovedInstances) -> tuple[frozenset[bytes], bool]:
+        """Erase what the target now has. Returns the notes, and whether results were withdrawn."""
+        before = await self._decisions.sent_results([event.source])
+        await self._context.events.moved.tell(event)
+        erasures = await self._erasures.erase(event.source, REASON, event.new_uids)
+        after = await self._decisions.sent_results([event.source])
+        return erasures, after.withdrawals > before.withdrawals
 
     def _check(
         self, source: str, part: StudyPart, target: str
@@ -128,7 +154,9 @@ class SeriesMoves(Component):
                 f"The study {source} was migrated and is not released, unlike the study {target}.",
                 f"First: `meshpacs migrate --release-study {source}`.",
             )
-        same_person = not all(are_two(each, after[0]) for each in before)
+        same_person = not all(
+            compare_records(each, after[0], Ids.LINKED).is_other for each in before
+        )
         if same_person and escapes(No.OPTED_OUT):
             raise LocalFault(
                 "The patient has opted out of research. That does not cover the study {target}, "
@@ -204,11 +232,13 @@ class SeriesMoves(Component):
                     "Repeat the command that moved them, with --undo.",
                 )
             move = found[-1]
-            new_uids = [*map(move.new_uid, move.instances)]
-            here = await executor.read(archive.entries_of, target, new_uids)
-            copies = new_uids if move.erasures else [entry.sop_uid for entry in here]
+            copies = {move.new_uid(uid): uid for uid in move.instances}
+            if not move.erasures:  # it was interrupted
+                here = await executor.read(archive.entries_of, target, [*copies])
+                copies = {entry.sop_uid: copies[entry.sop_uid] for entry in here}
+            view = MoveView(len(move.instances), "", "", moved=confirmed)
             if copies:
-                await self._erasures.erase(target, REASON, copies, confirmed=False)
+                view = await self._with_consequences(view, target, copies)
             if confirmed:
                 await self._erasures.stop(move.erasures)
                 back = await executor.read(lambda: archive.entries_of(source, move.instances))
@@ -218,10 +248,12 @@ class SeriesMoves(Component):
                         f"Move them from {target} to the right study.",
                     )
                 if copies:
-                    await self._erasures.erase(target, REASON, copies)
+                    event = MovedInstances(source=target, target=source, new_uids=copies)
+                    _, withdrawn = await self._leave_source(event)
+                    view = replace(view, results_withdrawn=withdrawn)
                 await self._save(move, None)
                 self._note(move, "move undone")
-            return MoveView(len(move.instances), "", "", moved=confirmed)
+            return view
 
     def _note(self, move: _Move, what: str) -> None:
         series = ", ".join(sorted({*move.instances.values()}))

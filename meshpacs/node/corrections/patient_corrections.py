@@ -34,19 +34,21 @@ from meshpacs.node.decisions.node_decisions import NodeDecisions, SentResults
 from meshpacs.node.patients.patients import (
     Patients,
     Search,
-    has_same_name,
     may_be,
     parse_patient_id,
 )
 from meshpacs.node.patients.person import BIRTH_DATE, PERSON_TAGS, patient_id_in, patient_in
+from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.restrictions.opt_outs import OptOuts
 from meshpacs.node.restrictions.restrictions import Restrictions
 from meshpacs.node.worklist.entry_files import entry_files
+from meshpacs.node.worklist.practice_store import PracticeStore
 from meshpacs.query import typed_patient
 from meshpacs.query.delivery import is_uid
 from meshpacs.query.merge import Match
 from meshpacs.query.order import STUDY_DATE
 from meshpacs.query.query import Query
+from meshpacs.query.same_person import Ids, compare, compare_records
 
 DESCRIPTION, SEX = (
     attribute.tag
@@ -99,6 +101,7 @@ class PatientCorrections(Component):
     _restrictions: Restrictions
     _opt_outs: OptOuts
     _decisions: NodeDecisions
+    _practice: PracticeStore
 
     async def correct(
         self,
@@ -276,7 +279,7 @@ class PatientCorrections(Component):
                 "`meshpacs find PatientID=ID IssuerOfPatientID --json` shows the issuer.",
             ).format(id=patient_id)
         for match in matches:
-            if are_two(matches[0].record, match.record):
+            if compare_records(matches[0].record, match.record, Ids.LINKED).is_other:
                 raise LocalFault(
                     "The Patient ID {id} has studies of {patient} and of {other}.",
                     "Correct the studies one by one: `meshpacs correct STUDY_UID`.",
@@ -320,7 +323,8 @@ class PatientCorrections(Component):
                 changes = (await executor.read(preview)).differences
                 after = {**match.record, **{each.tag: each.used for each in changes}}
                 new_id = patient_id_in(after)
-                if new_id == patient_id_in(match.record) or are_two(match.record, after):
+                is_other = compare_records(match.record, after, Ids.LINKED).is_other
+                if new_id == patient_id_in(match.record) or is_other:
                     continue
                 if uid in restricted:
                     await self._restrictions.check_stays(restricted[uid], new_id)
@@ -348,17 +352,32 @@ class PatientCorrections(Component):
                 uid = first_text(other.record, attributes.STUDY_INSTANCE_UID)
                 if uid in studies or patient_id_in(other.record) != patient_id:
                     continue
-                same = has_same_name(other.record, after) and not _differ(
-                    BIRTH_DATE, other.record, after
-                )
-                if not same and (patient_id != before or are_two(other.record, after)):
-                    raise _two_people(patient_id, other.record, moved=patient_id != before)
-                if not same:
-                    differing.add(uid)
+                reason = compare_records(other.record, after, Ids.LINKED)
+                if reason.is_consistent:
+                    continue
+                if patient_id != before or reason.is_other:
+                    raise _two_people(
+                        patient_id, patient_in(other.record), moved=patient_id != before
+                    )
+                differing.add(uid)
+            if patient_id != before and not local_only:
+                await self._check_not_scheduled(patient_in(after))
         return len(differing)
 
+    async def _check_not_scheduled(self, patient: StudyPatient) -> None:
+        """Check that orders and worklist entries do not have a Patient ID only for other people.
 
-def _two_people(patient_id: PatientId, other: Record, *, moved: bool) -> LocalFault:
+        Many modalities drop an order's issuer, so that its images get this clinic's.
+        """
+        entries = await trio.to_thread.run_sync(entry_files, self._context.home)
+        known = [each.patient for each in await self._practice.orders_of(patient.number)]
+        known += (each.patient for each in entries if each.patient.number == patient.number)
+        known = [e for e in known if patient.issuer in ("", e.issuer, self._patients.own_issuer)]
+        if known and not any(compare(each, patient, Ids.LINKED).is_probable for each in known):
+            raise _two_people(patient.patient_id, known[-1], moved=True)
+
+
+def _two_people(patient_id: PatientId, other: StudyPatient, *, moved: bool) -> LocalFault:
     """The error if a study would be shown together with another person's."""
     if moved:
         return LocalFault(
@@ -422,26 +441,10 @@ def _is_selected(patient_id: PatientId | None, part: StudyPart, record: Record) 
     return part.has(*uids) and (not patient_id or may_be(patient_id_in(record), patient_id))
 
 
-def _differ(tag: int, one: Record, other: Record) -> bool:
-    """Whether two records have different, non-empty values for a tag."""
-    first, second = (first_text(record, tag).strip() for record in (one, other))
-    return bool(first and second) and first != second
-
-
-def are_two(one: Record, other: Record) -> bool:
-    """Whether two studies with the same Patient ID certainly belong to two different people.
-
-    A wrong letter in the name, or a wrong birth date, can be a typing error.
-    """
-    return not has_same_name(one, other) and _differ(BIRTH_DATE, one, other)
-
-
-def _person(record: Record) -> str:
+def _person(patient: StudyPatient) -> str:
     """A patient's name and birth date."""
-    name = next(
-        iter(readable_names(first_text(record, attributes.PATIENT_NAME))), "an unknown patient"
-    )
-    born = first_text(record, BIRTH_DATE).strip()
+    name = next(iter(readable_names(patient.patient_name)), "an unknown patient")
+    born = patient.birth_date
     return (
         phrase(
             "{name}, born {year}-{month}-{day}",
@@ -457,4 +460,4 @@ def _person(record: Record) -> str:
 
 def describe_patient(record: Record) -> str:
     """A patient's name, birth date and Patient ID."""
-    return f"{_person(record)} ({patient_id_in(record)})"
+    return phrase("{person} ({id})", person=_person(patient_in(record)), id=patient_id_in(record))

@@ -98,3 +98,10 @@ class MoveView(Frozen):
     target_patient: str
     """Name, birth date and Patient ID, like `source_patient`; empty if a move is undone."""
     moved: bool
+    kept_until: str = ""
+    """The last day of the retention period that delays the deletion, as YYYY-MM-DD; or empty."""
+    is_held: bool = False
+    """Whether a legal hold delays the deletion."""
+    has_results: bool = False
+    """Whether practice software had got results of the study that the images leave."""
+    results_withdrawn: bool = False

@@ -117,6 +117,13 @@ class ErasureList(Component):
 
         return await self.views(await trio.to_thread.run_sync(find), most_split=0)
 
+    def _delete_s(self, erasure: SignedNote) -> int:
+        """A study's hidden instances are deleted together, so a retained part delays them all."""
+        table = self._store.table
+        parts = filter(table.notes.hides, table.notes.about(erasure.note.about, Act.WITHDRAW))
+        kept_s = (each.note.number for each in parts)
+        return max((delete_s(table, [erasure], self._store.now_s), *kept_s))
+
     async def views(
         self,
         found: Collection[SignedNote],
@@ -158,7 +165,7 @@ class ErasureList(Component):
                 name=name_of(by),
                 reason=note.reason,
                 at_us=note.at_s * SECOND,
-                delete_us=delete_s(table, [erasure], self._store.now_s) * SECOND,
+                delete_us=self._delete_s(erasure) * SECOND,
                 state=table.notes.state(erasure).value,
                 receipts=tuple(receipts.of(erasure, each) for each in holders),
                 kept_by=name_of(self._ownership.owner_of(by)) * (note.act == Act.RESTRICT),

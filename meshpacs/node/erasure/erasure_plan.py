@@ -14,10 +14,12 @@ from meshpacs.mesh.fetching.manifest_store import contents_of
 from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.mesh.signed_notes.study_notes import part_name
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.erasure.reasons import EraseReason
 from meshpacs.node.erasure.views import ErasedPatient
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.search.finder import ask_everyone
 from meshpacs.node.study_state.lost_studies import RECORDS as LOST_RECORDS
+from meshpacs.query.coverage import NOT_READ
 from meshpacs.query.query import Query
 
 PERSON = attributes.PATIENT_ID, attributes.PATIENT_NAME, tag_of("PatientBirthDate")
@@ -110,6 +112,24 @@ def plan_erasure(
         if any(map(ownership.is_ours, parts)):  # a predecessor's may be sent here again
             parts.setdefault(context.node, names(own))
     return ErasurePlan(uid, parts, selected, covered, len(elsewhere), tuple(sorted(theirs)))
+
+
+def is_repair(plan: ErasurePlan, reason: str) -> bool:
+    """Whether an erasure of single instances takes back what does not belong in their study."""
+    return reason == EraseReason.WRONG_PATIENT or (
+        reason == EraseReason.FAULTY and not _has_images(plan.selected)
+    )
+
+
+def leaves_study(plan: ErasurePlan, ownership: Ownership) -> bool:
+    """Whether an erasure spares the last image, and the last instance. Runs in a worker thread."""
+    erased, origins = {each.sop_uid for each in plan.selected}, ownership.origins(plan.study_uid)
+    left = [each for some in origins.values() for each in some if each.sop_uid not in erased]
+    return _has_images(left) if _has_images(plan.selected) else bool(left)
+
+
+def _has_images(entries: Sequence[InstanceEntry]) -> bool:
+    return any(each.modality not in NOT_READ for each in entries)
 
 
 def _is_selected(selection: Selection, entry: InstanceEntry) -> bool:

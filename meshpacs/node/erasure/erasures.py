@@ -3,7 +3,6 @@
 import re
 from calendar import timegm
 from collections.abc import Collection
-from datetime import date
 from functools import partial
 
 import trio
@@ -18,6 +17,7 @@ from meshpacs.mesh.signed_notes.batches import PREFIX_BYTES, erasures_in
 from meshpacs.mesh.signed_notes.erasure_steps import ERASE_OFFSET_S
 from meshpacs.mesh.signed_notes.study_notes import (
     END_OF_TIME_S,
+    ERASURES,
     MOST_PARTS,
     STOPPABLE_S,
     WITHDRAWALS,
@@ -25,6 +25,7 @@ from meshpacs.mesh.signed_notes.study_notes import (
     ErasureState,
     SignedNote,
     erasure_scope,
+    parts_of,
 )
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
@@ -32,7 +33,13 @@ from meshpacs.node.core.context import NodeContext
 from meshpacs.node.decisions.node_decisions import NodeDecisions
 from meshpacs.node.erasure.erased_copies import ErasedCopies
 from meshpacs.node.erasure.erasure_list import ID_CHARACTERS, ErasureList, erasure_id
-from meshpacs.node.erasure.erasure_plan import ErasurePlan, patients_of, plan_erasure
+from meshpacs.node.erasure.erasure_plan import (
+    ErasurePlan,
+    is_repair,
+    leaves_study,
+    patients_of,
+    plan_erasure,
+)
 from meshpacs.node.erasure.legal_holds import LegalHolds
 from meshpacs.node.erasure.patient_traces import PatientTraces
 from meshpacs.node.erasure.reasons import EraseReason
@@ -64,6 +71,7 @@ class Erasures(Component):
 
     def __post_init__(self) -> None:
         self._store = self._exchange.store
+        self._signing = trio.Lock()
 
     async def erase(
         self,
@@ -78,15 +86,16 @@ class Erasures(Component):
         """Erase this clinic's part of a study, or some of it, at all members.
 
         Unless `confirmed`, a dry run. A founder also decides for owners that have left. `rejected`
-        instances are erased whatever their content, even if they come later; a legal hold or the
-        retention period only delays their deletion.
+        instances are erased whatever their content, even if they come later. For them and for a
+        misfiled part, a legal hold or the retention period only delays the deletion.
 
         Raises:
             LocalFault: nothing of it is this clinic's, it must be kept, or has a legal hold; or
                 the clock is wrong.
             Unavailable: the mesh could not be asked, or the disk is failing.
         """
-        if not rejected:
+        is_part = bool(series or instances)
+        if not (rejected or is_part):
             self._holds.check_not_held(study_uid)
         located = await self._services.locate(study_uid)
         answers = await ask_manifests(
@@ -94,14 +103,15 @@ class Erasures(Component):
         )
         copies = {holder: len(each.held) for holder, each in answers.items()}
         seen = [manifest for each in answers.values() for manifest in each.manifests]
-        if not rejected:
-            if series or instances:
-                seen += await self._hidden.holders_manifests(study_uid)
-            await self._retention.check(study_uid)
+        if is_part and not rejected:
+            seen += await self._hidden.holders_manifests(study_uid)
         selection = Selection(study_uid, frozenset(series), frozenset(instances))
         plan = await self._context.executor.read(
             lambda: plan_erasure(self._context, self._ownership, selection, seen, rejected=rejected)
         )
+        if not rejected:
+            await self._check_not_kept(plan, reason, is_part=is_part)
+        until = await self._retention.hidden_until(study_uid)
         old = {*self._exchange.unsupporting, *self._exchange.overfull(self._context.node)}
         if not plan.is_known_to_all(self._context.node):
             old |= self._context.outdated_members()
@@ -126,20 +136,22 @@ class Erasures(Component):
             former_owners=tuple(map(name_of, filter(self._ownership.has_left, plan.owners))),
             laboratories=released[study_uid],
             traces=traces,
+            kept_until=until.isoformat() if until else "",
+            is_held=self._holds.is_held(study_uid),
             names=self._context.names(),
         )
         if not confirmed:
             return view
-        kept_s = 0
+        kept_s = timegm(until.timetuple()) + 2 * 24 * 3600 if until else 0  # in any zone
         if not rejected:
             await self.check_clock()
-            self._holds.check_not_held(study_uid)  # again: a hold may have come meanwhile
-        elif until := await self._retention.kept_until(study_uid):
-            kept_s = timegm(date.fromisoformat(until).timetuple()) + 2 * 24 * 3600  # in any zone
-        if series or instances:
-            await self._context.events.parts_erased.tell(plan.covered)
-        await self._traces.sign([plan])
-        notes = await self.sign(plan, reason, max(0, min(kept_s, END_OF_TIME_S)))
+        async with self._signing:
+            if not rejected:  # again: a hold or another erasure may have come meanwhile
+                await self._check_not_kept(plan, reason, is_part=is_part)
+            if is_part:
+                await self._context.events.parts_erased.tell(plan.covered)
+            await self._traces.sign([plan])
+            notes = await self.sign(plan, reason, min(kept_s, END_OF_TIME_S))
         waiting = any(self._state(each) is ErasureState.WAITING for each in notes)
         log.info("erasure_signed", study=study_uid, reason=reason, waiting=waiting)
         if waiting or not plan.covered:  # else it is audited when its images are hidden
@@ -152,6 +164,25 @@ class Erasures(Component):
         withdrawals = (await self.decisions.sent_results([study_uid])).withdrawals
         traces = replace(traces, results_withdrawn=withdrawals > sent.withdrawals)
         return replace(view, erased=not waiting, waiting=waiting, ids=ids, traces=traces)
+
+    async def _check_not_kept(self, plan: ErasurePlan, reason: str, *, is_part: bool) -> None:
+        """Refuse all but the repair of a study that has a legal hold or must be retained."""
+        try:
+            await self._retention.check(plan.study_uid)
+            self._holds.check_not_held(plan.study_uid)
+        except LocalFault as kept:
+            if not is_part:
+                raise
+            if not await self._context.executor.read(leaves_study, plan, self._ownership):
+                raise LocalFault(
+                    "{why} No image of it would be left.",
+                    "If the whole study is another patient's, correct its patient instead.",
+                ).format(why=kept.what) from None
+            if not is_repair(plan, reason):
+                raise LocalFault(
+                    "{why} Only a misfiled part of it can be hidden.",
+                    "If this part is on the wrong study, erase it as the wrong patient's.",
+                ).format(why=kept.what) from None
 
     def _state(self, erasure: SignedNote) -> ErasureState:
         return self._store.table.notes.state(erasure)
@@ -316,6 +347,13 @@ class Erasures(Component):
         """Whether another clinic has restricted the study to itself."""
         erasures = self._store.table.notes.erasures(self._store.digest(study_uid))
         return any(erasure.note.act == Act.RESTRICT for erasure in erasures)
+
+    def is_brought_back(self, study_uid: str) -> bool:
+        """Whether an erasure of the study was stopped, and at most some instances are erased."""
+        notes = self._store.table.notes
+        erasures = notes.about(self._store.digest(study_uid), *ERASURES)
+        in_force = filter(notes.hides, erasures)
+        return any(map(notes.ends, erasures)) and all(parts_of(each.note) for each in in_force)
 
     def is_erased(self, study_uid: str) -> bool:
         """Whether the study was erased. It may have been stored again."""

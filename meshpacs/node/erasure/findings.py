@@ -50,6 +50,18 @@ def erasure_findings(view: ErasureView, day: str) -> Iterator[str]:
     yield from laboratory_findings(view.laboratories)
 
 
+def kept_findings(kept_until: str, *, is_held: bool) -> Iterator[str]:
+    """What delays the deletion of hidden instances."""
+    if kept_until:
+        yield phrase(
+            "The hidden files are kept until the retention period ends on {day}, and can be "
+            "brought back until then.",
+            day=kept_until,
+        )
+    if is_held:
+        yield phrase("The hidden files are kept during the legal hold, and can be brought back.")
+
+
 def plan_findings(view: EraseView) -> Iterator[str]:
     """Sentences about the other holders of the erased instances, and the remaining steps.
 
@@ -59,6 +71,7 @@ def plan_findings(view: EraseView) -> Iterator[str]:
         [member_json(node, view.names)["name"] for node in nodes]
         for nodes in (view.copies, view.unheard, view.unsupporting)
     )
+    yield from kept_findings(view.kept_until, is_held=view.is_held)
     if view.others:
         yield phrase(
             "{instances} also received at {names}: these stay until they are erased there.",

@@ -6,6 +6,7 @@ from meshpacs.common.ids import Digest
 from meshpacs.mesh.signed_notes.study_notes import ERASURES
 from meshpacs.node.erasure.erasure_list import ID_CHARACTERS
 from meshpacs.node.erasure.erasures import Erasures
+from meshpacs.node.erasure.views import EraseView
 from meshpacs.node.signed_notes.store import NoteStore
 
 
@@ -16,6 +17,10 @@ class InstanceErasures:
         self._erasures = erasures
         self._store = store
 
+    async def preview(self, study_uid: str, reason: str, instances: Collection[str]) -> EraseView:
+        """A dry run of `erase`, which raises the same errors."""
+        return await self._erasures.erase(study_uid, reason, instances=instances, confirmed=False)
+
     async def erase(
         self,
         study_uid: str,
@@ -23,11 +28,10 @@ class InstanceErasures:
         instances: Collection[str],
         *,
         rejected: bool = False,
-        confirmed: bool = True,
     ) -> frozenset[bytes]:
         """Erase instances at all clinics; returns the new notes. See `Erasures.erase`."""
         view = await self._erasures.erase(
-            study_uid, reason, instances=instances, rejected=rejected, confirmed=confirmed
+            study_uid, reason, instances=instances, rejected=rejected, confirmed=True
         )
         found = self._store.table.notes.about(self._store.digest(study_uid), *ERASURES)
         return frozenset(e.digest for e in found if e.digest.hex()[:ID_CHARACTERS] in view.ids)

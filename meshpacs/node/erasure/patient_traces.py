@@ -13,18 +13,18 @@ from itertools import product
 import trio
 
 from meshpacs.common.structs import Component, replace
-from meshpacs.dataset.person_names import are_same_name
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.decisions.node_decisions import NodeDecisions
 from meshpacs.node.erasure.erasure_plan import ErasurePlan
 from meshpacs.node.erasure.views import TracesView
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.patients.patients import Patients
-from meshpacs.node.patients.person import Person, are_same_at_one_issuer, patient_in
+from meshpacs.node.patients.person import Person, patient_in
 from meshpacs.node.patients.views import PatientLink
 from meshpacs.node.signed_notes.store import NoteStore
 from meshpacs.node.worklist.entry_files import entry_files
 from meshpacs.node.worklist.work_items import WorkItems
+from meshpacs.query.same_person import Ids, compare
 
 Plans = Mapping[str, ErasurePlan]
 """The erasures that are signed together, by Study Instance UID."""
@@ -53,13 +53,17 @@ class PatientTraces(Component):
         for person in await self._patients.people_in(plan.study_uid):
             naming, patient = links.with_name_of(person.patient), person.patient
             own = [each for each in entries if each.patient.number == patient.number]
-            own = [each for each in own if are_same_at_one_issuer(each.patient, patient)]
+            own = [
+                each
+                for each in own
+                if compare(each.patient, patient, Ids.ONE_ISSUER).is_id_confirmed
+            ]
             own_items = {
                 uid: each.day
                 for uid, each in items.items()
                 if not (is_whole and each.study_uid == plan.study_uid)
                 and each.patient.number == patient.number
-                and are_same_at_one_issuer(each.patient, patient)
+                and compare(each.patient, patient, Ids.ONE_ISSUER).is_id_confirmed
             }
             is_last = (
                 bool(naming or own or own_items) and is_whole and await self._is_last(plans, person)
@@ -98,9 +102,7 @@ class PatientTraces(Component):
         for person, rule in product(people, rules):
             study = replace(person.study, record={**person.study.record, **rule.old_values})
             old, new = patient_in(study.record), person.patient
-            is_same = old.birth_date == new.birth_date and are_same_name(
-                old.patient_name, new.patient_name
-            )
+            is_same = old.birth_date == new.birth_date and compare(old, new, Ids.LINKED).is_same
             if is_same and old.number != new.number:
                 former.append(self._patients.person(study))
         return people + former

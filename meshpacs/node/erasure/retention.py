@@ -60,17 +60,7 @@ class Retention:
             LocalFault: this clinic owns it, and it must still be kept.
         """
         config = self._context.config.config
-        if not config.retention_years:
-            return
-        keys = ((STUDY_INSTANCE_UID, (study_uid,)),)
-        query = Query(Level.STUDY, keys, returns=(STUDY_DATE, BIRTH_DATE))
-        if not await self._context.executor.read(self._ownership.owns, study_uid):
-            return
-        rows, _ = await self._context.executor.search(query)
-        if not rows:  # it was deleted here
-            found, _ = await ask_everyone(self._context, query)
-            rows = tuple(row for some in found.values() for row in some)
-        for row in rows:  # several, if the study has images of two patients
+        for row in await self._retained(study_uid):
             until = keep_until(row.record, config.retention_years, config.retention_birthday)
             if until is None:
                 raise LocalFault(
@@ -82,6 +72,34 @@ class Retention:
                     "This study must be kept until {until}.",
                     "The period is set under [retention] in config.toml.",
                 ).format(until=until)
+
+    async def hidden_until(self, study_uid: str) -> date | None:
+        """The last day on which hidden instances of a study must be kept; None if it has passed.
+
+        A study without a date counts as made today.
+        """
+        config, today = self._context.config.config, self._today()
+        period = config.retention_years, config.retention_birthday
+        days = (
+            keep_until(row.record, *period)
+            or keep_until({**row.record, STUDY_DATE: (f"{today:%Y%m%d}",)}, *period)
+            for row in await self._retained(study_uid)
+        )
+        return max((day for day in days if day and day >= today), default=None)
+
+    async def _retained(self, study_uid: str) -> Collection[Row]:
+        """A row for each patient of a study; none if this clinic has no period for it."""
+        if not self._context.config.config.retention_years:
+            return ()
+        keys = ((STUDY_INSTANCE_UID, (study_uid,)),)
+        query = Query(Level.STUDY, keys, returns=(STUDY_DATE, BIRTH_DATE))
+        if not await self._context.executor.read(self._ownership.owns, study_uid):
+            return ()
+        rows, _ = await self._context.executor.search(query)
+        if not rows:  # it was deleted here
+            found, _ = await ask_everyone(self._context, query)
+            rows = tuple(row for some in found.values() for row in some)
+        return rows
 
     async def kept_until(self, study_uid: str) -> str:
         """The last day of a study's retention period as YYYY-MM-DD; empty if none is known."""

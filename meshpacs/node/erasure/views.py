@@ -158,6 +158,10 @@ class EraseView(Frozen):
     """The ids of the erasure, for `stop`."""
     laboratories: Laboratories = Laboratories()
     traces: TracesView = field(default_factory=TracesView)
+    kept_until: str = ""
+    """The last day of the retention period that delays the deletion, as YYYY-MM-DD; or empty."""
+    is_held: bool = False
+    """Whether a legal hold delays the deletion."""
     names: Mapping[NodeId, str] = field(default_factory=dict)
 
 

@@ -4,11 +4,12 @@ A clinic owns the instances that it has received from outside the mesh, until it
 hands them over. It does not matter where their bytes are.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 
 from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.mesh.fetching.manifest_store import ManifestStore
+from meshpacs.mesh.signed_notes.study_notes import parts_of
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.signed_notes.store import NoteStore
 
@@ -63,6 +64,14 @@ class Ownership:
         for origin, entries in self.origins(study_uid).items():
             found.setdefault(self.owner_of(origin), set()).update(entries)
         return {owner: tuple(sorted(found[owner])) for owner in sorted(found)}
+
+    def erased_among(self, study_uid: str, sop_uids: Collection[str]) -> set[str]:
+        """Those of a study's instances that an erasure of a part has left without an owner."""
+        erasures = self._notes.table.notes.erasures(self._notes.digest(study_uid))
+        if not any(parts_of(each.note) for each in erasures):
+            return set()
+        left = {entry.sop_uid for _, entries in self._received(study_uid) for entry in entries}
+        return {*sop_uids} - left if left else set()  # without manifests, absence says nothing
 
     def restricting(self, study_uid: str) -> set[NodeId]:
         """The other clinics that have restricted a study: owners that send no manifest."""

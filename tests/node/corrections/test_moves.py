@@ -1,13 +1,22 @@
 """A series of the wrong patient is moved into the right patient's study."""
 
+from contextlib import suppress
 from io import BytesIO
 
 import pydicom
 import pytest
+import trio
 
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import SECOND
+from meshpacs.common.structs import replace
+from meshpacs.features.reports.marks import Measurement
+from meshpacs.node.corrections.findings import move_findings
+from meshpacs.node.corrections.patient_corrections import StudyPart, typed_values
 from meshpacs.node.outgoing.gate import LocalUser
+from tests.dataset.small_files import instance
 from tests.node.corrections.test_parts import FILES, SERIES, STUDY
+from tests.node.erasure.test_erasures import pass_a_week
 from tests.node.whole_nodes import local_mesh
 from tests.waiting import until
 from tests.web.sharing.clinic import CT, file_of
@@ -75,6 +84,8 @@ async def test_an_interrupted_move_is_continued_without_further_copies(node, mon
 
 
 async def test_a_move_does_not_end_a_restriction_of_what_may_be_one_person(node):
+    married = typed_values("Neu, Eva", None, None, None)
+    await node.service.patient_corrections.correct(TARGET, "", married, confirmed=True)
     await node.service.restrictions.restrict("7")
     with pytest.raises(LocalFault, match="restricted"):
         await node.service.moves.move(STUDY, SERIES, TARGET, confirmed=True)
@@ -87,3 +98,112 @@ async def test_only_the_owner_moves(mesh, node):
         await other.fetch(uid)
     with pytest.raises(LocalFault, match="another clinic's"):
         await other.service.moves.move(STUDY, SERIES, TARGET, confirmed=True)
+
+
+def retain(node, years=60):
+    node.context.config.config = replace(node.context.config.config, retention_years=years)
+
+
+@pytest.fixture(params=["retention period", "legal hold"])
+async def kept_by(node, request):
+    if request.param == "legal hold":
+        for uid in (STUDY, TARGET):
+            await node.service.holds.hold(uid, "legal")
+    else:
+        retain(node)
+    return request.param
+
+
+async def hide(node, *series, reason="wrong-patient", study=STUDY):
+    return await node.service.erasures.erase(study, reason, series=series, confirmed=True)
+
+
+@pytest.mark.expensive
+async def test_the_originals_of_a_kept_study_outlast_the_week_at_all_clinics(
+    mesh, node, kept_by, monkeypatch
+):
+    other = await mesh.member("Ost", node)
+    await other.fetch(STUDY)
+    (finding,) = move_findings(await node.service.moves.move(STUDY, SERIES, TARGET, confirmed=True))
+    assert kept_by in finding
+    await until(lambda: (counts(node), counts(other)) == ([2, 2], [2, 0]))
+    for each in (node, other):
+        await pass_a_week(each, monkeypatch)
+        assert each.context.archive.hidden.names()
+    await node.service.moves.undo(STUDY, SERIES, TARGET, confirmed=True)
+    await until(lambda: (counts(node), counts(other)) == ([3, 1], [3, 0]))
+
+
+@pytest.mark.expensive
+async def test_a_hidden_part_is_deleted_once_nothing_keeps_it(node, kept_by, monkeypatch):
+    await hide(node, "1.2.7.2")
+    if kept_by == "legal hold":
+        await node.service.holds.end_hold(STUDY)
+    (erasure,) = await node.service.erasure_list.erasures()
+    monkeypatch.setattr(node.service.erasures._store, "_wall", lambda: erasure.delete_us)
+    await pass_a_week(node, monkeypatch)
+    assert (counts(node), node.context.archive.hidden.names()) == ([2, 1], ())
+
+
+@pytest.mark.expensive
+async def test_a_kept_study_loses_only_misfiled_parts_and_never_its_last_image(node, kept_by):
+    report = await node.service.reports.sign(STUDY, "About Otto.", signer="Dr")
+    with pytest.raises(LocalFault, match=r"must be kept|legal hold"):
+        await hide(node)
+    for reason in ("faulty", "requested"):
+        with pytest.raises(LocalFault, match="Only a misfiled part"):
+            await hide(node, "1.2.7.2", reason=reason)
+    await hide(node, "1.2.7.2")
+    with pytest.raises(LocalFault, match="No image"):
+        await hide(node, "1.2.7.1")
+    with pytest.raises(LocalFault, match="No image"):
+        await node.service.moves.move(STUDY, StudyPart(("1.2.7.1",)), TARGET, confirmed=True)
+    await hide(node, report.series_uid, reason="faulty")
+    assert counts(node) == [2, 1]
+    await node.service.erasures.stop(STUDY)
+    assert counts(node) == [4, 1]
+
+
+async def test_two_erasures_at_once_do_not_empty_a_kept_study(node):
+    async def attempt(series):
+        with suppress(LocalFault):
+            await hide(node, series)
+
+    retain(node)
+    async with trio.open_nursery() as nursery:
+        for series in ("1.2.7.1", "1.2.7.2"):
+            nursery.start_soon(attempt, series)
+    assert counts(node)[0] in (1, 2)
+
+
+@pytest.mark.expensive
+async def test_a_part_of_an_undated_study_is_kept_from_today_and_delays_later_erasures(mesh, node):
+    files = {n: instance(f"1.9.{n}.1", study="1.9", series=f"1.9.{n}", StudyDate="") for n in "12"}
+    await node.take_in(mesh.folder / "undated", files)
+    retain(node, 10)
+    await hide(node, "1.9.2", study="1.9")
+    retain(node, 0)
+    await hide(node, study="1.9")
+    year_us, erasures = 365 * 24 * 3600 * SECOND, await node.service.erasure_list.erasures()
+    assert [(each.delete_us - each.at_us) // year_us for each in erasures] == [10, 10]
+
+
+@pytest.mark.expensive
+async def test_kept_measurements_move_and_hide_with_their_image(node):
+    measurements = node.service.reports.measurements
+
+    async def measured():
+        return [[e.image for e in await measurements.of(uid, "dr")] for uid in (STUDY, TARGET)]
+
+    images = ["1.2.7.1.1", "1.2.7.2.1"]
+    made = [Measurement(uid[-3] * 16, uid, 1, "value", ((1, 1),), "1 HU") for uid in images]
+    await measurements.change(STUDY, "dr", made, ())
+    await node.service.moves.move(STUDY, SERIES, TARGET, confirmed=True)
+    copies = [e.sop_uid for e in node.context.archive.study_entries(TARGET) if e.modality == "CT"]
+    assert await measured() == [images[:1], copies]
+    await node.service.moves.undo(STUDY, SERIES, TARGET, confirmed=True)
+    assert await measured() == [images, []]
+    await hide(node, "1.2.7.2")
+    assert await measured() == [images[:1], []]
+    await node.service.erasures.stop(STUDY)
+    assert await measured() == [images, []]

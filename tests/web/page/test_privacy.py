@@ -132,3 +132,26 @@ async def test_consent_is_one_click_at_the_patient_and_when_scheduling(browser):
     text(await browser.post("/scheduled/new", entry), 303)
     assert "Consent to sharing" in text(await browser.get("/scheduled?day=2099-01-05"))
     assert [(e.patient.number, e.by) for e in await browser.node.consents.all()] == [("9", "eva")]
+
+
+@pytest.mark.expensive
+async def test_a_stray_series_of_a_held_study_is_moved_or_hidden(browser, tmp_path):
+    right = instance("1.3.1.1", study="1.3", series="1.3.1", PatientID="8", AccessionNumber="A3")
+    await browser.north.take_in(tmp_path / "more", {"2": image("1.1", 2), "3": right})
+    path, entries = "/privacy/study/1.1", browser.north.context.archive.study_entries
+    await browser.post(f"{path}/hold", {"reason": "legal"})
+    assert '<option value="1.1.2">' in text(await browser.get(path))
+    for typed in ("", "A*", "1.2", "ä\\"):
+        refused = await browser.post(f"{path}/move", {"series": "1.1.2", "to_study": typed})
+        assert "number or UID: 0." in text(refused, 400)
+    plan = text(await browser.post(f"{path}/move", {"series": "1.1.2", "to_study": "A3"}))
+    assert ("kept during the legal hold" in plan, len(entries("1.3"))) == (True, 1)
+    form = {name: value(plan, name) for name in ("series", "to_study")}
+    assert "is moved" in text(await browser.post(f"{path}/move", form | {"confirmed": "on"}))
+    assert len(entries("1.3")) == 2
+    await browser.post(f"{path}/move", form | {"undo": "on"})
+    form |= {"reason": "wrong-patient"}
+    plan = text(await browser.post(f"{path}/erase", form))
+    assert "seven days" not in plan
+    await browser.post(f"{path}/erase", form | {"plan": value(plan, "plan")})
+    assert len(entries("1.1")) == len(entries("1.3")) == 1

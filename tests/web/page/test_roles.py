@@ -85,6 +85,7 @@ ROUTES = {
         POST /privacy/restrict  POST /privacy/erasures  POST /privacy/opt-out
         GET /requests  GET /requests/{name}  POST /requests/{name}  POST /requests/{name}/pseudonyms
         POST /privacy/study/{study}/hold  POST /privacy/study/{study}/erase
+        POST /privacy/study/{study}/move
     """,
 }
 """The routes by the least role that may use them. Each role may also use those before its own."""

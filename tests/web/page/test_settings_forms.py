@@ -224,7 +224,7 @@ async def test_only_administrators_reach_these_views(browser):
     others += ["/privacy/study/1.2", "/privacy/patient/1.2"]
     changing = [f"/settings/{name}" for name in (*FORMS, "audit", "restart", "backup/start")]
     changing += ["/machines/approve", "/mesh/revoke", "/privacy/restrict", "/privacy/erasures"]
-    changing += ["/privacy/study/1.2/hold", "/privacy/study/1.2/erase"]
+    changing += ["/privacy/study/1.2/hold", "/privacy/study/1.2/erase", "/privacy/study/1.2/move"]
     for path in reading:
         assert (await browser.get(path, accept_language="de")).status == 200
     for role in (UserRole.STAFF, UserRole.VIEWER):

@@ -8,13 +8,17 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from meshpacs.common.errors import LocalFault, MeshError
-from meshpacs.dataset.attributes import Level, first_text, tag_of
+from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, first_text, stripped_text, tag_of
 from meshpacs.dataset.person_names import person_name
+from meshpacs.node.corrections.findings import move_findings
+from meshpacs.node.corrections.patient_corrections import StudyPart
 from meshpacs.node.erasure.reasons import EraseReason, HoldReason
 from meshpacs.node.erasure.views import EraseView
+from meshpacs.node.patients.person import study_uid_of
 from meshpacs.query.delivery import is_uid
 from meshpacs.query.merge import Match
 from meshpacs.query.parser import parse_query
+from meshpacs.query.query import Query
 from meshpacs.web.page.patients.patients import own_patient_id
 from meshpacs.web.page.settings.settings import settings_page
 from meshpacs.web.page.view_base import Views, choice, day_in, get, post, read_form, redirect
@@ -24,6 +28,8 @@ SHOWN = 200
 """Maximum entries of each list, the newest ones."""
 
 DESCRIBED = ("PatientName", "PatientBirthDate", "PatientID", "StudyDate", "StudyDescription")
+
+SERIES_LABEL = ("SeriesNumber", "Modality", "SeriesDescription", "PatientID")
 
 
 class PrivacyViews(Views):
@@ -121,6 +127,7 @@ class PrivacyViews(Views):
             uid=uid,
             study=(await self._described(uid)).get(uid),
             state=state,
+            series=await self._series(uid),
             holds=[each for each in await node.holds.holds() if each.study_uid == uid],
             erasures=[each for each in erasures if not each.kept_by],
             founder=node.context.is_founder,
@@ -164,6 +171,61 @@ class PrivacyViews(Views):
             plan=_digest(view),
             has_changed="plan" in form,
         )
+
+    @post("/privacy/study/{study}/move", UserRole.ADMINISTRATOR)
+    async def move(self, request: Request) -> Response:
+        """Show what a move of a series would do, carry it out, or undo it."""
+        form, uid, moves = await read_form(request), _study_in(request), self._node.moves
+        series = form.get("series", "")
+        try:
+            target = await self._study_named(form.get("to_study", "").strip())
+            if "undo" in form:
+                await moves.undo(uid, StudyPart((series,)), target, confirmed=True)
+                return redirect(request, f"/privacy/study/{quote(uid, safe='')}")
+            view = await moves.move(
+                uid, StudyPart((series,)), target, confirmed="confirmed" in form
+            )
+        except LocalFault as error:
+            return await self.study(request, error)
+        return self._writer.page(
+            request,
+            "move_series.html",
+            uid=uid,
+            view=view,
+            findings=[*move_findings(view)],
+            series=series,
+            target=target,
+        )
+
+    async def _study_named(self, text: str) -> str:
+        """The UID of the one study in this archive that has this accession number or UID."""
+        uids: set[str] = set()
+        for tag in (tag_of("AccessionNumber"), STUDY_INSTANCE_UID) if text else ():
+            query = Query(Level.STUDY, ((tag, (text,)),), tuple(sorted({tag, STUDY_INSTANCE_UID})))
+            found = (await self._node.finder.find_quickly(query, local_only=True)).matches
+            uids |= {
+                study_uid_of(each) for each in found if stripped_text(each.record, tag) == text
+            }
+        if len(uids) != 1:
+            raise LocalFault(
+                "Studies in this archive with this accession number or UID: {n}.",
+                "Type the UID of the right study.",
+            ).format(n=len(uids))
+        return uids.pop()
+
+    async def _series(self, uid: str) -> dict[str, str]:
+        """A label for each series of a study in this archive, by its UID."""
+        keys = [f"StudyInstanceUID={uid}", "SeriesInstanceUID", *SERIES_LABEL]
+        found = await self._node.finder.find_quickly(
+            parse_query(keys, Level.SERIES), local_only=True
+        )
+        labels = {}
+        for record in (each.record for each in found.matches):
+            texts = (stripped_text(record, tag_of(keyword)) for keyword in SERIES_LABEL)
+            labels[first_text(record, tag_of("SeriesInstanceUID"))] = " · ".join(
+                filter(None, texts)
+            )
+        return labels
 
     @post("/privacy/erasures", UserRole.ADMINISTRATOR)
     async def decide(self, request: Request) -> Response:
