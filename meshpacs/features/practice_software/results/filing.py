@@ -14,7 +14,12 @@ from meshpacs.dataset.attributes import PATIENT_ID
 from meshpacs.dataset.dates import parse_da
 from meshpacs.features.practice_software.model import charts
 from meshpacs.features.practice_software.model.charts import Fate, Filed, Provenance, StudyNow
-from meshpacs.features.practice_software.model.results import Channel, OrderReference, ResultState
+from meshpacs.features.practice_software.model.results import (
+    Channel,
+    OrderReference,
+    ResultState,
+    ResultView,
+)
 from meshpacs.features.practice_software.results.outbox import Outbox
 from meshpacs.features.practice_software.results.own_study import OwnStudy, own_study
 from meshpacs.features.practice_software.studies import (
@@ -54,6 +59,7 @@ class Filing(Component):
         """Withdraw what is in the wrong chart, and forget the studies that are gone."""
         if not self.outbox.exists:
             return
+        await self._recall_sent(resolver)
         for uid in await self.outbox.studies(await resolver.decided(self.outbox.studies)):
             study, (reason, left) = await own_study(self._context, uid), await resolver.erasure(uid)
             has_images = not reason or any(each.modality not in NO_IMAGES for each in left)
@@ -106,17 +112,34 @@ class Filing(Component):
             if (study := await own_study(context, uid)) and not await self.is_reassigned(study):
                 await self.release(uid)
         for row in await outbox.sent_before_update():
-            study, report = await own_study(context, row.study_uid), row.report_uid
-            if not (study and study.examined):
-                continue  # earlier decisions withdraw nothing
-            if report and not await context.executor.read(context.archive.studies_of, [report]):
-                continue
-            if await self._is_wrong_entry(study):
+            study = await own_study(context, row.study_uid)
+            if study and await self._is_wrong_entry(study):
                 await self.release(study.uid)
-            (order, *_), accession = await self.references(study, row.channel)
-            filed = Filed(row.id, row.channel, study.uid, report, order, study.patient, accession)
-            await outbox.file(filed)
+            await self._file_as_sent(row)
         await outbox.note_updated()
+
+    async def _recall_sent(self, resolver: Resolver) -> None:
+        """Note again the results that were forgotten with an erasure that has been stopped."""
+        forgotten = await self.outbox.forgotten(
+            await resolver.decided(self.outbox.forgotten_studies)
+        )
+        is_back = self._node.erasures.is_brought_back
+        for row in await self._context.executor.read(
+            lambda: [each for each in forgotten if is_back(each.study_uid)]
+        ):
+            await self._file_as_sent(row)
+
+    async def _file_as_sent(self, row: ResultView) -> None:
+        """Note a result as being in the present patient's chart, if it is still in the archive."""
+        context, report = self._context, row.report_uid
+        study = await own_study(context, row.study_uid)
+        if not (study and study.examined):
+            return  # earlier decisions withdraw nothing
+        if report and not await context.executor.read(context.archive.studies_of, [report]):
+            return
+        (order, *_), accession = await self.references(study, row.channel)
+        filed = Filed(row.id, row.channel, study.uid, report, order, study.patient, accession)
+        await self.outbox.file(filed)
 
     # ------------------------------------------------------------ before sending
 

@@ -65,6 +65,8 @@ WITHDRAWAL = "withdrawal"
 
 _AMONG = "IN (SELECT value FROM json_each(?))"
 
+_FORGOTTEN = "state = 'sent' AND study_uid NOT IN (SELECT study_uid FROM filed)"
+
 
 class Outbox(SqliteStore):
     def __init__(self, path: Path) -> None:
@@ -192,6 +194,16 @@ class Outbox(SqliteStore):
         uids = json.dumps([*study_uids])
         rows = await self.execute(select, uids, uids) if self.exists else [(0, 0)]
         return SentResults(*map(int, rows[0]))
+
+    async def forgotten_studies(self) -> list[str]:
+        """The studies whose results were sent, but whose messages went with an erasure."""
+        select = f"SELECT DISTINCT study_uid FROM results WHERE {_FORGOTTEN}"  # noqa: S608
+        return [uid for (uid,) in await self.execute(select)]
+
+    async def forgotten(self, among: Collection[str]) -> list[ResultView]:
+        """The sent results of those `forgotten_studies` that are among these."""
+        # The plus keeps SQLite from reading all sent results by the index of the states.
+        return await self._select(f"study_uid {_AMONG} AND +{_FORGOTTEN}", json.dumps([*among]))
 
     async def is_before_update(self) -> bool:
         """Whether 0.4.0 has written the file, and `note_updated` has not been called since."""

@@ -3,10 +3,12 @@
 import json
 import sqlite3
 from contextlib import closing
+from unittest.mock import AsyncMock
 
 import pytest
 
 from meshpacs.common import workers
+from meshpacs.common.errors import LocalFault
 from meshpacs.features.practice_software.hl7.mllp import Frame
 from meshpacs.features.practice_software.hl7.receiver import Receiver
 from meshpacs.features.practice_software.hl7.result_messages import _accepts
@@ -19,7 +21,8 @@ from meshpacs.features.practice_software.patient_changes import (
     update_worklist,
 )
 from meshpacs.features.practice_software.results.outbox import Outbox
-from meshpacs.node.corrections.findings import correction_findings
+from meshpacs.node.corrections.findings import correction_findings, move_findings
+from meshpacs.node.corrections.patient_corrections import StudyPart, typed_values
 from meshpacs.node.erasure.findings import RESULTS_WITHDRAWN, plan_findings
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.worklist.entry_files import entry_files
@@ -106,6 +109,42 @@ async def test_only_an_erasure_as_the_wrong_patients_withdraws(practice, reason,
     assert ("withdrawal" if practice.messages else "chart keeps") in [*plan_findings(view)][-1]
     for file in practice.node.home.folder.glob("results.sqlite*") if is_whole else ():
         assert b"ller^Eva" not in file.read_bytes()
+
+
+async def test_results_are_still_withdrawn_after_an_erasure_was_stopped(practice):
+    await report(practice, AccessionNumber="A1")
+    await practice.node.service.erasures.erase(ONE, "requested", confirmed=True)
+    await practice.node.service.erasures.stop(ONE)
+    assert (await practice.settle(), practice.messages) == ([], [])
+    assert (await correct(practice, ONE)).results_withdrawn
+    await practice.settle()
+    assert (charted(practice), sent(practice, "OBR", 18)) == ([("7", "", "W")], ["A1"])
+
+
+async def test_a_move_says_what_becomes_of_the_results(practice):
+    await practice.examine("1.2.4")
+    part, moves = StudyPart(((await report(practice)).series_uid,)), practice.node.service.moves
+    (warning,) = move_findings(await moves.move(ONE, part, "1.2.4", confirmed=False))
+    assert "has received results" in warning
+    assert RESULTS_WITHDRAWN in move_findings(await moves.move(ONE, part, "1.2.4", confirmed=True))
+
+
+@pytest.mark.parametrize("has_entry", [True, False])
+async def test_an_id_that_only_another_persons_order_or_entry_has_is_in_use(
+    practice, monkeypatch, has_entry
+):
+    await practice.store(ONE, PatientID="99", PatientName="Fremd^Karl", PatientBirthDate="19400101")
+    await practice.write(gdt_file())
+    (entry,), service = entry_files(practice.node.home), practice.node.service
+    if has_entry:
+        monkeypatch.setattr(service.practice_store, "orders_of", AsyncMock(return_value=[]))
+    else:
+        entry.file.unlink()
+    ordered = entry.patient
+    with pytest.raises(LocalFault, match="belongs to"):
+        await correct(practice, ONE, None, ordered.number)
+    values = typed_values(ordered.patient_name, ordered.number, ordered.birth_date, None)
+    assert (await service.patient_corrections.correct(ONE, "", values, confirmed=True)).studies
 
 
 async def test_a_result_whose_acknowledgement_was_lost_is_withdrawn(practice):
