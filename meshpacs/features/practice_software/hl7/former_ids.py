@@ -19,11 +19,10 @@ from meshpacs.features.practice_software.hl7.codec import Message, Segment
 from meshpacs.features.practice_software.patient_changes import spelling_in
 from meshpacs.features.practice_software.studies import own_studies_with
 from meshpacs.node.patients.patient_links import NewDecision
-from meshpacs.node.patients.person import are_same, are_same_at_one_issuer
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.service import NodeService
 from meshpacs.node.worklist.practice_store import Proposal, Source, name_for
-from meshpacs.query.naming import is_placeholder
+from meshpacs.query.same_person import Ids, Reason, compare
 
 MOST_LINKS = limits.MAX_PATIENT_LINKS * 3 // 4
 """Links from which the node adds none by itself, so that staff still can."""
@@ -75,15 +74,15 @@ async def _join(
     if False in verdicts or None not in verdicts:
         return False
     # A family may share an insurance number, and consents follow a link by the ID alone.
-    if all(_has_name_and_birth_date(each, present) for each in (*old, *new)) and await _link(
-        node, pairs
-    ):
+    reasons = {compare(each, present, Ids.LINKED) for each in (*old, *new)}
+    if reasons <= {Reason.EQUAL, Reason.SPELLING} and await _link(node, pairs):
         return True
     proposed = [
         (patient, sex)
         for patient, sexes in studied.items()
         for sex in sexes
-        if are_same_at_one_issuer(patient, former) and not node.decisions.is_same(patient, present)
+        if compare(patient, former, Ids.ONE_ISSUER).is_id_confirmed
+        and not node.decisions.is_same(patient, present)
     ]
     store = node.practice_store
     for patient, sex in proposed:
@@ -104,12 +103,6 @@ async def _link(node: NodeService, pairs: Collection[tuple[StudyPatient, StudyPa
         return False
     links = [NewDecision(one, other, acting_user().name, same=True) for one, other in pairs]
     return not any(await patients.add_decisions(links))
-
-
-def _has_name_and_birth_date(stored: StudyPatient, sent: StudyPatient) -> bool:
-    """Whether both agree in name and birth date, as `are_same` demands without an issuer."""
-    is_same = are_same(replace(stored, number=sent.number, issuer=""), sent)
-    return is_same and not is_placeholder(sent.patient_name)
 
 
 def _with_issuers(node: NodeService, patient: StudyPatient) -> list[StudyPatient]:

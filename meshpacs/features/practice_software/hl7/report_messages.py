@@ -6,7 +6,7 @@ A withdrawn report is erased like a rejected image, so that no viewer at any cli
 from collections.abc import Collection
 
 from meshpacs.common.errors import LocalFault
-from meshpacs.common.structs import replace
+from meshpacs.common.structs import Frozen, replace
 from meshpacs.features.practice_software.department_store import DepartmentStore
 from meshpacs.features.practice_software.hl7 import fields
 from meshpacs.features.practice_software.hl7.codec import Code, Message, Place, Refusal
@@ -20,6 +20,7 @@ from meshpacs.features.practice_software.hl7.report_studies import (
 )
 from meshpacs.features.practice_software.hl7.sent_reports import SentReport, read_reports
 from meshpacs.features.practice_software.hl7.triage import triage_for
+from meshpacs.features.practice_software.model.study_choice import Certain
 from meshpacs.features.reports.reports import Reports
 from meshpacs.features.reports.versions import NOTICES, Lineage, is_current
 from meshpacs.features.reports.views import ReportStatus, ReportView
@@ -30,6 +31,18 @@ from meshpacs.node.worklist.practice_store import name_for
 
 ENDED = "A later message has withdrawn this report."
 NOT_STORED = "No stored report is withdrawn. If it still arrives, it has no effect."
+
+
+class _Target(Frozen):
+    """The study into which a report goes."""
+
+    study: Certain
+    is_outdated: bool
+    """The document that replaces the report has arrived before it."""
+
+
+class _NoAction(Frozen):
+    reason: str
 
 
 async def apply_reports(
@@ -51,21 +64,22 @@ async def apply_reports(
         later = await store.later_ids(source, each.patients[0].number)
         patients = *each.patients, *(replace(each.patients[0], number=e) for e in later)
         placed = await _place(node, reports, replace(each, patients=patients), arrival)
-        if isinstance(placed, str):
-            outcomes.append(placed)
+        if isinstance(placed, _NoAction):
+            outcomes.append(placed.reason)
         else:
-            found.append((each, *placed))
+            found.append((each, placed))
     stored: dict[str, object] = {}
-    for each, is_outdated, study_uid, is_alone in found:
+    for each, target in found:
+        study_uid = target.study.uid
         if not each.withdraws and (study_uid, each.contents) in stored.values():
             continue  # one report about several examinations in this study
-        is_corrected = each.version.status is ReportStatus.CORRECTED and is_alone
+        is_corrected = each.version.status is ReportStatus.CORRECTED and target.study.is_alone
         lineage = Lineage(
             parent=each.document_uid(study_uid, of_parent=True),
             is_revision=bool(arrival.study_uid) if each.withdraws else each.is_edit or is_corrected,
             beside=stored,
             has_number=bool(each.document),
-            is_outdated=is_outdated,
+            is_outdated=target.is_outdated,
             quoted=each.quoted,
             has_waited=arrival.received_s is not None,
         )
@@ -78,8 +92,8 @@ async def apply_reports(
 
 async def _place(
     node: NodeService, reports: Reports, report: SentReport, arrival: fields.Arrival
-) -> tuple[bool, str, bool] | str:
-    """Whether a report is outdated, and what `study_of` says; or why it needs no action.
+) -> _Target | _NoAction:
+    """Where a report goes, or why it needs no action. Raises `Refusal` if it has to wait.
 
     A withdrawal is remembered, as its report may still come, or be waiting. Without a document
     number it covers only its own study, since the other knee's report may have the same numbers.
@@ -88,21 +102,22 @@ async def _place(
     known = [e for each in patient_ids(node, report) for e in await store.ended(each)]
     ends = [e for e in known if report.is_ended_by(e, has_waited=arrival.received_s is not None)]
     try:
-        study_uid, is_alone = await study_of(node, report, chosen)
+        certain = await study_of(node, report, chosen)
     except NoStudy as fault:
         if report.document or not isinstance(fault, SeveralStudies):
             if report.withdraws:
                 await store.note_ended(number, report.ending(report.document))
             elif any(each.is_withdrawn for each in ends):
-                return ENDED
-        return await _without_study(node, reports, report, fault)
+                return _NoAction(ENDED)
+        return _NoAction(await _without_study(node, reports, report, fault))
+    study_uid = certain.uid
     study = name_for(study_uid)
     ends = [e for e in ends if e.study == study or not (e.study or (chosen and not e.names[0]))]
     if report.withdraws:
         ending = replace(report.ending(report.document), study="" if report.document else study)
         await store.note_ended(number, ending)
     elif any(each.is_withdrawn for each in ends):
-        return ENDED
+        return _NoAction(ENDED)
     other = await store.noted_study(report.ended_document)
     is_elsewhere = other not in ("", study_uid) and await _has_valid(reports, report, other)
     if is_elsewhere and not await _has_valid(reports, report, study_uid):
@@ -111,7 +126,7 @@ async def _place(
             "If it is wrong there, erase it, and try again. Or choose that study.",
         ).format(uid=other)
         raise Refusal(report.place, Code.UNKNOWN_KEY_IDENTIFIER, elsewhere)
-    return bool(ends), study_uid, is_alone
+    return _Target(certain, is_outdated=bool(ends))
 
 
 async def _has_valid(reports: Reports, report: SentReport, study_uid: str) -> bool:

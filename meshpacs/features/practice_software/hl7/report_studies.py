@@ -1,13 +1,23 @@
-"""Finds the study of a received report. The message must name both the study and its patient."""
+"""Looks up the studies that a received report may mean, and refuses it unless one is certain."""
 
 from collections.abc import Collection
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.dataset.attributes import PATIENT_ID, STUDY_INSTANCE_UID, stripped_text, tag_of
-from meshpacs.dataset.person_names import are_same_name, are_similar_names
 from meshpacs.features.practice_software.hl7.codec import Code, Place, Refusal
 from meshpacs.features.practice_software.hl7.sent_reports import SentReport
 from meshpacs.features.practice_software.model import examinations
+from meshpacs.features.practice_software.model.study_choice import (
+    Ambiguous,
+    AwaitsImages,
+    Candidate,
+    Certain,
+    Clues,
+    Doubt,
+    OtherPatient,
+    choose_study,
+    may_file,
+)
 from meshpacs.features.practice_software.studies import (
     former_patients,
     grouped_orders,
@@ -16,7 +26,6 @@ from meshpacs.features.practice_software.studies import (
 )
 from meshpacs.node.patients.person import patient_in, study_uid_of
 from meshpacs.node.patients.timeline import has_only_attachments
-from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.service import NodeService
 from meshpacs.node.worklist.practice_store import PlacedOrder, name_for
 from meshpacs.query.merge import Match
@@ -40,94 +49,88 @@ class SeveralStudies(NoStudy):
     """A report fits several examinations."""
 
 
-async def study_of(node: NodeService, report: SentReport, chosen: str) -> tuple[str, bool]:
-    """The study of a report, and whether it has no other examination. Staff may have `chosen` it.
-
-    Their choice is kept. A later report with the same order numbers may be about another
-    examination, so it only fits that study, too. Among the studies that a report fits, a document
-    number decides.
+async def study_of(node: NodeService, report: SentReport, chosen: str) -> Certain:
+    """The study of a report. If staff have `chosen` it, that is remembered for later versions.
 
     Raises:
         NoStudy: there is none, or there are several.
     """
-    store, sent, code = node.practice_store, report.numbers, Code.UNKNOWN_KEY_IDENTIFIER
-    choice = name_for("chosen", report.patients[0].number, sent)
-    earlier = await store.noted_study(choice)
-    filed = await store.noted_study(report.document, report.parent, report.added_to)
-    has_numbers = bool(sent.study_uid or sent.accession or sent.placer or sent.filler)
-    is_named = chosen or has_numbers or filed
-    if not (report.patients[0].number and is_named):
-        place = report.place if report.patients[0].number else report.of_patient
-        raise NoStudy(
-            place, Code.REQUIRED_FIELD_MISSING, LocalFault("It is required, but missing.")
+    store, patient_id = node.practice_store, report.patients[0].number
+    missing = LocalFault("It is required, but missing.")
+    if not patient_id:
+        raise NoStudy(report.of_patient, Code.REQUIRED_FIELD_MISSING, missing)
+    choice_name = name_for("chosen", patient_id, report.numbers)
+    clues = Clues(
+        sent=report.numbers,
+        orders=await orders_for(node, report),
+        chosen=chosen,
+        chosen_earlier=await store.noted_study(choice_name),
+        filed=await store.noted_study(report.document, report.parent, report.added_to),
+        withdraws=report.withdraws,
+        needs_study=not report.document if report.withdraws else bool(report.contents),
+    )
+    if not (chosen or clues.has_numbers or clues.filed):
+        raise NoStudy(report.place, Code.REQUIRED_FIELD_MISSING, missing)
+    choice = choose_study(clues, await _candidates(node, report, clues))
+    match choice:
+        case Certain(uid):
+            if chosen and clues.has_numbers:
+                await store.note_study(choice_name, uid)
+            return choice
+        case Ambiguous(reason):
+            raise SeveralStudies(report.place, Code.UNKNOWN_KEY_IDENTIFIER, _explained(reason))
+        case OtherPatient(named):
+            fault = LocalFault(
+                "The study has another Patient ID, name or birth date.",
+                "If it is the same person, correct the study, and try again.",
+            )
+            raise NoStudy(report.of_patient, Code.UNKNOWN_KEY_IDENTIFIER, fault, named)
+        case AwaitsImages(named):
+            fault = LocalFault("This clinic has no such study.", "The report waits for its images.")
+            raise NoStudy(report.place, Code.UNKNOWN_KEY_IDENTIFIER, fault, named)
+
+
+def _explained(doubt: Doubt) -> LocalFault:
+    if doubt is Doubt.OTHER_SIDE:
+        return LocalFault(
+            "It is not certain which examination is meant.",
+            "The other side was ordered. Check the report, and choose the study.",
         )
-    orders = await orders_for(node, report)
-    uids = {
-        chosen,
-        earlier,
-        filed * (not has_numbers),
-        sent.study_uid,
-        *(each.study_uid for each in orders),
-    }
-    accessions = {sent.accession, *(each.accession for each in orders)}
-    accessions |= set() if sent.accession else {sent.placer, sent.filler}
-    found = [
-        m for each in sorted(accessions) for m in await own_studies_with(node, ACCESSION, each)
-    ]
+    return LocalFault(
+        "It is not certain which examination is meant.", "Choose the study, or send its UID."
+    )
+
+
+async def _candidates(node: NodeService, report: SentReport, clues: Clues) -> list[Candidate]:
+    """This clinic's studies of any patient that have one of the UIDs or accession numbers."""
     grouped = {
         uid: accession
         for number in patient_ids(node, report)
         for uid, accession in sorted(await grouped_orders(node, number))
-        if accession in accessions
+        if accession in clues.accessions
     }
-    own: dict[str, Match] = {}
-    for uid in sorted(uids | grouped.keys() | {*map(study_uid_of, found)}):
+    uids = clues.uids | grouped.keys()
+    for accession in sorted(clues.accessions):
+        uids.update(map(study_uid_of, await own_studies_with(node, ACCESSION, accession)))
+    found = []
+    for uid in sorted(uids):
         people = await own_studies_with(node, STUDY_INSTANCE_UID, uid)  # there may be two
-        found += people
-        if people and all([await _is_of_patient(node, report, each) for each in people]):
-            own[uid] = people[0]
-    sides = {uid: examinations.side_in(stripped_text(own[uid].record, DESCRIPTION)) for uid in own}
-    for uid in own.keys() - {chosen} if not report.withdraws else ():
-        is_other_side = uid not in uids and examinations.are_opposite(sides[uid], sent.side)
-        if is_other_side or await _is_by_chance(node, own[uid], orders, is_named=uid in uids):
-            found = [each for each in found if study_uid_of(each) != uid]
-            del own[uid]
-    own = {uid: m for uid, m in own.items() if uid in uids or not has_only_attachments(m)} or own
-    studies = {
-        uid: grouped.get(uid) or stripped_text(m.record, ACCESSION) for uid, m in own.items()
-    }
-    fitting = examinations.studies_for(sent, orders, studies, sides) | {earlier} & studies.keys()
-    if chosen or (filed in studies and (filed in fitting or not has_numbers)):
-        fitting = {chosen or filed}
-    if len(fitting) == 1 and (uid := min(fitting)) in studies:
-        if chosen and has_numbers:
-            await store.note_study(choice, uid)
-        return uid, len(examinations.answered(uid, studies[uid], orders, sides[uid])) < 2
-    has_effect = not report.document if report.withdraws else report.contents
-    if fitting & studies.keys() or (len(fitting) > 1 and has_effect):
-        fault = LocalFault(
-            "It is not certain which examination is meant.", "Choose the study, or send its UID."
+        if not people:
+            continue
+        record = people[0].record
+        accession, patient_id = stripped_text(record, ACCESSION), stripped_text(record, PATIENT_ID)
+        is_old = bool(clues.orders) and await is_imported_before(node.context, record, clues.orders)
+        candidate = Candidate(
+            uid=uid,
+            accession=grouped.get(uid, accession),
+            side=examinations.side_in(stripped_text(record, DESCRIPTION)),
+            is_of_patient=all([await _is_of_patient(node, report, each) for each in people]),
+            is_wrong_entry=await node.performed_steps.is_wrong_entry(uid, accession, patient_id),
+            is_old_import=is_old,
+            has_only_attachments=has_only_attachments(people[0]),
         )
-        raise SeveralStudies(report.place, code, fault)
-    named = {*map(study_uid_of, found)}
-    if named and (not studies or {sent.study_uid, *fitting} & named):
-        fault = LocalFault(
-            "The study has another Patient ID, name or birth date.",
-            "If it is the same person, correct the study, and try again.",
-        )
-        raise NoStudy(report.of_patient, code, fault, named)
-    fault = LocalFault("This clinic has no such study.", "The report waits for its images.")
-    raise NoStudy(report.place, code, fault, named)
-
-
-async def _is_by_chance(
-    node: NodeService, study: Match, orders: Collection[PlacedOrder], *, is_named: bool
-) -> bool:
-    """Whether a study has an order's numbers only by a wrong worklist entry, or from elsewhere."""
-    if orders and not is_named and await is_imported_before(node.context, study.record, orders):
-        return True
-    accession, number = (stripped_text(study.record, each) for each in (ACCESSION, PATIENT_ID))
-    return await node.performed_steps.is_wrong_entry(study_uid_of(study), accession, number)
+        found.append(candidate)
+    return found
 
 
 async def studies_of_patient(node: NodeService, report: SentReport) -> list[Match]:
@@ -153,22 +156,8 @@ async def _is_of_patient(node: NodeService, report: SentReport, study: Match) ->
     if report.withdraws:  # a report stays with a corrected study, and its sender does not know that
         people += await former_patients(node.context, study.record)
     return any(
-        _is_patient(sent, stored, node.patients.own_issuer)
+        may_file(sent=sent, stored=stored, own_issuer=node.patients.own_issuer)
         for each in people
         for stored in node.decisions.known_as(each)
         for sent in report.patients
     )
-
-
-def _is_patient(sent: StudyPatient, stored: StudyPatient, own_issuer: str) -> bool:
-    """Whether the Patient IDs are equal, name or birth date agree, and neither contradicts.
-
-    Many modalities drop the sender's issuer, so the study may have this clinic's issuer if both
-    name and birth date agree.
-    """
-    names, days = (sent.patient_name, stored.patient_name), (sent.birth_date, stored.birth_date)
-    agree = [are_same_name(*names) or are_similar_names(*names)] if all(names) else []
-    agree += [days[0] == days[1]] if all(days) else []
-    issuers = {each.issuer or own_issuer for each in (sent, stored)}
-    is_certain = len(agree) >= len(issuers) and (len(issuers) == 1 or own_issuer in issuers)
-    return sent.number == stored.number and is_certain and all(agree)

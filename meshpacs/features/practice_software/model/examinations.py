@@ -1,11 +1,11 @@
-"""Says which examinations a message means, which orders a study answers, and where a report goes.
+"""Says which examinations a message means, and which orders a study answers.
 
 An examination is identified by all that its sender gives. Two values contradict each other only if
 both are given.
 """
 
 import re
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from datetime import UTC, datetime, timedelta
 from enum import Enum, auto
 
@@ -91,7 +91,9 @@ def meant(sent: OrderNumbers, orders: Sequence[PlacedOrder], intent: Intent) -> 
 
     found, is_single = agreeing(*IDENTIFIERS, *DESCRIPTIONS), len(orders) == 1
     if not found and intent is Intent.CHANGE:
-        found = agreeing(*IDENTIFIERS) or agreeing(*DESCRIPTIONS) * is_single
+        found = agreeing(*IDENTIFIERS)
+        if not found and is_single:
+            found = agreeing(*DESCRIPTIONS)
     elif not found and intent is Intent.CANCEL and is_single:
         found = agreeing(*IDENTIFIERS, "side")
 
@@ -155,7 +157,7 @@ def _has_number(order: OrderNumbers, sent: OrderNumbers) -> bool:
     return any(a == b != "" for a, b in pairs) and _agree(order, sent, ("placer", "filler"))
 
 
-def _reported(sent: OrderNumbers, orders: Collection[PlacedOrder]) -> list[PlacedOrder]:
+def reported(sent: OrderNumbers, orders: Collection[PlacedOrder]) -> list[PlacedOrder]:
     """Of the `related` orders, those that a report may be about.
 
     Its sender may be another program with numbers of its own, so a value that fits none is ignored.
@@ -165,45 +167,10 @@ def _reported(sent: OrderNumbers, orders: Collection[PlacedOrder]) -> list[Place
 
     def has(order: PlacedOrder, name: str) -> bool:
         value, own = getattr(sent, name), getattr(_given(order), name)
-        words = re.split("[ #]", own) if name == "step" else [own]
-        return bool(value) and {*(value.split() if name == "step" else [value])} <= {*words}
+        if value and name == "step":
+            return {*value.split()} <= {*re.split("[ #]", own)}
+        return bool(value) and value == own
 
     for name in ("placer", "filler", "step", "side", "service"):
         found = [each for each in found if has(each, name)] or found
     return found
-
-
-def studies_for(
-    sent: OrderNumbers,
-    orders: Collection[PlacedOrder],
-    studies: Mapping[str, str],
-    sides: Mapping[str, str],
-) -> set[str]:
-    """The studies that a report fits, including ordered ones that have no images yet.
-
-    `orders` are the `related` ones. `studies` has the accession numbers of the patient's studies,
-    and `sides` the sides that they name. The report may be stored only if it fits exactly one.
-    """
-    ordered = {each.numbers.side for each in _reported(sent, orders)}
-    if are_opposite(sent.side, *ordered) and sent.side not in ordered:
-        return {*studies, ""}  # the other side was ordered
-    if sent.study_uid in studies:
-        is_other = studies[sent.study_uid] not in ("", sent.accession)
-        others = (uid for uid, accession in studies.items() if accession == sent.accession != "")
-        return {sent.study_uid, *(others if is_other else ())}
-    if not (wanted := _reported(sent, orders)):
-        if sent.study_uid:
-            return set()
-        # Many systems use an order number as the accession number.
-        keys = [sent.accession] if sent.accession else [sent.filler, sent.placer]
-        fitting = ({uid for uid in studies if studies[uid] == key} for key in keys if key)
-        return next(filter(None, fitting), set())
-    wanted = [each for each in wanted if not each.cancelled or each.study_uid in studies] or wanted
-    # A report shows that its examination took place, even if the order was cancelled afterwards.
-    done = [replace(each, cancelled=False) if each in wanted else each for each in orders]
-    return {
-        uid
-        for order in (replace(each, cancelled=False) for each in wanted)
-        for uid in [e for e in studies if order in answered(e, studies[e], done, sides[e])]
-        or [order.study_uid]
-    }

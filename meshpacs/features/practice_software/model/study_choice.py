@@ -1,0 +1,208 @@
+"""Chooses the study of a received report; no I/O.
+
+The report must name both the study and its patient. The caller looks up the studies with the UIDs
+and accession numbers of its `Clues`, and `choose_study` decides among them.
+"""
+
+from collections.abc import Collection, Mapping
+from enum import Enum, auto
+
+from meshpacs.common.structs import Frozen, replace
+from meshpacs.features.practice_software.model.examinations import answered, are_opposite, reported
+from meshpacs.node.patients.views import StudyPatient
+from meshpacs.node.worklist.practice_store import OrderNumbers, PlacedOrder
+from meshpacs.query.same_person import Ids, compare
+
+
+class Clues(Frozen, kw_only=True):
+    """What a report says about its study, and what the node remembers about such reports."""
+
+    sent: OrderNumbers
+    orders: Collection[PlacedOrder] = ()
+    """The patient's orders that are `related` to the report."""
+    chosen: str = ""
+    """The study that staff have chosen for this report."""
+    chosen_earlier: str = ""
+    """Their choice for a report with the same numbers. This one may be of another examination."""
+    filed: str = ""
+    """The study that has the same document, or the one that it replaces or adds to."""
+    withdraws: bool = False
+    needs_study: bool = True
+    """False for mere news, and for a withdrawal that its document number identifies."""
+
+    @property
+    def has_numbers(self) -> bool:
+        return any((self.sent.study_uid, self.sent.accession, self.sent.placer, self.sent.filler))
+
+    @property
+    def uids(self) -> set[str]:
+        """The studies that are named by their UIDs."""
+        uids = {self.chosen, self.chosen_earlier, self.sent.study_uid}
+        uids.update(each.study_uid for each in self.orders)
+        if not self.has_numbers:
+            uids.add(self.filed)
+        return uids - {""}
+
+    @property
+    def accessions(self) -> set[str]:
+        """The accession numbers that the report's study may have."""
+        return {*_accessions_in(self.sent), *(each.accession for each in self.orders)}
+
+
+class Candidate(Frozen, kw_only=True):
+    """A study of this clinic that has one of the UIDs or accession numbers of a report."""
+
+    uid: str
+    accession: str
+    side: str = ""
+    is_of_patient: bool = True
+    """All its images are of the report's patient."""
+    is_wrong_entry: bool = False
+    """Its modality says that it was made from the wrong worklist entry."""
+    is_old_import: bool = False
+    """It came in files, and is too old to answer the report's orders."""
+    has_only_attachments: bool = False
+
+
+class Doubt(Enum):
+    OTHER_SIDE = auto()
+    """The report is about one side, and the other side was ordered."""
+    SEVERAL_EXAMINATIONS = auto()
+
+
+class Certain(Frozen):
+    uid: str
+    is_alone: bool = True
+    """The study answers no further examination."""
+
+
+class Ambiguous(Frozen):
+    """Staff must choose the study."""
+
+    reason: Doubt
+
+
+class OtherPatient(Frozen):
+    """The study that the report names is not certainly of its patient."""
+
+    named: frozenset[str]
+    """The studies of any patient that have one of the report's numbers."""
+
+
+class AwaitsImages(Frozen):
+    named: frozenset[str] = frozenset()
+    """The studies that have one of the report's numbers, but do not fit it."""
+
+
+Choice = Certain | Ambiguous | OtherPatient | AwaitsImages
+
+
+def choose_study(clues: Clues, candidates: Collection[Candidate]) -> Choice:
+    """The study of a report, or why it has none.
+
+    A choice of staff decides first, then the document number. Otherwise exactly one study must fit,
+    counting the ordered ones that have no images yet.
+    """
+    candidates = [each for each in candidates if not _is_by_chance(clues, each)]
+    studies = _studies_of_patient(clues, candidates)
+    is_other_side = _was_other_side_ordered(clues)
+    fitting = {*studies} if is_other_side else _fitting(clues, studies)
+    if clues.chosen:
+        fitting = {clues.chosen}
+    elif clues.filed in studies and (clues.filed in fitting or not clues.has_numbers):
+        fitting = {clues.filed}
+    elif is_other_side and studies:
+        return Ambiguous(Doubt.OTHER_SIDE)
+
+    arrived = [studies[uid] for uid in fitting if uid in studies]
+    if len(fitting) > 1 and (arrived or clues.needs_study):
+        return Ambiguous(Doubt.SEVERAL_EXAMINATIONS)
+    if arrived:
+        (study,) = arrived
+        orders = answered(study.uid, study.accession, clues.orders, study.side)
+        return Certain(study.uid, is_alone=len(orders) < 2)
+    named = frozenset(each.uid for each in candidates)
+    if named and (not studies or named & {clues.sent.study_uid, *fitting}):
+        return OtherPatient(named)
+    return AwaitsImages(named)
+
+
+def may_file(*, sent: StudyPatient, stored: StudyPatient, own_issuer: str) -> bool:
+    """Whether a report may go into a study of the `stored` patient. In doubt it waits for staff.
+
+    Many modalities drop the sender's issuer, so one side may have this clinic's issuer instead if
+    both have a name and the same birth date.
+    """
+    issuers = {each.issuer or own_issuer for each in (sent, stored)}
+    has_names = bool(sent.patient_name and stored.patient_name)
+    is_dropped = own_issuer in issuers and has_names and sent.birth_date == stored.birth_date != ""
+    return (len(issuers) == 1 or is_dropped) and compare(sent, stored, Ids.ONE_ISSUER).is_consistent
+
+
+def _accessions_in(sent: OrderNumbers) -> list[str]:
+    """A report's accession number, or else its order numbers, which many systems use for it."""
+    return [sent.accession] if sent.accession else [e for e in (sent.filler, sent.placer) if e]
+
+
+def _is_by_chance(clues: Clues, study: Candidate) -> bool:
+    """Whether a study of the patient has a report's numbers without being its examination.
+
+    A withdrawal must reach its report even in such a study.
+    """
+    if clues.withdraws or study.uid == clues.chosen or not study.is_of_patient:
+        return False
+    is_unlikely = study.is_old_import or are_opposite(study.side, clues.sent.side)
+    return study.is_wrong_entry or (is_unlikely and study.uid not in clues.uids)
+
+
+def _studies_of_patient(clues: Clues, candidates: Collection[Candidate]) -> dict[str, Candidate]:
+    """The patient's candidates by their UIDs. A scanned referral does not compete with images."""
+    own = [each for each in candidates if each.is_of_patient]
+    preferred = [each for each in own if each.uid in clues.uids or not each.has_only_attachments]
+    return {each.uid: each for each in preferred or own}
+
+
+def _was_other_side_ordered(clues: Clues) -> bool:
+    ordered = {each.numbers.side for each in reported(clues.sent, clues.orders)}
+    return are_opposite(clues.sent.side, *ordered) and clues.sent.side not in ordered
+
+
+def _fitting(clues: Clues, studies: Mapping[str, Candidate]) -> set[str]:
+    """The UIDs of the studies that a report fits, including ordered ones without images."""
+    sent, fitting = clues.sent, set[str]()
+    if sent.study_uid in studies:
+        fitting = {sent.study_uid}
+        if sent.accession and studies[sent.study_uid].accession not in ("", sent.accession):
+            fitting |= _by_accession(sent, studies)
+    elif wanted := reported(sent, clues.orders):
+        fitting = _by_orders(studies, wanted=wanted, related=clues.orders)
+    elif not sent.study_uid:
+        fitting = _by_accession(sent, studies)
+    if clues.chosen_earlier in studies:
+        fitting.add(clues.chosen_earlier)
+    return fitting
+
+
+def _by_accession(sent: OrderNumbers, studies: Mapping[str, Candidate]) -> set[str]:
+    for accession in _accessions_in(sent):
+        if found := {uid for uid, study in studies.items() if study.accession == accession}:
+            return found
+    return set()
+
+
+def _by_orders(
+    studies: Mapping[str, Candidate],
+    *,
+    wanted: Collection[PlacedOrder],
+    related: Collection[PlacedOrder],
+) -> set[str]:
+    """For each `wanted` order, the studies that answer it, or else the UID that it expects."""
+    wanted = [each for each in wanted if not each.cancelled or each.study_uid in studies] or wanted
+    # A report shows that its examination took place, even if the order was cancelled afterwards.
+    done = [replace(each, cancelled=False) if each in wanted else each for each in related]
+    answers = {uid: answered(uid, each.accession, done, each.side) for uid, each in studies.items()}
+    fitting: set[str] = set()
+    for order in wanted:
+        answering = {uid for uid in studies if replace(order, cancelled=False) in answers[uid]}
+        fitting |= answering or {order.study_uid}
+    return fitting
