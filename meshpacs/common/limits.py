@@ -585,6 +585,8 @@ MAX_PATIENT_LINKS = 20_000
 MAX_RESTRICTED_PATIENTS = 5_000
 """Patients whose studies stay inside this clinic, 200 bytes each, including withdrawn
 consents. Each search for another clinic looks for their studies."""
+MAX_SIGNED_REJECTIONS = 5_000
+"""Rejected matches that get a note. An imported table must leave notes for erasures."""
 MAX_IDS_OF_PERSON = 20
 """Patient IDs that are linked as one person's. More are a mistake, such as a test patient."""
 MAX_KNOWN_PATIENTS = 1_000

@@ -38,9 +38,9 @@ from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.own_addresses import local_port_worker
 from meshpacs.node.corrections.corrections import Corrections, use_notes
+from meshpacs.node.corrections.linked_patients import LinkedPatients
 from meshpacs.node.corrections.moves import SeriesMoves
 from meshpacs.node.corrections.patient_corrections import PatientCorrections
-from meshpacs.node.decisions.linked_patients import reconcile_links
 from meshpacs.node.decisions.node_decisions import NodeDecisions
 from meshpacs.node.delivery import DeliveryService
 from meshpacs.node.erasure.erased_copies import ErasedCopies
@@ -425,6 +425,9 @@ class NodeParts:
         states, unreleased = self.study_states, stores.unreleased
         self.s3 = S3Service(context, unreleased)
         self.access_changes = AccessChanges(context, exchange, audit)
+        self.linked_patients = LinkedPatients(
+            context, self.patients, self.decisions, self.patient_corrections, self.access_changes
+        )
         self.audit_requests = AuditRequests(context, audit, self.recipients.withholds, self.access)
         self.founders = Founders(context, self.membership)
         self.departures = Retirement(
@@ -480,9 +483,8 @@ class NodeParts:
             lambda: context.config.config,
         )
         follow = self.decisions.follow
+        follow(self.linked_patients.reconcile, Home.patient_links_file)  # first: it says who is who
         follow(partial(reconcile_entries, context.home), Home.scheduled)
-        is_removed = self.access_changes.is_removed
-        follow(partial(reconcile_links, self.patients, is_removed), Home.patient_links_file)
         follow(self.performed_steps.reconcile, Home.performed_steps)
         follow(self.practice_store.reconcile, Home.practice)
         follow(self.work_items.reconcile, Home.work_items)
@@ -539,6 +541,7 @@ class NodeParts:
             self.corrections, self.handovers, self.rejections,
             MetadataPreparation(context), self._text_indexing, self.performed_steps,
             self.scrubbing, self.image_repair, self.access_changes, self._restored,
+            self.linked_patients,
             self.backup_schedule, self.activity, self.monitor, self.practice_store, self.decisions,
             self._statements, self.paths,
         ):  # fmt: skip

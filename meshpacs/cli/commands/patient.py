@@ -1,5 +1,7 @@
 """`meshpacs patient`: lists priors, and decides which patients are one person."""
 
+from collections.abc import Iterator
+
 import click
 
 from meshpacs.cli.client import FIND_S, Client
@@ -127,11 +129,22 @@ def link(patient_id: str, other: str, *, yes: bool, home: Home) -> Output:
 @node_command(patient)
 @click.argument("patient_id")
 def unlink(patient_id: str, home: Home) -> Output:
-    """Remove all links of PATIENT_ID."""
+    """Remove all links of PATIENT_ID, and take back its merges."""
     body = {"number": patient_id, "by": caller_name()}
     document = Client(home).post("/v1/patients/unlink", body)
     yield Answer(document)
     yield f"Removed {plural(document['removed'], 'link')} of {patient_id}."
+    yield from _undone_merges(document)
+
+
+def _undone_merges(document: Json) -> Iterator[str]:
+    for uid in document.get("studies", ()):
+        yield f"The study {uid} has its former patient again."
+    if document.get("results_withdrawn"):
+        yield "Results in the wrong chart are being withdrawn: see `meshpacs practice results`."
+    if entries := ", ".join(document.get("entries_to_check", ())):
+        yield f"These worklist entries still have the surviving patient: {entries}."
+        yield "If one is the other patient's, cancel it in the practice software, and order again."
 
 
 @node_command(patient)

@@ -11,6 +11,8 @@ from meshpacs.node.core.home import Home
 
 COMMANDS = {"Modalities and users": {"practice": "Handle messages of practice software."}}
 
+COLLECTIONS = "A new Patient ID or birth date can withdraw a study from a research collection."
+
 all_option = click.option("--all", "every", is_flag=True, help="All refused messages.")
 
 
@@ -30,8 +32,11 @@ def list_waiting(home: Home) -> Output:
         report = [f"{each['status']}: {each['summary']}"] if each.get("status") else []
         yield from listed([*map(_patient, each["patients"]), *report, each["reason"]])
     for each in document["proposals"]:
-        yield f"{each['name']}: proposed {each['kind']} {_origin(each)}"
+        kind = "merge" if each["kind"] == "link" else each["kind"]
+        yield f"{each['name']}: proposed {kind} {_origin(each)}"
         yield from listed([f"{k}: {_patient(each[k], each[f'{k}_sex'])}" for k in ("old", "new")])
+    if document["proposals"]:
+        yield COLLECTIONS
     for host in document["refused_hosts"]:
         yield f"{host} was refused. If it is your practice software, add it to hl7.hosts."
     if not is_waiting:
@@ -90,11 +95,14 @@ def dismiss(names: tuple[str, ...], home: Home, *, every: bool) -> Output:
 @node_command(practice)
 @click.argument("name")
 def confirm(name: str, home: Home) -> Output:
-    """Correct or link a patient's studies as the proposal NAME says."""
+    """Correct a patient's studies as the proposal NAME says."""
     document = Client(home).post("/v1/practice/confirm", {"name": name}, answer_s=None)
     yield Answer(document)
-    done = "linked with" if document["kind"] == "link" else "corrected to"
+    done = "merged into" if document["kind"] == "link" else "corrected to"
     yield f"{_patient(document['old'])} is {done} {_patient(document['new'], document['new_sex'])}."
+    if document["kind"] == "link":
+        yield "The former Patient ID stays linked. `meshpacs patient unlink` takes the merge back."
+    yield COLLECTIONS
 
 
 @node_command(practice)

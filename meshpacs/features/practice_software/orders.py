@@ -13,6 +13,7 @@ from meshpacs.dataset.attributes import STUDY_INSTANCE_UID
 from meshpacs.dicom.scp.worklist_entries import Entry, Identifiers, InvalidValue, save_ordered
 from meshpacs.features.practice_software.model import examinations
 from meshpacs.features.practice_software.model.examinations import Intent
+from meshpacs.features.practice_software.patient_changes import changed_since
 from meshpacs.features.practice_software.studies import studies_with
 from meshpacs.node.patients.patients import may_be
 from meshpacs.node.patients.person import patient_in
@@ -102,6 +103,8 @@ async def place_order(node: NodeService, order: Order) -> PlacedOrder:
         name_for(mention.source, mention.numbers),
         order.details,
     )
+    if mention.received_s is not None:
+        entry = await changed_since(node, mention.source, entry, mention.received_s)
     while name in {each.name for each in await store.orders_with(numbers)}:
         name = name_for(name)  # a changed examination keeps the name of its first values
     if len(known := await known_orders(node, mention)) > 1:

@@ -1,6 +1,6 @@
 """The routes of `meshpacs practice`."""
 
-from meshpacs.features.practice_software import departments, patient_changes, waiting
+from meshpacs.features.practice_software import departments, proposals, waiting
 from meshpacs.features.practice_software.set_up import PracticeSoftware
 from meshpacs.node.core.routes import Routes
 from meshpacs.node.service import NodeService
@@ -32,4 +32,4 @@ async def _dismiss(node: NodeService, *, names: list[str]) -> object:
 
 @ROUTES.add("POST /v1/practice/confirm")
 async def _confirm(node: NodeService, *, name: str) -> object:
-    return await patient_changes.confirm(node, name)
+    return await proposals.confirm(node, name)

@@ -14,6 +14,7 @@ from meshpacs.features.practice_software.gdt.result_files import remove_unread, 
 from meshpacs.features.practice_software.hl7.result_messages import send_message
 from meshpacs.features.practice_software.hl7.server import Hl7Server
 from meshpacs.features.practice_software.model.results import Channel
+from meshpacs.features.practice_software.proposals import ProposalWatcher
 from meshpacs.features.practice_software.results.filing import Filing
 from meshpacs.features.practice_software.results.outbox import Outbox
 from meshpacs.features.practice_software.results.results import Results
@@ -68,9 +69,12 @@ def set_up(node: NodeService, reports: Reports, migration: Migration) -> Practic
     watcher = ResultWatcher(
         context, outbox, reports, node.performed_steps, node.practice_store, filing, node.decisions
     )
+    proposals = ProposalWatcher(node)
+    node.before_serving(proposals.adopt_stored)
+    node.decisions.follow(proposals.reconcile, Home.practice)
     node.decisions.follow(filing.reconcile, Home.results)
     node.decisions.sent_results = outbox.count_filed
-    node.add_workers(watcher.worker)
+    node.add_workers(watcher.worker, proposals.worker)
     context.checks.add(Report.HEALTH, results.problems, before=node.rejections.problems)
     gdt = GdtFolder(node, outbox)
     return PracticeSoftware(node, reports, results, watcher, gdt, RecentCallers())

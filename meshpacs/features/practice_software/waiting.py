@@ -6,6 +6,7 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset.attributes import PATIENT_ID
+from meshpacs.features.practice_software import proposals
 from meshpacs.features.practice_software.department_store import Department
 from meshpacs.features.practice_software.departments import departments
 from meshpacs.features.practice_software.hl7.server import is_listed
@@ -77,10 +78,13 @@ async def retry(node: NodeService, names: Sequence[str], study_uid: str = "") ->
 async def dismiss(node: NodeService, names: Sequence[str]) -> int:
     """Delete refused messages or proposals. Raises if one is not waiting."""
     patients = {each.name: each.patients for each in await node.practice_store.refused()}
-    patients |= {each.name: (each.old,) for each in await node.practice_store.proposals()}
+    proposed = {each.name: (each.old,) for each in await node.practice_store.proposals()}
+    patients |= proposed
     if not patients.keys() >= {*names}:
         raise not_waiting()
-    await node.practice_store.remove(names)
+    for name in proposed.keys() & names:
+        await proposals.dismiss(node, name)
+    await node.practice_store.remove({*names} - proposed.keys())
     for name in {*names}:
         patient = next((each.patient_id for each in patients[name]), None)
         detail = "dismissed a message of practice software"

@@ -140,6 +140,7 @@ class Questions(Component):
                 Question(question_id, asked, content, urgent, user, now_s), peer, is_sent=True,
                 stored_s=now_s, state=QuestionState.WAITING, confined=confined,
                 consent_of=tuple(map(self.rules.patient_id, uids)) if consent else (),
+                patients=tuple(map(self.rules.patients, uids)),
             )  # fmt: skip
 
         return await self._told(await self._store.add(await context.executor.read(make)))

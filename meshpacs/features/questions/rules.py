@@ -1,12 +1,18 @@
 """`QuestionRules`: which studies a question may open, and which decisions end it (PROTOCOL 18)."""
 
+from itertools import product
+
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import NodeId
 from meshpacs.common.structs import Component, replace
 from meshpacs.features.questions.store import StoredQuestion
 from meshpacs.mesh.protocol.messages import AskedStudy, Question
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.decisions.node_decisions import NodeDecisions
+from meshpacs.node.decisions.resolver import is_another_person
 from meshpacs.node.ownership.ownership import Ownership
+from meshpacs.node.patients.person import patient_in
+from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.readers.access import ReadAccess
 from meshpacs.node.restrictions.recipients import No, Recipients
 from meshpacs.node.signed_notes.store import NoteStore
@@ -20,6 +26,7 @@ class QuestionRules(Component):
     _ownership: Ownership
     _recipients: Recipients
     _notes: NoteStore
+    _decisions: NodeDecisions
 
     def check_study(self, study_uid: str) -> AskedStudy:
         """A study as a question names it. Raises `LocalFault` if it may go to no clinic."""
@@ -64,6 +71,27 @@ class QuestionRules(Component):
         patients = self._context.archive.indexed_patients([study_uid])
         return "".join(sorted({f"{each.patient_id}\n" for each in patients}))
 
+    def patients(self, study_uid: str) -> tuple[StudyPatient, ...]:
+        """The patients of a study; none if it is not here."""
+        study = self._context.archive.study_patients([study_uid]).get(study_uid)
+        return tuple(map(patient_in, study.records if study else ()))
+
+    def _following_patients(self, sent: StoredQuestion) -> StoredQuestion:
+        """Withdraw a question if a study is now another person's. Otherwise, note its patients."""
+        uids, is_same = sent.study_uids, self._decisions.is_same
+        before = dict(zip(uids, sent.patients, strict=False))  # 0.5.0 has stored none
+        now = {uid: self.patients(uid) or before.get(uid, ()) for uid in uids}
+        agreed = dict(zip(uids, sent.consent_of, strict=False))
+        for uid in (each for each in before if before[each] and before[each] != now[each]):
+            pairs = [*product(before[uid], now[uid])]
+            if all(is_another_person(*pair) and not is_same(*pair) for pair in pairs):
+                return sent.withdrawn()
+            if agreed and all(is_same(*pair) for pair in pairs):  # a consent follows a merge
+                agreed[uid] = self.patient_id(uid)
+        if now == before:
+            return sent
+        return replace(sent, patients=tuple(now.values()), consent_of=tuple(agreed.values()))
+
     def is_erased(self, question: Question, *, or_restricted: bool) -> bool:
         """Whether an owner has erased one of the question's studies since the question was sent."""
         for each in question.studies:
@@ -84,6 +112,8 @@ class QuestionRules(Component):
             return stored.removed()
         if not stored.is_sent or not stored.study_uids:
             return stored
+        if not stored.is_withdrawn:
+            stored = self._following_patients(stored)
         restricted, uids = self._recipients.studies(No.RESTRICTED), stored.study_uids
         confined = self.without_consent(uids)
         agreed = dict(zip(uids, stored.consent_of, strict=False))

@@ -13,7 +13,9 @@ from meshpacs.node.service import NodeService
 def set_up(node: NodeService, reports: Reports) -> Questions:
     context = node.context
     store = QuestionStore(context, node.access.grants, node.audit)
-    rules = QuestionRules(context, node.access, node.ownership, node.recipients, node.stores.notes)
+    rules = QuestionRules(
+        context, node.access, node.ownership, node.recipients, node.stores.notes, node.decisions
+    )
     arrivals = Arrivals(context, store, node.fetcher, node.audit, node.notifier.send)
     exchange = QuestionExchange(
         context, store, rules, node.confined, reports.submissions, arrivals.wake, node.decisions

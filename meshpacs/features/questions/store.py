@@ -18,6 +18,7 @@ from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.sqlite_store import SqliteStore
+from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.readers.grants import Grant, Grants, QuestionGrant, Reason
 
 SCHEMA = "CREATE TABLE IF NOT EXISTS questions (id BLOB PRIMARY KEY, document BLOB NOT NULL);"
@@ -46,6 +47,8 @@ class StoredQuestion(Frozen):
     """The studies without a recorded consent."""
     consent_of: tuple[str, ...] = ()
     """If the sender has confirmed a consent: the Patient ID that each study had then."""
+    patients: tuple[tuple[StudyPatient, ...], ...] = ()
+    """At the sender, until it is withdrawn: the patients of each study."""
 
     @property
     def id(self) -> bytes:
@@ -101,7 +104,9 @@ class StoredQuestion(Frozen):
         )
 
     def withdrawn(self) -> "StoredQuestion":
-        return self if self.is_ended else replace(self, is_withdrawn=True, is_told=False)
+        if self.is_ended:
+            return self
+        return replace(self, is_withdrawn=True, is_told=False, patients=())
 
     def removed(self) -> "StoredQuestion":
         empty = Question(self.id, (), b"", is_urgent=False, user="", sent_s=0)

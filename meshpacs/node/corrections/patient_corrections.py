@@ -112,12 +112,14 @@ class PatientCorrections(Component):
         *,
         confirmed: bool,
         is_listed: bool = False,
+        is_merge: bool = False,
     ) -> PatientCorrectionView:
         """Correct a study, all studies with a Patient ID, or some images of a study.
 
         `values` are from `typed_values`; None withdraws the corrections. Unless confirmed, this is
         a dry run. `is_listed` says that the source of a migration lists the studies; no other
-        clinic is asked about them then.
+        clinic is asked about them then. `is_merge` says that both Patient IDs are linked, which
+        keeps the objections; the new one may then have studies under a former name.
 
         Raises:
             LocalFault: there is no such study, only others can correct it, two people would be
@@ -155,7 +157,9 @@ class PatientCorrections(Component):
             for uid in studies:
                 self._corrections.check_can_withdraw(uid)
         else:
-            differing = await self._check_one_person(studies, values, local_only=is_listed)
+            differing = await self._check_one_person(
+                studies, values, local_only=is_listed, is_merge=is_merge
+            )
         selects, came_from = partial(_is_selected, patient_id, part), self._context.node.hex()
         scope = 2 if part.instances else 1 if part.series else 0
         history = self._corrections.history
@@ -163,7 +167,8 @@ class PatientCorrections(Component):
             uid: PatientCorrection(uid, values, selects, came_from, scope, history(uid))
             for uid in studies
         }
-        await self._keep_objections(studies, wanted, confirmed=confirmed)
+        if not is_merge:
+            await self._keep_objections(studies, wanted, confirmed=confirmed)
         views, is_by_staff = [], confirmed and not is_listed
         entries = await self._entries_of(studies) if is_by_staff else set()
         sent = now = SentResults() if is_listed else await self._decisions.sent_results(studies)
@@ -332,7 +337,12 @@ class PatientCorrections(Component):
                     await self._opt_outs.add([new_id])
 
     async def _check_one_person(
-        self, studies: Mapping[str, Match], values: Mapping[int, str], *, local_only: bool
+        self,
+        studies: Mapping[str, Match],
+        values: Mapping[int, str],
+        *,
+        local_only: bool,
+        is_merge: bool,
     ) -> int:
         """Check that the corrected studies do not get another person's Patient ID.
 
@@ -355,12 +365,12 @@ class PatientCorrections(Component):
                 reason = compare_records(other.record, after, Ids.LINKED)
                 if reason.is_consistent:
                     continue
-                if patient_id != before or reason.is_other:
+                if (patient_id != before and not is_merge) or reason.is_other:
                     raise _two_people(
                         patient_id, patient_in(other.record), moved=patient_id != before
                     )
                 differing.add(uid)
-            if patient_id != before and not local_only:
+            if patient_id != before and not (local_only or is_merge):
                 await self._check_not_scheduled(patient_in(after))
         return len(differing)
 

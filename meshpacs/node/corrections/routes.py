@@ -4,12 +4,14 @@ from typing import Literal
 
 from meshpacs.node.core.routes import Routes
 from meshpacs.node.corrections.corrections import Corrections
+from meshpacs.node.corrections.linked_patients import LinkedPatients
 from meshpacs.node.corrections.moves import SeriesMoves
 from meshpacs.node.corrections.patient_corrections import (
     PatientCorrections,
     StudyPart,
     typed_values,
 )
+from meshpacs.node.patients.patients import parse_patient_id
 
 ROUTES = Routes()
 
@@ -66,3 +68,8 @@ async def _move(
 ) -> object:
     work = moves.undo if undo else moves.move
     return await work(study_uid, StudyPart(series, instances), to_study, confirmed=confirmed)
+
+
+@ROUTES.add("POST /v1/patients/unlink")
+async def _unlink_patient(linked_patients: LinkedPatients, *, number: str, by: str) -> object:
+    return await linked_patients.unlink(parse_patient_id(number), by)

@@ -4,17 +4,13 @@ With it, a restored node removes the patient's orders and messages again. Other 
 these notes. Only this node has the key to read them, and they have neither name nor birth date.
 """
 
-import hashlib
 import hmac
 from collections.abc import Iterable
 
-import msgspec
-
-from meshpacs.common.ids import Digest
 from meshpacs.common.structs import Component, Frozen, replace
 from meshpacs.dataset.person_names import comparable_groups
-from meshpacs.mesh.signed_notes.study_notes import Act, seal, unseal
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.decisions.private_notes import PrivateNotes
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.signed_notes.store import NoteStore
 
@@ -22,9 +18,6 @@ KEY_PURPOSE = b"meshpacs/erased-patients/1"
 
 REASON = "patient"
 """Tells these notes from the other ones with the act `REMOVE`."""
-
-PADDED_BYTES = 256
-"""Contents are padded to a multiple of this, so that their length says nothing of a Patient ID."""
 
 
 class PatientErasure(Frozen):
@@ -44,8 +37,7 @@ class ErasedPatients(Component):
 
     def __post_init__(self) -> None:
         self._key = self._context.stored_identity.identity.secret_key(KEY_PURPOSE)
-        self._unsealed: dict[Digest, PatientErasure | None] = {}
-        """The contents of each note; None if it was sealed before a key rotation."""
+        self._notes = PrivateNotes(self._store, self._key, REASON, PatientErasure)
 
     def marks(self, patient: StudyPatient) -> frozenset[str]:
         """Keyed digests of a patient's name and birth date. One in common identifies the person."""
@@ -61,24 +53,9 @@ class ErasedPatients(Component):
 
     def all(self) -> list[PatientErasure]:
         """The contents of this node's notes. For worker threads."""
-        found = []
-        for each in self._store.table.notes.all(Act.REMOVE):
-            if (each.note.by, each.note.reason) == (self._context.node, REASON):
-                if each.digest not in self._unsealed:
-                    self._unsealed[each.digest] = self._read(each.note.sealed, each.note.at_s)
-                found.append(self._unsealed[each.digest])
-        return [*filter(None, found)]
-
-    def _read(self, sealed: bytes, at_s: int) -> PatientErasure | None:
-        if (content := unseal(self._key, "", sealed)) is None:
-            return None
-        return replace(msgspec.json.decode(content, type=PatientErasure), at_s=at_s)
+        return [replace(each, at_s=signed.note.at_s) for signed, each in self._notes.all()]
 
     async def sign(self, patients: Iterable[PatientErasure]) -> None:
         """Sign a note for each patient. Raises `LocalFault` at the limit of notes."""
         for patient in patients:
-            content = msgspec.json.encode(patient)
-            sealed = seal(self._key, "", content + b" " * (-len(content) % PADDED_BYTES))
-            if len(sealed) < 6 * PADDED_BYTES:  # DICOM allows no Patient ID that is longer
-                about = Digest(hashlib.sha256(sealed).digest())
-                await self._store.write(Act.REMOVE, about, reason=REASON, sealed=sealed)
+            await self._notes.sign(patient)

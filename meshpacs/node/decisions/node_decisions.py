@@ -19,10 +19,10 @@ from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.study_changes import LOOK_S
 from meshpacs.node.core.study_events import RemovedStudy
 from meshpacs.node.decisions.erased_patients import ErasedPatients, PatientErasure
+from meshpacs.node.decisions.identity_notes import IdentityNotes, is_described_by
 from meshpacs.node.decisions.resolver import Probe, Resolver
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.patients.patient_links import PatientLinks
-from meshpacs.node.patients.person import are_same_at_one_issuer
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.signed_notes.exchange import CATCH_UP_S, NoteExchange
 
@@ -60,7 +60,8 @@ class NodeDecisions(Component):
 
     def __post_init__(self) -> None:
         self.erased_patients = ErasedPatients(self._context, self._exchange.store)
-        self._stores: dict[HomeFile, Reconcile] = {}
+        self.identities = IdentityNotes(self._context, self._exchange)
+        self._stores: dict[Reconcile, HomeFile] = {}
         self._others: list[Reconcile] = []
         self._reconciling = trio.Lock()
         self._reconciled: int | None = None
@@ -83,13 +84,13 @@ class NodeDecisions(Component):
         if file is None:
             self._others.append(reconcile)
         else:
-            self._stores[file] = reconcile
+            self._stores[reconcile] = file
 
     def check_stores(self) -> None:
         """Raise `LocalFault` if the home has a file with patients that nothing reconciles."""
         for row in HOME_FILES:
             path = self._context.home.folder / row.name
-            if row.patients is FOLLOWS and row not in self._stores and path.exists():
+            if row.patients is FOLLOWS and row not in self._stores.values() and path.exists():
                 raise LocalFault(
                     "{path} can name patients, and this node lacks the feature that erases them.",
                     "Start the node with `meshpacs up`, or remove that file.",
@@ -111,13 +112,18 @@ class NodeDecisions(Component):
             links = dict(link for each in spellings for link in self._links.links_of(each))
             found += (each for each in links.values() if isinstance(each, StudyPatient))
             for link in sorted(links, key=lambda each: each.at_us):
-                if link.is_merge and link.patients and link.first.number == found[0].number:
+                if link.is_merge and link.patients and is_described_by(found[0], link.patients[0]):
                     found.insert(0, link.patients[1])
         return [*dict.fromkeys(found)]
 
     def is_same(self, one: StudyPatient, other: StudyPatient) -> bool:
-        """Whether two patients of this clinic are one person, by their data or by a link."""
-        return any(are_same_at_one_issuer(each, other) for each in self.known_as(one))
+        """Whether two patients of this clinic are one person: by data, link or confirmed change."""
+        latest = self.identities.latest
+        return any(
+            is_described_by(each, theirs)
+            for ours, theirs in {(one, other), (latest(one), latest(other))}
+            for each in self.known_as(ours)
+        )
 
     # ------------------------------------------------------------ before sending
 
@@ -157,13 +163,13 @@ class NodeDecisions(Component):
         Raises:
             MeshError: a store has failed. The others are reconciled, and the worker tries again.
         """
-        await self._run(await self._resolver(frozenset(study_uids)), self._stores.values())
+        await self._run(await self._resolver(frozenset(study_uids)), self._stores)
 
     async def named_in_stores(self, patients: Collection[PatientErasure]) -> set[PatientErasure]:
         """Those of the patients whose erasure would remove a row."""
         probe = self._new(Probe, patients, ())
         if patients:
-            await self._run(probe, self._stores.values())
+            await self._run(probe, self._stores)
         return probe.named
 
     async def _wake(self) -> None:
@@ -177,7 +183,7 @@ class NodeDecisions(Component):
         revision = self._context.revision.now()
         if revision != self._reconciled or self.worker.fault:
             try:
-                await self._run(await self._resolver(None), (*self._stores.values(), *self._others))
+                await self._run(await self._resolver(None), (*self._stores, *self._others))
             finally:
                 self._reconciled = revision
 

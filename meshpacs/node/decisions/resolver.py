@@ -216,9 +216,9 @@ class Resolver(Component):
         """
         uid, store, archive = subject.study_uid, self._store, self._context.archive
         notes = store.table.notes
-        corrections = [e for e in notes.about(store.digest(uid), Act.CORRECT) if not notes.ends(e)]
-        if not corrections:
+        if not (ever := notes.about(store.digest(uid), Act.CORRECT)):
             return False
+        corrections = [each for each in ever if not notes.ends(each)]
         if here := archive.study_patients([uid]).get(uid):
             records, rules = here.records, [*archive.correction(uid)]
         else:  # the home may be older than the study
@@ -230,9 +230,12 @@ class Resolver(Component):
             records = [{**rule.old_values, **rule.values} for rule in rules]
         named, people = subject.patient, [*map(patient_in, records)]
         replaced_ids = {patient_in({**rule.old_values}).number for rule in rules}
+        for each in ever:  # after an undone merge, the rows still have the surviving ID
+            if rule := read_rule(store.unseal(uid, each.note.sealed) or b""):
+                replaced_ids.add(patient_in(rule.values).number)
         replaced_ids -= {"", *(each.number for each in people)}
         return bool(people) and all(
-            (named.number in replaced_ids or is_another_person(named, each))
+            (named.number in replaced_ids or (corrections and is_another_person(named, each)))
             and not self._is_same(named, each)
             for each in people
         )

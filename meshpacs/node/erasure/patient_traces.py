@@ -13,14 +13,16 @@ from itertools import product
 import trio
 
 from meshpacs.common.structs import Component, replace
+from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID, PATIENT_ID, PATIENT_NAME, Record
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.decisions.erased_patients import PatientErasure
 from meshpacs.node.decisions.node_decisions import NodeDecisions
 from meshpacs.node.erasure.erasure_plan import ErasurePlan
 from meshpacs.node.erasure.views import TracesView
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.patients.patients import Patients
-from meshpacs.node.patients.person import Person, patient_in
-from meshpacs.node.patients.views import PatientLink
+from meshpacs.node.patients.person import BIRTH_DATE, Person, patient_in
+from meshpacs.node.patients.views import PatientLink, StudyPatient
 from meshpacs.node.signed_notes.store import NoteStore
 from meshpacs.node.worklist.entry_files import entry_files
 from meshpacs.node.worklist.work_items import WorkItems
@@ -86,13 +88,18 @@ class PatientTraces(Component):
         between does no harm.
         """
         plans, erased = {each.study_uid: each for each in erasures}, self._decisions.erased_patients
-        people = {
-            erased.describe(person.patient, uid): person
-            for uid in await self._context.executor.read(self._gone, plans, plans)
-            for person in await self._with_former_ids(uid)
-        }
-        named = await self._decisions.named_in_stores(people)
-        await erased.sign([each for each in named if await self._is_last(plans, people[each])])
+        people: dict[PatientErasure, list[Person]] = {}
+        for uid in await self._context.executor.read(self._gone, plans, plans):
+            for person in await self._with_former_ids(uid):
+                people.setdefault(erased.describe(person.patient, uid), [person])
+                for former in self._decisions.identities.former(person.patient):
+                    as_former = self._patients.person(
+                        replace(person.study, record=_record_of(former))
+                    )
+                    people[erased.describe(former, uid)] = [person, as_former]
+        for each in await self._decisions.named_in_stores(people):
+            if all([await self._is_last(plans, person) for person in people[each]]):
+                await erased.sign([each])
 
     async def _with_former_ids(self, study_uid: str) -> list[Person]:
         """A study's patients, also as they were before a correction that gave them another ID."""
@@ -123,3 +130,12 @@ class PatientTraces(Component):
         # A holder may not have heard of an earlier erasure yet.
         erasure = self._store.erased(study_uid, self._context.node, restricted=False)
         return erasure is not None and not left
+
+
+def _record_of(patient: StudyPatient) -> Record:
+    return {
+        PATIENT_ID: (patient.number,),
+        ISSUER_OF_PATIENT_ID: (patient.issuer,),
+        PATIENT_NAME: (patient.patient_name,),
+        BIRTH_DATE: (patient.birth_date,),
+    }

@@ -118,6 +118,8 @@ class _Graph:
         """Like `PatientLinks.decide`, in memory. It changes nothing if it raises."""
         both = self.links, self.rejections
         former = {e for e, _, end in self.links.about(one) if is_named_by(other, end)}
+        if same and any(e.is_merge and (not is_merge or e.first == one.patient_id) for e in former):
+            return  # the notes about its studies refer to this link
         former |= {each for each, *pair in self.rejections_of(one) if is_meant(other, *pair[::-1])}
         count = sum(len(each.all) for each in both) - len(former)
         if same is not None and count >= MAX_PATIENT_LINKS:
@@ -156,14 +158,21 @@ class PatientLinks:
         self._graph: _Graph | None = None
         self.revision = 0
         """The number of changes since the start."""
+        self.removed: set[str] = set()
+        """The credentials of the decisions removed since the start. Their notes follow later."""
 
     def _write(self, document: _Document, *, only_adds: bool = False) -> None:
-        """Write the file. The links that it loses stay removed after a restore."""
-        before, after = ([e.credential for e in each.links] for each in (self._file.now, document))
+        """Write the file. The decisions that it loses stay removed after a restore.
+
+        With `only_adds`, a lost link was replaced by one that a restore would not bring back.
+        """
+        now = self._file.now
+        lost = {e.credential for e in (*(() if only_adds else now.links), *now.rejected)}
+        lost -= {each.credential for each in (*document.links, *document.rejected)}
         self._file.write(document)
+        self.removed |= lost
         self.revision += 1
-        if not only_adds:
-            record_change(self._file.path.parent, "", before, after)
+        record_change(self._file.path.parent, "", lost)
 
     def _read(self) -> _Graph:
         now, graph = self._file.now, self._graph
@@ -197,6 +206,11 @@ class PatientLinks:
                 if (other.issuer or not other.number) and other not in found:
                     found.append(other)
         return found
+
+    def merges_into(self, number: str) -> list[PatientLink]:
+        """The merges whose surviving patient has this Patient ID."""
+        found = self._read().links.naming(number)
+        return [each for each, _, _ in found if each.is_merge and each.second.number == number]
 
     def with_name_of(self, patient: StudyPatient) -> list[PatientLink]:
         """The links and rejections that hold a patient's name or birth date."""
@@ -239,7 +253,7 @@ class PatientLinks:
         """
         graph = _Graph(self._file.now)
         graph.decide(one, other, by, same=same, is_merge=is_merge)
-        self._write(graph.changed(), only_adds=bool(same))
+        self._write(graph.changed(), only_adds=bool(same) and not is_merge)
 
     def add_new(self, decisions: Iterable[NewDecision]) -> list[bool | LocalFault]:
         """Make those of these decisions that staff have not made, with one write.
@@ -262,6 +276,20 @@ class PatientLinks:
             new = graph.changed()
             self._write(new, only_adds=graph.links.all.keys() >= {*graph.document.links})
         return results
+
+    def restore(self, decisions: Iterable[PatientLink], *, same: bool) -> None:
+        """Add links or rejections again. One that staff have overruled counts as removed."""
+        graph, overruled = _Graph(self._file.now), set()
+        for each in {each.at_us: each for each in decisions}.values():
+            if each.credential in self.removed or not each.patients:
+                continue
+            if graph.between(*each.patients) in (None, same):
+                (graph.links if same else graph.rejections).add(each)
+            else:
+                overruled.add(each.credential)
+        self.removed |= overruled
+        record_change(self._file.path.parent, "", overruled)
+        self._write(graph.changed())
 
     def adopt(self, file: Path, is_removed: Callable[[str], bool], erased: Collection[str]) -> None:
         """Add the decisions in another file, except about Patient IDs that were judged here.

@@ -493,8 +493,8 @@ class Patients(Component):
                 self._note(each.one.patient_id, each.other.patient_id, DECISIONS[each.same])
         return [each if isinstance(each, LocalFault) else None for each in results]
 
-    async def unlink(self, patient_id: PatientId, by: str) -> int:
-        """Remove all links of a Patient ID, and return how many there were.
+    def links_with(self, patient_id: PatientId) -> set[PatientLink]:
+        """The links of a Patient ID.
 
         Raises:
             LocalFault: there are none.
@@ -504,7 +504,13 @@ class Patients(Component):
         if not links:
             what = "{id} is linked with no other Patient ID."
             raise LocalFault(what, "`meshpacs patient links` shows all.").format(id=patient_id)
-        return await self.take_back(links.__contains__, by)
+        return links
+
+    async def restore(self, decisions: Collection[PatientLink], *, same: bool) -> None:
+        """Add the links or rejections that a restore has lost."""
+        if decisions:
+            async with self._changing:
+                await trio.to_thread.run_sync(partial(self.decisions.restore, decisions, same=same))
 
     async def take_back(self, is_wanted: Callable[[PatientLink], bool], by: str) -> int:
         """Remove some links and rejections, and return their number."""

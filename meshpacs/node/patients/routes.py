@@ -72,8 +72,3 @@ async def _link_patients(
     """`numbers` are Patient IDs like `4711^^^CLINIC-NORTH`; without an issuer, this clinic's."""
     first, second = map(parse_patient_id, numbers)
     return await patients.link(first, second, by, confirmed=confirmed)
-
-
-@ROUTES.add("POST /v1/patients/unlink")
-async def _unlink_patient(patients: Patients, *, number: str, by: str) -> object:
-    return {"removed": await patients.unlink(parse_patient_id(number), by)}

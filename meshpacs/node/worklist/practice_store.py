@@ -37,6 +37,7 @@ REFUSED_S = 30 * DAY_S
 """Seconds for which a refused message waits."""
 
 _ISSUER = "json_extract(CAST(document AS TEXT), '$.patient.issuer')"
+_OLD_ID = "json_extract(CAST(document AS TEXT), '$.old.number')"
 
 SCHEMA = f"""
 CREATE TABLE IF NOT EXISTS orders (
@@ -71,9 +72,15 @@ CREATE TABLE IF NOT EXISTS new_ids (
     name TEXT PRIMARY KEY, expires_s REAL, patient_id TEXT, sent_s REAL
 );
 CREATE INDEX IF NOT EXISTS by_new_id ON new_ids (patient_id);
+CREATE TABLE IF NOT EXISTS announcements (
+    name TEXT PRIMARY KEY, expires_s REAL, document BLOB, old_id TEXT, new_id TEXT
+);
+CREATE INDEX IF NOT EXISTS announced_from ON announcements (old_id);
+CREATE INDEX IF NOT EXISTS announced_to ON announcements (new_id);
+CREATE INDEX IF NOT EXISTS proposed_for ON proposals ({_OLD_ID});
 """
 
-REMOVABLE = "orders", "refused", "counted", "proposals", "reports", "new_ids"
+REMOVABLE = "orders", "refused", "counted", "proposals", "reports", "new_ids", "announcements"
 """The tables whose rows have names, and follow erasures."""
 
 
@@ -167,13 +174,30 @@ class RefusedMessage(Frozen):
         return self.kind.startswith(("ORU", "MDM"))
 
 
+class Announcement(Frozen, kw_only=True):
+    """A change of a patient as the practice software has sent it."""
+
+    name: str
+    source: Source
+    received_s: float
+    old: StudyPatient
+    new: StudyPatient
+    values: dict[str, str]
+    """The new values, by the fields of a worklist entry."""
+    is_merge: bool
+    former: frozenset[StudyPatient]
+    """The patient as studies, orders and entries had them then."""
+    corrections: frozenset[str]
+    """The corrections of those studies until then. Any other one ends it for its study."""
+
+
 class Proposal(Frozen):
     """A change of a patient in the practice software, which staff may apply to the studies."""
 
     name: str
     source: Source
     kind: str
-    """`correction` or `link`."""
+    """`correction`, or `link` for a merge, which also links the Patient IDs."""
     received_s: float
     old: StudyPatient
     """The patient as the studies have them."""
@@ -200,6 +224,8 @@ class PracticeStore(Component):
 
         Its last argument is the study that staff have chosen for a report, or "".
         """
+        self.proposing = trio.Lock()
+        """Held from deriving proposals until they are stored."""
         self.ignored = Counter[str]()
         """For each kind of message, how many have needed no action since the start."""
 
@@ -378,6 +404,12 @@ class PracticeStore(Component):
         found = await self._select(RefusedMessage, "refused")
         return [replace(each, reason=from_stored(each.reason)) for each in found]
 
+    async def refused_patients(self, patient_id: str) -> set[StudyPatient]:
+        """The patients with an ID in the waiting messages, except in reports."""
+        source = "refused WHERE instr(document, ?)"
+        found = await self._select(RefusedMessage, source, msgspec.json.encode(patient_id))
+        return {p for e in found for p in e.patients if p.number == patient_id and not e.is_report}
+
     async def is_refused(self, name: str) -> bool:
         return bool(await self._rows("SELECT 1 FROM refused WHERE name = ?", name))
 
@@ -405,10 +437,42 @@ class PracticeStore(Component):
 
     # ------------------------------------------------------------ proposals
 
-    async def propose(self, proposal: Proposal) -> None:
-        """Add a proposal, or replace the one with its name."""
-        row = proposal.name, self.now_s() + KEPT_S, msgspec.json.encode(proposal)
-        await self._store.execute("REPLACE INTO proposals VALUES (?, ?, ?)", *row)
+    async def announce(self, new: Announcement) -> None:
+        row = new.name, new.received_s + KEPT_S, msgspec.json.encode(new)
+        insert = "REPLACE INTO announcements VALUES (?, ?, ?, ?, ?)"
+        await self._store.execute(insert, *row, new.old.number, new.new.number)
+
+    async def announcements(self, patient_id: str, after: str = "") -> list[Announcement]:
+        """The changes of the patients with an ID, since the announcement with the name `after`."""
+        since = "SELECT total(rowid) FROM announcements WHERE name = ?"
+        source = f"announcements WHERE old_id = ? AND rowid > ({since})"
+        return await self._select(Announcement, source, patient_id, after)
+
+    async def announcements_naming(self, patient_id: str) -> list[Announcement]:
+        """The changes from or to a Patient ID."""
+        source = "announcements WHERE old_id = ?1 OR new_id = ?1"
+        return await self._select(Announcement, source, patient_id)
+
+    async def announced_ids(self) -> set[str]:
+        return {each for (each,) in await self._rows("SELECT DISTINCT old_id FROM announcements")}
+
+    async def forget_change(self, source: Source, patient_id: str, until_s: float) -> None:
+        """Remove the changes of a patient that were announced until a time."""
+        select = (
+            "SELECT name FROM announcements WHERE old_id = ?1 AND expires_s <= ?3"
+            " UNION ALL SELECT name FROM new_ids WHERE name = ?2 AND sent_s <= ?4"
+        )
+        new_id = name_for("new ID", source, patient_id)
+        rows = await self._rows(select, patient_id, new_id, until_s + KEPT_S, until_s)
+        await self.remove([name for (name,) in rows])
+
+    async def set_proposals(self, patient_id: str, proposals: Collection[Proposal]) -> None:
+        """Replace the proposals for a Patient ID."""
+        stored = await self._select(Proposal, f"proposals WHERE {_OLD_ID} = ?", patient_id)
+        for new in (each for each in proposals if each not in stored):
+            row = new.name, new.received_s + KEPT_S, msgspec.json.encode(new)
+            await self._store.execute("REPLACE INTO proposals VALUES (?, ?, ?)", *row)
+        await self.remove({each.name for each in stored} - {each.name for each in proposals})
 
     async def proposals(self) -> list[Proposal]:
         return await self._select(Proposal, "proposals")
@@ -436,6 +500,11 @@ class PracticeStore(Component):
         for name, expires_s, uid, number in await self._rows(select, uids, numbers):
             patient = StudyPatient(number, "", "", "")
             rows.append((name, Subject(uid, patient, expires_s - KEPT_S, is_checked=not number)))
+        source = f"announcements WHERE old_id {among} OR new_id {among}"
+        for change in await self._select(Announcement, source, numbers, numbers):
+            renamed = replace(change.new, number=change.old.number)
+            named = change.old, change.new, renamed, *change.former
+            rows += ((change.name, Subject("", each, change.received_s)) for each in named)
         for proposal in await self.proposals():
             patients = proposal.old, proposal.new
             rows += ((proposal.name, Subject("", each, proposal.received_s)) for each in patients)

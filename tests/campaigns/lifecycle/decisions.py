@@ -4,10 +4,9 @@ import re
 
 from meshpacs.features.practice_software.patient_changes import (
     PatientChange,
-    confirm,
-    propose,
     update_worklist,
 )
+from meshpacs.features.practice_software.proposals import confirm, propose
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.worklist.practice_store import Source
 from tests.campaigns.lifecycle.clinic import Clinic
@@ -89,8 +88,8 @@ async def merge(world: World, owner: Clinic, patient: str) -> None:
                 is_certain = is_new and each.binds(owner) and not model.decisions("link IDs")
                 model.end([] if is_certain else [extended], None)
     with on(owner.host):
-        await update_worklist(node, change)
         await propose(node, change)
+        await update_worklist(node, change)
         for proposal in await node.practice_store.proposals():
             await confirm(node, proposal.name)
             model.decide("link IDs", owner, {patient, survivor}, is_told=False)

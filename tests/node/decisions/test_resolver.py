@@ -11,10 +11,9 @@ from meshpacs.dicom.scp.worklist_entries import Entry
 from meshpacs.features.practice_software.orders import Mention, Order, place_order
 from meshpacs.features.practice_software.patient_changes import (
     PatientChange,
-    confirm,
-    propose,
     update_worklist,
 )
+from meshpacs.features.practice_software.proposals import confirm, propose
 from meshpacs.node.corrections.patient_corrections import typed_values
 from meshpacs.node.health.views import PeerState
 from meshpacs.node.patients.person import study_uid_of
@@ -128,8 +127,8 @@ async def test_an_announced_id_detaches_nothing_from_a_corrected_study(mesh):
         RIS, ERIKA.patient, {"patient_id": "9000", "patient_name": "Married^Erika"}, is_merge=False
     )
     await service.patient_corrections.correct(STUDY, "", values, confirmed=True)
-    await update_worklist(service, change)
     await propose(service, change)
+    await update_worklist(service, change)
     await service.decisions.reconcile([STUDY])
     await confirm(service, (await service.practice_store.proposals())[0].name)
     assert [each.study_uid for each in entry_files(node.home)] == [STUDY]
@@ -188,8 +187,8 @@ async def test_a_snapshot_is_reported_until_it_is_acknowledged_and_a_restart_is_
 
 async def give_new_id(service):
     change = PatientChange(RIS, ERIKA.patient, {"patient_id": "9000"}, is_merge=False)
-    await update_worklist(service, change)
     await propose(service, change)
+    await update_worklist(service, change)
     await confirm(service, (await service.practice_store.proposals())[0].name)
 
 

@@ -84,7 +84,7 @@ async def test_a_consent_covers_linked_ids_but_no_other_issuer_and_no_former_id(
     assert await withheld(nord) == {SECOND, "1.2.3"}
     await link(nord, PatientId("7", "NORD"), other := PatientId("7", "HOSPITAL"))
     assert await withheld(nord) == {SECOND}
-    await nord.service.patients.unlink(other, "Eva")
+    await nord.service.linked_patients.unlink(other, "Eva")
     await correct(nord, FIRST, "9")
     assert await withheld(nord) == {FIRST, SECOND, "1.2.3"}
 

@@ -69,7 +69,7 @@ async def test_linked_ids_are_covered_and_an_unlink_ends_nothing(tmp_path):
         assert (view.linked, view.studies) == (("K88^^^HOSPITAL",), 2)
         with pytest.raises(LocalFault, match="restricted under the Patient ID 7"):
             await restrictions.lift("K88")
-        await nord.service.patients.unlink(other, "Eva")
+        await nord.service.linked_patients.unlink(other, "Eva")
         await restrictions.catch_up()
         assert await withheld(nord) == {FIRST, SECOND}
         await restrictions.lift("K88")

@@ -16,7 +16,7 @@ from meshpacs.common.acting_user import ActingUser, act_for
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.structs import Component, Frozen, asdict, replace
 from meshpacs.dicom.scp.worklist_entries import Entry, Identifiers, InvalidValue, checked_value
-from meshpacs.features.practice_software import patient_changes
+from meshpacs.features.practice_software import patient_changes, proposals
 from meshpacs.features.practice_software.gdt.records import (
     Extent,
     Field,
@@ -147,8 +147,8 @@ class GdtRequests(Component):
         now, given = datetime.now(UTC).astimezone(), asdict(entry).items()
         values = {field: checked_value(field, text, now) for field, text in given if text}
         change = patient_changes.PatientChange(source, entry.patient, values, is_merge=False)
+        await proposals.propose(self._node, change)
         await patient_changes.update_worklist(self._node, change)
-        await patient_changes.propose(self._node, change)
 
     async def _order(self, name: FileName, source: Source, record: Record, entry: Entry) -> None:
         procedure, today = record[Field.PROCEDURE], datetime.now(UTC).astimezone().date()

@@ -14,6 +14,7 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.common.structs import replace, updated
 from meshpacs.dataset.attributes import PATIENT_ID
 from meshpacs.dicom.scp.worklist_entries import checked_value
+from meshpacs.features.practice_software import proposals
 from meshpacs.features.practice_software.hl7 import fields
 from meshpacs.features.practice_software.hl7.codec import Message, Segment
 from meshpacs.features.practice_software.patient_changes import spelling_in
@@ -90,8 +91,8 @@ async def _join(
         issuer = patient.issuer if is_own else present.issuer or node.patients.own_issuer
         corrected = updated(patient, replace(present, issuer=issuer))
         name = name_for("former ID", patient, sex, present.number)
-        await store.propose(
-            Proposal(name, source, "correction", store.now_s(), patient, sex, corrected, sex)
+        await proposals.adopt(
+            node, Proposal(name, source, "correction", store.now_s(), patient, sex, corrected, sex)
         )
     return bool(proposed)
 

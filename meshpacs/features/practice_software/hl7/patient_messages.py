@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.structs import replace
 from meshpacs.dicom.scp.worklist_entries import Identifiers, checked_value
-from meshpacs.features.practice_software import patient_changes
+from meshpacs.features.practice_software import patient_changes, proposals
 from meshpacs.features.practice_software.hl7 import fields, order_attributes
 from meshpacs.features.practice_software.hl7.codec import Code, Message, Place, Refusal
 from meshpacs.features.practice_software.patient_changes import PatientChange
@@ -67,10 +67,11 @@ async def apply_patients(node: NodeService, message: Message, arrival: fields.Ar
             await store.note_new_id(change.source, change.old.number, new_id, sent_s)
             for last in (await store.later_ids(change.source, new_id, sent_s))[-1:]:
                 change = replace(change, values=change.values | {"patient_id": last})  # noqa: PLW2901
-        await patient_changes.update_worklist(node, change)
+        complete = await patient_changes.with_survivor(node, change)
         if change.values:
-            await patient_changes.propose(node, change)
+            await proposals.propose(node, complete)
             is_applied = True
+        await patient_changes.update_worklist(node, complete)
     return "" if is_applied else OUTDATED if changes else fields.ONLY_NEWS
 
 

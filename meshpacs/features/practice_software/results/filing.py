@@ -20,6 +20,7 @@ from meshpacs.features.practice_software.model.results import (
     ResultState,
     ResultView,
 )
+from meshpacs.features.practice_software.proposals import as_announced
 from meshpacs.features.practice_software.results.outbox import Outbox
 from meshpacs.features.practice_software.results.own_study import OwnStudy, own_study
 from meshpacs.features.practice_software.studies import (
@@ -80,6 +81,8 @@ class Filing(Component):
         for filed in await self.outbox.filed(study_uid):
             addressed = filed.patient
             if not charts.has_chart(addressed, people):
+                addressed = self._decisions.identities.latest(addressed)
+            if not charts.has_chart(addressed, people):
                 addressed = await self.addressee(addressed)
             fate = charts.fate_of(replace(filed, patient=addressed), replace(now, people=people))
             fates[fate].append(filed)
@@ -95,10 +98,8 @@ class Filing(Component):
 
     async def addressee(self, patient: StudyPatient) -> StudyPatient:
         """The patient who has a chart now, after the changes in the practice software."""
-        for each in await self._node.practice_store.proposals():
-            if charts.has_chart(patient, [each.old]):
-                return each.new
-        return self._decisions.known_as(patient)[0]
+        confirmed = self._decisions.known_as(self._decisions.identities.latest(patient))[0]
+        return await as_announced(self._node, confirmed)
 
     async def adopt_sent(self) -> None:
         """Note the results that 0.4.0 has sent, as being in the chart of the present patient.

@@ -170,7 +170,8 @@ class Results(Component):
         new: list[Filed] = []
 
         async def begin(digest: str) -> bool:
-            new.extend([filed] * await self.outbox.file(replace(filed, digest=digest)))
+            if await self.outbox.file(replace(filed, digest=digest)):
+                new.append(filed)
             # A decision since the content was read may not have seen this message.
             return self._context.revision.now() == revision
 

@@ -68,9 +68,11 @@ class PatientViews(Views):
         """Undo one `decision`, or remove all links of a Patient ID."""
         form, by = await read_form(request), caller_of(request).name
         if "decision" in form:
-            await self._patients.take_back(lambda each: str(each.at_us) == form["decision"], by)
+            stored = *self._patients.decisions.all(), *self._patients.decisions.rejected()
+            chosen = [each for each in stored if str(each.at_us) == form["decision"]]
+            await self._node.linked_patients.take_back(chosen, by)
         else:
-            await self._patients.unlink(_patient_id_in(form), by)
+            await self._node.linked_patients.unlink(_patient_id_in(form), by)
         return redirect(request, _path(request))
 
     @get("/patients/{study}")

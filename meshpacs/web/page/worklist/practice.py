@@ -7,7 +7,7 @@ from starlette.responses import Response
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.dataset.person_names import person_name
-from meshpacs.features.practice_software import departments, patient_changes, waiting
+from meshpacs.features.practice_software import departments, proposals, waiting
 from meshpacs.features.practice_software.hl7.server import is_listed
 from meshpacs.features.practice_software.results.own_study import own_study
 from meshpacs.features.whole_node import WholeNode
@@ -65,7 +65,7 @@ class PracticeViews(Views):
         form = await read_form(request)
         try:
             if "confirm" in form:
-                done = (await patient_changes.confirm(self._node, form["confirm"])).kind
+                done = (await proposals.confirm(self._node, form["confirm"])).kind
             elif "retry" in form:
                 retried = await waiting.retry(
                     self._node, form["retry"].split(), form.get("study", "")

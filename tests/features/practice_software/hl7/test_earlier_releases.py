@@ -8,7 +8,7 @@ from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import replace
 from meshpacs.features.practice_software.hl7 import former_ids
 from meshpacs.features.practice_software.hl7.early_reports import EarlyReports
-from meshpacs.features.practice_software.patient_changes import confirm
+from meshpacs.features.practice_software.proposals import confirm
 from meshpacs.node.patients.views import Relation
 from tests.features.practice_software.hl7.messages import ANNA, message, order, result
 from tests.web.page.test_patients import ANNA as STORED
@@ -160,7 +160,7 @@ async def test_a_message_overrules_no_decision_of_staff(clinic, decision):
     await clinic.add_study("1.2")
     if decision == "unlink":
         await clinic.accept(order(pid=TWO_IDS))
-        await patients.unlink(PatientId("E9", ""), "staff")
+        await clinic.node.linked_patients.unlink(PatientId("E9", ""), "staff")
     else:
         await patients.decide("1.1", "1.2", "staff", same=False)
     await clinic.accept(order("NW", "P2", pid=TWO_IDS))

@@ -3,7 +3,7 @@
 import pytest
 
 from meshpacs.common.errors import LocalFault
-from meshpacs.features.practice_software.patient_changes import confirm
+from meshpacs.features.practice_software.proposals import confirm
 from tests.features.practice_software.hl7.messages import ANNA, message, order
 from tests.web.page.test_patients import BELA, browser
 
@@ -47,8 +47,8 @@ async def test_an_empty_field_stays_and_a_null_deletes(clinic):
     ]
 
 
-@pytest.mark.parametrize(("event", "number"), [("A40", "4711"), ("A47", "9")])
-async def test_a_merge_links_and_a_new_id_corrects(clinic, event, number):
+@pytest.mark.parametrize(("event", "links"), [("A40", 1), ("A47", 0)])
+async def test_a_new_id_corrects_and_a_merge_also_links(clinic, event, links):
     await clinic.add_study()
     await clinic.add_study("1.2", "9")
     new = ANNA.replace("4711", "9")
@@ -57,7 +57,8 @@ async def test_a_merge_links_and_a_new_id_corrects(clinic, event, number):
     assert (await clinic.node.patients.match("1.1", "1.2")).relation == "possible"
     await confirm(clinic.node, (await clinic.store.proposals())[0].name)
     assert (await clinic.node.patients.match("1.1", "1.2")).relation == "same"
-    assert (await patient(clinic)).number == number
+    assert (await patient(clinic)).number == "9"
+    assert len(clinic.node.patients.decisions.all()) == links
     await clinic.accept(order("CA", pid=new))
 
 

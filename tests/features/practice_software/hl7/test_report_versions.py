@@ -7,7 +7,7 @@ import pytest
 from meshpacs.common import limits
 from meshpacs.features.practice_software import waiting
 from meshpacs.features.practice_software.hl7.early_reports import EarlyReports
-from meshpacs.features.practice_software.patient_changes import confirm
+from meshpacs.features.practice_software.proposals import confirm
 from meshpacs.node.worklist.practice_store import Source
 from tests.features.practice_software.hl7.messages import ANNA, message, order, result, segment
 from tests.features.practice_software.results.practice import image

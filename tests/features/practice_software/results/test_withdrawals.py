@@ -16,10 +16,9 @@ from meshpacs.features.practice_software.model import charts
 from meshpacs.features.practice_software.model.results import Channel
 from meshpacs.features.practice_software.patient_changes import (
     PatientChange,
-    confirm,
-    propose,
     update_worklist,
 )
+from meshpacs.features.practice_software.proposals import confirm, propose
 from meshpacs.features.practice_software.results.outbox import Outbox
 from meshpacs.node.corrections.findings import correction_findings, move_findings
 from meshpacs.node.corrections.patient_corrections import StudyPart, typed_values
@@ -90,8 +89,8 @@ async def test_a_new_name_and_an_announced_id_withdraw_nothing(practice):
     await report(practice)
     old = StudyPatient("7", "", "Müller^Eva", "19700131")
     change = PatientChange(Source("hl7", "RIS"), old, {"patient_id": "9"}, is_merge=False)
-    await update_worklist(service, change)
     await propose(service, change)
+    await update_worklist(service, change)
     await confirm(service, (await service.practice_store.proposals())[0].name)
     await correct(practice, ONE, "Neu, Eva", None)
     assert (await practice.settle(), practice.messages) == ([], [])

@@ -1,0 +1,381 @@
+"""Proposes to correct studies as the practice software has announced, and does so for staff.
+
+A message only leaves an `Announcement`. Proposals are derived from the announcements and the
+studies, again whenever either changes, so the order of message and images makes no difference.
+"""
+
+from collections.abc import Collection, Iterable
+from contextlib import suppress
+from functools import partial
+from typing import NamedTuple
+
+import trio
+
+from meshpacs.common.acting_user import acting_user
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import SECOND, Micros
+from meshpacs.common.structs import Component, replace
+from meshpacs.common.workers import Worker
+from meshpacs.dataset.attributes import PATIENT_ID
+from meshpacs.features.practice_software.patient_changes import (
+    PatientChange,
+    Spelling,
+    change_in,
+    spelling_in,
+    update_entries,
+)
+from meshpacs.features.practice_software.studies import (
+    messages_about,
+    own_studies_with,
+    studies_with,
+)
+from meshpacs.node.core.study_changes import LOOK_S, Changed, StudyChanges
+from meshpacs.node.corrections.linked_patients import changed_values
+from meshpacs.node.decisions.identity_notes import ConfirmedChange, is_described_by
+from meshpacs.node.decisions.resolver import Outcome, Resolver, Subject
+from meshpacs.node.patients.person import patient_in, study_uid_of
+from meshpacs.node.patients.views import StudyPatient
+from meshpacs.node.service import NodeService
+from meshpacs.node.worklist.entry_files import entry_files
+from meshpacs.node.worklist.practice_store import (
+    KEPT_S,
+    Announcement,
+    Proposal,
+    Source,
+    name_for,
+    not_waiting,
+)
+from meshpacs.query.merge import Match
+from meshpacs.query.same_person import Ids, compare
+
+
+class _Derived(NamedTuple):
+    proposal: Proposal
+    steps: list[Announcement]
+    study_uids: list[str]
+
+
+# ---------------------------------------------------------------- announcements
+
+
+async def propose(node: NodeService, change: PatientChange) -> None:
+    """Keep a change for the patient's studies, including those that are still to come.
+
+    Call it before `update_worklist`: later images have the data that the entries have now.
+    """
+    store, number = node.practice_store, change.old.number
+    earlier = await store.announcements_naming(number)
+    studies = await own_studies_with(node, PATIENT_ID, number)
+    expected = await _expected_patients(node, change)
+    known = {*map(spelling_in, studies), *((e, change.values.get("sex", "")) for e in expected)}
+    issuer = change.old.issuer or node.patients.own_issuer
+    # Many modalities drop the sender's issuer, so that their studies get this clinic's.
+    issuers = issuer, node.patients.own_issuer, ""
+    meant = {(p, sex) for p, sex in known if p.issuer in issuers and change.resembles(p)}
+    # An unknown patient of an emergency gets both another name and another birth date.
+    meant = meant or {(p, sex) for p, sex in known if p.issuer == issuer or p in expected}
+    former = {each[0] for each in meant if changed_values(each, change.spelling(each))}
+    if not change.has_new_id:  # most updates change nothing, or repeat the last one
+        last = earlier[-1] if earlier else None
+        is_repeated = last and last.values == change.values and former <= last.former
+        if is_repeated or not (former or earlier):
+            return
+    await _announce(node, change, former, store.now_s(), studies)
+
+
+async def _expected_patients(node: NodeService, change: PatientChange) -> set[StudyPatient]:
+    """The patients with a change's former ID whose images or orders may still come."""
+    store, number = node.practice_store, change.old.number
+    entries = await trio.to_thread.run_sync(entry_files, node.context.home)
+    found = {each.patient for each in entries if each.patient.number == number}
+    found |= {e.patient for e in await store.orders_of(number) if e.source == change.source}
+    return found | await store.refused_patients(number)
+
+
+async def _announce(
+    node: NodeService,
+    change: PatientChange,
+    former: Iterable[StudyPatient],
+    received_s: float,
+    studies: Iterable[Match],
+) -> None:
+    """Store an announcement. The present corrections of `studies` do not end it."""
+    store, number = node.practice_store, change.old.number
+    uids = map(study_uid_of, studies)
+    corrections = (each.name for uid in uids for each in node.decisions.identities.corrections(uid))
+    await store.announce(
+        Announcement(
+            name=name_for("announcement", change.old, change.values, received_s),
+            source=change.source,
+            received_s=received_s,
+            old=change.old,
+            new=change.patient(change.old),
+            values=change.values,
+            is_merge=change.is_merge,
+            former=frozenset(former),
+            corrections=frozenset(corrections),
+        )
+    )
+    numbers = [number]
+    for later in numbers:
+        numbers += {e.old.number for e in await store.announcements_naming(later)} - {*numbers}
+    await refresh(node, numbers)
+
+
+async def adopt(node: NodeService, proposal: Proposal) -> None:
+    """Keep the announcement that a proposal implies."""
+    change = _change_to(proposal.source, proposal, is_merge=proposal.kind == "link")
+    studies = await own_studies_with(node, PATIENT_ID, proposal.old.number)
+    await _announce(node, change, [proposal.old], proposal.received_s, studies)
+
+
+def _change_to(source: Source, to: Proposal | ConfirmedChange, *, is_merge: bool) -> PatientChange:
+    """The change that gives the old patient of a proposal the new data."""
+    new = to.new
+    values = {"patient_id": new.number, "patient_name": new.patient_name, "issuer": new.issuer}
+    values["birth_date"] = new.birth_date
+    if to.new_sex != to.old_sex:
+        values["sex"] = to.new_sex
+    old = replace(to.old, issuer="") if to.old.issuer == new.issuer else to.old
+    return PatientChange(source, old, values, is_merge)
+
+
+def _is_about(node: NodeService, announcement: Announcement, patient: StudyPatient) -> bool:
+    """Whether an announcement means a patient who has its former Patient ID."""
+    change, former = change_in(announcement), announcement.former
+    issuers = {node.patients.own_issuer, *(each.issuer for each in (change.old, *former))}
+    if patient.issuer and patient.issuer not in issuers:
+        return False
+    if any(compare(patient, each, Ids.ONE_ISSUER).is_consistent for each in former):
+        return True
+    return change.has_new_id and (change.resembles(patient) or (change.is_merge and not former))
+
+
+def _dismissal(announcement: Announcement, patient: StudyPatient) -> str:
+    """Identifies a dismissed announcement in the signed note about its removal."""
+    return f"proposal {name_for(announcement.name, patient)}"
+
+
+async def _steps(node: NodeService, patient: StudyPatient, study_uid: str) -> list[Announcement]:
+    """The announcements that a study has still to follow, one after the other."""
+    corrections = {
+        each.name
+        for each in node.decisions.identities.corrections(study_uid)
+        if is_described_by(patient, each.received) or is_described_by(patient, each.corrected)
+    }
+    steps: list[Announcement] = []
+    present = patient
+
+    def is_next(each: Announcement) -> bool:
+        if node.access_changes.is_removed(_dismissal(each, patient)):
+            return False
+        if not steps:
+            return corrections <= each.corrections and _is_about(node, each, patient)
+        return each.source == steps[-1].source or _is_about(node, each, present)
+
+    while True:
+        after = steps[-1].name if steps else ""
+        later = await node.practice_store.announcements(present.number, after)
+        if (step := next(filter(is_next, later), None)) is None:
+            return steps
+        steps.append(step)
+        present = change_in(step).patient(present)
+
+
+async def as_announced(node: NodeService, patient: StudyPatient) -> StudyPatient:
+    """A patient as the practice software has them now, even if staff have not confirmed that."""
+    for each in await _steps(node, patient, ""):
+        patient = change_in(each).patient(patient)
+    return patient
+
+
+# ---------------------------------------------------------------- proposals
+
+
+async def _derive(node: NodeService, number: str) -> dict[str, _Derived]:
+    """The proposals for a Patient ID, by name: one for each spelling of the patient."""
+    studies = await own_studies_with(node, PATIENT_ID, number)
+    spellings = [(spelling_in(each), study_uid_of(each)) for each in studies]
+    found: dict[str, _Derived] = {}
+    for old, uid in spellings or _survivors(node, number):
+        steps, new = await _steps(node, old[0], uid), old
+        for each in steps:
+            new = change_in(each).spelling(new)
+        keeps_id = new[0].patient_id == old[0].patient_id
+        is_merge = not keeps_id and any(each.is_merge for each in steps)
+        if not changed_values(old, new) or (keeps_id and not uid):
+            continue
+        kind, last = "link" if is_merge or not uid else "correction", steps[-1]
+        name = name_for(*old, keeps_id)
+        proposal = Proposal(name, last.source, kind, last.received_s, *old, *new)
+        derived = found.setdefault(name, _Derived(proposal, steps, []))
+        if uid and derived.proposal == proposal:  # or it gets its own after this one
+            derived.study_uids.append(uid)
+    return found
+
+
+def _survivors(node: NodeService, number: str) -> list[tuple[Spelling, str]]:
+    """The patients with an ID that no study has, since a merge of 0.5.0 has only linked it."""
+    corrected = {each.linked_us for each in node.decisions.identities.changes() if each.study_uid}
+    merges = (e for e in node.patients.decisions.merges_into(number) if e.at_us not in corrected)
+    patients = (each.patients[1] for each in merges if each.patients)
+    return [((e, ""), "") for e in patients if node.decisions.known_as(e)[0].number == number]
+
+
+async def refresh(node: NodeService, numbers: Iterable[str]) -> None:
+    """Derive the proposals for these Patient IDs again."""
+    for number in numbers:
+        async with node.practice_store.proposing:
+            derived = (await _derive(node, number)).values()
+            await node.practice_store.set_proposals(number, [each.proposal for each in derived])
+
+
+async def _waiting(node: NodeService, name: str) -> _Derived:
+    for each in await node.practice_store.proposals():
+        if each.name == name and (found := (await _derive(node, each.old.number)).get(name)):
+            return found
+    raise not_waiting()
+
+
+async def dismiss(node: NodeService, name: str) -> None:
+    """End a proposal for good. Raises `LocalFault` if it is not waiting."""
+    proposal, steps, _ = await _waiting(node, name)
+    for each in steps:
+        await node.access_changes.remove(_dismissal(each, proposal.old))
+    await refresh(node, [proposal.old.number])
+
+
+async def confirm(node: NodeService, name: str) -> Proposal:
+    """Carry out a proposal, and return it.
+
+    Raises:
+        LocalFault: it is not waiting, or the correction is refused.
+    """
+    proposal, _, uids = await _waiting(node, name)
+    store, old, new = node.practice_store, proposal.old, proposal.new
+    values = changed_values((old, proposal.old_sex), (new, proposal.new_sex))
+    here = await studies_with(node, PATIENT_ID, old.number)
+    with_id = {study_uid_of(m) for m in here if patient_in(m.record).issuer == old.issuer}
+    targets = [""] if uids and with_id == {*uids} else sorted(uids)  # "": all studies with the ID
+    correct = partial(node.patient_corrections.correct, is_merge=proposal.kind == "link")
+    for uid in targets:  # a refused correction must leave no link
+        await correct(uid, str(old.patient_id), values, confirmed=False)
+    await _note_same_person(node, proposal, uids)
+    for uid in targets:
+        await correct(uid, str(old.patient_id), values, confirmed=True)
+    await refresh(node, {old.number, new.number})
+    reports = (each for each in await store.refused() if each.is_report)
+    for each in await messages_about(store, reports, {old.number, new.number}):
+        with suppress(LocalFault):  # it goes on waiting
+            await store.retry(each.name)
+    return proposal
+
+
+async def _note_same_person(node: NodeService, proposal: Proposal, uids: Collection[str]) -> None:
+    """Sign that a correction keeps the person. Without this, it would withdraw their results."""
+    notes, source = node.decisions.identities, proposal.source
+    linked_us = await _link(node, proposal)
+    if not linked_us and is_described_by(proposal.old, proposal.new):
+        return
+    at_us = node.context.clock.wall()
+    await node.practice_store.note_handled(_applied(at_us))
+    for uid in uids or [""]:
+        await notes.sign_change(
+            ConfirmedChange(
+                study_uid=uid,
+                old=proposal.old,
+                old_sex=proposal.old_sex,
+                new=proposal.new,
+                new_sex=proposal.new_sex,
+                source=(source.format, source.application, source.facility),
+                by=acting_user().name,
+                at_us=at_us,
+                linked_us=linked_us,
+                earlier_corrections=notes.count_decisions(uid),
+            )
+        )
+
+
+async def _link(node: NodeService, proposal: Proposal) -> Micros:
+    """Link the IDs of a merge, or of a merged patient's new ID. Returns the link's time, or 0.
+
+    Any other former ID stays unlinked, since it may rightly be another patient's.
+    """
+    links, old, new = node.patients.decisions, proposal.old, proposal.new
+    was_merged = any(link.is_merge for link, _ in links.links_of(old))
+    if old.patient_id == new.patient_id or not (proposal.kind == "link" or was_merged):
+        return 0
+    await node.patients.keep_decision(old, new, acting_user().name, same=True, is_merge=True)
+    return max(e.at_us for e in links.merges_into(new.number) if e.first.number == old.number)
+
+
+def _applied(confirmed_us: Micros) -> bytes:
+    """The digest by which the store remembers that its orders have followed a confirmed change."""
+    return bytes.fromhex(name_for("confirmed", confirmed_us))
+
+
+# ---------------------------------------------------------------- following studies and decisions
+
+
+class ProposalWatcher(Component):
+    """Derives the proposals again when a study arrives or changes, and after each decision."""
+
+    _node: NodeService
+
+    def __post_init__(self) -> None:
+        self._store = self._node.practice_store
+        changes = StudyChanges(self._node.context.executor, self._follow_studies)
+        self.worker = Worker("proposals", changes.poll, LOOK_S, prepare=self._refresh_all)
+        self._restored: set[Micros] = set()
+        self._forgotten: set[Micros] = set()
+        """The confirmed changes, and the undone ones, that the store is known to follow."""
+
+    async def adopt_stored(self) -> None:
+        """Keep the proposals of releases up to 0.5.0, which stored no announcements."""
+        announced = await self._store.announced_ids()
+        for each in await self._store.proposals():
+            if each.old.number not in announced:
+                await adopt(self._node, each)
+
+    async def _refresh_all(self) -> None:
+        context, numbers = self._node.context, await self._store.announced_ids()
+        studies = await context.executor.read(context.archive.patient_studies, numbers)
+        await refresh(self._node, {each.patient.number for each in studies if not each.former})
+
+    async def _follow_studies(self, changed: Changed) -> None:
+        if changed and (announced := await self._store.announced_ids()):
+            context = self._node.context
+            studies = await context.executor.read(context.archive.study_patients, [*changed])
+            numbers = {patient_in(r).number for each in studies.values() for r in each.records}
+            await refresh(self._node, numbers & announced)
+
+    async def reconcile(self, resolver: Resolver) -> None:
+        """Forget undone changes, apply those that a restore has lost, and check the proposals."""
+        notes, store = self._node.decisions.identities, self._store
+        oldest_us = (store.now_s() - KEPT_S) * SECOND
+        for each in notes.changes(ended=True):
+            if each.at_us > oldest_us and each.at_us not in self._forgotten:
+                await store.forget_change(
+                    Source(*each.source), each.old.number, each.at_us / SECOND
+                )
+                self._forgotten.add(each.at_us)
+        for each in notes.changes():
+            if each.at_us > oldest_us and each.at_us not in self._restored:
+                if not await store.was_handled(_applied(each.at_us)):
+                    await self._apply_again(each, resolver)
+                self._restored.add(each.at_us)
+        await refresh(self._node, {each.old.number for each in await store.proposals()})
+
+    async def _apply_again(self, confirmed: ConfirmedChange, resolver: Resolver) -> None:
+        """Give restored orders and entries their patient's new data, unless that was erased."""
+        source, at_s = Source(*confirmed.source), confirmed.at_us / SECOND
+        old, new = confirmed.old, confirmed.new
+        found = await resolver.resolve([(old, Subject("", each, at_s)) for each in (old, new)])
+        if Outcome.ERASED not in found.values():
+            change = _change_to(source, confirmed, is_merge=confirmed.link is not None)
+            if not await _steps(self._node, old, ""):  # or the backup is newer than the message
+                if old.number != new.number:
+                    await self._store.note_new_id(source, old.number, new.number, at_s)
+                await update_entries(self._node, replace(change, sent_s=at_s))
+                await _announce(self._node, change, [old], at_s, ())
+        await self._store.note_handled(_applied(confirmed.at_us))

@@ -1,0 +1,191 @@
+"""`LinkedPatients`: keeps links and rejected matches in line with the notes, and undoes merges.
+
+A merge is a link and a correction of each study. Taking back either takes back the other.
+"""
+
+from collections.abc import Collection
+from functools import partial
+
+import trio
+
+from meshpacs.common.ids import SECOND
+from meshpacs.common.patient_id import PatientId
+from meshpacs.common.structs import Component, Frozen, replace
+from meshpacs.common.workers import UNTIL_WOKEN, Worker, logged
+from meshpacs.dataset import attributes
+from meshpacs.node.audit.access_changes import AccessChanges
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.corrections.patient_corrections import PatientCorrections
+from meshpacs.node.decisions.identity_notes import SEX, ConfirmedChange
+from meshpacs.node.decisions.node_decisions import NodeDecisions
+from meshpacs.node.decisions.resolver import Resolver, Subject
+from meshpacs.node.patients.patients import Patients
+from meshpacs.node.patients.person import BIRTH_DATE, PERSON_TAGS, patient_in
+from meshpacs.node.patients.views import PatientLink, StudyPatient
+from meshpacs.node.worklist.entry_files import entry_files
+from meshpacs.query.query import Query
+
+SEEK_S = 60.0
+"""Seconds between two searches for the patients of a rejected match that a restore has lost."""
+
+
+class UnlinkedView(Frozen, kw_only=True):
+    removed: int
+    studies: tuple[str, ...]
+    """The merged studies that have their former patient again."""
+    results_withdrawn: bool
+    entries_to_check: tuple[str, ...]
+    """The accession numbers of the surviving patient's worklist entries: they may be either's."""
+
+
+def changed_values(old: tuple[StudyPatient, str], new: tuple[StudyPatient, str]) -> dict[int, str]:
+    """The values that correct a patient and their sex. A name in capitals needs no correction."""
+    (before, old_sex), (after, new_sex) = old, new
+    pairs = {
+        attributes.PATIENT_ID: (before.number, after.number),
+        attributes.ISSUER_OF_PATIENT_ID: (before.issuer, after.issuer),
+        BIRTH_DATE: (before.birth_date, after.birth_date),
+        SEX: (old_sex, new_sex),
+    }
+    if len({each.patient_name.rstrip("^").casefold() for each in (before, after)}) > 1:
+        pairs[attributes.PATIENT_NAME] = before.patient_name, after.patient_name
+    return {tag: value for tag, (former, value) in pairs.items() if former != value}
+
+
+class LinkedPatients(Component):
+    _context: NodeContext
+    _patients: Patients
+    _decisions: NodeDecisions
+    _corrections: PatientCorrections
+    _removals: AccessChanges
+
+    def __post_init__(self) -> None:
+        self._links = self._patients.decisions
+        self._notes = self._decisions.identities
+        self._undoing = trio.Lock()
+        self.worker = Worker("rejected_matches", self._restore_rejections, UNTIL_WOKEN)
+
+    # ------------------------------------------------------------ taking back
+
+    async def unlink(self, patient_id: PatientId, by: str) -> UnlinkedView:
+        """Take back all links of a Patient ID. Raises `LocalFault` if there are none."""
+        return await self.take_back(self._patients.links_with(patient_id), by)
+
+    async def take_back(self, links: Collection[PatientLink], by: str) -> UnlinkedView:
+        """Remove links or rejections, and give merged studies back to their former patients.
+
+        Raises:
+            LocalFault: a study cannot be corrected. The links stay then.
+        """
+        times = {each.at_us for each in links}
+        async with self._undoing:
+            merges = [each for each in self._notes.changes() if each.linked_us in times]
+            uids = {each.study_uid for each in merges}
+            before = await self._decisions.sent_results(uids)
+            for each in merges:
+                await self._give_back(each, confirmed=False)
+            back = {e.study_uid for e in merges[::-1] if await self._give_back(e, confirmed=True)}
+            removed = await self._patients.take_back(lambda each: each.at_us in times, by)
+        with logged("decisions_not_applied"):
+            await self._decisions.reconcile(uids | await self._studies_in(links))
+        after = await self._decisions.sent_results(uids)
+        survivors = {each.second.number for each in links if each.is_merge}
+        entries = await trio.to_thread.run_sync(entry_files, self._context.home)
+        to_check = (each.accession for each in entries if each.patient.number in survivors)
+        return UnlinkedView(
+            removed=removed,
+            studies=tuple(sorted(back)),
+            results_withdrawn=after.withdrawals > before.withdrawals,
+            entries_to_check=tuple(sorted(to_check)),
+        )
+
+    async def _studies_in(self, links: Collection[PatientLink]) -> set[str]:
+        """The studies under a merged Patient ID. Their results have gone to the surviving one."""
+        context, numbers = self._context, {each.first.number for each in links if each.is_merge}
+        found = await context.executor.read(context.archive.patient_studies, numbers)
+        return {each.study_uid for each in found}
+
+    async def _give_back(self, merge: ConfirmedChange, *, confirmed: bool) -> bool:
+        """Correct a study to its former patient. False if it is gone, or somebody else's by now."""
+        is_changed = False
+        for person in await self._patients.people_in(merge.study_uid) if merge.study_uid else ():
+            present = person.patient
+            is_merged = present.patient_id != merge.old.patient_id
+            if is_merged and self._decisions.is_same(present, merge.new):
+                values = changed_values((present, merge.new_sex), (merge.old, merge.old_sex))
+                correct = partial(self._corrections.correct, confirmed=confirmed, is_merge=True)
+                await correct(merge.study_uid, str(present.patient_id), values)
+                is_changed = True
+        return is_changed
+
+    # ------------------------------------------------------------ following decisions
+
+    async def reconcile(self, resolver: Resolver) -> None:
+        """Follow undone corrections, restores and erasures. Other stores rely on the result."""
+        links, notes, run = self._links, self._notes, trio.to_thread.run_sync
+        if notes.changes():
+            await self._removals.sign_pending()  # the node may have stopped just after an unlink
+        if not self._undoing.locked():  # the next study's correction still needs the link
+            await notes.end(await run(self._taken_back))
+        if gone := await run(self._removed):
+            await self._patients.take_back(gone.__contains__, "")
+        merges = [link for each in notes.changes() if (link := each.link)]
+        await self._patients.restore(self._lost(merges), same=True)
+        rows = [
+            (link, Subject("", patient, link.at_us / SECOND))
+            for link in (*links.all(), *links.rejected())
+            for patient in link.patients or ()
+            if patient.patient_name or patient.birth_date
+        ]
+        if erased := await resolver.resolve(rows):
+            await self._patients.remove_names(erased)
+        await notes.sign_rejections(links.rejected())
+        if self._lost(notes.rejections()):
+            self.worker.wake()
+
+    def _is_removed(self, decision: PatientLink) -> bool:
+        credential = decision.credential
+        return credential in self._links.removed or self._removals.is_removed(credential)
+
+    def _taken_back(self) -> set[ConfirmedChange]:
+        """The changes that have lost their link, or one of their studies."""
+        changes = self._notes.changes()
+        times = {
+            each.linked_us or each.at_us
+            for each in changes
+            if (each.link and self._is_removed(each.link)) or self._notes.is_undone(each)
+        }
+        return {each for each in changes if (each.linked_us or each.at_us) in times}
+
+    def _removed(self) -> set[PatientLink]:
+        """The decisions in the file that a note has ended."""
+        ended = {each.linked_us for each in self._notes.changes(ended=True) if each.link}
+        stored = *self._links.all(), *self._links.rejected()
+        return {each for each in stored if each.at_us in ended or self._is_removed(each)}
+
+    def _lost(self, noted: Collection[PatientLink]) -> list[PatientLink]:
+        """The decisions that the file lacks, although nobody has removed them."""
+        stored = {each.at_us for each in (*self._links.all(), *self._links.rejected())}
+        return [each for each in noted if each.at_us not in stored and not self._is_removed(each)]
+
+    async def _restore_rejections(self) -> float | None:
+        """Reject lost matches again, once their studies are found: only these have the names."""
+        for each in self._lost(self._notes.rejections()):
+            one, other = [await self._unmasked(patient) for patient in each.patients or ()]
+            if one and other:
+                await self._removals.sign_pending()
+                named = replace(each, patients=(one, other))
+                await self._patients.restore(self._lost([named]), same=False)
+        return SEEK_S if self._lost(self._notes.rejections()) else None
+
+    async def _unmasked(self, masked: StudyPatient) -> StudyPatient | None:
+        tag = attributes.PATIENT_ID if masked.number else attributes.STUDY_INSTANCE_UID
+        returns = tuple(sorted({*PERSON_TAGS, attributes.STUDY_INSTANCE_UID}))
+        keys = ((tag, (masked.number or masked.study_uid,)),)
+        query = Query(attributes.Level.STUDY, keys, returns, named=())
+        for local_only in (True, False):
+            for study in (await self._patients.search(query, local_only=local_only)).matches:
+                patient = patient_in(study.record)
+                if self._notes.masked(patient) == masked:
+                    return patient
+        return None

@@ -1,0 +1,188 @@
+"""`IdentityNotes`: signed notes on who is who, so that a restore keeps these decisions.
+
+Other members only keep the notes, and only this node has the key to read them. A confirmed change
+names the same patients as its correction does. A rejected match has neither names nor birth dates.
+"""
+
+import hmac
+from collections.abc import Collection
+
+from meshpacs.archive.index.stored_corrections import read_rule
+from meshpacs.common.ids import Digest, Micros
+from meshpacs.common.limits import MAX_SIGNED_REJECTIONS
+from meshpacs.common.structs import Component, Frozen, replace
+from meshpacs.dataset.attributes import tag_of
+from meshpacs.mesh.signed_notes.study_notes import Act
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.decisions.private_notes import PrivateNotes
+from meshpacs.node.patients.person import PERSON_TAGS, patient_in
+from meshpacs.node.patients.views import PatientLink, StudyPatient
+from meshpacs.node.signed_notes.exchange import NoteExchange
+from meshpacs.query.same_person import Ids, compare
+
+KEY_PURPOSE = b"meshpacs/identities/1"
+
+SEX = tag_of("PatientSex")
+
+
+class ConfirmedChange(Frozen, kw_only=True):
+    """Says that a study's correction was announced: its patient is still the same person."""
+
+    study_uid: str
+    """Empty for the merge of a Patient ID that no study has."""
+    old: StudyPatient
+    old_sex: str
+    new: StudyPatient
+    new_sex: str
+    source: tuple[str, str, str]
+    """The format, application and facility of the announcement."""
+    by: str
+    at_us: Micros
+    linked_us: Micros
+    """The time of a merge's link; 0 for any other change."""
+    earlier_corrections: int
+    """`count_decisions` of the study before this change."""
+
+    @property
+    def link(self) -> PatientLink | None:
+        if not self.linked_us:
+            return None
+        ids = self.old.patient_id, self.new.patient_id
+        return PatientLink(*ids, self.by, self.linked_us, (self.old, self.new), is_merge=True)
+
+
+class NotedCorrection(Frozen, kw_only=True):
+    """A correction of the patient of a whole study, as its note has it."""
+
+    name: str
+    """Changes when the correction is ended."""
+    received: StudyPatient
+    corrected: StudyPatient
+    is_ended: bool
+
+
+def is_described_by(patient: StudyPatient, described: StudyPatient) -> bool:
+    """Whether the data alone makes two patients of this clinic one person. Twins are two."""
+    return compare(patient, described, Ids.ONE_ISSUER).is_probable
+
+
+class IdentityNotes(Component):
+    """The methods that do not sign are for any thread."""
+
+    _context: NodeContext
+    _exchange: NoteExchange
+
+    def __post_init__(self) -> None:
+        self._store = store = self._exchange.store
+        self._key = key = self._context.stored_identity.identity.secret_key(KEY_PURPOSE)
+        self._changes = PrivateNotes(store, key, "former-patient", ConfirmedChange)
+        self._rejections = PrivateNotes(store, key, "match", PatientLink)
+        self._by_number: tuple[object, dict[str, list[ConfirmedChange]]] = None, {}
+
+    # ------------------------------------------------------------ confirmed changes
+
+    def changes(self, *, ended: bool = False) -> list[ConfirmedChange]:
+        """The changes in force, or those that staff have taken back; the oldest first."""
+        ends = self._store.table.notes.ends
+        found = (each for note, each in self._changes.all() if bool(ends(note)) == ended)
+        return sorted(found, key=lambda each: each.at_us)
+
+    def _naming(self, number: str) -> list[ConfirmedChange]:
+        if (revision := self._store.table.revision) is not self._by_number[0]:
+            found: dict[str, list[ConfirmedChange]] = {}
+            for change in self.changes():
+                for each in {change.old.number, change.new.number}:
+                    found.setdefault(each, []).append(change)
+            self._by_number = revision, found
+        return self._by_number[1].get(number, [])
+
+    def latest(self, patient: StudyPatient, after_us: Micros = 0) -> StudyPatient:
+        """A patient after all confirmed changes."""
+        for each in self._naming(patient.number):
+            if each.at_us > after_us and is_described_by(patient, each.old):
+                return self.latest(each.new, each.at_us)
+        return patient
+
+    def former(self, patient: StudyPatient) -> list[StudyPatient]:
+        """A patient as they were before each confirmed change."""
+        found = [patient]
+        for later in found:
+            for each in self._naming(later.number):
+                if each.old not in found and is_described_by(later, each.new):
+                    found.append(each.old)
+        return found[1:]
+
+    async def sign_change(self, change: ConfirmedChange) -> None:
+        """Call it before the correction. Raises `LocalFault` at the limit of notes."""
+        await self._changes.sign(change)
+        self._exchange.contact()
+
+    async def end(self, changes: Collection[ConfirmedChange]) -> None:
+        for note, each in self._changes.all() if changes else ():
+            if each in changes and not self._store.table.notes.ends(note):
+                await self._store.write(Act.END, note.digest)
+                self._exchange.contact()
+
+    # ------------------------------------------------------------ their corrections
+
+    def corrections(self, study_uid: str) -> list[NotedCorrection]:
+        """All corrections that a study's patient has ever had."""
+        store, notes, found = self._store, self._store.table.notes, []
+        for each in notes.about(store.digest(study_uid), Act.CORRECT):
+            rule = read_rule(store.unseal(study_uid, each.note.sealed) or b"")
+            if rule and not rule.scope and rule.values.keys() & {*PERSON_TAGS, SEX}:
+                ends = notes.ends(each)
+                last: Digest = min((end.digest for end in ends), default=each.digest)
+                found.append(
+                    NotedCorrection(
+                        name=last[:8].hex(),
+                        received=patient_in(rule.old_values),
+                        corrected=patient_in({**rule.old_values, **rule.values}),
+                        is_ended=bool(ends),
+                    )
+                )
+        return found
+
+    def count_decisions(self, study_uid: str) -> int:
+        """How often a correction of a study's patient was made or ended."""
+        return sum(2 if each.is_ended else 1 for each in self.corrections(study_uid))
+
+    def is_undone(self, change: ConfirmedChange) -> bool:
+        """Whether a change's study was given back to its former patient.
+
+        Only notes count: after a restore, the index has that patient until it has applied them.
+        """
+        if self.count_decisions(change.study_uid) <= change.earlier_corrections:
+            return False
+        corrections = self.corrections(change.study_uid)
+        shown = {each.received: each.received for each in corrections}
+        shown |= {each.received: each.corrected for each in corrections if not each.is_ended}
+
+        def is_shown(patient: StudyPatient) -> bool:
+            if change.old.number != change.new.number:
+                return any(each.number == patient.number for each in shown.values())
+            return any(is_described_by(each, patient) for each in shown.values())
+
+        return is_shown(change.old) and not is_shown(change.new)
+
+    # ------------------------------------------------------------ rejected matches
+
+    def masked(self, patient: StudyPatient) -> StudyPatient:
+        """A patient with a keyed digest in place of the name and the birth date."""
+        data = ascii((patient.patient_name, patient.birth_date)).encode()
+        digest = hmac.digest(self._key, data, "sha256")[:8].hex()
+        return replace(patient, patient_name=digest, birth_date="")
+
+    def rejections(self) -> list[PatientLink]:
+        """All matches that were ever rejected, with `masked` patients."""
+        return [each for _, each in self._rejections.all()]
+
+    async def sign_rejections(self, rejections: Collection[PatientLink]) -> None:
+        """Sign those that have no note yet, as far as the limits allow."""
+        signed = {each.at_us for each in self.rejections()} if rejections else set()
+        unsigned = [each for each in rejections if each.at_us not in signed]
+        for each in unsigned[: max(0, MAX_SIGNED_REJECTIONS - len(signed))]:
+            if each.patients and self._store.can_sign(Act.REMOVE):
+                one, other = map(self.masked, each.patients)
+                await self._rejections.sign(replace(each, patients=(one, other)))
+                self._exchange.contact()
