@@ -114,6 +114,7 @@ from meshpacs.node.restrictions.table import DecisionTable
 from meshpacs.node.restrictions.unreleased import UnreleasedStudies
 from meshpacs.node.s3.service import S3Service
 from meshpacs.node.search.finder import Finder, ask_everyone, locate_study
+from meshpacs.node.search.former_ids import FormerIds
 from meshpacs.node.search.text_indexing import TextIndexing
 from meshpacs.node.signed_notes.exchange import NoteExchange
 from meshpacs.node.signed_notes.store import NoteStore
@@ -265,6 +266,7 @@ class NodeParts:
             lambda report: self.absences.explain(report),  # noqa: PLW0108 - set later
             lambda: self.gate.withheld(LinkVisitor()),
             lambda: self.absences.expect_search(),  # noqa: PLW0108 - set later
+            FormerIds(self.patient_links, self.decisions.identities),
         )  # fmt: skip
         self.patients = Patients(
             self.patient_links, self.finder.find_quickly, lambda: context.config.config.issuer,

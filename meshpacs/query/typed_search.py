@@ -13,14 +13,17 @@ from itertools import product
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import MAX_SEARCH_CHARACTERS
+from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset.attributes import (
+    ISSUER_OF_PATIENT_ID,
     PATIENT_ID,
     PATIENT_NAME,
     Level,
     Record,
     Value,
     first_text,
+    stripped_text,
     tag_of,
 )
 from meshpacs.dataset.person_names import TRANSLITERATED, fold_text, spellings, wild_card
@@ -50,6 +53,8 @@ class TypedSearch(Frozen):
     _referrer: tuple[str, ...] = ()
     _named: tuple[NamedPatient, ...] = ()
     """The patient, if the text is only a whole name and a birth date. Similar names then match."""
+    former_ids: tuple[tuple[str, PatientId], ...] = ()
+    """Typed Patient IDs, each with an ID that has replaced it."""
 
     def has(self, record: Record) -> bool:
         """Whether a candidate that one of the queries has found matches the typed text."""
@@ -59,6 +64,10 @@ class TypedSearch(Frozen):
         if not all(is_in_name(word, first_text(record, REFERRER)) for word in self._referrer):
             return False
         numbers = {fold_text(first_text(record, tag).strip()) for tag in (PATIENT_ID, ACCESSION)}
+        present = PatientId(
+            stripped_text(record, PATIENT_ID), stripped_text(record, ISSUER_OF_PATIENT_ID)
+        )
+        numbers |= {fold_text(former) for former, new in self.former_ids if new == present}
         if any(_is_one_of(" ".join(self._words), numbers)):
             return True
         born = first_text(record, BIRTH_DATE).replace(".", "").strip()

@@ -15,6 +15,7 @@ from meshpacs.common.limits import (
     MAX_ROWS_PER_HOLDER,
     MAX_TTL,
 )
+from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import Level
 from meshpacs.dicom.scp.modality_worklist import Worklist
 from meshpacs.dicom.scp.study_sender import send_studies
@@ -29,6 +30,7 @@ from meshpacs.node.core.view_json import Json, to_json
 from meshpacs.node.delivery import DeliveryService
 from meshpacs.node.search.study_search import find_text
 from meshpacs.query.delivery import SubOperationCounts, is_uid
+from meshpacs.query.merge import QueryResult
 from meshpacs.query.parser import parse_query
 from meshpacs.query.query import Ball, Everyone, Query
 from meshpacs.query.typed_search import read_search
@@ -97,19 +99,25 @@ async def _find(node: WholeNode, send: SendEvents, body: FindBody) -> object:
         )
         return level | query_json(result)
     await _open_restricted(node, [query], body.emergency, send)
+    query, selects = node.finder.former_ids.in_query(query, is_typed=True)
+
+    def selected(found: QueryResult) -> Json:
+        matches = (each for each in found.matches if not selects or selects(each.record))
+        return query_json(replace(found, matches=tuple(matches)))
+
     if body.whole:
         last: Json = {}
         async with node.finder.find_pages(
             query, scope, local_only=local, budget_us=budget_us
         ) as pages:
             while (page := await pages.next()) is not None:
-                last = query_json(page)
+                last = selected(page)
                 await send({"event": "matches", "matches": last["matches"]})
         return level | last | {"matches": []}
     async with node.finder.find(query, scope, local_only=local, budget_us=budget_us) as finding:
         async for progress in finding:
             await send({"event": "progress", **to_json(progress)})
-        return level | query_json(await finding.result())
+        return level | selected(await finding.result())
 
 
 def _check_limits(body: FindBody) -> None:

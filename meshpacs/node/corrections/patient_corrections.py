@@ -162,9 +162,10 @@ class PatientCorrections(Component):
             )
         selects, came_from = partial(_is_selected, patient_id, part), self._context.node.hex()
         scope = 2 if part.instances else 1 if part.series else 0
-        history = self._corrections.history
         wanted = {
-            uid: PatientCorrection(uid, values, selects, came_from, scope, history(uid))
+            uid: PatientCorrection(
+                uid, values, selects, came_from, scope, self._corrections.history(uid)
+            )
             for uid in studies
         }
         if not is_merge:

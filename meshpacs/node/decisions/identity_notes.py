@@ -10,6 +10,7 @@ from collections.abc import Collection
 from meshpacs.archive.index.stored_corrections import read_rule
 from meshpacs.common.ids import Digest, Micros
 from meshpacs.common.limits import MAX_SIGNED_REJECTIONS
+from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Component, Frozen, replace
 from meshpacs.dataset.attributes import tag_of
 from meshpacs.mesh.signed_notes.study_notes import Act
@@ -102,6 +103,11 @@ class IdentityNotes(Component):
             if each.at_us > after_us and is_described_by(patient, each.old):
                 return self.latest(each.new, each.at_us)
         return patient
+
+    def later_ids(self, number: str) -> set[PatientId]:
+        """The present IDs of the patients who had this one before a confirmed change."""
+        patients = (self.latest(e.old) for e in self._naming(number) if e.old.number == number)
+        return {each.patient_id for each in patients if each.number != number}
 
     def former(self, patient: StudyPatient) -> list[StudyPatient]:
         """A patient as they were before each confirmed change."""

@@ -212,6 +212,16 @@ class PatientLinks:
         found = self._read().links.naming(number)
         return [each for each, _, _ in found if each.is_merge and each.second.number == number]
 
+    def survivors(self, former: PatientId) -> list[PatientId]:
+        """The IDs into which one was merged, one after the other. Without an issuer, any fits."""
+        found = [former]
+        for each in found:
+            for link, _, _ in self._read().links.naming(each.number):
+                is_former = each in (link.first, replace(link.first, issuer=""))
+                if link.is_merge and is_former and link.second not in found:
+                    found.append(link.second)
+        return found[1:]
+
     def with_name_of(self, patient: StudyPatient) -> list[PatientLink]:
         """The links and rejections that hold a patient's name or birth date."""
         graph = self._read()

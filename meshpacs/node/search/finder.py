@@ -30,6 +30,7 @@ from meshpacs.mesh.pending_query import (
 )
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.seen_states import HeldState
+from meshpacs.node.search.former_ids import FormerIds
 from meshpacs.node.search.match_pages import MatchPages
 from meshpacs.node.search.sorted_page import Answer, SortedPage
 from meshpacs.query.matching import Predicate
@@ -86,6 +87,7 @@ class Finder:
         explain: Explain,
         restricted: Callable[[], Awaitable[Container[str]]],
         on_search: Callable[[], None],
+        former_ids: FormerIds,
     ) -> None:
         """`holdings` asks holders which instances they have, if their answers differ.
 
@@ -93,6 +95,7 @@ class Finder:
         before each query to the mesh.
         """
         self.restricted = restricted
+        self.former_ids = former_ids
         self._explain = explain
         self._on_search = on_search
         self.context = context

@@ -35,6 +35,7 @@ async def search_own_archive(
     async def ask(queries: Sequence[Query]) -> list[Answer]:
         return [await finder.search_here(query) for query in queries]
 
+    search = finder.former_ids.in_search(search)
     page = SortedPage(search.queries, search.has, order)
     await page.fill(ask)
     return await page.found(no_holdings)
@@ -52,6 +53,7 @@ async def search_all_clinics(
     Raises:
         Unavailable: there are too many queries, or the node is stopping.
     """
+    search = finder.former_ids.in_search(search)
     page, limits = SortedPage(search.queries, search.has, order, restricted), list[ReaderLimits]()
 
     async def ask(queries: Sequence[Query]) -> list[Answer]:
@@ -108,6 +110,7 @@ async def find_text(
     Raises:
         Unavailable, LocalFault: as for `Finder.find`.
     """
+    search = finder.former_ids.in_search(search)
     results = []
     for query in search.queries:
         if like.level is not Level.PATIENT or ACCESSION not in dict(query.keys):

@@ -67,7 +67,7 @@ class SearchRequest(Frozen):
     limit: int
     offset: int
     selects: Predicate | None = None
-    """A further filter on the matches of `query`, if names are matched fuzzily."""
+    """A further filter on the matches of `query`, for fuzzy names or a former Patient ID."""
 
 
 def read_search(

@@ -12,6 +12,7 @@ from starlette.responses import Response, StreamingResponse
 
 from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import UNIQUE_KEYS, Level
+from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.patients.person import Person
 from meshpacs.query.order import order_key
 from meshpacs.web.admin_json import until_disconnect
@@ -41,6 +42,9 @@ async def search(level: Level, node: Served, request: Request) -> Response:
         if name in request.path_params
     }
     asked = read_search(level, path, request.query_params.multi_items())
+    if isinstance(node, WholeNode):  # a collection has only pseudonyms
+        query, selects = node.finder.former_ids.in_query(asked.query, asked.selects)
+        asked = replace(asked, query=query, selects=selects)
     answer = await _find_page(node, request, asked)
     if answer is None:
         return Response(status_code=503)  # the client has left, so nobody reads this

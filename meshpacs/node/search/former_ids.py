@@ -1,0 +1,69 @@
+"""`FormerIds`: lets a search at this clinic for a replaced Patient ID find its patient.
+
+Corrected studies have the new ID, so the query asks for that, too. Another clinic may use it for
+somebody else, so the matches are then filtered by its issuer.
+"""
+
+from contextlib import suppress
+
+from meshpacs.common.errors import Damaged
+from meshpacs.common.limits import MAX_VALUES_PER_KEY
+from meshpacs.common.patient_id import PatientId
+from meshpacs.common.structs import Component, replace
+from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID, PATIENT_ID, Record
+from meshpacs.node.decisions.identity_notes import IdentityNotes
+from meshpacs.node.patients.patient_links import PatientLinks
+from meshpacs.node.patients.person import patient_id_in
+from meshpacs.query.matching import Predicate
+from meshpacs.query.naming import exact_values
+from meshpacs.query.query import Query
+from meshpacs.query.typed_search import TypedSearch
+
+
+class FormerIds(Component):
+    _links: PatientLinks
+    _notes: IdentityNotes
+
+    def in_query(
+        self, query: Query, selects: Predicate | None = None, *, is_typed: bool = False
+    ) -> tuple[Query, Predicate | None]:
+        """A query that also finds the new IDs, and `selects` with the filter that it needs.
+
+        An ID that was changed without a merge may be another patient's by now. It counts only if
+        it `is_typed` by a user, since a program would take all matches for one patient's.
+        """
+        if not (later := {new for _, new in self._replaced(query, is_typed=is_typed)}):
+            return query, selects
+        asked = exact_values(query, PATIENT_ID)
+
+        def is_wanted(record: Record) -> bool:
+            found = patient_id_in(record)
+            return (found.number in asked or found in later) and (not selects or selects(record))
+
+        return _with_ids(query, later), is_wanted
+
+    def in_search(self, search: TypedSearch) -> TypedSearch:
+        """Like `in_query`, for the text of a search field."""
+        queries, replaced = [], set()
+        for each in search.queries:
+            found = self._replaced(each, is_typed=True)
+            queries.append(_with_ids(each, {new for _, new in found}) if found else each)
+            replaced |= found
+        return replace(search, queries=tuple(queries), former_ids=tuple(replaced))
+
+    def _replaced(self, query: Query, *, is_typed: bool) -> set[tuple[str, PatientId]]:
+        """Each Patient ID of a query with each ID that has replaced it."""
+        found: set[tuple[str, PatientId]] = set()
+        for number in exact_values(query, PATIENT_ID):
+            with suppress(Damaged):  # `health` reports that, and the search goes on
+                found |= {(number, each) for each in self._links.survivors(PatientId(number, ""))}
+            if is_typed:
+                found |= {(number, each) for each in self._notes.later_ids(number)}
+        return found
+
+
+def _with_ids(query: Query, ids: set[PatientId]) -> Query:
+    numbers = dict.fromkeys((*exact_values(query, PATIENT_ID), *sorted(e.number for e in ids)))
+    keys = dict(query.keys) | {PATIENT_ID: tuple(numbers)[:MAX_VALUES_PER_KEY]}
+    returns = query.returns and tuple(sorted({*query.returns, PATIENT_ID, ISSUER_OF_PATIENT_ID}))
+    return replace(query, keys=tuple(sorted(keys.items())), returns=returns)
