@@ -74,7 +74,7 @@ from meshpacs.archive.versions.conflicts import (
 )
 from meshpacs.archive.versions.corrected_version import correct_patient
 from meshpacs.archive.versions.reindexing import count_unfilled, fill_new_attributes
-from meshpacs.archive.versions.split_studies import join_split_studies
+from meshpacs.archive.versions.split_studies import SplitStudies
 from meshpacs.archive.writers import instance_writer, restoring
 from meshpacs.archive.writers.instance_writer import commit_together
 from meshpacs.archive.writers.staging import AdoptReport, Stage, adopt_selection, discard_selection
@@ -142,6 +142,7 @@ class Archive:
         """Whether this object stands in for an archive that was missing at the start."""
         self.rereading = ScrubCursor(storage)
         """The position of the scrub, which verifies all stored images in turn."""
+        self.split_studies = SplitStudies(storage)
         self.unreadable = storage.unreadable
         self.hidden = ErasedInstances(storage)
         """Erased instances that can be restored."""
@@ -600,10 +601,6 @@ class Archive:
     def set_decoder(self, decode: Decode) -> None:
         """Set the decoder that lets duplicates be compared even if their pixels are compressed."""
         self._storage.decode = decode
-
-    def join_split_studies(self) -> int:
-        """Join studies that earlier releases split; returns how many were joined."""
-        return join_split_studies(self._storage.index)
 
     def forget_correction(self, study_uid: str) -> None:
         """Remove the correction of a study that is no longer in the archive."""

@@ -138,6 +138,10 @@ def begin_session(tx: IndexTransaction) -> None:
         "INSERT OR IGNORE INTO facts SELECT 'unfilled', coalesce(max(study), 0) FROM studies"
         " WHERE EXISTS (SELECT 1 FROM facts WHERE name = 'made')"
     )
+    tx.con.execute(  # the instances up to this row wait for `SplitStudies.split_next`
+        "INSERT OR IGNORE INTO facts VALUES ('uncompared', coalesce("
+        " (SELECT (SELECT max(instance) FROM instances) FROM facts WHERE name = 'made'), 0))"
+    )
     tx.con.execute("INSERT OR REPLACE INTO facts VALUES ('made', x'')")
 
 

@@ -8,8 +8,8 @@ from typing import Literal
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Frozen, asdict
 from meshpacs.common.table_files import csv_text
-from meshpacs.dataset.person_names import are_similar_names
 from meshpacs.deidentification.pseudonyms import Pseudonyms
+from meshpacs.query.same_person import Demographics, Ids, Reason, compare
 
 FILE = "pseudonyms.csv"
 
@@ -71,10 +71,9 @@ def table_rows(key: bytes, sightings: Iterable[Sighting]) -> list[PseudonymRow]:
 
 
 def _may_be_two_people(seen: Sequence[Sighting]) -> bool:
-    names = {each.name for each in seen if each.name.strip("^= ")}
-    return len({each.birth_date for each in seen} - {""}) > 1 or not all(
-        are_similar_names(*pair) for pair in combinations(names, 2)
-    )
+    patients = {Demographics(each.name, each.birth_date) for each in seen}
+    reasons = (compare(*pair, Ids.LINKED) for pair in combinations(patients, 2))
+    return not all(each.is_same_or(Reason.UNIDENTIFIED, Reason.UNCONFIRMED) for each in reasons)
 
 
 def _row(pseudonyms: Pseudonyms, person: list[Sighting], remarks: list[Remark]) -> PseudonymRow:

@@ -79,7 +79,7 @@ from meshpacs.node.outgoing.metadata_preparation import MetadataPreparation
 from meshpacs.node.outgoing.retrievals import Retrievals
 from meshpacs.node.ownership.handovers import Handovers
 from meshpacs.node.ownership.ownership import Ownership
-from meshpacs.node.patients.checks import former_issuer, missing_issuer, shared_issuer
+from meshpacs.node.patients.checks import former_issuer, missing_issuer, shared_issuer, two_patients
 from meshpacs.node.patients.patient_links import PatientLinks
 from meshpacs.node.patients.patients import Patients
 from meshpacs.node.readers.access import ReadAccess
@@ -524,6 +524,7 @@ class NodeParts:
             *of_context(damaged_images, backup_age, missing_decisions, replaced_archive),
         )  # fmt: skip
         add(Report.HEALTH, *of_context(unsent_entries, databases_on_share), in_thread=True)
+        add(Report.HEALTH, *of_context(two_patients), in_thread=True)
         # These take long in a large archive, and their alerts must not be left out.
         add(Report.HEALTH, self.emergencies.problems, self.handovers.problems, limit_s=inf)
         without_backup = partial(only_copies, context, self.ownership, self.recipients)

@@ -2,6 +2,7 @@
 
 import unicodedata
 from contextlib import suppress
+from difflib import SequenceMatcher
 from enum import IntEnum, auto
 from functools import lru_cache
 from itertools import product
@@ -11,6 +12,9 @@ from meshpacs.query.naming import DESCRIPTIONS, is_placeholder
 
 MOST_CHARACTERS = 256
 """Only so much of a name is searched for spellings. A valid PN value has at most 194."""
+
+NEARLY = 0.8
+"""The share of letters that a mistyped word keeps: four of five, as in Meier and Meyer."""
 
 _TITLES = frozenset({"dr", "prof", "med", "mr", "mrs", "herr", "frau"})
 
@@ -25,7 +29,7 @@ class Likeness(IntEnum):
     OTHER_FAMILY_NAME = auto()
     OTHER_GIVEN_NAME = auto()
     PARTIAL = auto()
-    """One is abbreviated, has lost letters, is in another script, or is a newborn's `Baby`."""
+    """One is abbreviated, garbled, in another script or `Baby`, or its family name has a typo."""
     UNRELATED = auto()
     ONE_MISSING = auto()
     BOTH_MISSING = auto()
@@ -93,9 +97,19 @@ def _of_groups(one: _Group, other: _Group) -> Likeness:
         return Likeness.SPELLING
     if _is_part(one, other) or _is_part(other, one):
         return Likeness.PARTIAL
+    is_mistyped = _is_mistyped(" ".join(one.family), " ".join(other.family))
+    if is_mistyped and _has_given_names(one, other):
+        return Likeness.PARTIAL
     if one.given and other.given and _has_given_names(one, other):
         return Likeness.OTHER_FAMILY_NAME
-    return Likeness.OTHER_GIVEN_NAME if common else Likeness.UNRELATED
+    return Likeness.OTHER_GIVEN_NAME if common or is_mistyped else Likeness.UNRELATED
+
+
+def _is_mistyped(one: str, other: str) -> bool:
+    """Whether two single words are nearly equal. Not for given names: those of twins often are."""
+    if not ((one + other).isascii() and one.isalpha() and other.isalpha()):
+        return False
+    return SequenceMatcher(a=min(one, other), b=max(one, other)).ratio() >= NEARLY
 
 
 def _has_given_names(one: _Group, other: _Group) -> bool:

@@ -7,7 +7,7 @@ import pytest
 from meshpacs.common.ids import Digest, NodeId, QueryId
 from meshpacs.common.instances import InstanceEntry, StudyState, study_root
 from meshpacs.dataset.attributes import Level, Record, Value, attribute_by_keyword
-from meshpacs.query.merge import Match, QueryResult, are_two_under_one_id, merge, needs_holdings
+from meshpacs.query.merge import Match, QueryResult, merge, needs_holdings
 from meshpacs.query.order import NEWEST_FIRST
 from meshpacs.query.query import (
     Absence,
@@ -17,6 +17,7 @@ from meshpacs.query.query import (
     Row,
     Status,
 )
+from tests.patient_pairs import each_pair, keywords
 
 ANNA, BERT, CARL = (NodeId(letter * 32) for letter in (b"a", b"b", b"c"))
 
@@ -510,19 +511,11 @@ def test_a_study_is_reported_if_its_report_covers_the_images_of_all_holders(sign
     assert (match.reported, match.has_late_images, match.additions) == reading
 
 
-@pytest.mark.parametrize(
-    ("name", "born", "are_two"),
-    [
-        ("Fremd^Karl", "19400101", True),
-        ("Fremd^Karl", "19700214", False),
-        ("Eva^Muster", "19400101", False),
-        ("Unknown^Male", "19400101", False),
-        ("^^", "19400101", False),
-        ("Fremd^Karl", "19000101", False),
-        ("Fremd^Karl", "00000000", False),
-    ],
-)
-def test_only_a_real_other_name_and_birth_date_are_another_person(name, born, are_two):
-    eva = record(PatientName="Muster^Eva", PatientBirthDate="19700214")
-    other = record(PatientName=name, PatientBirthDate=born)
-    assert are_two_under_one_id(eva, other) == are_two_under_one_id(other, eva) == are_two
+@each_pair
+def test_holders_without_a_common_instance_show_two_people_apart(pair):
+    rows, holdings = {}, {}
+    for node, patient, image in ((ANNA, pair.one, entry("1")), (BERT, pair.other, entry("2"))):
+        rows[node] = (Row(record(StudyInstanceUID="1", **keywords(patient)), (state("1", image),)),)
+        holdings[node, "1"] = (image,)
+    are_apart = pair.verdict == "other" or pair.reason == "another ID, and a placeholder"
+    assert len(merge(Level.STUDY, rows, holdings)) == (2 if are_apart else 1)

@@ -54,7 +54,8 @@ def test_the_study_stands_in_for_a_missing_id():
 @pytest.mark.parametrize(
     "name",
     ["MULLER^EVA^^", "Eva^Müller", "Müller, Eva", "Müller-Roth^Eva", "MÃ¼ller^Eva", "M?ller^Eva",
-     "M\ufffdller^Eva", "Müller^E", "Müller", "MüllerEva", "Мюллер^Ева", "Müller^Eva^^Dr.", "^^"],
+     "M\ufffdller^Eva", "Müller^E", "Müller", "MüllerEva", "Мюллер^Ева", "Müller^Eva^^Dr.", "^^",
+     "Mülelr^Eva"],
 )  # fmt: skip
 def test_a_spelling_never_makes_two_people(name):
     assert compare(EVA, EVA._replace(patient_name=name)).is_probable
@@ -69,6 +70,7 @@ def test_a_spelling_never_makes_two_people(name):
         ("Roth^Zwilling 1", "Roth^Zwilling 2"),
         ("Roth^Anna Maria", "Roth^Anna Lena"),
         ("Roth^Daniel", "Roth^Daniela"),
+        ("Schneider Eva", "Schneider Ida"),
         ("Roth^R", "Roth^Ida"),
         ("王^小", "王^小明"),
         ("शर्मा^रीना", "शर्मा^रानी"),

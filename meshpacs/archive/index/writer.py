@@ -9,7 +9,7 @@ patients, because wrongly merged patients hide one of them and wrongly split one
 of one study with the same PatientID and issuer are one study, even if the name is spelled in two
 ways or one of them lacks PatientID or issuer. Each patient and study attribute comes from the first
 instance that has it, the series attributes from the series' first instance. A study whose instances
-have two PatientIDs, or differ in both name and birth date, is two rows. Without a PatientID every
+have two PatientIDs, or are of two people (`same_person.py`), is two rows. Without a PatientID every
 study has its own patient.
 """
 
@@ -33,7 +33,7 @@ from meshpacs.dataset.attributes import Level, Record, first_text
 from meshpacs.dataset.dates import DAY_US, parse_da
 from meshpacs.dataset.person_names import fold_name
 from meshpacs.dataset.uids import KEY_OBJECT_SELECTION
-from meshpacs.query.merge import are_two_under_one_id
+from meshpacs.query.same_person import Ids, compare_records
 
 STUDY_DATE = 0x0008_0020
 BIRTH_DATE = 0x0010_0030
@@ -287,10 +287,8 @@ def _find_study(tx: IndexTransaction, header: Header) -> tuple[int, int | None, 
         header.series_uid, header.study_uid, _joined(header.record, attributes.PATIENT_ID),
         _joined(header.record, attributes.ISSUER_OF_PATIENT_ID),
     )  # fmt: skip
-    rows = (
-        row for sql in (_SAME_STUDY, _SIMILAR_STUDY) for row in tx.con.execute(sql, key).fetchall()
-    )
-    found = next((row for row in rows if not _is_another_persons(row[-1], header.record)), None)
+    found = _row_of_person(tx.con.execute(_SAME_STUDY, key).fetchall(), header.record)
+    found = found or _row_of_person(tx.con.execute(_SIMILAR_STUDY, key).fetchall(), header.record)
     if found is None:
         return _add_study(tx, header), None, "", ""
     study, series, modalities, classes, packed = found
@@ -322,11 +320,28 @@ def _present(packed: bytes) -> frozenset[int]:
     return frozenset(tag for tag, value in unpack(packed).items() if value)
 
 
-def _is_another_persons(study: bytes, instance: Record) -> bool:
-    """Whether a study's packed record is of another person than an instance with its Patient ID."""
-    if pack({BIRTH_DATE: instance.get(BIRTH_DATE, ())})[1:] in study:  # nearly always
+_StudyRow = tuple[int, int | None, str, str, bytes]
+
+
+def _row_of_person(rows: list[_StudyRow], instance: Record) -> _StudyRow | None:
+    """The row that an instance joins. That of the same person comes before a doubtful one."""
+    rows = [row for row in rows if not is_another_persons(row[-1], instance)]
+    if len(rows) > 1:
+        rows.sort(
+            key=lambda row: not compare_records(unpack(row[-1]), instance, Ids.LINKED).is_same
+        )
+    return rows[0] if rows else None
+
+
+def is_another_persons(study: bytes, instance: Record) -> bool:
+    """Whether a study's packed record is of another person than an instance with its Patient ID.
+
+    Doubt does not split a study: a patient may be identified or renamed during the examination.
+    """
+    name = instance.get(attributes.PATIENT_NAME)
+    if not name or pack({attributes.PATIENT_NAME: name})[1:] in study:  # nearly always
         return False
-    return are_two_under_one_id(unpack(study), instance)
+    return compare_records(unpack(study), instance, Ids.LINKED).is_other
 
 
 def _completed(packed: bytes, found: Record) -> Record:

@@ -70,11 +70,11 @@ def _read_headers(
     for content, sop_uid, sop_class, root, syntax, size, offset, fetched, *records in rows:
         if content not in headers:
             name = BlobName(Digest(root), syntax, fetched=bool(fetched))
-            found = _read_header(storage, name, offset, size, sop_class, sop_uid)
+            found = read_header(storage, name, offset, size, sop_class, sop_uid)
             headers[content] = found or _indexed_header(records)
 
 
-def _read_header(
+def read_header(
     storage: Storage, name: BlobName, offset: int, size: int, sop_class: str, sop_uid: str
 ) -> Header | None:
     """The header in a file; None if the disk has lost it."""
@@ -142,7 +142,7 @@ def fill_new_attributes(storage: Storage) -> bool:
         FILLED_AT_ONCE,
     )
     headers = [
-        (study, _read_header(storage, BlobName(Digest(root), syntax, fetched=bool(fetched)), *rest))
+        (study, read_header(storage, BlobName(Digest(root), syntax, fetched=bool(fetched)), *rest))
         for study, root, syntax, fetched, *rest in rows
     ]
 

@@ -1,24 +1,121 @@
-"""Joins studies that earlier releases split because some instances lacked Patient ID or issuer."""
+"""`SplitStudies`: gives stored studies one row for each person, and lists those with several.
 
+Earlier releases split a study for a spelling, or because some instances lacked Patient ID or
+issuer. They also kept two people with one Patient ID in one row, which only the files reveal.
+"""
+
+import sqlite3
+import threading
 from functools import partial
+from itertools import combinations
 
+from meshpacs.archive.context import Storage
 from meshpacs.archive.deletion import recount_study
-from meshpacs.archive.index.database import IndexDatabase, IndexTransaction
-from meshpacs.archive.index.instance_header import unpack
-from meshpacs.archive.index.writer import complete_study
-from meshpacs.query.merge import are_two_under_one_id
+from meshpacs.archive.files.blob_store import BlobName
+from meshpacs.archive.index.database import IndexTransaction
+from meshpacs.archive.index.instance_header import Header, unpack
+from meshpacs.archive.index.stored_corrections import corrected_header
+from meshpacs.archive.index.writer import complete_study, is_another_persons
+from meshpacs.archive.versions.reindexing import read_header, reindex_study
+from meshpacs.common.disk import ObjectUnavailable
+from meshpacs.common.ids import Digest
+from meshpacs.common.logger import log
+from meshpacs.query.same_person import Ids, compare_records
+
+ROWS_AT_ONCE, FILES_AT_ONCE = 5_000, 100
+"""The most instances that one step considers, and the most files that it reads."""
+
+_UNCOMPARED = (
+    "SELECT instance, study_uid, studies.record, root, transfer_syntax, fetched, offset,"
+    " size_bytes, sop_class, sop_uid FROM instances i CROSS JOIN series USING (series)"
+    " CROSS JOIN studies USING (study) CROSS JOIN contents USING (content)"
+    " WHERE instance > ? AND instance <= ? AND studies.instance_count > 1"
+    " AND (NOT EXISTS (SELECT 1 FROM facts WHERE name = 's3')"
+    "  OR EXISTS (SELECT 1 FROM local_files f WHERE f.content = i.content)"
+    "  OR series_count > 1"
+    "   AND instance = (SELECT min(instance) FROM instances WHERE series = i.series))"
+    " ORDER BY instance DESC LIMIT ?"
+)
+"""SQL: the files to read. Downloads cost money, so in a bucket only the first of each series."""
 
 
-def join_split_studies(index: IndexDatabase) -> int:
-    """Join the rows of each study whose patient may be the same; returns how many were joined."""
-    split = index.fetch_all(
-        "SELECT DISTINCT a.study_uid"  # noqa: S608
-        " FROM (SELECT study_uid FROM studies GROUP BY study_uid HAVING count(*) > 1)"
-        " JOIN studies a USING (study_uid) JOIN studies b USING (study_uid)"
-        " JOIN patients p ON p.patient = a.patient JOIN patients q ON q.patient = b.patient"
-        f" WHERE a.study < b.study AND {_MAY_BE_SAME}"
+class SplitStudies:
+    """The studies of one archive that have, or need, several rows. Call it in worker threads."""
+
+    def __init__(self, storage: Storage) -> None:
+        self._storage, self._index = storage, storage.index
+        self._lock = threading.Lock()
+        self._split: set[str] = set()
+        """The studies that may have two patients."""
+        self._seen = storage.index.last_before_open
+        """The last transaction whose studies were considered for `_split`."""
+
+    def join(self) -> int:
+        """Join the rows of each study whose patient may be the same; returns their number."""
+        index = self._index
+        split = index.column("SELECT study_uid FROM studies GROUP BY study_uid HAVING count(*) > 1")
+        with index.reader() as con:
+            joinable = [uid for uid in split if _next_pair(con, uid)]
+        joined = sum(index.write(partial(_join, study_uid=uid)) for uid in joinable)
+        with self._lock:
+            self._split.update(split)
+        return joined
+
+    def split_next(self) -> bool:
+        """Compare some instances that an earlier release has indexed with their studies' patients.
+
+        Returns whether more are left. The newest come first, and a restart loses only one step.
+        """
+        index = self._index
+        (last,) = index.fetch_one("SELECT value FROM facts WHERE name = 'uncompared'") or (0,)
+        if not last:
+            return False
+        left = max(0, last - ROWS_AT_ONCE)
+        rows = index.fetch_all(_UNCOMPARED, left, last, FILES_AT_ONCE)
+        if len(rows) == FILES_AT_ONCE:
+            left = rows[-1][0] - 1
+        reindexed = set()
+        for _, uid, study, root, syntax, fetched, *rest in rows:
+            name = BlobName(Digest(root), syntax, fetched=bool(fetched))
+            try:
+                header = None if uid in reindexed else read_header(self._storage, name, *rest)
+                if header and self._is_stranger(header, study):
+                    reindex_study(self._storage, uid, lambda _tx, _headers: None)
+                    reindexed.add(uid)
+            except ObjectUnavailable as fault:
+                log.warning("patient_not_compared", cause=fault.what)
+        index.execute("UPDATE facts SET value = ? WHERE name = 'uncompared'", left)
+        return bool(left)
+
+    def _is_stranger(self, header: Header, study: bytes) -> bool:
+        with self._index.reader() as con:
+            return is_another_persons(study, corrected_header(con, header).record)
+
+    def with_two_patients(self) -> list[str]:
+        """The studies that were received here and may be of two people.
+
+        It reads only the studies that have changed. `join` finds those from before the start.
+        """
+        with self._lock, self._index.reading() as con:
+            changed = con.execute(
+                "SELECT study_uid FROM studies a WHERE changed > ? AND EXISTS"
+                " (SELECT 1 FROM studies WHERE study_uid = a.study_uid AND study <> a.study)",
+                (self._seen,),
+            )
+            self._split.update(uid for (uid,) in changed)
+            (self._seen,) = con.execute("SELECT coalesce(max(changed), 0) FROM studies").fetchone()
+            self._split = {uid for uid in self._split if _has_two_patients(con, uid)}
+            return sorted(self._split)
+
+
+def _has_two_patients(con: sqlite3.Connection, study_uid: str) -> bool:
+    rows = con.execute(
+        "SELECT record, study IN received_studies FROM studies WHERE study_uid = ?", (study_uid,)
+    ).fetchall()
+    pairs = combinations((unpack(record) for record, _ in rows), 2)
+    return any(is_received for _, is_received in rows) and not all(
+        compare_records(*pair, Ids.ONE_ISSUER).is_consistent for pair in pairs
     )
-    return sum(index.write(partial(_join, study_uid=study_uid)) for (study_uid,) in split)
 
 
 _MAY_BE_SAME = (
@@ -31,7 +128,7 @@ _MAY_BE_SAME = (
 def _join(tx: IndexTransaction, study_uid: str) -> int:
     """Merge a study's rows pairwise, the less complete into the other; returns the count."""
     joined = 0
-    while row := _next_pair(tx, study_uid):
+    while row := _next_pair(tx.con, study_uid):
         study, packed, other, record = row
         _move_series(tx, other, study)
         recount_study(tx, study_uid)  # removes the empty row
@@ -40,9 +137,9 @@ def _join(tx: IndexTransaction, study_uid: str) -> int:
     return joined
 
 
-def _next_pair(tx: IndexTransaction, study_uid: str) -> tuple[int, bytes, int, bytes] | None:
+def _next_pair(con: sqlite3.Connection, study_uid: str) -> tuple[int, bytes, int, bytes] | None:
     """The numbers and records of two rows that may be one person's, the more complete one first."""
-    rows = tx.con.execute(
+    rows = con.execute(
         "SELECT a.study, a.record, b.study, b.record"  # noqa: S608
         " FROM studies a JOIN studies b USING (study_uid)"
         " JOIN patients p ON p.patient = a.patient JOIN patients q ON q.patient = b.patient"
@@ -50,7 +147,7 @@ def _next_pair(tx: IndexTransaction, study_uid: str) -> tuple[int, bytes, int, b
         " ORDER BY (p.key_id > '') + (p.key_issuer > '') DESC, a.study",
         (study_uid,),
     ).fetchall()
-    return next((e for e in rows if not are_two_under_one_id(unpack(e[1]), unpack(e[3]))), None)
+    return next((e for e in rows if not is_another_persons(e[1], unpack(e[3]))), None)
 
 
 def _move_series(tx: IndexTransaction, source: int, target: int) -> None:

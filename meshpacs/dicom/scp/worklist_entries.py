@@ -31,7 +31,6 @@ from meshpacs.dicom.scp.worklist_files import (
 )
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.pending_changes import record_change
-from meshpacs.node.patients.person import are_same_at_one_issuer
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.worklist.entry_files import (
     EntryFile,
@@ -40,6 +39,7 @@ from meshpacs.node.worklist.entry_files import (
     remove_entry,
     write_entry,
 )
+from meshpacs.query.same_person import Ids, compare
 from meshpacs.query.typed_patient import check_characters, read_birth_date, read_name, read_sex
 from meshpacs.typed.days import read_day
 from meshpacs.typed.modalities import read_modality
@@ -297,7 +297,9 @@ def _check_unique(entry: Entry, identifiers: Identifiers, others: list[EntryFile
             field, fault = "study_uid", LocalFault("Another patient has this Study Instance UID.")
         else:
             continue
-        if not (is_ordered and are_same_at_one_issuer(other.patient, entry.patient)):
+        if not (
+            is_ordered and compare(other.patient, entry.patient, Ids.ONE_ISSUER).is_id_confirmed
+        ):
             raise InvalidValue(field, fault)
 
 

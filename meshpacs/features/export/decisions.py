@@ -28,7 +28,7 @@ from meshpacs.node.erasure.legal_holds import LegalHolds
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.patients.patient_links import NewDecision
 from meshpacs.node.patients.patients import Patients
-from meshpacs.node.patients.person import are_same_at_one_issuer, patient_in
+from meshpacs.node.patients.person import patient_in
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.restrictions.consents import Consents
 from meshpacs.node.restrictions.objections import Objections
@@ -36,6 +36,7 @@ from meshpacs.node.restrictions.opt_outs import OptOuts
 from meshpacs.node.restrictions.restrictions import Restrictions
 from meshpacs.node.restrictions.unreleased import UnreleasedStudies, Wait
 from meshpacs.node.restrictions.views import Consent
+from meshpacs.query.same_person import Ids, compare
 
 Exported = Sequence[StudyPatient]
 """The patient of each exported study, with its `study_uid`."""
@@ -306,7 +307,8 @@ class ExportedDecisions(Component):
         records = chain.from_iterable(each.records for each in found.values())
         here = [each for each in map(patient_in, records) if each.number == patient.number]
         is_described = patient.patient_name or patient.birth_date or row.study_uid
-        if is_described and not all(are_same_at_one_issuer(each, patient) for each in here):
+        reasons = (compare(each, patient, Ids.ONE_ISSUER) for each in here)
+        if is_described and not all(each.is_id_confirmed for each in reasons):
             return OtherPerson(
                 f"At this clinic, Patient ID {patient.number} has a different name and birth date.",
                 "Import the patients of another clinic with --issuer NAME. If it is the same "

@@ -8,7 +8,7 @@ emergency access.
 import secrets
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from datetime import UTC, datetime
-from itertools import pairwise
+from itertools import combinations
 
 import trio
 
@@ -20,7 +20,6 @@ from meshpacs.common.limits import MAX_KEPT_SEARCHES, MAX_KEPT_STUDIES
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Component, Frozen, replace
 from meshpacs.dataset.attributes import PATIENT_ID, STUDY_INSTANCE_UID, Level
-from meshpacs.dataset.person_names import are_same_name
 from meshpacs.features.prefetch.appointments import Plan
 from meshpacs.features.prefetch.views import KeptSearchView, KeptState
 from meshpacs.node.core.context import NodeContext
@@ -34,6 +33,7 @@ from meshpacs.query.naming import exact_values, named_in
 from meshpacs.query.order import moment_of
 from meshpacs.query.parser import parse_query
 from meshpacs.query.query import MemberAnswer, Query
+from meshpacs.query.same_person import Ids, compare
 from meshpacs.query.typed_search import ACCESSION, TypedSearch, read_search, typed_words
 
 DAY_S = 86_400
@@ -282,9 +282,6 @@ class KeptSearches(Component):
 
 
 def _are_several(matches: Sequence[Match]) -> bool:
-    """Whether studies are of different people, as one Patient ID at two clinics may be."""
-    return any(
-        one.birth_date != other.birth_date
-        or not are_same_name(one.patient_name, other.patient_name)
-        for one, other in pairwise(patient_in(each.record) for each in matches)
-    )
+    """Whether studies may be of different people, as one Patient ID at two clinics may be."""
+    patients = {patient_in(each.record) for each in matches}
+    return not all(compare(*pair, Ids.LINKED).is_consistent for pair in combinations(patients, 2))

@@ -1,11 +1,30 @@
-"""Health checks of this clinic's Issuer of Patient ID."""
+"""Health checks of this clinic's Issuer of Patient ID, and of its studies' patients."""
 
 from collections.abc import Iterator
 
-from meshpacs.common.problems import Health, Problem
+from meshpacs.common.phrases import phrase
+from meshpacs.common.problems import Health, Problem, ProminentNote
 from meshpacs.common.quoting import quote
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.init_join import default_issuer, is_default_issuer
+
+SHOWN = 5
+"""The most studies that a problem names."""
+
+
+def two_patients(context: NodeContext) -> Iterator[Problem]:
+    """Report the studies with images of two patients. For a worker thread.
+
+    It is only a note: an update must not change the exit code of `health`.
+    """
+    if studies := context.archive.split_studies.with_two_patients():
+        more = phrase(" and {n} more", n=len(studies) - SHOWN) if studies[SHOWN:] else ""
+        yield ProminentNote(
+            Health.FINE,
+            "These studies have images of two patients: {studies}{more}.",
+            "No report on them can be signed. Correct the wrong series with `meshpacs correct "
+            "STUDY_UID --series UID`, or the whole study if it is one person.",
+        ).format(studies=", ".join(studies[:SHOWN]), more=more)
 
 
 def missing_issuer(context: NodeContext) -> Iterator[Problem]:

@@ -28,14 +28,13 @@ from meshpacs.dataset.attributes import (
     first_text,
     tag_of,
 )
-from meshpacs.dataset.person_names import are_same_name, are_similar_names
+from meshpacs.dataset.person_names import are_same_name
 from meshpacs.node.patients.patient_links import NewDecision, PatientLinks
 from meshpacs.node.patients.person import (
     BIRTH_DATE,
     PERSON_TAGS,
     Person,
     are_identical,
-    are_same,
     patient_id_in,
     patient_in,
     study_uid_of,
@@ -53,6 +52,7 @@ from meshpacs.query.delivery import is_uid
 from meshpacs.query.merge import Match, QueryResult
 from meshpacs.query.order import ACCESSION, STUDY_DATE, STUDY_TIME
 from meshpacs.query.query import NamedPatient, Query, Status
+from meshpacs.query.same_person import Ids, Reason, compare
 
 KNOWN_S = 60.0
 """Seconds for which a study's patient is cached, in case this node misses a decision."""
@@ -161,7 +161,7 @@ class Patients(Component):
         return [*map(self.person, found.matches or (await self.search(query)).matches)]
 
     async def all_study_uids(self, person: Person) -> list[str] | None:
-        """A patient's studies, without linked patients'; None unless all members answered."""
+        """The studies with a patient's ID that may be theirs; None unless all members answered."""
         own = person.patient
         if not own.number:
             return [own.study_uid]
@@ -169,7 +169,11 @@ class Patients(Component):
         if found.truncated or _silent(found):
             return None
         patients = ((study_uid_of(each), patient_in(each.record)) for each in found.matches)
-        return [uid for uid, each in patients if are_identical(own, each) or are_same(own, each)]
+        return [
+            uid
+            for uid, each in patients
+            if may_be(each.patient_id, own.patient_id) and not compare(own, each).is_other
+        ]
 
     async def check_unused(self, patient: StudyPatient, accession: str) -> None:
         """Check that this clinic has not given the Patient ID or accession number to somebody else.
@@ -186,7 +190,7 @@ class Patients(Component):
                 found = await self.search(_query((tag, (value,))), local_only=True)
                 known = [patient_in(each.record) for each in found.matches]
                 known = [each for each in known if each.issuer == own.issuer]
-                if known and not any(are_same(own, each) for each in known):
+                if known and not any(compare(own, each).is_id_confirmed for each in known):
                     raise InUse(what, "Check it, and the name and birth date.")
 
     async def person_of(self, study_uid: str) -> Person:
@@ -397,12 +401,14 @@ class Patients(Component):
         """
         if not patient_name.strip("^= ") or not re.fullmatch(r"[0-9]{8}", birth_date):
             return ()
-        named = await self.name([StudyPatient("", self._issuer(), patient_name, birth_date)])
+        sought = StudyPatient("", self._issuer(), patient_name, birth_date)
+        named = await self.name([sought])
         found = await self.search(replace(_query((BIRTH_DATE, (birth_date,))), named=named))
         views = _patients(
             match
             for match in found.matches
-            if are_similar_names(patient_name, first_text(match.record, PATIENT_NAME))
+            if compare(sought, patient_in(match.record), Ids.LINKED)
+            in (Reason.EQUAL, Reason.SPELLING, Reason.UNIDENTIFIED)
         )
         own = self._issuer()
         return tuple(sorted(views, key=lambda view: view.issuer != own))
@@ -427,8 +433,7 @@ class Patients(Component):
             pairs = [
                 (one, other)
                 for one, other in pairs
-                if are_similar_names(one.patient_name, other.patient_name)
-                and one.birth_date == other.birth_date
+                if compare(_described(one), _described(other), Ids.LINKED).is_consistent
             ]
         if len(pairs) != 1:
             raise LocalFault(
@@ -573,7 +578,7 @@ def _patients(found: Iterable[Match]) -> tuple[PatientView, ...]:
     studies: dict[StudyPatient, int] = {}
     for patient in (patient_in(match.record) for match in found):
         if patient.number and patient.issuer:
-            first = next((each for each in studies if are_same(each, patient)), patient)
+            first = next((e for e in studies if compare(e, patient).is_probable), patient)
             studies[first] = studies.get(first, 0) + 1
     return tuple(
         PatientView(each.number, each.issuer, each.patient_name, each.birth_date, count)

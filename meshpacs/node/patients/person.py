@@ -1,16 +1,10 @@
 """Decides which studies are of one person, so that two people are never shown as one.
 
-Two clinics may give one Patient ID to two people, and files that are imported get this clinic's
-issuer, whoever has made them. So two studies are certainly of one person only if
-
-- Patient ID and issuer are equal, and name or birth date; or
-- an issuer is unknown, and Patient ID, name and birth date are equal; or
-- staff have confirmed it.
+It adds the decisions of staff to the comparison of `query/same_person.py`. A study is certainly of
+a person if the comparison makes that probable, or staff have confirmed it. Other studies with this
+Patient ID and issuer, and those of namesakes, are possibly of this person.
 
 Within one study, instances whose patients differ only in the issuer are of one person.
-
-Other studies with this Patient ID and issuer, or with a similar name and the same birth date, are
-possibly of this person.
 """
 
 from collections.abc import Iterable
@@ -28,12 +22,12 @@ from meshpacs.dataset.attributes import (
     tag_of,
 )
 from meshpacs.dataset.dates import parse_da
-from meshpacs.dataset.person_names import are_same_name, are_similar_names, fold_name
+from meshpacs.dataset.person_names import are_same_name, fold_name
 from meshpacs.node.patients.views import Relation, StudyPatient
 from meshpacs.query.matching import matches, universal
 from meshpacs.query.merge import Match
 from meshpacs.query.query import Query, Rules
-from meshpacs.query.same_person import compare
+from meshpacs.query.same_person import Ids, Reason, compare
 
 BIRTH_DATE = tag_of("PatientBirthDate")
 
@@ -68,7 +62,7 @@ def study_uid_of(match: Match) -> str:
 
 
 def are_identical(one: StudyPatient, other: StudyPatient) -> bool:
-    """Whether two patients differ at most in the case and accents of their names."""
+    """Whether two patients have the same data, so that no decision of staff can tell them apart."""
     return replace(one, patient_name=fold_name(one.patient_name)) == replace(
         other, patient_name=fold_name(other.patient_name)
     )
@@ -96,28 +90,22 @@ def are_same_at_one_issuer(one: StudyPatient, other: StudyPatient) -> bool:
 def is_named_by(patient: Known, named: Known) -> bool:
     """Whether a decision of staff about `named` is about a patient.
 
-    Restrictions follow links, so it is enough that the name or the birth date confirms the ID.
+    Restrictions follow links, so it is enough that the name or the birth date confirms the ID,
+    even a date that is a placeholder.
     """
     if isinstance(patient, PatientId) or isinstance(named, PatientId):
         return (patient.number, patient.issuer) == (named.number, named.issuer)
+    is_renamed = replace(patient, patient_name=named.patient_name) == named
+    if is_renamed and named.issuer and named.birth_date:
+        return True
     return patient == named or compare(patient, named).is_id_confirmed
 
 
 def is_meant(patient: StudyPatient, meant: StudyPatient, instead_of: StudyPatient) -> bool:
     """Of two patients that staff have judged, whether this one is `meant` and not the other."""
     return are_identical(patient, meant) or (
-        are_same(patient, meant) and not are_same(patient, instead_of)
+        is_named_by(patient, meant) and not is_named_by(patient, instead_of)
     )
-
-
-def _may_be_same(one: Known, other: StudyPatient) -> bool:
-    if one.number and one.issuer and (one.number, one.issuer) == (other.number, other.issuer):
-        return True
-    if isinstance(one, PatientId) or not are_similar_names(one.patient_name, other.patient_name):
-        return False
-    if one.birth_date and other.birth_date:
-        return one.birth_date == other.birth_date
-    return bool(one.number) and one.number == other.number
 
 
 class Person(Frozen):
@@ -164,14 +152,15 @@ class Person(Frozen):
         if any(is_meant(other, theirs, ours) for ours, theirs in self.rejected):
             return Relation.REJECTED
         if (
-            are_same(own, other)
-            or any(each == other or are_same(each, other) for each in self.linked)
+            compare(own, other).is_probable
+            or any(is_named_by(other, each) for each in self.linked)
             or self._is_of_same_clinic(match)
         ):
             return Relation.SAME
-        known: tuple[Known, ...] = (*self.described, *self.numbers)
-        possible = any(_may_be_same(each, other) for each in known)
-        return Relation.POSSIBLE if possible else Relation.OTHER
+        ids = {*self.numbers, *(each.patient_id for each in self.described)}
+        has_own_id = other.number and other.issuer and other.patient_id in ids
+        is_namesake = any(compare(e, other).is_same_or(Reason.NAMESAKE) for e in self.described)
+        return Relation.POSSIBLE if has_own_id or is_namesake else Relation.OTHER
 
     def _is_of_same_clinic(self, match: Match) -> bool:
         """Whether a match is from the same clinic and has the same Patient ID and name.
@@ -217,7 +206,8 @@ def are_one_person(people: Iterable[Person]) -> bool:
     def is_same(one: Person, other: Person) -> bool:
         relation = one.relation(other.study)
         return relation is Relation.SAME or (
-            relation is not Relation.REJECTED and are_same_at_one_issuer(one.patient, other.patient)
+            relation is not Relation.REJECTED
+            and compare(one.patient, other.patient, Ids.ONE_ISSUER).is_probable
         )
 
     return not different or any(all(is_same(one, each) for each in different) for one in different)

@@ -2,11 +2,14 @@
 
 from functools import partial
 
+import trio
+
 from meshpacs.archive.executor import ArchiveExecutor
 from meshpacs.common.disk import IndexDamaged
 from meshpacs.common.logger import log
 from meshpacs.common.workers import UNTIL_WOKEN, Worker
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.repair.scrubbing import PAUSE
 
 BUSY_S = 10.0
 """Maximum seconds that a step that fills an index waits for the archive to be idle."""
@@ -38,19 +41,25 @@ async def _check_archive(executor: ArchiveExecutor) -> None:
     archive = executor.archive
     while not archive.is_checked:
         await executor.check()
-    await executor.write(archive.join_split_studies)
+    await executor.write(archive.split_studies.join)
     while await executor.write(archive.settle_old_conflicts):
         pass
 
 
 async def _fill_index(context: NodeContext) -> None:
-    """Add the attributes that an earlier release has not indexed, while the archive is idle."""
+    """Add the attributes and patients that an earlier release has not indexed, while idle."""
     steps = 0
     while await context.executor.write(context.archive.fill_new_attributes):
         steps += 1
         await context.wait_for_others(BUSY_S)
     if steps:
         log.info("index_filled")
+    while True:
+        began_s = trio.current_time()
+        if not await context.executor.write(context.archive.split_studies.split_next):
+            return
+        await trio.sleep(PAUSE * (trio.current_time() - began_s))
+        await context.wait_for_others(BUSY_S)
 
 
 async def _index_terms(context: NodeContext) -> None:

@@ -17,8 +17,8 @@ import msgspec
 
 from meshpacs.common.logger import log
 from meshpacs.common.structs import Frozen
-from meshpacs.node.patients.person import are_same_at_one_issuer
 from meshpacs.node.patients.views import StudyPatient
+from meshpacs.query.same_person import Ids, compare
 
 IS_WRONG_ENTRY = """instr(document, CAST('"wrong_entry":true' AS BLOB))"""
 
@@ -175,7 +175,9 @@ def read_progress(file: Path, scheduled: Sequence[ScheduledStep]) -> list[Progre
 def _progress(
     scheduled: ScheduledStep, found: set[PerformedStep], ended: list[tuple[State, float]]
 ) -> Progress:
-    steps = [each for each in found if are_same_at_one_issuer(each.patient, scheduled.patient)]
+    steps = [
+        e for e in found if compare(e.patient, scheduled.patient, Ids.ONE_ISSUER).is_id_confirmed
+    ]
     steps.sort(key=lambda each: (each.start_date, each.start_time, each.changed_s))
     states = {
         state

@@ -23,7 +23,7 @@ from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.sqlite_store import SqliteStore
 from meshpacs.node.core.study_changes import Changed, StudyChanges
 from meshpacs.node.decisions.resolver import Outcome, Resolver, Subject
-from meshpacs.node.patients.person import are_same_at_one_issuer, patient_in
+from meshpacs.node.patients.person import patient_in
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.signed_notes.store import NoteStore
 from meshpacs.node.worklist.mpps_status import (
@@ -33,6 +33,7 @@ from meshpacs.node.worklist.mpps_status import (
     State,
     decode_step,
 )
+from meshpacs.query.same_person import Ids, compare
 
 KEPT_S = 30 * 24 * 3600
 """Seconds after its last change until a step is removed."""
@@ -276,14 +277,14 @@ class PerformedSteps(Component):
 
         listed, seen = await store.do(read)
 
-        def compare() -> tuple[set[str], int, int]:
+        def count() -> tuple[set[str], int, int]:
             found = context.archive.patients_of_instances(listed)
             here = {uid for _, uids in found for uid in uids}
             patients = ((replace(patient_in(record), study_uid=""), uids) for record, uids in found)
             other = sum(
                 len(uids)
                 for each, uids in patients
-                if not any(are_same_at_one_issuer(each, own) for own in step.spellings)
+                if not any(compare(each, own, Ids.ONE_ISSUER).is_probable for own in step.spellings)
             )
             # An instance may be rejected before it is listed, or hidden as soon as it arrives.
             erased = self._notes.erased(step.orders[0].study_uid, context.node, restricted=False)
@@ -291,7 +292,7 @@ class PerformedSteps(Component):
             missing = sum(not (erased and erased.covers(uid, Digest(b""))) for uid in absent)
             return here, missing, other
 
-        here, missing, other = await context.executor.read(compare) if listed else (set(), 0, 0)
+        here, missing, other = await context.executor.read(count) if listed else (set(), 0, 0)
         if not here <= seen:
             update = "UPDATE steps SET seen = ? WHERE uid = ?"
             with logged("performed_steps_not_updated"):  # a full disk must not hide the counts

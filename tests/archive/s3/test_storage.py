@@ -18,6 +18,7 @@ from meshpacs.common.disk import BucketUnavailable, DiskReserveReached
 from meshpacs.common.errors import Damaged, LocalFault, Unavailable
 from meshpacs.node.replication.storage_proofs import prove
 from testbed.seaweedfs import ACCESS_KEY, BUCKET, SECRET_KEY
+from tests.archive.versions.test_split_studies import as_of_earlier_release, never_split
 from tests.dataset.small_files import blobs, dataset, instance, store, take
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(240)]
@@ -479,3 +480,13 @@ def test_a_folder_of_release_0_3_0_is_claimed_by_its_home_but_not_by_a_restored_
     site.put_away(image(3))
     assert (other.archive.s3.is_read_only, len(site.objects)) == (True, 2)
     assert site.files.bucket(site.address).writer() == site.files.writer_id != ""
+
+
+def test_a_strangers_series_is_found_in_the_bucket_after_an_update(site, monkeypatch):
+    with monkeypatch.context() as earlier:
+        earlier.setattr("meshpacs.archive.index.writer.is_another_persons", never_split)
+        site.put_away(image(1), instance("1.2", series="3.9", PatientName="Fremd^Karl"))
+    as_of_earlier_release(site.home)
+    site.restart()
+    site.archive.split_studies.split_next()
+    assert site.archive.split_studies.with_two_patients() == [STUDY]

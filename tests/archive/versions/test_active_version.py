@@ -84,7 +84,7 @@ def test_images_of_another_patient_in_a_corrected_study_keep_their_name(archive:
         str(row.record[NUMBER][0]) + str(row.record[NAME][0])
         for row in archive.search(Query(Level.STUDY)).rows
     }
-    assert shown == {"7Muster^Eva", "8Mutser^Eva"}
+    assert shown == {"7Muster^Eva", "7Other^Ann", "8Mutser^Eva"}
     assert b"Muster^Eva" in delivered(archive, "1.2")
     assert b"Mutser^Eva" in delivered(archive, "1.3")
     assert b"Other^Ann" in delivered(archive, "1.4")

@@ -1,13 +1,19 @@
-"""Studies that earlier versions have split are one again."""
+"""A study has one row for each person, whichever release has stored it."""
 
+import sqlite3
+from contextlib import closing
 from pathlib import Path
 from unittest import mock
 
+import pytest
+
 from meshpacs.archive.archive import Archive
 from meshpacs.archive.index import writer as index_writer
+from meshpacs.archive.versions import split_studies
 from meshpacs.dataset.attributes import Level
 from meshpacs.query.query import Query
 from tests.dataset.small_files import instance, tag_of, take
+from tests.patient_pairs import PAIRS, each_pair, keywords
 
 COUNT = tag_of("NumberOfStudyRelatedInstances")
 
@@ -27,8 +33,8 @@ def test_split_studies_are_joined_and_others_stay(tmp_path: Path) -> None:
                 take(archive, instance(f"1.2.{n}", study="2.2", series=f"3.{n}", PatientID=number))
         entries = archive.study_entries("2.1")
         assert len(archive.search(Query(Level.STUDY)).rows) == 5
-        assert archive.join_split_studies() == 2
-        assert archive.join_split_studies() == 0
+        assert archive.split_studies.join() == 2
+        assert archive.split_studies.join() == 0
         rows = archive.search(Query(Level.STUDY)).rows
         assert sorted(row.record[COUNT] for row in rows) == [("1",), ("1",), ("6",)]
         (row,) = [row for row in rows if row.record[COUNT] == ("6",)]
@@ -37,3 +43,77 @@ def test_split_studies_are_joined_and_others_stay(tmp_path: Path) -> None:
         assert archive.study_entries("2.1") == entries
         assert len(archive.search(Query(Level.SERIES)).rows) == 6
         assert archive.counts().patients == 3
+
+
+def add(archive, *patients, study="2.1"):
+    for n, patient in enumerate(patients):
+        texts = keywords(patient) | {"PatientName": patient.patient_name.replace("ü", "ue")}
+        take(archive, instance(f"{study}.1.{n}", study=study, series=f"{study}.1", **texts))
+
+
+def counts(archive):
+    return sorted(int(row.record[COUNT][0]) for row in archive.search(Query(Level.STUDY)).rows)
+
+
+def as_of_earlier_release(folder):
+    (index,) = folder.rglob("index.sqlite")
+    with closing(sqlite3.connect(index)) as con, con:
+        con.execute("DELETE FROM facts WHERE name = 'uncompared'")
+
+
+def never_split(_study, _instance):
+    return False
+
+
+def split_by_name(study, record):
+    return index_writer._names(index_writer.unpack(study)) != index_writer._names(record)
+
+
+@each_pair
+@pytest.mark.parametrize("earlier_rule", [None, never_split, split_by_name])
+def test_only_another_person_or_id_splits_a_new_or_stored_study(tmp_path, pair, earlier_rule):
+    rule = earlier_rule or index_writer.is_another_persons
+    with (
+        Archive.open(tmp_path / "a") as archive,
+        mock.patch.object(index_writer, "is_another_persons", rule),
+    ):
+        add(archive, pair.one, pair.other, pair.one)
+        entries = archive.study_entries("2.1")
+    if earlier_rule:
+        as_of_earlier_release(tmp_path)
+    with Archive.open(tmp_path / "a") as archive:
+        archive.split_studies.join()
+        assert not archive.split_studies.split_next()
+        are_two = pair.verdict == "other" or pair.one.number != pair.other.number
+        assert counts(archive) == ([1, 2] if are_two else [3])
+        assert archive.split_studies.with_two_patients() == (["2.1"] if are_two else [])
+        assert archive.study_entries("2.1") == entries
+
+
+RELATIVES = next(each for each in PAIRS if each.verdict == "other")
+
+
+def test_an_instance_joins_the_same_person_before_a_doubtful_one(tmp_path):
+    with Archive.open(tmp_path / "a") as archive:
+        other = RELATIVES.other
+        add(archive, RELATIVES.one, other, other, other._replace(birth_date=""))
+        assert counts(archive) == [1, 3]
+
+
+@pytest.mark.parametrize("limit", ["FILES_AT_ONCE", "ROWS_AT_ONCE"])
+def test_stored_studies_are_compared_once_across_restarts(tmp_path, monkeypatch, limit):
+    monkeypatch.setattr(split_studies, limit, 2)
+    with (
+        Archive.open(tmp_path / "a") as archive,
+        mock.patch.object(index_writer, "is_another_persons", never_split),
+    ):
+        for study in ("2.1", "2.2"):
+            add(archive, RELATIVES.one, RELATIVES.other, study=study)
+    as_of_earlier_release(tmp_path)
+    for study, has_more in (("2.2", True), ("2.1", False)):
+        with Archive.open(tmp_path / "a") as archive:
+            assert archive.split_studies.split_next() == has_more
+            assert archive.split_studies.with_two_patients() == [study]
+    monkeypatch.delattr(split_studies, "read_header")
+    with Archive.open(tmp_path / "a") as archive:
+        assert not archive.split_studies.split_next()

@@ -157,7 +157,7 @@ async def test_another_name_and_birth_date_under_one_id_are_two_patients_at_all_
     await node.take_in(tmp_path / "b", of_one_study("1", name, born))
     other = await mesh.member("Ost", node)
     await other.fetch("1.7")
-    assert node.service.context.archive.join_split_studies() == 0
+    assert node.service.context.archive.split_studies.join() == 0
     assert len(await people(node)) == len(await people(other)) == count
     found = await other.service.finder.find_quickly(Query(Level.STUDY, ((PATIENT_ID, ("70",)),)))
     sizes = [each.record[tag_of("NumberOfStudyRelatedInstances")] for each in found.matches]

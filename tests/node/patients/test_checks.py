@@ -1,4 +1,4 @@
-"""New homes have an Issuer of Patient ID, and older ones are asked for it."""
+"""Older homes are asked for an Issuer of Patient ID, and studies of two people are reported."""
 
 import pytest
 
@@ -6,7 +6,11 @@ from meshpacs.common.ids import NodeId
 from meshpacs.common.problems import Health
 from meshpacs.mesh.signed_notes.study_notes import Act
 from meshpacs.node.core.init_join import default_issuer
+from meshpacs.node.corrections.patient_corrections import typed_values
+from tests.archive.versions.test_split_studies import as_of_earlier_release, never_split
+from tests.features.practice_software.results.practice import image
 from tests.node.ownership.test_handovers import states
+from tests.node.rejections.test_rejections import send
 from tests.node.restrictions.test_covered_studies import notes
 from tests.node.whole_nodes import local_mesh, study
 from tests.waiting import until
@@ -56,3 +60,27 @@ async def test_a_clinic_that_joins_again_is_told_its_issuer_and_keeps_its_restri
         await new.service.restrictions.catch_up()
         await new.take_in(tmp_path / "2", {"2": study(2)})
         assert not (await nord.find()).matches
+
+
+async def test_two_people_that_were_stored_as_one_are_reported_until_corrected(
+    tmp_path, monkeypatch
+):
+    async def reported():
+        notes = (await nord.service.health.report()).notes
+        return [each.what for each in notes if "two patients" in each.what]
+
+    async with local_mesh(tmp_path) as mesh:
+        nord = await mesh.founder()
+        with monkeypatch.context() as earlier:
+            earlier.setattr("meshpacs.archive.index.writer.is_another_persons", never_split)
+            await send(nord, image("1.1"))
+            await send(nord, image("1.1", 2, PatientName="Fremd^Karl", PatientBirthDate=""))
+        assert await reported() == []
+        await nord.stop()
+        as_of_earlier_release(tmp_path)
+        await nord.start()
+        await until(nord.context.archive.split_studies.with_two_patients)
+        assert await reported() == ["These studies have images of two patients: 1.1."]
+        values = typed_values("Müller, Eva", None, "1970-01-31", None)
+        await nord.service.patient_corrections.correct("1.1", "", values, confirmed=True)
+        assert await reported() == []

@@ -111,17 +111,17 @@ async def test_a_link_is_for_one_of_two_people_with_one_id(tmp_path):
 
 def test_a_rejection_parts_patients_that_the_data_makes_one_and_keeps_their_links_apart(tmp_path):
     anna, there = study("1.1", issuer="NORD", **ANNA), study("1.3", "K-8", "SUED", **ANNA)
-    twin = study("1.2", issuer="NORD", **ANNA | {"PatientName": "Muster^Berta"})
+    namesake = study("1.2", issuer="NORD", **ANNA | {"PatientName": "Anders^Anna"})
     links = PatientLinks(tmp_path / "patients.json")
-    one, other, far = (patient_in(each.record) for each in (anna, twin, there))
+    one, other, far = (patient_in(each.record) for each in (anna, namesake, there))
     links.decide(one, far, "eva", same=True)
-    assert links.person(twin).has(anna)
+    assert links.person(namesake).has(anna)
     links.decide(one, other, "eva", same=False)
-    assert [links.person(anna).relation(each) for each in (twin, there)] == ["rejected", "same"]
-    assert [links.person(twin).has(each) for each in (anna, there)] == [False, False]
-    assert not links.person(there).has(twin)
+    assert [links.person(anna).relation(each) for each in (namesake, there)] == ["rejected", "same"]
+    assert [links.person(namesake).has(each) for each in (anna, there)] == [False, False]
+    assert not links.person(there).has(namesake)
     links.decide(other, one, "eva", same=None)
-    assert links.person(twin).has(anna)
+    assert links.person(namesake).has(anna)
 
 
 def test_links_of_the_last_release_still_apply(tmp_path):

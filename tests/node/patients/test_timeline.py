@@ -6,7 +6,10 @@ from meshpacs.common.errors import Unavailable
 from meshpacs.node.corrections.patient_corrections import typed_values
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.patients.timeline import find_timeline
+from tests.features.practice_software.results.practice import image
+from tests.node.rejections.test_rejections import send
 from tests.node.whole_nodes import local_mesh
+from tests.patient_pairs import each_pair, keywords
 from tests.web.page.test_patients import ANNA, file
 
 
@@ -64,3 +67,14 @@ async def test_queries_that_fail_together_give_one_error(tmp_path):
         nord.service.patients.search = refuse
         with pytest.raises(Unavailable):
             await relations(nord, "1.1")
+
+
+@each_pair
+@pytest.mark.filterwarnings("ignore:Invalid value for VR DA")
+async def test_a_prior_is_as_certain_as_the_manual_says(tmp_path, pair):
+    async with local_mesh(tmp_path) as mesh:
+        nord = await mesh.founder()
+        await send(nord, image("1.1", **keywords(pair.one)))
+        await send(nord, image("1.2", **keywords(pair.other)))
+        expected = {"certain": "same", "possible": "possible", "no": None}[pair.prior]
+        assert (await relations(nord, "1.1")).get("1.2") == expected
