@@ -260,11 +260,11 @@ class SharedStudies:
                 digests.setdefault(keeper, _Digests()).kept ^= total.versions()[self._node]
             else:
                 sets[()] += total.studies
-        for owner, versions in self._ending_last_copies(members).items():
+        for owner, ending in self._ending_last_copies(members).items():
             if owner in digests or len(digests) < holder_sets.MOST_PARTNERS:
                 # Without any `kept` the owner is not asked, and may have lost its disk unnoticed.
                 of_owner = digests.setdefault(owner, _Digests())
-                of_owner.kept = of_owner.kept or versions
+                of_owner.kept = of_owner.kept or ending
             else:
                 sets[()] += 1
         partners = tuple(
