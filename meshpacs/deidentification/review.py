@@ -193,7 +193,17 @@ class Review:
         def read(con: sqlite3.Connection) -> ReviewView:
             if not store.setting(con, "is_ready"):
                 fault = from_stored(store.setting(con, "fault", ""))
-                return ReviewView(self.done, self.total, False, 0, (), (), (), (), fault)
+                return ReviewView(
+                    done=self.done,
+                    total=self.total,
+                    is_ready=False,
+                    instances=0,
+                    words=(),
+                    series=(),
+                    left_out=(),
+                    warnings=(),
+                    fault=fault,
+                )
             series = store.all_series(con)
             shown = sorted(
                 filter(store.can_be_taken, series),
@@ -209,10 +219,15 @@ class Review:
             }
             total = sum(each.instances for each in series)
             return ReviewView(
-                total, total, True, sum(each.instances for each in series if not each.why),
-                tuple(store.words(con)), tuple(shown), tuple(store.left_out(con, series)),
-                tuple(name for name, holds in warnings.items() if holds),
-            )  # fmt: skip
+                done=total,
+                total=total,
+                is_ready=True,
+                instances=sum(each.instances for each in series if not each.why),
+                words=tuple(store.words(con)),
+                series=tuple(shown),
+                left_out=tuple(store.left_out(con, series)),
+                warnings=tuple(name for name, holds in warnings.items() if holds),
+            )
 
         return await self.do(read)
 

@@ -245,12 +245,27 @@ def all_series(con: Connection, scope: str | None = None) -> list[SeriesView]:
         shown = (digest, sorted(found), *sorted(suspects))
         version = "v" + hashlib.sha256(encode(shown)).hexdigest()[:6]
         view = SeriesView(
-            key, version, study, facts.series_uid, facts.modality, facts.description,
-            facts.model.strip(), facts.columns, facts.rows, instances, len(read),
-            tuple(sorted(found - choice.removed | choice.added)), facts.may_have_text,
-            facts.may_show_face, is_searched, is_looked_at, why, missing=facts.missing,
-            suspects=tuple(sorted(suspects)), lost=facts.lost,
-        )  # fmt: skip
+            id=key,
+            version=version,
+            study_uid=study,
+            series_uid=facts.series_uid,
+            modality=facts.modality,
+            description=facts.description,
+            model=facts.model.strip(),
+            columns=facts.columns,
+            rows=facts.rows,
+            instances=instances,
+            pictures=len(read),
+            masks=tuple(sorted(found - choice.removed | choice.added)),
+            may_have_text=facts.may_have_text,
+            may_show_face=facts.may_show_face,
+            is_searched=is_searched,
+            is_looked_at=is_looked_at,
+            why=why,
+            missing=facts.missing,
+            suspects=tuple(sorted(suspects)),
+            lost=facts.lost,
+        )
         views.append(((study, facts.number, facts.series_uid, key), view))
     return [view for _, view in sorted(views, key=lambda each: each[0])]
 

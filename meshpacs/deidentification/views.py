@@ -12,7 +12,7 @@ class WordView(Frozen):
     example: str
 
 
-class SeriesView(Frozen):
+class SeriesView(Frozen, kw_only=True):
     """The instances of a series that have one image size."""
 
     id: str
@@ -58,7 +58,7 @@ class LeftOutView(Frozen):
     """The id of a `SeriesView`, if a decision can include the series again."""
 
 
-class ReviewView(Frozen):
+class ReviewView(Frozen, kw_only=True):
     done: int
     total: int
     """Steps of the preparation: instances, and then pictures for OCR."""

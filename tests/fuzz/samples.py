@@ -574,7 +574,20 @@ def messages(mesh: SampleMesh) -> list[Message]:
         WantCount("lung"),
         Count(140, 99),
         FindCases("lung", b"like", (900, "1.2")),
-        FoundCases((CaseRow("1.2", 900, "Pneumonia", "", "CT", "063Y", "F", b"jpeg"),)),
+        FoundCases(
+            (
+                CaseRow(
+                    study_uid="1.2",
+                    rank=900,
+                    diagnosis="Pneumonia",
+                    discussion="",
+                    modality="CT",
+                    age="063Y",
+                    sex="F",
+                    jpeg=b"jpeg",
+                ),
+            )
+        ),
         OpenCollection(b"signed", b"digest"),
         CollectionState(CollectionStatus.OPEN, "", b"release"),
         AskTrace(bytes(16)),

@@ -220,8 +220,28 @@ DISK_IMPORT = DiskImportView(
 
 POPULAR = PopularView(
     (
-        PopularStudyView("1.2.3.1", "Nord", 2.96, 3, 0, 3, 3, 1, "demand"),
-        PopularStudyView("1.2.3.2", "Süd", 0.5, 1, 14, 2, 2, 0, "least"),
+        PopularStudyView(
+            study_uid="1.2.3.1",
+            coordinator="Nord",
+            demand=2.96,
+            clinics=3,
+            days_ago=0,
+            wanted=3,
+            copies=3,
+            cached=1,
+            reason="demand",
+        ),
+        PopularStudyView(
+            study_uid="1.2.3.2",
+            coordinator="Süd",
+            demand=0.5,
+            clinics=1,
+            days_ago=14,
+            wanted=2,
+            copies=2,
+            cached=0,
+            reason="least",
+        ),
     ),
     unheard=("West",),
     outdated=("Ost",),

@@ -321,7 +321,7 @@ class Migration:
 
     async def _view(self) -> MigrationView:
         if not self.settings.source:
-            return MigrationView(Phase.NONE, len(self._unreleased))
+            return MigrationView(phase=Phase.NONE, unreleased=len(self._unreleased))
         # First the state, so that the counts are not older than a phase that says they are final.
         progress, work, store = copy(self._progress), self._work, self._running_store()
         settings, totals = progress.settings, await store.totals()
@@ -334,17 +334,32 @@ class Migration:
             phase = Phase.LISTING if work is None else work.phase(waiting.studies)
         remarks, is_over = await store.remark_totals(), phase in ENDS
         view = MigrationView(
-            phase, len(self._unreleased), settings.source, settings.user, settings.method,
-            settings.hours, settings.speed, settings.parallel, settings.follow,
-            settings.release_new, every.studies, progress.completeness, copied.studies,
-            waiting.studies, self._failed, totals[State.LEFT_OUT].studies, every.instances,
-            every.size_bytes, None if every.uncounted else every.expected,
+            phase=phase,
+            unreleased=len(self._unreleased),
+            source=settings.source,
+            user=settings.user,
+            method=settings.method,
+            hours=settings.hours,
+            speed=settings.speed,
+            parallel=settings.parallel,
+            follow=settings.follow,
+            release_new=settings.release_new,
+            listed=every.studies,
+            completeness=progress.completeness,
+            copied=copied.studies,
+            waiting=waiting.studies,
+            failed=self._failed,
+            left_out=totals[State.LEFT_OUT].studies,
+            copied_instances=every.instances,
+            copied_bytes=every.size_bytes,
+            expected_instances=None if every.uncounted else every.expected,
             obstacle=work.obstacle if work else self._fault,
             failures=await store.reasons(State.FAILED, SHOWN_FAILURES),
-            remarks=remarks, tally=await _tally(store, totals) if is_over else None,
+            remarks=remarks,
+            tally=await _tally(store, totals) if is_over else None,
             remarked={each: await store.remarked(each, SHOWN_FAILURES) for each in remarks},
             verification=await self._verification(progress, store, every.verified),
-        )  # fmt: skip
+        )
         if not copied.instances:
             return view
         rest = (waiting.expected - waiting.instances) * copied.size_bytes // copied.instances

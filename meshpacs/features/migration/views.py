@@ -91,7 +91,7 @@ class VerificationView(Frozen):
     """Whether the comparison has ended, and the studies differ only by decisions made here."""
 
 
-class MigrationView(Frozen):
+class MigrationView(Frozen, kw_only=True):
     """A migration. Counts are of studies, unless their name says otherwise."""
 
     phase: Phase

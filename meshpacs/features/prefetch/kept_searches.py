@@ -176,9 +176,17 @@ class KeptSearches(Component):
         arrived = tuple(uid for uid in search.wanted if is_known and uid not in plan.lacking)
         awaited = tuple(sorted(map(self._context.name_of, plan.silent)))
         return KeptSearchView(
-            search.id, search.user, search.text, search.keys, search.state, search.made_s * SECOND,
-            search.until_s * SECOND, arrived, len(plan.lacking), awaited,
-        )  # fmt: skip
+            id=search.id,
+            user=search.user,
+            text=search.text,
+            keys=search.keys,
+            state=search.state,
+            made_us=search.made_s * SECOND,
+            expires_us=search.until_s * SECOND,
+            arrived=arrived,
+            coming=len(plan.lacking),
+            awaited=awaited,
+        )
 
     # ------------------------------------------------------------ for the prefetch
 

@@ -32,7 +32,7 @@ class KeptState(StrEnum):
     """The search is not repeated while its patient is restricted."""
 
 
-class KeptSearchView(Frozen):
+class KeptSearchView(Frozen, kw_only=True):
     """A search that the node repeats when an absent clinic returns."""
 
     id: str

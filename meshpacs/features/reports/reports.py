@@ -177,10 +177,18 @@ class Reports(Component):
                 had = series_and_modalities(await self._unchanged(study_uid, digest))
             final = [e.uid for e in earlier.values() if e.status.is_final and not e.is_withdrawn]
             report = ReportView(
-                uid, study_uid, text, signer, context.config.config.name, wall_us(), key_images,
-                final[-1] if final else "", is_addendum=bool(final), key_views=key_views,
+                uid=uid,
+                study_uid=study_uid,
+                text=text,
+                signer=signer,
+                clinic=context.config.config.name,
+                signed_us=wall_us(),
+                key_images=key_images,
+                predecessor=final[-1] if final else "",
+                is_addendum=bool(final),
+                key_views=key_views,
                 coverage=coverage_of(had),
-            )  # fmt: skip
+            )
             if is_ours := self._ownership.is_ours(origin.origin):
                 await self._archived.add(report)
             elif self._ownership.has_left(self._ownership.owner_of(origin.origin)):
@@ -236,7 +244,9 @@ class Reports(Component):
         check_size(text, ())
         if not text and not is_pdf_file(pdf):
             raise LocalFault("The report is not a PDF document.")
-        version = version or ReportView("", "", "", "", "", wall_us())
+        version = version or ReportView(
+            uid="", study_uid="", text="", signer="", clinic="", signed_us=wall_us()
+        )
         kind = version.status.value + " addendum" * version.is_addendum
         report = replace(
             version, uid=uid_from(ascii((study_uid, key, kind, text, sha256(pdf).hexdigest()))),

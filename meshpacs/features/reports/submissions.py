@@ -159,11 +159,18 @@ class Submissions(Component):
             views = _views_in(sent.key_views)
             check_size(text, sent.key_images, views)
             report = ReportView(
-                sent.uid, study_uid, text, sent.signer, clinic,
-                min(max(sent.signed_us, 0), wall_us()), sent.key_images, sent.predecessor,
-                is_addendum=bool(sent.predecessor), key_views=views,
+                uid=sent.uid,
+                study_uid=study_uid,
+                text=text,
+                signer=sent.signer,
+                clinic=clinic,
+                signed_us=min(max(sent.signed_us, 0), wall_us()),
+                key_images=sent.key_images,
+                predecessor=sent.predecessor,
+                is_addendum=bool(sent.predecessor),
+                key_views=views,
                 coverage=sent.coverage if sent.coverage and is_coverage(sent.coverage) else "",
-            )  # fmt: skip
+            )
             _, is_new = await self.archived.add(report)
             if is_new:
                 user = ActingUser(sent.user[:MAX_NAME_CHARACTERS] or clinic)

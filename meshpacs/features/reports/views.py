@@ -44,7 +44,7 @@ class ReportSource(StrEnum):
     """Another program has made the DICOM instance."""
 
 
-class ReportView(Frozen):
+class ReportView(Frozen, kw_only=True):
     """A signed or received report."""
 
     uid: str

@@ -108,11 +108,20 @@ def report(member: Member, own: str, path: Path, offset_us: Micros | None, relay
     fine = Problem(Health.FINE, "The path to {name} works.").format(name=name)
     first, finding = failures[0] if failures else (None, fine)
     return PingView(
-        member.node, name, first, finding, tuple(views), route, relay,
-        tuple(_notes(member, path, route, relay)), path.round_trip_us, offset_us,
-        min(filter(None, (path.out.mtu, path.back.mtu)), default=None),
-        path.out.bytes_per_s, path.back.bytes_per_s,
-    )  # fmt: skip
+        node=member.node,
+        name=name,
+        failed=first,
+        finding=finding,
+        steps=tuple(views),
+        route=route,
+        relay=relay,
+        notes=tuple(_notes(member, path, route, relay)),
+        round_trip_us=path.round_trip_us,
+        clock_offset_us=offset_us,
+        mtu=min(filter(None, (path.out.mtu, path.back.mtu)), default=None),
+        bytes_out_per_s=path.out.bytes_per_s,
+        bytes_in_per_s=path.back.bytes_per_s,
+    )
 
 
 def _steps(

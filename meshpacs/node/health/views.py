@@ -177,7 +177,7 @@ class PingStepView(Frozen):
     """The address or the measured value, for users."""
 
 
-class PingView(Frozen):
+class PingView(Frozen, kw_only=True):
     """The report of `meshpacs ping`. A value that was not measured is None."""
 
     node: NodeId

@@ -56,14 +56,14 @@ class Timeline(Frozen):
         for match, relation in self.studies:
             record = match.record
             yield PriorView(
-                study_uid_of(match),
-                relation,
-                patient_in(record),
-                stripped_text(record, tag_of("StudyDate")),
-                stripped_text(record, tag_of("StudyTime")),
-                stripped_text(record, tag_of("StudyDescription")),
-                tuple(map(str, record.get(tag_of("ModalitiesInStudy"), ()))),
-                tuple(names.get(node) or short(node) for node in match.holders),
+                study_uid=study_uid_of(match),
+                relation=relation,
+                patient=patient_in(record),
+                date=stripped_text(record, tag_of("StudyDate")),
+                time=stripped_text(record, tag_of("StudyTime")),
+                description=stripped_text(record, tag_of("StudyDescription")),
+                modalities=tuple(map(str, record.get(tag_of("ModalitiesInStudy"), ()))),
+                holders=tuple(names.get(node) or short(node) for node in match.holders),
             )
 
 

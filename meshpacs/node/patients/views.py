@@ -103,7 +103,7 @@ class MatchView(Frozen):
     relation: Relation
 
 
-class PriorView(Frozen):
+class PriorView(Frozen, kw_only=True):
     """A study in a patient's timeline."""
 
     study_uid: str

@@ -45,7 +45,7 @@ class RejectionState(StrEnum):
     WITHDRAWN = "withdrawn"
 
 
-class RejectionView(Frozen):
+class RejectionView(Frozen, kw_only=True):
     """A rejection note that this clinic has received."""
 
     note_uid: str
@@ -315,7 +315,13 @@ class Rejections:
             elif rejection.hidden == rejection.instances and not rejection.why:
                 state = RejectionState.APPLIED
         return RejectionView(
-            rejection.note_uid, rejection.study_uid, rejection.reason, rejection.sender,
-            rejection.at_us, len(rejection.instances), hidden, state,
-            rejection.why if state is RejectionState.WAITING else "",
-        )  # fmt: skip
+            note_uid=rejection.note_uid,
+            study_uid=rejection.study_uid,
+            reason=rejection.reason,
+            sender=rejection.sender,
+            at_us=rejection.at_us,
+            instances=len(rejection.instances),
+            hidden=hidden,
+            state=state,
+            why=rejection.why if state is RejectionState.WAITING else "",
+        )

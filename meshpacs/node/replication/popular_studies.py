@@ -95,11 +95,18 @@ class PopularStudies:
     def _views(self, node: NodeId, studies: Iterable[PopularStudy]) -> list[PopularStudyView]:
         return [
             PopularStudyView(
-                each.study_uid, self._context.name_of(node), each.demand / 100, each.clinics,
-                each.days_ago, each.wanted, each.copies, each.cached, each.reason.name.lower(),
+                study_uid=each.study_uid,
+                coordinator=self._context.name_of(node),
+                demand=each.demand / 100,
+                clinics=each.clinics,
+                days_ago=each.days_ago,
+                wanted=each.wanted,
+                copies=each.copies,
+                cached=each.cached,
+                reason=each.reason.name.lower(),
             )
             for each in studies
-        ]  # fmt: skip
+        ]
 
     async def _most_used(self, only: str = "") -> tuple[PopularStudy, ...]:
         store, config = self._store(), self._context.config.config

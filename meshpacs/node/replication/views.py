@@ -119,7 +119,7 @@ class CopiesView(Frozen):
     """None unless some members close, and others are always on and have answered."""
 
 
-class PopularStudyView(Frozen):
+class PopularStudyView(Frozen, kw_only=True):
     """The demand for a study, and its copies."""
 
     study_uid: str

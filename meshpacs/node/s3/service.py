@@ -34,7 +34,7 @@ FREE_BYTES = 2 * LOW_DISK_BYTES
 """Disk space that the cache shrinks to keep free, so that there is enough space for copies."""
 
 
-class S3View(Frozen):
+class S3View(Frozen, kw_only=True):
     """Where the images are."""
 
     bucket: str
@@ -158,12 +158,24 @@ class S3Service:
             tally = s3.tally(to_bucket=bool(config.s3))
             failed = len(s3.failed(to_bucket=bool(config.s3)))
             lost = self._context.archive.counts(only_losses=True).losses
+            uploaded, uploaded_bytes = s3.uploaded()
             return S3View(
-                bucket, config.s3, *s3.uploaded(),
-                backlog.waiting, backlog.waiting_bytes, backlog.cached_bytes,
-                int(config.s3_cache_gib * GIB), backlog.deletions,
-                lost, comparing, s3.files.is_key_saved(), str(fault or ""), failed, tally,
-            )  # fmt: skip
+                bucket=bucket,
+                wanted=config.s3,
+                uploaded=uploaded,
+                uploaded_bytes=uploaded_bytes,
+                waiting=backlog.waiting,
+                waiting_bytes=backlog.waiting_bytes,
+                cached_bytes=backlog.cached_bytes,
+                cache_limit_bytes=int(config.s3_cache_gib * GIB),
+                deletions=backlog.deletions,
+                lost=lost,
+                comparing=comparing,
+                key_saved=s3.files.is_key_saved(),
+                problem=str(fault or ""),
+                failed=failed,
+                tally=tally,
+            )
 
         return await self._context.executor.read(read)
 

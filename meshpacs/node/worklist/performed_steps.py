@@ -56,7 +56,7 @@ class TooManySteps(LocalFault):
     """The file has reached a limit."""
 
 
-class PerformedView(Frozen):
+class PerformedView(Frozen, kw_only=True):
     """A performed step, with the whereabouts of the instances that the modality has listed."""
 
     uid: str
@@ -261,10 +261,20 @@ class PerformedSteps(Component):
         with suppress(ArchiveMissing):  # the worklist works without it
             await self._wait_hidden(step.orders[0].study_uid)
             counts = await self._count(step)
+        listed, missing, removed, other_patient = counts
         return PerformedView(
-            step.uid, step.state, step.station, step.start_date, step.start_time, step.end_time,
-            step.reason, *counts,
-        )  # fmt: skip
+            uid=step.uid,
+            state=step.state,
+            station=step.station,
+            start_date=step.start_date,
+            start_time=step.start_time,
+            end_time=step.end_time,
+            reason=step.reason,
+            listed=listed,
+            missing=missing,
+            removed=removed,
+            other_patient=other_patient,
+        )
 
     async def _count(self, step: PerformedStep) -> tuple[int, int, int, int]:
         """The counts of `PerformedView`. Remembers which instances are in the archive."""

@@ -42,7 +42,15 @@ async def test_only_a_final_report_counts_also_beside_an_older_copy(tmp_path):
                 "1.3",
                 "k",
                 content,
-                ReportView("", "", "", "", "", 1, status=ReportStatus.PRELIMINARY),
+                ReportView(
+                    uid="",
+                    study_uid="",
+                    text="",
+                    signer="",
+                    clinic="",
+                    signed_us=1,
+                    status=ReportStatus.PRELIMINARY,
+                ),
             )
         await nord.service.attachments.attach("1.4", PDF, "18748-4")
         await reports.save_draft(DraftView("d", "1.4", "max", "Stays at Nord"))

@@ -61,7 +61,15 @@ async def test_a_report_and_its_addendum_are_valid_and_keep_their_text(nord, tmp
 
 
 async def receive(reports, content, signer="", signed_us=0, **values):
-    version = ReportView("", "", "", signer, "", signed_us or wall_us(), **values)
+    version = ReportView(
+        uid="",
+        study_uid="",
+        text="",
+        signer=signer,
+        clinic="",
+        signed_us=signed_us or wall_us(),
+        **values,
+    )
     uid = await reports.receive("1.1", "k", content, version)
     return next(each for each in await reports.stored("1.1") if each.uid == uid)
 

@@ -32,8 +32,18 @@ PLAN = EraseView(
     traces=TracesView(1, 2, SOME, SOME), names={NODE: SOME[0]},
 )  # fmt: skip
 ERASURE = ErasureView("ab", "1.1", NODE, "Nord", "test", 1, 2, "applies", RECEIPTS, kept_by="Nord")
-OPT_OUT = OptOutView(PatientId("7", ""), "eva", 1, (), 1, SOME, (Receipt("lungs", "Lab", 2, 1),))
-MIGRATION = MigrationView(Phase.COPYING, 0, completeness=Completeness.CUT_OFF, fits=False)
+OPT_OUT = OptOutView(
+    patient=PatientId("7", ""),
+    by="eva",
+    at_us=1,
+    names=(),
+    studies=1,
+    other_owners=SOME,
+    receipts=(Receipt("lungs", "Lab", 2, 1),),
+)
+MIGRATION = MigrationView(
+    phase=Phase.COPYING, unreleased=0, completeness=Completeness.CUT_OFF, fits=False
+)
 
 
 @pytest.mark.parametrize(
@@ -53,7 +63,23 @@ MIGRATION = MigrationView(Phase.COPYING, 0, completeness=Completeness.CUT_OFF, f
         (lambda view: dict(opt_out_findings(view)), OPT_OUT, 3),
         (
             request_findings,
-            OwnPartView("", "", "", 0, 0, "", 1, 1, 1, 0, SOME, 1, 1, SOME, True),
+            OwnPartView(
+                decision="",
+                reason="",
+                work="",
+                done=0,
+                total=0,
+                review="",
+                release=1,
+                studies=1,
+                withdrawn=1,
+                left_out=0,
+                unconfirmed=SOME,
+                new_patients=1,
+                new_studies=1,
+                rare_words=SOME,
+                is_partial=True,
+            ),
             3,
         ),
         (migration_findings, MIGRATION, 3),

@@ -171,7 +171,9 @@ def _version(
     others = name_in(txa, 22), name_in(txa, 9), name_in(obr, 32), name_in(part.first("OBX"), 16)
     signer = dicom_name(obr.text(32, 1, sub)[:64] for sub in range(2, 7)) or first_of(*others).text
     signed_us = round(signed.timestamp() * SECOND) if signed else sent_us
-    version = ReportView("", "", "", signer, "", signed_us, status=status)
+    version = ReportView(
+        uid="", study_uid="", text="", signer=signer, clinic="", signed_us=signed_us, status=status
+    )
     return replace(version, is_addendum=is_addendum, sent_us=sent_us), signed is not None
 
 

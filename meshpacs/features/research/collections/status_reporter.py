@@ -49,12 +49,21 @@ class CollectionStatusReporter:
                     failure = str(fault)
             own = await self._own_part(collection, *found[:3], is_partial=found[3])
         return CollectionView(
-            collection.id, definition.name, definition.community,
-            context.name_of(definition.creator), definition.creator == context.node,
-            definition.created_us, definition.purpose, definition.permit, definition.query,
-            definition.until, tuple(map(context.name_of, definition.sources)),
-            tuple(self._source(collection, node) for node in others), own, failure,
-        )  # fmt: skip
+            id=collection.id,
+            name=definition.name,
+            community=definition.community,
+            creator=context.name_of(definition.creator),
+            is_creator=definition.creator == context.node,
+            created_us=definition.created_us,
+            purpose=definition.purpose,
+            permit=definition.permit,
+            query=definition.query,
+            until=definition.until,
+            members=tuple(map(context.name_of, definition.sources)),
+            sources=tuple(self._source(collection, node) for node in others),
+            own=own,
+            failure=failure,
+        )
 
     def _source(self, collection: Collection, node: NodeId) -> SourceView:
         answer = collection.state.answers.get(node.hex(), Answer("unasked"))
@@ -89,12 +98,24 @@ class CollectionStatusReporter:
     ) -> OwnPartView:
         state = collection.state
         withdrawn = sum(bool(each.withdrawn) for each in state.offers.values())
+        done, total = await self._sources.progress(collection)
         return OwnPartView(
-            state.decision, state.reason, state.work, *await self._sources.progress(collection),
-            review_name(collection), max(state.issued.values(), default=0),
-            len(state.offers) - withdrawn, withdrawn, len(state.left_out),
-            await self._sent.owing(collection), patients, studies, rare, is_partial,
-        )  # fmt: skip
+            decision=state.decision,
+            reason=state.reason,
+            work=state.work,
+            done=done,
+            total=total,
+            review=review_name(collection),
+            release=max(state.issued.values(), default=0),
+            studies=len(state.offers) - withdrawn,
+            withdrawn=withdrawn,
+            left_out=len(state.left_out),
+            unconfirmed=await self._sent.owing(collection),
+            new_patients=patients,
+            new_studies=studies,
+            rare_words=rare,
+            is_partial=is_partial,
+        )
 
     async def opt_outs(self, of: Sequence[PatientId] | None = None) -> list[OptOutView]:
         """All opt-outs, the newest first, or those of some Patient IDs."""
@@ -144,9 +165,18 @@ class CollectionStatusReporter:
                 key = collection.definition.name, context.name_of(reader)
                 received[key] += 1
                 deleted[key] += is_deleted
+        waiting, unsupporting = self._sources.cohorts.opt_outs.unbound(own)
         return OptOutView(
-            entry.patient, entry.by, entry.at_us, context.archive.patient_names(own), len(own),
-            tuple(sorted({context.name_of(n) for each in owners for n in each - {context.node}})),
-            tuple(Receipt(*key, n, deleted[key]) for key, n in received.items()),
-            *self._sources.cohorts.opt_outs.unbound(own), self._sent.unreachable(own),
-        )  # fmt: skip
+            patient=entry.patient,
+            by=entry.by,
+            at_us=entry.at_us,
+            names=context.archive.patient_names(own),
+            studies=len(own),
+            other_owners=tuple(
+                sorted({context.name_of(n) for each in owners for n in each - {context.node}})
+            ),
+            receipts=tuple(Receipt(*key, n, deleted[key]) for key, n in received.items()),
+            waiting=waiting,
+            unsupporting=unsupporting,
+            unreachable=self._sent.unreachable(own),
+        )

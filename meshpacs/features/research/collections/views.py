@@ -41,7 +41,7 @@ class SourceView(Frozen):
     withdrawn: int
 
 
-class OwnPartView(Frozen):
+class OwnPartView(Frozen, kw_only=True):
     """A collection at its source."""
 
     decision: str
@@ -70,7 +70,7 @@ class OwnPartView(Frozen):
     """The text index is still being filled, so more may match."""
 
 
-class CollectionView(Frozen):
+class CollectionView(Frozen, kw_only=True):
     id: str
     name: str
     community: bool
@@ -98,7 +98,7 @@ class Receipt(Frozen):
     """The studies whose deletion the reader has confirmed."""
 
 
-class OptOutView(Frozen):
+class OptOutView(Frozen, kw_only=True):
     patient: PatientId
     by: str
     at_us: Micros

@@ -163,10 +163,16 @@ def export(
             for file in _files_in(folder, study)
         ]
     return ExportView(
-        len(uids), len(series), len(roots), written, removed,
-        tuple(sorted({each.study_uid for each in signed.offered} - {*uids.values()})),
-        tuple(sorted(left)), tuple(filter(None, aside)), sha256(_sums(digests)).hexdigest(),
-    )  # fmt: skip
+        studies=len(uids),
+        series=len(series),
+        files=len(roots),
+        written=written,
+        removed=removed,
+        not_fetched=tuple(sorted({each.study_uid for each in signed.offered} - {*uids.values()})),
+        left_behind=tuple(sorted(left)),
+        set_aside=tuple(filter(None, aside)),
+        digest=sha256(_sums(digests)).hexdigest(),
+    )
 
 
 def _begin(folder: Path, lists: Mapping[str, bytes], paths: Iterable[str]) -> dict[str, str]:
@@ -291,14 +297,22 @@ def verify(folder: Path, progress: Progress) -> VerificationView:
     here = {path.rpartition("/")[2] for path in studies}
     absent = {folder_name(each.study_uid) for each in signed.offered} - here
     return VerificationView(
-        signed.id, signed.definition.name, signed.definition.until, digest,
-        signed.definition.creator.hex(),
-        tuple(
+        id=signed.id,
+        name=signed.definition.name,
+        until=signed.definition.until,
+        digest=digest,
+        creator=signed.definition.creator.hex(),
+        signers=tuple(
             Signer(e.source.hex(), e.release.clinic, e.release.number, len(e.release.offered))
             for e in signed.releases
         ),
-        len(listed), tuple(sorted(here)),
-        tuple(path for path, hashed in found.items() if hashed is None),
-        tuple(path for path, hashed in found.items() if hashed and hashed.digest != listed[path]),
-        tuple(sorted(extra)), tuple(wrong), tuple(sorted(absent)),
-    )  # fmt: skip
+        files=len(listed),
+        studies=tuple(sorted(here)),
+        missing=tuple(path for path, hashed in found.items() if hashed is None),
+        changed=tuple(
+            path for path, hashed in found.items() if hashed and hashed.digest != listed[path]
+        ),
+        extra=tuple(sorted(extra)),
+        not_as_signed=tuple(wrong),
+        absent=tuple(sorted(absent)),
+    )

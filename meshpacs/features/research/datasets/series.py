@@ -44,11 +44,15 @@ async def series_of(
             document = msgspec.json.decode(first.get(entries[0].sop_uid, b"{}"))
             referenced = (_text(e, SERIES_UID) for e in _values(document, REFERENCED_SERIES))
             yield SeriesView(
-                study_uid, uid, offered.pseudonym, "" if entries[0] in own else clinic,
-                {name: _text(document, tag) for name, tag in TECHNIQUE.items()},
-                tuple(filter(None, referenced)), labels.get(uid, {}),
-                {exported_name(entry).as_posix(): entry.root.hex() for entry in entries},
-            )  # fmt: skip
+                study_uid=study_uid,
+                series_uid=uid,
+                patient_id=offered.pseudonym,
+                clinic="" if entries[0] in own else clinic,
+                attributes={name: _text(document, tag) for name, tag in TECHNIQUE.items()},
+                derived_from=tuple(filter(None, referenced)),
+                labels=labels.get(uid, {}),
+                files={exported_name(entry).as_posix(): entry.root.hex() for entry in entries},
+            )
 
     return await collection.executor.read(lambda: list(describe()))
 

@@ -3,7 +3,7 @@
 from meshpacs.common.structs import Frozen
 
 
-class SeriesView(Frozen):
+class SeriesView(Frozen, kw_only=True):
     study_uid: str
     series_uid: str
     patient_id: str
@@ -31,7 +31,7 @@ class GalleryView(Frozen):
     """Each label as key=value, with its number of series; the most used first."""
 
 
-class ExportView(Frozen):
+class ExportView(Frozen, kw_only=True):
     studies: int
     series: int
     files: int
@@ -55,7 +55,7 @@ class Signer(Frozen):
     studies: int
 
 
-class VerificationView(Frozen):
+class VerificationView(Frozen, kw_only=True):
     id: str
     name: str
     until: str

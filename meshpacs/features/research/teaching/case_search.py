@@ -41,7 +41,7 @@ ASK_S = 8.0
 KEY_IMAGE_SIDE, KEY_IMAGE_QUALITY = 1024, 88
 
 
-class CaseView(Frozen):
+class CaseView(Frozen, kw_only=True):
     """A case that was found. Field names are JSON keys."""
 
     community: str
@@ -247,11 +247,19 @@ class CaseSearch:
     def _view(self, at: Collection, node: NodeId, row: CaseRow, *, is_ranked: bool) -> CaseView:
         offer = at.state.offers.get(row.study_uid)
         return CaseView(
-            at.definition.name, at.id, self._context.name_of(node), row.study_uid,
-            offer.original.study_uid if offer and offer.original else "",
-            row.diagnosis, row.discussion, row.modality, row.age, row.sex,
-            (row.rank - 1000) / 1000 if is_ranked else None, base64.b64encode(row.jpeg).decode(),
-        )  # fmt: skip
+            community=at.definition.name,
+            community_id=at.id,
+            clinic=self._context.name_of(node),
+            study_uid=row.study_uid,
+            original=offer.original.study_uid if offer and offer.original else "",
+            diagnosis=row.diagnosis,
+            discussion=row.discussion,
+            modality=row.modality,
+            age=row.age,
+            sex=row.sex,
+            similarity=(row.rank - 1000) / 1000 if is_ranked else None,
+            jpeg=base64.b64encode(row.jpeg).decode(),
+        )
 
     # ------------------------------------------------------------ the holder
 
@@ -281,10 +289,16 @@ class CaseSearch:
             return None
         case, key = found
         row = CaseRow(
-            study.uid, rank, case.diagnosis, case.discussion, key.modality[:16], case.age[:4],
-            case.sex[:1], case.thumbnail if len(case.thumbnail) <= MAX_THUMBNAIL_BYTES else b"",
-            case.descriptor if in_full else b"",
-        )  # fmt: skip
+            study_uid=study.uid,
+            rank=rank,
+            diagnosis=case.diagnosis,
+            discussion=case.discussion,
+            modality=key.modality[:16],
+            age=case.age[:4],
+            sex=case.sex[:1],
+            jpeg=case.thumbnail if len(case.thumbnail) <= MAX_THUMBNAIL_BYTES else b"",
+            descriptor=case.descriptor if in_full else b"",
+        )
         if in_full and self._collections.shared.transcoder.renderable:
             job = Rendering(
                 frames=(case.frame,), viewport=(KEY_IMAGE_SIDE,) * 2, quality=KEY_IMAGE_QUALITY

@@ -51,7 +51,7 @@ DAYS_SHOWN = 7
 """Days with entries, from today on, that are offered."""
 
 
-class _Row(Frozen):
+class _Row(Frozen, kw_only=True):
     """One examination."""
 
     entry: Entry
@@ -136,24 +136,24 @@ class ScheduledViews(Views):
         certain.sort(key=lambda match: study_uid_of(match) not in selected)
         shown = max(PRIORS_SHOWN, len(selected))
         return _Row(
-            entry,
-            readable_names(entry.patient_name),
-            person_name(entry.referrer),
-            step.file.stem if step.file.parent == self._worklist.entries_folder else "",
-            own,
-            key_of(step),
-            [study_row(self._node, match, names) for match in attached],
-            [study_row(self._node, match, names) for match in certain[:shown]],
-            [study_row(self._node, match, names) for match in possible[:PRIORS_SHOWN]],
-            len(certain[shown:]) + len(possible[PRIORS_SHOWN:]),
-            progress.state,
-            [await self._node.performed_steps.view(each) for each in progress.steps],
-            examination.has_entry,
-            prefetched,
-            await self._node.consents.if_required(timeline.person.patient.patient_id),
-            sorted(map(self._node.context.name_of, timeline.withholding)),
-            timeline.unsought,
-            warnings_of(step),
+            entry=entry,
+            names=readable_names(entry.patient_name),
+            referrer=person_name(entry.referrer),
+            name=step.file.stem if step.file.parent == self._worklist.entries_folder else "",
+            study_uid=own,
+            key=key_of(step),
+            attached=[study_row(self._node, match, names) for match in attached],
+            certain=[study_row(self._node, match, names) for match in certain[:shown]],
+            possible=[study_row(self._node, match, names) for match in possible[:PRIORS_SHOWN]],
+            further=len(certain[shown:]) + len(possible[PRIORS_SHOWN:]),
+            state=progress.state,
+            performed=[await self._node.performed_steps.view(each) for each in progress.steps],
+            has_entry=examination.has_entry,
+            prefetched=prefetched,
+            consent=await self._node.consents.if_required(timeline.person.patient.patient_id),
+            withholding=sorted(map(self._node.context.name_of, timeline.withholding)),
+            unsought=timeline.unsought,
+            warnings=warnings_of(step),
         )
 
     # ------------------------------------------------------------ the form
