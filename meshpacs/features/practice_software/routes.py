@@ -1,6 +1,7 @@
 """The routes of `meshpacs practice`."""
 
-from meshpacs.features.practice_software import departments, proposals, waiting
+from meshpacs.features.practice_software import proposals, waiting
+from meshpacs.features.practice_software.hl7 import departments
 from meshpacs.features.practice_software.set_up import PracticeSoftware
 from meshpacs.node.core.routes import Routes
 from meshpacs.node.service import NodeService

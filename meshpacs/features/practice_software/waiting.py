@@ -7,8 +7,8 @@ from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset.attributes import PATIENT_ID
 from meshpacs.features.practice_software import proposals
-from meshpacs.features.practice_software.department_store import Department
-from meshpacs.features.practice_software.departments import departments
+from meshpacs.features.practice_software.hl7.department_store import Department
+from meshpacs.features.practice_software.hl7.departments import departments
 from meshpacs.features.practice_software.hl7.server import is_listed
 from meshpacs.features.practice_software.studies import own_studies_with, patient_ids_in
 from meshpacs.node.audit.messages import Event

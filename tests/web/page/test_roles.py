@@ -44,7 +44,7 @@ ROUTES = {
         GET /images/{study}/questions  POST /images/{study}/series/{series}/remove
         GET /upload  POST /upload/file  POST /upload/answer  POST /upload/link
         GET /conflicts  POST /conflicts  GET /practice  POST /practice
-        POST /practice/results
+        POST /practice/results  POST /practice/department
         GET /export/{study}  POST /export/{study}  GET /attach/{study}  POST /attach/{study}
         GET /export/review/{name}  POST /export/review/{name}
         GET /reviews/{name}  POST /reviews/{name}  GET /reviews/{name}/progress

@@ -6,7 +6,7 @@ from contextlib import suppress
 from meshpacs.common.acting_user import ActingUser, act_for
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.workers import Worker
-from meshpacs.features.practice_software.departments import apply_kept_orders
+from meshpacs.features.practice_software.hl7.departments import apply_kept_orders
 from meshpacs.features.practice_software.hl7.receiver import Receiver
 from meshpacs.features.practice_software.studies import messages_about
 from meshpacs.node.core.study_changes import LOOK_S, Changed, StudyChanges

@@ -82,7 +82,7 @@ async def _join(
         (patient, sex)
         for patient, sexes in studied.items()
         for sex in sexes
-        if compare(patient, former, Ids.ONE_ISSUER).is_id_confirmed
+        if compare(patient, former, Ids.ONE_ISSUER).is_probable
         and not node.decisions.is_same(patient, present)
     ]
     store = node.practice_store

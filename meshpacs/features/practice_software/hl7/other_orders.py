@@ -5,9 +5,9 @@ from collections.abc import Iterable, Sequence
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.structs import Frozen, replace
-from meshpacs.features.practice_software.department_store import DepartmentStore
 from meshpacs.features.practice_software.hl7 import fields
 from meshpacs.features.practice_software.hl7.codec import Code, Message, Place, Refusal
+from meshpacs.features.practice_software.hl7.department_store import DepartmentStore
 from meshpacs.features.practice_software.hl7.services import Purpose
 from meshpacs.features.practice_software.model.examinations import Intent
 from meshpacs.node.service import NodeService

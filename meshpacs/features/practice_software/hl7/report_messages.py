@@ -7,9 +7,9 @@ from collections.abc import Collection
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.structs import Frozen, replace
-from meshpacs.features.practice_software.department_store import DepartmentStore
 from meshpacs.features.practice_software.hl7 import fields
 from meshpacs.features.practice_software.hl7.codec import Code, Message, Place, Refusal
+from meshpacs.features.practice_software.hl7.department_store import DepartmentStore
 from meshpacs.features.practice_software.hl7.report_studies import (
     NoStudy,
     SeveralStudies,

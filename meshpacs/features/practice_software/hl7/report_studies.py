@@ -141,7 +141,8 @@ async def studies_of_patient(node: NodeService, report: SentReport) -> list[Matc
 
 def patient_ids(node: NodeService, report: SentReport) -> list[str]:
     """All Patient IDs of a report's patient."""
-    return sorted({e.number for each in report.patients for e in node.decisions.known_as(each)})
+    patients = {*report.patients, *map(node.decisions.identities.latest, report.patients)}
+    return sorted({e.number for each in patients for e in node.decisions.known_as(each)})
 
 
 async def orders_for(node: NodeService, report: SentReport) -> list[PlacedOrder]:
@@ -152,7 +153,10 @@ async def orders_for(node: NodeService, report: SentReport) -> list[PlacedOrder]
 
 
 async def _is_of_patient(node: NodeService, report: SentReport, study: Match) -> bool:
-    people = [patient_in(study.record)]
+    """Whether a report names a study's patient, perhaps under a linked or announced former ID."""
+    present = patient_in(study.record)
+    announced = node.decisions.identities.former(present)
+    people = [present, *(each for each in announced if each.number != present.number)]
     if report.withdraws:  # a report stays with a corrected study, and its sender does not know that
         people += await former_patients(node.context, study.record)
     return any(

@@ -9,9 +9,9 @@ from collections.abc import Collection, Mapping
 from enum import Enum, auto
 
 from meshpacs.common.structs import Frozen, field
-from meshpacs.features.practice_software.department_store import Decision, Department
 from meshpacs.features.practice_software.hl7 import fields
 from meshpacs.features.practice_software.hl7.codec import Message, Segment
+from meshpacs.features.practice_software.hl7.department_store import Decision, Department
 from meshpacs.typed.modalities import MODALITIES, codes_of
 
 SECTIONS = {

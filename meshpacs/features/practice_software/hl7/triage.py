@@ -1,9 +1,9 @@
 """Looks up what the node knows about a message's departments and order numbers."""
 
 from meshpacs.common.structs import replace
-from meshpacs.features.practice_software.department_store import DepartmentStore
 from meshpacs.features.practice_software.hl7 import fields
 from meshpacs.features.practice_software.hl7.codec import Message
+from meshpacs.features.practice_software.hl7.department_store import DepartmentStore
 from meshpacs.features.practice_software.hl7.services import Triage, order_numbers_in
 from meshpacs.features.practice_software.studies import own_studies_with
 from meshpacs.node.service import NodeService

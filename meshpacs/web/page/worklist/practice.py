@@ -7,7 +7,8 @@ from starlette.responses import Response
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.dataset.person_names import person_name
-from meshpacs.features.practice_software import departments, proposals, waiting
+from meshpacs.features.practice_software import proposals, waiting
+from meshpacs.features.practice_software.hl7 import departments
 from meshpacs.features.practice_software.hl7.server import is_listed
 from meshpacs.features.practice_software.results.own_study import own_study
 from meshpacs.features.whole_node import WholeNode

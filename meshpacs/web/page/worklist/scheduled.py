@@ -26,6 +26,7 @@ from meshpacs.dicom.scp.worklist_entries import (
     save_entry,
 )
 from meshpacs.dicom.scp.worklist_warnings import Warnings, warnings_of
+from meshpacs.features.practice_software.hl7.department_store import Decision, DepartmentStore
 from meshpacs.features.practice_software.model.results import ResultState
 from meshpacs.features.prefetch.views import PriorsView
 from meshpacs.features.prefetch.worklist import prefetched_priors
@@ -119,6 +120,11 @@ class ScheduledViews(Views):
             unusable=found.unusable,
             messages=await self._node.practice_store.count_waiting()
             + len(await self._node.results.outbox.in_state(ResultState.REFUSED)),
+            undecided=[
+                each.code
+                for each in await DepartmentStore(self._node.practice_store).all()
+                if each.kept and each.decision is Decision.UNDECIDED
+            ],
             iso_day=_iso_day,
         )
 

@@ -4,13 +4,14 @@ import pytest
 
 from meshpacs.common import limits
 from meshpacs.common.errors import LocalFault
-from meshpacs.features.practice_software.department_store import (
+from meshpacs.features.practice_software.hl7.department_store import (
     Decision,
     Department,
     DepartmentStore,
 )
-from meshpacs.features.practice_software.departments import decide, departments
+from meshpacs.features.practice_software.hl7.departments import decide, departments
 from meshpacs.features.practice_software.hl7.early_reports import EarlyReports
+from meshpacs.features.practice_software.proposals import confirm
 from meshpacs.node.worklist.practice_store import KEPT_S
 from tests.features.practice_software.hl7.messages import ANNA, message, order, result, segment
 from tests.web.page.test_patients import browser
@@ -30,11 +31,12 @@ def modalities(clinic):
     return sorted(each.modality for each in clinic.entries())
 
 
-async def test_kept_orders_are_applied_with_their_changes_and_cancellations(clinic):
+async def test_kept_orders_are_applied_with_their_changes_and_cancellations(clinic, tmp_path):
     await clinic.accept(*(order("NW", each, obr=ENDO) for each in ("P1", "P2", "P3")))
     await clinic.accept(order("XO", obr=ENDO | {27: "^^^203701311500"}), cancellation("P2"))
     await clinic.accept(order("CA", "P3", obr=ENDO), result(obr=ENDO | {2: "R1", 18: ""}))
     assert (await counts(clinic), clinic.entries()) == ({"ENDO": (7, 6, 0)}, [])
+    assert b"ENDO" in (await (await browser(clinic.node, tmp_path)).get("/scheduled")).body
     decided = await decide(clinic.node, "endo", "imaging", modality="es")
     assert (decided.settled, decided.reasons, decided.department.kept) == (6, [], 0)
     assert [(each.modality, each.time) for each in clinic.entries()] == [("ES", "150000")]
@@ -143,6 +145,19 @@ async def test_an_erasure_removes_the_kept_orders_of_its_patient(clinic):
     assert await counts(clinic) == {"ENDO": (2, 1, 0)}
     files = clinic.local.home.folder.glob("practice.sqlite*")
     assert b"Muster" not in b"".join(each.read_bytes() for each in files)
+
+
+@pytest.mark.parametrize(("is_erased", "scheduled"), [(False, ["4712"]), (True, [])])
+async def test_a_kept_order_follows_the_merge_of_its_patient(clinic, is_erased, scheduled):
+    await clinic.add_study()
+    merge = message("ADT^A40", ANNA.replace("4711", "4712"), "MRG|4711^^^PRAXIS")
+    await clinic.accept(order(obr=ENDO), merge)
+    (proposal,) = await clinic.store.proposals()
+    await confirm(clinic.node, proposal.name)
+    if is_erased:
+        await clinic.node.erasures.erase("1.1", "requested", confirmed=True)
+    await decide(clinic.node, "ENDO", "imaging", modality="ES")
+    assert [each.patient_id for each in clinic.entries()] == scheduled
 
 
 async def test_the_next_start_finishes_an_interrupted_decision(clinic):

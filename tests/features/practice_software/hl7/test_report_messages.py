@@ -8,10 +8,25 @@ import pytest
 
 from meshpacs.cli.commands.report import _heading
 from meshpacs.features.practice_software.hl7.early_reports import EarlyReports
+from meshpacs.features.practice_software.proposals import confirm
 from tests.features.practice_software.hl7.messages import ANNA, message, order, result, segment
 from tests.web.page.test_patients import BELA, browser
 
 PDF = encodebytes(b"%PDF-1.4\n" + b" " * 2000 + b"\n%%EOF\n").decode()
+
+
+@pytest.mark.parametrize("event", ["A40", "A47"])
+@pytest.mark.parametrize("name", ["Muster", "Neu"])
+async def test_a_report_under_a_former_id_is_filed_but_a_twins_waits(clinic, event, name):
+    await clinic.add_study()
+    present = ANNA.replace("4711", "4712").replace("Muster", name)
+    await clinic.accept(message(f"ADT^{event}", present, "MRG|4711^^^PRAXIS"))
+    (proposal,) = await clinic.store.proposals()
+    await confirm(clinic.node, proposal.name)
+    for pid in ANNA, present:
+        assert await clinic.send(result(pid=pid.replace("Anna", "Berta"))) == "AE PID-3"
+    await clinic.accept(result().replace("PVS", "DICTATION"))
+    assert len(await clinic.node.reports.stored("1.1")) == 1
 
 
 @pytest.mark.parametrize("restarts", [False, True])

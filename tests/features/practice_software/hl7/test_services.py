@@ -2,8 +2,8 @@
 
 import pytest
 
-from meshpacs.features.practice_software.department_store import Decision, Department
 from meshpacs.features.practice_software.hl7.codec import Segment, parse
+from meshpacs.features.practice_software.hl7.department_store import Decision, Department
 from meshpacs.features.practice_software.hl7.services import Purpose, Triage
 from tests.features.practice_software.hl7.messages import order
 

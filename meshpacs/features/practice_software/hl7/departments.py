@@ -4,7 +4,7 @@ from collections import Counter
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.structs import Frozen, replace
-from meshpacs.features.practice_software.department_store import (
+from meshpacs.features.practice_software.hl7.department_store import (
     Decision,
     Department,
     DepartmentStore,
@@ -95,7 +95,8 @@ async def _retry_messages(store: PracticeStore, department: Department) -> tuple
 
     Their arrival gives the order, so that a cancellation follows the order that it cancels.
     """
-    settled, reasons = 0, []
+    settled = 0
+    reasons: list[str] = []
     messages = [
         each
         for each in await store.refused()
