@@ -102,27 +102,6 @@ def comparable_groups(name: str) -> set[str]:
     return {*fold_groups(name), *fold_groups(_transliterated(name))} - {""}
 
 
-def are_similar_names(one: str, other: str) -> bool:
-    """Whether two PN values may be one person's, for a user to judge.
-
-    Order, titles and punctuation do not count, and one of them may lack a further name.
-    """
-    return are_same_name(one, other) or any(
-        len(first & second) > 1 and (first <= second or second <= first)
-        for first in _words(one)
-        for second in _words(other)
-    )
-
-
-def _words(name: str) -> list[set[str]]:
-    """For each group of a name, the words of its family, given and middle name.
-
-    Transliterated umlauts are reduced, so `ue` becomes `u`.
-    """
-    groups = (" ".join(group.split("^")[:3]).replace("'", "") for group in fold_groups(name))
-    return [set(re.findall(r"\w+", TRANSLITERATED.sub("", group))) for group in groups]
-
-
 def readable_names(value: str) -> tuple[str, ...]:
     """Each component group of a PN value that is not empty, as `family, given`."""
     return tuple(_readable(group) for group in value.split("=") if group.strip("^ "))

@@ -136,6 +136,7 @@ class _Births(Enum):
     DIFFERENT = auto()
     MISSING = auto()
     PLACEHOLDER = auto()
+    SAME_PLACEHOLDER = auto()
 
 
 _AGREEING = Likeness.EQUAL, Likeness.SPELLING
@@ -168,12 +169,14 @@ def compare(one: Patient, other: Patient, ids: Ids = Ids.AS_WRITTEN) -> Reason:
     has_issuers = bool(one.issuer and other.issuer)
     if ids is Ids.ONE_ISSUER or (has_issuers and one.issuer == other.issuer):
         return reason
+    has_one_date = births in (_Births.EQUAL, _Births.SAME_PLACEHOLDER)
+    if not has_issuers and has_one_date and names in (*_AGREEING, Likeness.SAME_PLACEHOLDER):
+        return reason
     if names in _AGREEING and reason is Reason.INCOMPLETE:
         return Reason.NAMESAKE
     if has_issuers:
         return _under_two_ids(names, births)
-    both_agree = births is _Births.EQUAL and names in (*_AGREEING, Likeness.SAME_PLACEHOLDER)
-    return reason if both_agree or reason.is_other else Reason.UNKNOWN_ISSUER
+    return reason if reason.is_other else Reason.UNKNOWN_ISSUER
 
 
 def compare_records(one: Record, other: Record, ids: Ids = Ids.AS_WRITTEN) -> Reason:
@@ -193,11 +196,12 @@ def _demographics(record: Record) -> Demographics:
 
 def _births(one: str, other: str) -> _Births:
     days = [day for each in (one, other) if (day := birth_day(re.sub("[-./]", "", each)[:8]))]
+    are_equal = len(days) == 2 and days[0] == days[1]
     if any(day <= UNKNOWN_DATE.toordinal() for day in days):
-        return _Births.PLACEHOLDER
+        return _Births.SAME_PLACEHOLDER if are_equal else _Births.PLACEHOLDER
     if len(days) < 2:
         return _Births.MISSING
-    return _Births.EQUAL if days[0] == days[1] else _Births.DIFFERENT
+    return _Births.EQUAL if are_equal else _Births.DIFFERENT
 
 
 def _under_one_id(names: Likeness, births: _Births) -> Reason:

@@ -7,7 +7,6 @@ from hypothesis import strategies as st
 from meshpacs.dataset.person_names import (
     NameKey,
     are_same_name,
-    are_similar_names,
     fold_groups,
     fold_name,
     fold_text,
@@ -79,20 +78,19 @@ def test_a_name_is_readable_in_each_script_that_it_has():
 
 
 @pytest.mark.parametrize(
-    ("other", "same", "similar"),
+    ("other", "same"),
     [
-        ("MUELLER^JURGEN", False, True),
-        ("Mueller^Jürgen^^", True, True),
-        ("Mu\u0308ller^Juergen", True, True),
-        ("Jürgen Müller-Roth", False, True),
-        ("Müller^Jörg", False, False),
-        ("Müller", False, False),
-        ("", False, False),
+        ("MUELLER^JURGEN", False),
+        ("Mueller^Jürgen^^", True),
+        ("Mu\u0308ller^Juergen", True),
+        ("Jürgen Müller-Roth", False),
+        ("Müller^Jörg", False),
+        ("Müller", False),
+        ("", False),
     ],
 )
-def test_names_are_the_same_in_each_spelling_and_similar_in_any_order(other, same, similar):
+def test_names_are_the_same_in_each_spelling_of_their_umlauts(other, same):
     assert are_same_name("Müller^Jürgen", other) is same
-    assert are_similar_names("Müller^Jürgen", other) is similar
 
 
 @pytest.mark.parametrize(

@@ -45,6 +45,11 @@ def test_without_an_issuer_both_name_and_birth_date_must_agree(name, born, reaso
     assert compare(EVA, Demographics(name, born, "4711")) is reason
 
 
+def test_an_unidentified_patient_whose_issuer_was_dropped_stays_consistent():
+    unknown = EVA._replace(patient_name="Unknown^Male", birth_date="19000101")
+    assert compare(unknown, unknown._replace(issuer="")) is Reason.UNIDENTIFIED
+
+
 def test_the_study_stands_in_for_a_missing_id():
     one = EVA._replace(number="", study_uid="1.2")
     assert compare(one, one).is_same

@@ -26,7 +26,7 @@ from meshpacs.node.patients.views import PatientLink, StudyPatient
 from meshpacs.node.signed_notes.store import NoteStore
 from meshpacs.node.worklist.entry_files import entry_files
 from meshpacs.node.worklist.work_items import WorkItems
-from meshpacs.query.same_person import Ids, compare
+from meshpacs.query.same_person import Ids, Reason, compare
 
 Plans = Mapping[str, ErasurePlan]
 """The erasures that are signed together, by Study Instance UID."""
@@ -109,7 +109,9 @@ class PatientTraces(Component):
         for person, rule in product(people, rules):
             study = replace(person.study, record={**person.study.record, **rule.old_values})
             old, new = patient_in(study.record), person.patient
-            is_same = old.birth_date == new.birth_date and compare(old, new, Ids.LINKED).is_same
+            renumbered = replace(new, patient_name=old.patient_name, birth_date=old.birth_date)
+            has_only_new_id = bool(new.patient_name) and renumbered == new
+            is_same = has_only_new_id or compare(old, new, Ids.LINKED) is Reason.EQUAL
             if is_same and old.number != new.number:
                 former.append(self._patients.person(study))
         return people + former

@@ -21,14 +21,10 @@ from meshpacs.common.structs import Component, Mutable, field, replace
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
     PATIENT_ID,
-    PATIENT_NAME,
     STUDY_INSTANCE_UID,
     Level,
-    Record,
-    first_text,
     tag_of,
 )
-from meshpacs.dataset.person_names import are_same_name
 from meshpacs.node.patients.patient_links import NewDecision, PatientLinks
 from meshpacs.node.patients.person import (
     BIRTH_DATE,
@@ -588,11 +584,6 @@ def _patients(found: Iterable[Match]) -> tuple[PatientView, ...]:
 
 def _described(view: PatientView) -> StudyPatient:
     return StudyPatient(view.number, view.issuer, view.patient_name, view.birth_date)
-
-
-def has_same_name(one: Record, other: Record) -> bool:
-    """Whether two records have a name in common, whatever its case, accents and script."""
-    return are_same_name(first_text(one, PATIENT_NAME), first_text(other, PATIENT_NAME))
 
 
 def check_one_patient(study: QueryResult) -> None:

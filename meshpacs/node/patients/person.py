@@ -22,7 +22,7 @@ from meshpacs.dataset.attributes import (
     tag_of,
 )
 from meshpacs.dataset.dates import parse_da
-from meshpacs.dataset.person_names import are_same_name, fold_name
+from meshpacs.dataset.person_names import fold_name
 from meshpacs.node.patients.views import Relation, StudyPatient
 from meshpacs.query.matching import matches, universal
 from meshpacs.query.merge import Match
@@ -66,25 +66,6 @@ def are_identical(one: StudyPatient, other: StudyPatient) -> bool:
     return replace(one, patient_name=fold_name(one.patient_name)) == replace(
         other, patient_name=fold_name(other.patient_name)
     )
-
-
-def are_same(one: Known, other: Known) -> bool:
-    """Whether the data alone makes it certain that two patients are one person."""
-    if isinstance(one, PatientId) or isinstance(other, PatientId):
-        return (one.number, one.issuer) == (other.number, other.issuer)
-    if (one.number, one.study_uid) != (other.number, other.study_uid):
-        return False
-    name = are_same_name(one.patient_name, other.patient_name)
-    born = bool(one.birth_date) and one.birth_date == other.birth_date
-    if one.issuer and other.issuer:
-        return one.issuer == other.issuer and (name or born)
-    return name and born
-
-
-def are_same_at_one_issuer(one: StudyPatient, other: StudyPatient) -> bool:
-    """Whether two patients are one person, given that one issuer assigned both Patient IDs."""
-    one, other = (replace(each, issuer="any") for each in (one, other))
-    return are_identical(one, other) or are_same(one, other)
 
 
 def is_named_by(patient: Known, named: Known) -> bool:

@@ -134,9 +134,9 @@ def may_file(*, sent: StudyPatient, stored: StudyPatient, own_issuer: str) -> bo
     both have a name and the same birth date.
     """
     issuers = {each.issuer or own_issuer for each in (sent, stored)}
-    has_names = bool(sent.patient_name and stored.patient_name)
-    is_dropped = own_issuer in issuers and has_names and sent.birth_date == stored.birth_date != ""
-    return (len(issuers) == 1 or is_dropped) and compare(sent, stored, Ids.ONE_ISSUER).is_consistent
+    if len(issuers) == 1:
+        return compare(sent, stored, Ids.ONE_ISSUER).is_consistent
+    return own_issuer in issuers and compare(sent, replace(stored, issuer="")).is_consistent
 
 
 def _accessions_in(sent: OrderNumbers) -> list[str]:
