@@ -1,7 +1,6 @@
 """`Reports`: lists, drafts, signs and receives the reports of a study."""
 
-from collections.abc import Sequence
-from functools import partial
+from collections.abc import Collection, Sequence
 from hashlib import sha256
 from itertools import zip_longest
 
@@ -74,8 +73,7 @@ class Reports(Component):
     def __post_init__(self) -> None:
         self._context = self._finder.context
         self.store, self._archived = self.submissions.store, self.submissions.archived
-        erased = partial(self._context.executor.read, self._ownership.erased_among)
-        self.measurements = Measurements(self.store, self._origin, erased)
+        self.measurements = Measurements(self.store, self._origin, self._erased)
         self._context.events.moved.add(self.measurements.follow_move)
         self._signing = trio.Lock()
 
@@ -261,6 +259,9 @@ class Reports(Component):
         if is_new:
             self._audit.note(Event.IMPORTED, study_uid, detail="received a report")
         return uid
+
+    async def _erased(self, study_uid: str, images: Collection[str]) -> set[str]:
+        return await self._context.executor.read(self._ownership.erased_among, study_uid, images)
 
     async def _origin(self, study_uid: str) -> StudyOrigin:
         """The study's origin with the most images. Attachments and measurements do not count."""

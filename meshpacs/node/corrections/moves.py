@@ -17,6 +17,7 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import SECOND, Micros
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.json_file import JsonFile
+from meshpacs.common.phrases import joined, phrase
 from meshpacs.common.structs import Component, Frozen, replace
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, Record
 from meshpacs.dataset.character_sets import default_codec
@@ -130,20 +131,22 @@ class SeriesMoves(Component):
         before, after = self._patients(source), self._patients(target)
         if len(after) > 1:
             raise LocalFault(
-                f"The study {target} has images of several patients.", "Correct it first."
-            )
+                "The study {target} has images of several patients.", "Correct it first."
+            ).format(target=target)
         entries = part.select(source, self._context.archive.study_entries(source))
         parts = self._ownership.parts(source)
         own = parts.pop(self._context.node, ())
         listed = {entry for entry in own if part.has(entry.series_uid, entry.sop_uid)}
         if others := [owner for owner, its in parts.items() if not {*its}.isdisjoint(entries)]:
             names = ", ".join(map(self._context.name_of, others))
-            raise LocalFault(f"These images are owned by {names}.", "Ask that clinic to move them.")
+            raise LocalFault(
+                "These images are owned by {names}.", "Ask that clinic to move them."
+            ).format(names=names)
         if {entry.sop_uid for entry in listed} != {entry.sop_uid for entry in entries}:
             raise LocalFault(
                 "Some of these images are not in this archive.",
-                f"First: `meshpacs fetch {source}`.",
-            )
+                "First: `meshpacs fetch {source}`.",
+            ).format(source=source)
 
         def escapes(no: No) -> bool:
             studies = self._recipients.studies(no)
@@ -151,9 +154,9 @@ class SeriesMoves(Component):
 
         if escapes(No.UNRELEASED):
             raise LocalFault(
-                f"The study {source} was migrated and is not released, unlike the study {target}.",
-                f"First: `meshpacs migrate --release-study {source}`.",
-            )
+                "The study {source} was migrated and is not released, unlike the study {target}.",
+                "First: `meshpacs migrate --release-study {source}`.",
+            ).format(source=source, target=target)
         same_person = not all(
             compare_records(each, after[0], Ids.LINKED).is_other for each in before
         )
@@ -165,11 +168,11 @@ class SeriesMoves(Component):
             ).format(target=target)
         if same_person and escapes(No.RESTRICTED):
             raise LocalFault(
-                f"The study {source} is restricted to this clinic. The study {target} is not, and "
+                "The study {source} is restricted to this clinic. The study {target} is not, and "
                 "may belong to the same person.",
                 "First restrict its patient, too: `meshpacs restrict PATIENT_ID`.",
-            )
-        patients = " and ".join(map(describe_patient, before))
+            ).format(source=source, target=target)
+        patients = joined(*map(describe_patient, before), by=phrase(" and "))
         return entries, MoveView(len(entries), patients, describe_patient(after[0]), moved=False)
 
     def _patients(self, study_uid: str) -> list[Record]:
@@ -179,10 +182,10 @@ class SeriesMoves(Component):
         rows = self._context.archive.search(query).rows if is_uid(study_uid) else ()
         if not rows or not self._ownership.owns(study_uid):
             raise LocalFault(
-                f"The study {study_uid} is not in this archive, or is another clinic's.",
+                "The study {study_uid} is not in this archive, or is another clinic's.",
                 "Both studies must be this clinic's. `meshpacs correct --series UID --patient-id "
                 "ID` gives a series to another patient without moving it.",
-            )
+            ).format(study_uid=study_uid)
         return [row.record for row in rows]
 
     async def _copy(self, move: _Move, entries: Sequence[InstanceEntry]) -> None:
@@ -228,9 +231,9 @@ class SeriesMoves(Component):
             ]
             if not found:
                 raise LocalFault(
-                    f"These images were not moved from {source} to {target} here.",
+                    "These images were not moved from {source} to {target} here.",
                     "Repeat the command that moved them, with --undo.",
-                )
+                ).format(source=source, target=target)
             move = found[-1]
             copies = {move.new_uid(uid): uid for uid in move.instances}
             if not move.erasures:  # it was interrupted
@@ -245,8 +248,8 @@ class SeriesMoves(Component):
                 if len(back) < len(move.instances):
                     raise LocalFault(
                         "The originals have already been deleted, so the moved images stay.",
-                        f"Move them from {target} to the right study.",
-                    )
+                        "Move them from {target} to the right study.",
+                    ).format(target=target)
                 if copies:
                     event = MovedInstances(source=target, target=source, new_uids=copies)
                     _, withdrawn = await self._leave_source(event)

@@ -22,7 +22,7 @@ NOT_ON_THE_PAGE = (
     "cli/*", "daemon.py", "web/admin_*", "*/admin_routes.py",
     "archive/export.py", "archive/file_import/o*", "*/backup/old_home*", "*/backup/decryption.py",
     "*/export/archive_*", "node/replication/disk*", "node/s3/setup.py", "*/datasets/folder.py",
-    "*/datasets/lists.py", "node/corrections/moves.py", "deidentification/folders.py",
+    "*/datasets/lists.py", "deidentification/folders.py",
     "node/membership/founders.py", "dicom/scu/storage_commitment.py", "*/key_file.py",
     "common/decision_rows.py", "features/export/decisions.py",
     # Answers to other programs: DICOM, DICOMweb, a visitor's browser, a router.
