@@ -120,7 +120,7 @@ class Triage(Frozen, kw_only=True):
         if code in CARE_SECTIONS or is_therapy:
             purpose = _in_care(signs)
         elif code in OTHER_SECTIONS:
-            purpose = Purpose.DOUBTFUL if signs.has_modality else Purpose.OTHER
+            purpose = _in_laboratory(signs, decision)
         elif self._is_imaging(code) and decision is Decision.UNDECIDED:
             purpose = Purpose.IMAGING
         else:
@@ -202,6 +202,14 @@ def _in_care(signs: _Signs) -> Purpose:
     if signs.has_modality:
         return Purpose.DOUBTFUL if signs.is_laboratory_test else Purpose.IMAGING
     return Purpose.DOUBTFUL if signs.has_imaging_word or signs.has_accession else Purpose.OTHER
+
+
+def _in_laboratory(signs: _Signs, decision: Decision) -> Purpose:
+    """Two signs outweigh the code: pathology may order a CT-guided biopsy, and `CH` mean chest."""
+    has_both = signs.has_described_modality and signs.has_accession
+    if has_both and not signs.is_laboratory_test and decision is Decision.UNDECIDED:
+        return Purpose.IMAGING
+    return Purpose.DOUBTFUL if signs.has_modality else Purpose.OTHER
 
 
 def _in_unknown_department(signs: _Signs) -> Purpose:

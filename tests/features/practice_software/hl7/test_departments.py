@@ -160,6 +160,13 @@ async def test_a_kept_order_follows_the_merge_of_its_patient(clinic, is_erased, 
     assert [each.patient_id for each in clinic.entries()] == scheduled
 
 
+async def test_a_patient_who_has_only_a_kept_order_is_scheduled_under_the_new_id(clinic):
+    merge = message("ADT^A40", ANNA.replace("4711", "4712"), "MRG|4711^^^PRAXIS")
+    await clinic.accept(order(obr=ENDO), merge)
+    await decide(clinic.node, "ENDO", "imaging", modality="ES")
+    assert [each.patient_id for each in clinic.entries()] == ["4712"]
+
+
 async def test_the_next_start_finishes_an_interrupted_decision(clinic):
     await clinic.accept(order(obr=ENDO))
     decided = Department(sender="PVS", code="ENDO", decision=Decision.IMAGING, modality="ES")

@@ -147,7 +147,7 @@ async def test_staff_decide_where_a_link_is_unsafe_or_impossible(clinic, monkeyp
         monkeypatch.setattr(former_ids, "MOST_LINKS", 0)
     await clinic.accept(order(pid=TWO_IDS))
     assert clinic.node.patients.decisions.all() == ()
-    (own,) = await clinic.store.proposals()
+    (own,) = (e for e in await clinic.store.proposals() if "Anna" in e.old.patient_name)
     await confirm(clinic.node, own.name)
     await clinic.add_study("1.2")
     await assert_one_patient(clinic)

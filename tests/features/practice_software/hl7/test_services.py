@@ -57,6 +57,8 @@ def test_any_sign_of_imaging_keeps_an_order_from_being_only_counted():
     assert purpose("H", "^Knee", known_numbers=["P1"]) is WAITS
     assert purpose("H", "^Knee", "ZDS|1.1") is IMAGING
     assert purpose("H", "^Knee", "OBX|1|ST|113014||1.1") is IMAGING
+    assert purpose("SP", "^CT-guided biopsy", obr={18: "A1"}) is IMAGING
+    assert purpose("LAB", "MG^Magnesium", obr={18: "A1"}) is WAITS
     assert purpose("", "MG^Magnesium") is WAITS
 
 
