@@ -16,6 +16,7 @@ from meshpacs.features.practice_software.model.results import ResultView
 from meshpacs.features.practice_software.waiting import RetriedView, WaitingView
 from meshpacs.mesh.transport.metrics import CounterView
 from meshpacs.node.core.config_file import ConfigView
+from meshpacs.node.corrections.linked_patients import UnlinkedView
 from meshpacs.node.corrections.views import (
     ConflictView,
     CorrectedStudyView,
@@ -72,7 +73,7 @@ WORDS = set(re.findall(r"[a-z_0-9]+", " ".join(re.findall(r"`([^`]+)`", PAGE))))
         StudyStateView, OwnerView, CopyView, EraseView, ErasureView, ReceiptView, HoldView,
         DepartureView, DiskExportView, DiskImportView,
         VersionsView, DifferenceView, TracesView,
-        HealthView, PatientId, PatientLink, PatientView, LinkView,
+        HealthView, PatientId, PatientLink, PatientView, LinkView, UnlinkedView,
         PatientCorrectionView, CorrectedStudyView, UncorrectableView,
         WaitingView, RetriedView, RefusedMessage, Proposal, ResultView,
     ],

@@ -140,6 +140,8 @@ def unlink(patient_id: str, home: Home) -> Output:
 def _undone_merges(document: Json) -> Iterator[str]:
     for uid in document.get("studies", ()):
         yield f"The study {uid} has its former patient again."
+    for uid in document.get("studies_to_check", ()):
+        yield f"The study {uid} was not changed. Unless it is erased, check its patient."
     if document.get("results_withdrawn"):
         yield "Results in the wrong chart are being withdrawn: see `meshpacs practice results`."
     if entries := ", ".join(document.get("entries_to_check", ())):

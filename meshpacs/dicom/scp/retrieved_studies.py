@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 
 from meshpacs.common.errors import MeshError
+from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
@@ -18,7 +19,7 @@ from meshpacs.dicom.protocol.identifiers import RetrieveIdentifier
 from meshpacs.dicom.scp.accepted_association import AcceptedAssociation, error_comment
 from meshpacs.dicom.scp.c_find import has_default_issuer, has_outside_issuer, search, with_issuer
 from meshpacs.dicom.scp.sub_operations import RetrievalFailed, not_found_yet, not_named
-from meshpacs.node.patients.person import PERSON_TAGS, are_one_person
+from meshpacs.node.patients.person import PERSON_TAGS, are_one_person, patient_id_in
 from meshpacs.query.merge import Match, QueryResult
 from meshpacs.query.query import Query, Status
 
@@ -104,6 +105,10 @@ async def _studies_of_patient(
     if not (found or asked_issuer) and has_default_issuer(association):
         local, _ = await _find_matches(association, key, local_only=True)
         found = [each for each in local if has_outside_issuer(association, each.record)]
+    for survivor in _survivors(association, patient_id, asked_issuer)[-1:] if not found else ():
+        key = PATIENT_ID, (survivor.number,)
+        found, doubt = await _find_matches(association, key, local_only=not survivor.issuer)
+        found = [each for each in found if patient_id_in(each.record) == survivor]
     if len({_issuer(each.record) for each in found}) > 1:
         comment = "PatientID has several issuers: add Issuer of Patient ID."
         raise RetrievalFailed(statuses.UNABLE_TO_PROCESS, comment, (PATIENT_ID,))
@@ -114,6 +119,11 @@ async def _studies_of_patient(
         raise doubt
     uids = dict.fromkeys(stripped_text(each.record, STUDY_INSTANCE_UID) for each in found)
     return tuple(uids), doubt is not None and doubt.comment == MAY_BE_LOST
+
+
+def _survivors(association: AcceptedAssociation, patient_id: str, issuer: str) -> list[PatientId]:
+    """The Patient IDs into which one was merged."""
+    return association.node_service.patient_links.survivors(PatientId(patient_id, issuer))
 
 
 async def _studies_with_patient(
@@ -127,9 +137,11 @@ async def _studies_with_patient(
     """The given studies that belong to this patient."""
     key = STUDY_INSTANCE_UID, tuple(studies)
     found, doubt = await _find_matches(association, key, local_only=local_only)
+    survivors = _survivors(association, patient_id, issuer)
     matches: dict[str, set[bool]] = {}
     for record in (each.record for each in found):
         match = stripped_text(record, PATIENT_ID) == patient_id and issuer in ("", _issuer(record))
+        match |= patient_id_in(record) in survivors
         matches.setdefault(stripped_text(record, STUDY_INSTANCE_UID), set()).add(match)
     if any(len(each) > 1 for each in matches.values()):
         raise _two_patients()  # a study can only be retrieved as a whole

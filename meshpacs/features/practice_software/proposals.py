@@ -33,6 +33,7 @@ from meshpacs.node.core.study_changes import LOOK_S, Changed, StudyChanges
 from meshpacs.node.corrections.linked_patients import changed_values
 from meshpacs.node.decisions.identity_notes import ConfirmedChange, is_described_by
 from meshpacs.node.decisions.resolver import Outcome, Resolver, Subject
+from meshpacs.node.patients.patients import may_be
 from meshpacs.node.patients.person import patient_in, study_uid_of
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.service import NodeService
@@ -66,14 +67,9 @@ async def propose(node: NodeService, change: PatientChange) -> None:
     store, number = node.practice_store, change.old.number
     earlier = await store.announcements_naming(number)
     studies = await own_studies_with(node, PATIENT_ID, number)
-    expected = await _expected_patients(node, change)
-    known = {*map(spelling_in, studies), *((e, change.values.get("sex", "")) for e in expected)}
-    issuer = change.old.issuer or node.patients.own_issuer
-    # Many modalities drop the sender's issuer, so that their studies get this clinic's.
-    issuers = issuer, node.patients.own_issuer, ""
-    meant = {(p, sex) for p, sex in known if p.issuer in issuers and change.resembles(p)}
-    # An unknown patient of an emergency gets both another name and another birth date.
-    meant = meant or {(p, sex) for p, sex in known if p.issuer == issuer or p in expected}
+    sex = change.values.get("sex", "")
+    expected = [(each, sex) for each in await _expected_patients(node, change)]
+    meant = _meant(node, change, [*map(spelling_in, studies)]) + _meant(node, change, expected)
     former = {each[0] for each in meant if changed_values(each, change.spelling(each))}
     if not change.has_new_id:  # most updates change nothing, or repeat the last one
         last = earlier[-1] if earlier else None
@@ -81,6 +77,16 @@ async def propose(node: NodeService, change: PatientChange) -> None:
         if is_repeated or not (former or earlier):
             return
     await _announce(node, change, former, store.now_s(), studies)
+
+
+def _meant(node: NodeService, change: PatientChange, known: list[Spelling]) -> list[Spelling]:
+    """Those of the patients with a change's former ID that it is about."""
+    own = node.patients.own_issuer
+    issuer = change.old.issuer or own
+    # Many modalities drop the sender's issuer, so that their studies get this clinic's.
+    alike = [(p, sex) for p, sex in known if p.issuer in (issuer, own, "") and change.resembles(p)]
+    # An unknown patient of an emergency gets both another name and another birth date.
+    return alike or [(p, sex) for p, sex in known if p.issuer in (issuer, "")]
 
 
 async def _expected_patients(node: NodeService, change: PatientChange) -> set[StudyPatient]:
@@ -171,7 +177,8 @@ async def _steps(node: NodeService, patient: StudyPatient, study_uid: str) -> li
             return False
         if not steps:
             return corrections <= each.corrections and _is_about(node, each, patient)
-        return each.source == steps[-1].source or _is_about(node, each, present)
+        has_id = may_be(steps[-1].new.patient_id, each.old.patient_id)
+        return (has_id and each.source == steps[-1].source) or _is_about(node, each, present)
 
     while True:
         after = steps[-1].name if steps else ""
@@ -237,12 +244,13 @@ async def _waiting(node: NodeService, name: str) -> _Derived:
     raise not_waiting()
 
 
-async def dismiss(node: NodeService, name: str) -> None:
-    """End a proposal for good. Raises `LocalFault` if it is not waiting."""
-    proposal, steps, _ = await _waiting(node, name)
-    for each in steps:
-        await node.access_changes.remove(_dismissal(each, proposal.old))
-    await refresh(node, [proposal.old.number])
+async def dismiss(node: NodeService, proposal: Proposal) -> None:
+    """End a proposal for good. Raises `LocalFault` at the limit of notes."""
+    old = proposal.old
+    while found := (await _derive(node, old.number)).get(proposal.name):  # messages may repeat
+        for each in found.steps:
+            await node.access_changes.remove(_dismissal(each, old))
+    await refresh(node, [old.number])
 
 
 async def confirm(node: NodeService, name: str) -> Proposal:
@@ -324,6 +332,10 @@ class ProposalWatcher(Component):
 
     def __post_init__(self) -> None:
         self._store = self._node.practice_store
+        self._derived_from: dict[str, set[tuple[str, bool, int]]] = {}
+        """The state of the studies of each Patient ID with a proposal, at the last pass."""
+        self._may_be_dismissed = False
+        self._node.access_changes.on_removals(self._note_removals)
         changes = StudyChanges(self._node.context.executor, self._follow_studies)
         self.worker = Worker("proposals", changes.poll, LOOK_S, prepare=self._refresh_all)
         self._restored: set[Micros] = set()
@@ -342,7 +354,14 @@ class ProposalWatcher(Component):
         studies = await context.executor.read(context.archive.patient_studies, numbers)
         await refresh(self._node, {each.patient.number for each in studies if not each.former})
 
+    async def _note_removals(self) -> None:
+        """After a restore, members send this clinic's dismissals back."""
+        self._may_be_dismissed = True
+
     async def _follow_studies(self, changed: Changed) -> None:
+        if self._may_be_dismissed:
+            self._may_be_dismissed = False
+            await refresh(self._node, {each.old.number for each in await self._store.proposals()})
         if changed and (announced := await self._store.announced_ids()):
             context = self._node.context
             studies = await context.executor.read(context.archive.study_patients, [*changed])
@@ -358,13 +377,26 @@ class ProposalWatcher(Component):
                 await store.forget_change(
                     Source(*each.source), each.old.number, each.at_us / SECOND
                 )
+                await refresh(self._node, [each.old.number])
                 self._forgotten.add(each.at_us)
         for each in notes.changes():
             if each.at_us > oldest_us and each.at_us not in self._restored:
                 if not await store.was_handled(_applied(each.at_us)):
                     await self._apply_again(each, resolver)
                 self._restored.add(each.at_us)
-        await refresh(self._node, {each.old.number for each in await store.proposals()})
+        numbers = {each.old.number for each in await store.proposals()}
+        now = await self._node.context.executor.read(self._states, numbers) if numbers else {}
+        unchanged = {each for each in now if now[each] == self._derived_from.get(each)}
+        await refresh(self._node, numbers - unchanged)
+        self._derived_from = now
+
+    def _states(self, numbers: Collection[str]) -> dict[str, set[tuple[str, bool, int]]]:
+        """For each Patient ID, a value that changes with any decision about its studies."""
+        found: dict[str, set[tuple[str, bool, int]]] = {}
+        for each in self._node.context.archive.patient_studies(numbers):
+            count = self._node.decisions.identities.count_decisions(each.study_uid)
+            found.setdefault(each.patient.number, set()).add((each.study_uid, each.former, count))
+        return found
 
     async def _apply_again(self, confirmed: ConfirmedChange, resolver: Resolver) -> None:
         """Give restored orders and entries their patient's new data, unless that was erased."""

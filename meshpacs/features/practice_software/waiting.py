@@ -78,12 +78,12 @@ async def retry(node: NodeService, names: Sequence[str], study_uid: str = "") ->
 async def dismiss(node: NodeService, names: Sequence[str]) -> int:
     """Delete refused messages or proposals. Raises if one is not waiting."""
     patients = {each.name: each.patients for each in await node.practice_store.refused()}
-    proposed = {each.name: (each.old,) for each in await node.practice_store.proposals()}
-    patients |= proposed
+    proposed = {each.name: each for each in await node.practice_store.proposals()}
+    patients |= {name: (each.old,) for name, each in proposed.items()}
     if not patients.keys() >= {*names}:
         raise not_waiting()
     for name in proposed.keys() & names:
-        await proposals.dismiss(node, name)
+        await proposals.dismiss(node, proposed[name])
     await node.practice_store.remove({*names} - proposed.keys())
     for name in {*names}:
         patient = next((each.patient_id for each in patients[name]), None)

@@ -1,6 +1,7 @@
 """`LinkedPatients`: keeps links and rejected matches in line with the notes, and undoes merges.
 
-A merge is a link and a correction of each study. Taking back either takes back the other.
+A merge is a link and a correction of each study. Removing the link gives the studies back, and
+giving one of them back removes the link.
 """
 
 from collections.abc import Collection
@@ -25,7 +26,7 @@ from meshpacs.node.patients.views import PatientLink, StudyPatient
 from meshpacs.node.worklist.entry_files import entry_files
 from meshpacs.query.query import Query
 
-SEEK_S = 60.0
+SEEK_S = 600.0
 """Seconds between two searches for the patients of a rejected match that a restore has lost."""
 
 
@@ -33,6 +34,8 @@ class UnlinkedView(Frozen, kw_only=True):
     removed: int
     studies: tuple[str, ...]
     """The merged studies that have their former patient again."""
+    studies_to_check: tuple[str, ...]
+    """Those that have not: they are not here, were corrected since, or their notes are lost."""
     results_withdrawn: bool
     entries_to_check: tuple[str, ...]
     """The accession numbers of the surviving patient's worklist entries: they may be either's."""
@@ -77,33 +80,31 @@ class LinkedPatients(Component):
         Raises:
             LocalFault: a study cannot be corrected. The links stay then.
         """
-        times = {each.at_us for each in links}
+        context, times = self._context, {each.at_us for each in links}
+        numbers = {each.first.number for each in links if each.is_merge}
+        here = await context.executor.read(context.archive.patient_studies, numbers)
         async with self._undoing:
             merges = [each for each in self._notes.changes() if each.linked_us in times]
-            uids = {each.study_uid for each in merges}
+            uids = {each.study_uid for each in merges} - {""} | {each.study_uid for each in here}
             before = await self._decisions.sent_results(uids)
             for each in merges:
                 await self._give_back(each, confirmed=False)
             back = {e.study_uid for e in merges[::-1] if await self._give_back(e, confirmed=True)}
             removed = await self._patients.take_back(lambda each: each.at_us in times, by)
         with logged("decisions_not_applied"):
-            await self._decisions.reconcile(uids | await self._studies_in(links))
+            await self._decisions.reconcile(uids)
         after = await self._decisions.sent_results(uids)
+        unmerged = {each.study_uid for each in here if not each.former}
         survivors = {each.second.number for each in links if each.is_merge}
         entries = await trio.to_thread.run_sync(entry_files, self._context.home)
         to_check = (each.accession for each in entries if each.patient.number in survivors)
         return UnlinkedView(
             removed=removed,
             studies=tuple(sorted(back)),
+            studies_to_check=tuple(sorted(uids - back - unmerged)),
             results_withdrawn=after.withdrawals > before.withdrawals,
             entries_to_check=tuple(sorted(to_check)),
         )
-
-    async def _studies_in(self, links: Collection[PatientLink]) -> set[str]:
-        """The studies under a merged Patient ID. Their results have gone to the surviving one."""
-        context, numbers = self._context, {each.first.number for each in links if each.is_merge}
-        found = await context.executor.read(context.archive.patient_studies, numbers)
-        return {each.study_uid for each in found}
 
     async def _give_back(self, merge: ConfirmedChange, *, confirmed: bool) -> bool:
         """Correct a study to its former patient. False if it is gone, or somebody else's by now."""

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from meshpacs.common.clock import wall_us
-from meshpacs.common.errors import LocalFault
+from meshpacs.common.errors import Damaged, LocalFault
 from meshpacs.common.json_file import JsonFile
 from meshpacs.common.limits import MAX_IDS_OF_PERSON, MAX_PATIENT_LINKS
 from meshpacs.common.patient_id import PatientId
@@ -214,9 +214,13 @@ class PatientLinks:
 
     def survivors(self, former: PatientId) -> list[PatientId]:
         """The IDs into which one was merged, one after the other. Without an issuer, any fits."""
+        try:
+            links = self._read().links
+        except Damaged:  # searches and retrievals must go on
+            return []
         found = [former]
         for each in found:
-            for link, _, _ in self._read().links.naming(each.number):
+            for link, _, _ in links.naming(each.number):
                 is_former = each in (link.first, replace(link.first, issuer=""))
                 if link.is_merge and is_former and link.second not in found:
                     found.append(link.second)

@@ -4,9 +4,6 @@ Corrected studies have the new ID, so the query asks for that, too. Another clin
 somebody else, so the matches are then filtered by its issuer.
 """
 
-from contextlib import suppress
-
-from meshpacs.common.errors import Damaged
 from meshpacs.common.limits import MAX_VALUES_PER_KEY
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Component, replace
@@ -55,8 +52,7 @@ class FormerIds(Component):
         """Each Patient ID of a query with each ID that has replaced it."""
         found: set[tuple[str, PatientId]] = set()
         for number in exact_values(query, PATIENT_ID):
-            with suppress(Damaged):  # `health` reports that, and the search goes on
-                found |= {(number, each) for each in self._links.survivors(PatientId(number, ""))}
+            found |= {(number, each) for each in self._links.survivors(PatientId(number, ""))}
             if is_typed:
                 found |= {(number, each) for each in self._notes.later_ids(number)}
         return found

@@ -8,9 +8,12 @@ from meshpacs.common import limits
 from meshpacs.common.errors import LocalFault, PeerFault
 from meshpacs.common.fetch_results import NoHolderFound
 from meshpacs.common.structs import replace
+from meshpacs.features.practice_software.patient_changes import PatientChange
+from meshpacs.features.practice_software.proposals import confirm, propose
 from meshpacs.mesh.protocol import messages
 from meshpacs.mesh.protocol.messages import QuestionRefusal, QuestionState
 from meshpacs.node.outgoing.gate import CollectionReader, CopyHolder, LinkVisitor
+from meshpacs.node.worklist.practice_store import Source
 from tests.node.backup.test_backup import save
 from tests.node.backup.test_old_home_import import correct
 from tests.node.readers.practices import ANNA, OTHER, STUDY, image, listed, practices, receive
@@ -166,6 +169,19 @@ async def test_a_stopped_sender_is_a_gap_while_a_confined_study_is_only_there(th
 async def test_a_consent_does_not_follow_a_study_to_another_patient(three):
     await ask_under_opt_in(three)
     await correct(three.west, NEW, "9")
+    await reaches(three.west, "withdrawn")
+    await reaches(three.sued)
+
+
+@pytest.mark.parametrize(("asking", "uid"), [(ask, STUDY), (ask_under_opt_in, NEW)])
+async def test_a_question_follows_a_merge_but_not_to_another_person(three, asking, uid):
+    await asking(three)
+    node, values = three.west.service, {"patient_id": "90", "patient_name": "Quastel^Irma"}
+    old = (await node.patients.person_of(uid)).patient
+    await propose(node, PatientChange(Source("hl7", "RIS"), old, values, is_merge=True))
+    await confirm(node, (await node.practice_store.proposals())[0].name)
+    assert [each.state for each in await shown(three.west)] == ["delivered"]
+    await correct(three.west, uid, "91")
     await reaches(three.west, "withdrawn")
     await reaches(three.sued)
 

@@ -328,3 +328,25 @@ async def test_an_erasure_from_before_the_update_withdraws_nothing(practice):
     await practice.results._filing.adopt_sent()
     await practice.node.service.decisions.reconcile([ONE])
     assert (await practice.settle(), practice.messages) == ([], [])
+
+
+@pytest.mark.parametrize("way", ["unlink", "undo"])
+async def test_a_merge_that_is_taken_back_withdraws_from_the_surviving_chart(practice, way):
+    service = practice.node.service
+    await report(practice)
+    old = StudyPatient("7", "", "Müller^Eva", "19700131")
+    values = {"patient_id": "9", "patient_name": "Brumsel^Otto"}
+    await propose(
+        service, change := PatientChange(Source("hl7", "RIS"), old, values, is_merge=True)
+    )
+    await update_worklist(service, change)
+    await confirm(service, (await service.practice_store.proposals())[0].name)
+    await service.reports.sign(ONE, "Benign.", signer="Dr. A")
+    assert (await practice.settle(), sent(practice, "PID", 3)) == ([], ["9"])
+    if way == "unlink":
+        view = await service.linked_patients.unlink(old.patient_id, "Eva")
+    else:
+        view = await service.patient_corrections.correct(ONE, "", None, confirmed=True)
+    await practice.settle()
+    assert view.results_withdrawn
+    assert ("9", f"P{ONE}", "W") in charted(practice)

@@ -1,0 +1,251 @@
+"""Proposals follow from announcements and studies, and what staff decide about them lasts."""
+
+import shutil
+import sqlite3
+from contextlib import closing
+from datetime import date
+from types import SimpleNamespace
+
+import pytest
+
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.patient_id import PatientId
+from meshpacs.common.structs import replace
+from meshpacs.dataset.attributes import PATIENT_ID, PATIENT_NAME, Level
+from meshpacs.dicom.scp import retrieved_studies
+from meshpacs.features.practice_software import proposals, waiting
+from meshpacs.node.health.views import PeerState
+from meshpacs.node.patients.person import study_uid_of
+from meshpacs.node.search.study_search import find_text
+from meshpacs.node.worklist.entry_files import entry_files
+from meshpacs.query.query import Query
+from meshpacs.query.typed_search import read_search
+from tests.features.practice_software.hl7.conftest import Clinic
+from tests.features.practice_software.hl7.messages import ANNA, message, order, result
+from tests.features.practice_software.hl7.test_patient_messages import patient
+from tests.node.whole_nodes import wait_for_state
+from tests.waiting import until
+from tests.web.page.test_patients import BELA, browser
+
+pytestmark = pytest.mark.expensive
+
+IRMA = "PID|||9^^^PRAXIS||Quastel^Irma||19810305|F"
+AS_IRMA = {"PatientName": "Quastel^Irma", "PatientBirthDate": "19810305"}
+FORMER = PatientId("4711", "")
+
+
+def change(event="A40", pid=IRMA, former="4711"):
+    if event == "A08":
+        return message("ADT^A08", pid.replace("|9^", f"|{former}^"))
+    return message(f"ADT^{event}", pid, f"MRG|{former}^^^PRAXIS")
+
+
+async def confirm(clinic):
+    await until(clinic.store.proposals)
+    (proposal,) = await clinic.store.proposals()
+    await proposals.confirm(clinic.node, proposal.name)
+
+
+async def changed(clinic, event="A40"):
+    await clinic.accept(order("NW", "P1", "ZDS|1.1"))
+    await clinic.add_study()
+    await clinic.accept(change(event))
+    await confirm(clinic)
+
+
+async def derived(clinic):
+    await proposals.refresh(clinic.node, ["4711", "9"])
+    return await clinic.store.proposals()
+
+
+async def restarted(clinic, meanwhile):
+    await clinic.local.stop()
+    meanwhile()
+    await clinic.local.start()
+    return Clinic(clinic.mesh, clinic.local)
+
+
+@pytest.mark.parametrize("event", ["A08", "A40", "A47"])
+async def test_a_study_that_arrives_after_a_change_gets_a_proposal(clinic, event):
+    await clinic.accept(order(), change(event))
+    await clinic.add_study()
+    await confirm(clinic)
+    await clinic.add_study("1.2", person=BELA)
+    assert (await patient(clinic)).patient_name == "Quastel^Irma"
+    assert await derived(clinic) == []
+
+
+async def test_a_study_that_only_differs_from_its_order_gets_none(clinic):
+    await clinic.accept(order(), message("ADT^A04", ANNA), change("A08", former="5"))
+    await clinic.add_study(person={"PatientName": "Muster^A", "PatientBirthDate": "19700101"})
+    assert (await derived(clinic), await clinic.store.announced_ids()) == ([], set())
+
+
+@pytest.mark.parametrize("event", ["A08", "A40"])
+@pytest.mark.parametrize("end", ["dismissal", "undo", "correction"])
+async def test_an_ended_proposal_does_not_come_back(clinic, event, end):
+    await clinic.accept(order())
+    await clinic.add_study()
+    await clinic.accept(change(event), change(event, IRMA + "|"))
+    correct = clinic.node.patient_corrections.correct
+    if end == "dismissal":
+        await waiting.dismiss(clinic.node, [(await derived(clinic))[0].name])
+    elif end == "undo":
+        await confirm(clinic)
+        await correct("1.1", "", None, confirmed=True)
+    else:
+        await correct("1.1", "", {PATIENT_NAME: "Muster^Anna^Maria"}, confirmed=True)
+    assert await clinic.store.proposals() == await derived(clinic) == []
+    assert clinic.node.patient_links.all() == ()
+
+
+async def test_an_unlink_gives_back_all_studies_and_keeps_an_earlier_correction(clinic):
+    await clinic.add_study("1.2", "4712")
+    await clinic.node.patient_corrections.correct("1.2", "", {PATIENT_ID: "4711"}, confirmed=True)
+    before = await patient(clinic, "1.2")
+    await changed(clinic)
+    await clinic.add_study("1.3")
+    await confirm(clinic)
+    view = await clinic.node.linked_patients.unlink(FORMER, "Eva")
+    (entry,) = entry_files(clinic.local.home)
+    assert (view.removed, view.studies, view.studies_to_check) == (1, ("1.1", "1.2", "1.3"), ())
+    assert {await patient(clinic, each) for each in view.studies} == {before}
+    assert view.entries_to_check == (entry.accession,)
+    assert entry.study_uid != "1.1"
+    await clinic.add_study("1.4")
+    assert await derived(clinic) == []
+    await clinic.accept(change(pid=IRMA.replace("Quastel", "Muster").replace("Irma", "Anna")))
+    await confirm(clinic)
+    assert len(clinic.node.patient_links.all()) == 1
+
+
+async def test_a_merge_into_the_id_of_a_stranger_is_refused_and_links_nothing(clinic):
+    await clinic.add_study("1.2", "9", BELA)
+    with pytest.raises(LocalFault, match="belongs to"):
+        await changed(clinic)
+    assert clinic.node.patient_links.all() == ()
+
+
+async def test_the_survivor_may_have_a_study_under_her_maiden_name(clinic):
+    await clinic.add_study("1.2", "9", AS_IRMA | {"PatientName": "Distel^Irma"}, "A0")
+    await changed(clinic)
+    assert (await clinic.node.patients.match("1.1", "1.2")).relation == "same"
+    await clinic.accept(result())
+
+
+async def test_a_merge_without_a_name_takes_that_of_the_survivor(clinic, tmp_path):
+    await clinic.add_study("1.2", "9", AS_IRMA)
+    await clinic.add_study()
+    await clinic.accept(order(), change(pid="PID|||9^^^PRAXIS"))
+    staff = await browser(clinic.node, tmp_path)
+    assert b"research collection" in (await staff.get("/practice")).body
+    await confirm(clinic)
+    assert await patient(clinic) == await patient(clinic, "1.2")
+
+
+@pytest.mark.parametrize("event", ["A40", "A47"])
+async def test_the_former_id_finds_her_and_no_patient_of_another_clinic(clinic, event):
+    sued = await clinic.mesh.member("Sued", clinic.local, issuer="SUED")
+    await clinic.add_study("1.2", "9", BELA, at=sued)
+    await changed(clinic, event)
+    finder, asked = clinic.node.finder, Query(Level.STUDY, ((PATIENT_ID, ("4711",)),))
+    typed = read_search("4711", (), date(2026, 1, 1))
+    found = await find_text(finder, typed, asked, None, local_only=False, budget_us=None)
+    assert [*map(study_uid_of, found.matches)] == ["1.1"]
+    query, selects = finder.former_ids.in_query(asked)
+    matches = (each for each in (await finder.find_quickly(query)).matches if selects(each.record))
+    association = SimpleNamespace(node_service=clinic.node, issuer="NORD")
+    retrieved, _ = await retrieved_studies._studies_of_patient(association, "4711", "")
+    assert [*map(study_uid_of, matches)] == [*retrieved] == (["1.1"] if event == "A40" else [])
+
+
+@pytest.mark.parametrize(("event", "number"), [("A08", "4711"), ("A40", "9")])
+async def test_a_refused_order_follows_a_later_change(clinic, event, number):
+    assert await clinic.send(order(obr={24: ""})) == "AE OBR-24"
+    await clinic.accept(change(event))
+    await clinic.node.change_settings({"hl7.modality": "US"})
+    await waiting.retry(clinic.node, [(await clinic.store.refused())[0].name])
+    assert [(e.patient_id, e.patient_name) for e in clinic.entries()] == [(number, "Quastel^Irma")]
+
+
+@pytest.mark.parametrize("event", ["A40", "A47"])
+async def test_an_erasure_leaves_neither_of_her_names(clinic, event):
+    await changed(clinic, event)
+    for pid in (ANNA, IRMA):
+        assert await clinic.send(result(pid=pid, obr={18: "B1"})) != "AA"
+    await clinic.node.erasures.erase("1.1", "requested", confirmed=True)
+    await clinic.node.decisions.settled()
+    home = clinic.local.home
+    files = *home.folder.glob("*.json"), home.practice
+    assert not [(e, n) for e in files for n in (b"Muster", b"Quastel") if n in e.read_bytes()]
+
+
+async def test_a_merge_of_0_5_0_changes_no_study_and_its_survivor_can_be_merged(clinic):
+    await clinic.add_study()
+    old = await patient(clinic)
+    survivor = replace(old, number="9")
+    await clinic.node.patients.keep_decision(old, survivor, "Eva", same=True, is_merge=True)
+    assert await derived(clinic) == []
+    await clinic.accept(change(pid=ANNA.replace("4711", "10"), former="9"))
+    await confirm(clinic)
+    assert (await patient(clinic), await derived(clinic)) == (old, [])
+    assert clinic.node.decisions.known_as(old)[0].number == "10"
+
+
+@pytest.mark.parametrize("event", ["A08", "A40"])
+async def test_a_proposal_of_0_5_0_goes_on_waiting(clinic, event):
+    def drop_announcements():
+        with closing(sqlite3.connect(clinic.local.home.practice)) as con:
+            con.execute("DROP TABLE announcements")
+
+    await clinic.add_study()
+    await clinic.accept(order(), change(event))
+    (stored,) = await derived(clinic)
+    assert await derived(await restarted(clinic, drop_announcements)) == [stored]
+
+
+async def test_merges_rejections_and_dismissals_survive_a_restore(clinic, tmp_path):
+    sued = await clinic.mesh.member("Sued", clinic.local, issuer="SUED")
+    folder = clinic.local.home.folder
+
+    def put_back():
+        shutil.rmtree(folder)
+        shutil.copytree(tmp_path / "snapshot", folder)
+
+    async def restored():
+        await clinic.node.access_changes.sign_pending()
+        await clinic.node.decisions.settled()
+        await clinic.node.note_exchange.compare_now(sued.service.node)
+        again = await restarted(clinic, put_back)
+        await wait_for_state(again.local, "Sued", PeerState.LINKED)
+        await again.node.decisions.settled()
+        await again.node.linked_patients.worker.catch_up()
+        return again
+
+    await clinic.accept(order("NW", "P1", "ZDS|1.1"))
+    await clinic.add_study()
+    await clinic.add_study("1.2", "5", AS_IRMA)
+    await clinic.add_study("1.3", "6", AS_IRMA, at=sued)
+    await clinic.accept(change("A08", IRMA.replace("Quastel", "Distel"), "5"))
+    clinic = await restarted(clinic, lambda: shutil.copytree(folder, tmp_path / "snapshot"))
+    await wait_for_state(clinic.local, "Sued", PeerState.LINKED)
+    await waiting.dismiss(clinic.node, [(await derived(clinic))[0].name])
+    await clinic.accept(change())
+    await confirm(clinic)
+    await clinic.node.patients.decide("1.2", "1.3", "Eva", same=False)
+    decided = clinic.node.patient_links.all(), clinic.node.patient_links.rejected()
+
+    async def nothing_waits():
+        return not await derived(clinic)
+
+    clinic = await restored()
+    assert (clinic.node.patient_links.all(), clinic.node.patient_links.rejected()) == decided
+    assert [(e.patient.number, e.study_uid) for e in entry_files(clinic.local.home)] == [
+        ("9", "1.1")
+    ]
+    assert "Quastel" not in str(clinic.node.decisions.identities.rejections())
+    await until(nothing_waits)
+    await clinic.node.linked_patients.take_back([*decided[0], *decided[1]], "Eva")
+    clinic = await restored()
+    assert (clinic.node.patient_links.all(), clinic.node.patient_links.rejected()) == ((), ())
+    assert (await patient(clinic)).number == "4711"
