@@ -266,7 +266,7 @@ class NodeParts:
             lambda report: self.absences.explain(report),  # noqa: PLW0108 - set later
             lambda: self.gate.withheld(LinkVisitor()),
             lambda: self.absences.expect_search(),  # noqa: PLW0108 - set later
-            FormerIds(self.patient_links, self.decisions.identities),
+            FormerIds(self.patient_links.survivors, self.decisions.identities.later_ids),
         )  # fmt: skip
         self.patients = Patients(
             self.patient_links, self.finder.find_quickly, lambda: context.config.config.issuer,

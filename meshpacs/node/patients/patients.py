@@ -360,11 +360,11 @@ class Patients(Component):
 
     async def _studies_with(self, patient_id: PatientId) -> list[Match]:
         patient_id = replace(patient_id, issuer=patient_id.issuer or self._issuer())
-        for wanted in (patient_id, *self.decisions.survivors(patient_id)):
-            query = _query((PATIENT_ID, (wanted.number,)))
-            found = await self.search(query, local_only=not wanted.issuer)
-            if matches := [each for each in found.matches if patient_id_in(each.record) == wanted]:
-                break
+        ids = patient_id, *self.decisions.survivors(patient_id)
+        query = _query((PATIENT_ID, tuple(each.number for each in ids)))
+        found = await self.search(query, local_only=not patient_id.issuer)
+        by_id = ([m for m in found.matches if patient_id_in(m.record) == each] for each in ids)
+        matches = next(filter(None, by_id), None)
         if not matches:
             if patient_id.issuer != self._issuer():
                 _check_not_withheld(found)

@@ -4,13 +4,12 @@ Corrected studies have the new ID, so the query asks for that, too. Another clin
 somebody else, so the matches are then filtered by its issuer.
 """
 
+from collections.abc import Callable, Iterable
+
 from meshpacs.common.limits import MAX_VALUES_PER_KEY
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Component, replace
-from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID, PATIENT_ID, Record
-from meshpacs.node.decisions.identity_notes import IdentityNotes
-from meshpacs.node.patients.patient_links import PatientLinks
-from meshpacs.node.patients.person import patient_id_in
+from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID, PATIENT_ID, Record, stripped_text
 from meshpacs.query.matching import Predicate
 from meshpacs.query.naming import exact_values
 from meshpacs.query.query import Query
@@ -18,8 +17,9 @@ from meshpacs.query.typed_search import TypedSearch
 
 
 class FormerIds(Component):
-    _links: PatientLinks
-    _notes: IdentityNotes
+    _merged_into: Callable[[PatientId], Iterable[PatientId]]
+    _changed_to: Callable[[str], Iterable[PatientId]]
+    """Returns the IDs that have replaced one, with or without a merge."""
 
     def in_query(
         self, query: Query, selects: Predicate | None = None, *, is_typed: bool = False
@@ -34,7 +34,9 @@ class FormerIds(Component):
         asked = exact_values(query, PATIENT_ID)
 
         def is_wanted(record: Record) -> bool:
-            found = patient_id_in(record)
+            found = PatientId(
+                stripped_text(record, PATIENT_ID), stripped_text(record, ISSUER_OF_PATIENT_ID)
+            )
             return (found.number in asked or found in later) and (not selects or selects(record))
 
         return _with_ids(query, later), is_wanted
@@ -52,9 +54,9 @@ class FormerIds(Component):
         """Each Patient ID of a query with each ID that has replaced it."""
         found: set[tuple[str, PatientId]] = set()
         for number in exact_values(query, PATIENT_ID):
-            found |= {(number, each) for each in self._links.survivors(PatientId(number, ""))}
+            found |= {(number, each) for each in self._merged_into(PatientId(number, ""))}
             if is_typed:
-                found |= {(number, each) for each in self._notes.later_ids(number)}
+                found |= {(number, each) for each in self._changed_to(number)}
         return found
 
 
