@@ -29,7 +29,9 @@ class Likeness(IntEnum):
     OTHER_FAMILY_NAME = auto()
     OTHER_GIVEN_NAME = auto()
     PARTIAL = auto()
-    """One is abbreviated, garbled, in another script or `Baby`, or its family name has a typo."""
+    """One is abbreviated or has lost letters, or its family name is mistyped."""
+    INCOMPARABLE = auto()
+    """They are in different scripts, or one is a newborn's, such as `Roth^Baby A`."""
     UNRELATED = auto()
     ONE_MISSING = auto()
     BOTH_MISSING = auto()
@@ -50,7 +52,6 @@ class _Group:
         self.letters = "".join((*self.family, *self.given))
         self.scripts = {unicodedata.name(c, "")[:3] for c in self.letters if c.isalpha()}
         self.is_newborn = not DESCRIPTIONS.isdisjoint(self.given)
-        self.proper_words = {*self.family} if {*self.given} <= DESCRIPTIONS else self.words
 
 
 def _words(text: str) -> list[str]:
@@ -74,7 +75,7 @@ def likeness(one: str, other: str) -> Likeness:
     if _names_nobody(one) or _names_nobody(other):
         return Likeness.PLACEHOLDER
     comparable = (pair for pair in product(ours, theirs) if pair[0].scripts & pair[1].scripts)
-    return min((_of_groups(*pair) for pair in comparable), default=Likeness.PARTIAL)
+    return min((_of_groups(*pair) for pair in comparable), default=Likeness.INCOMPARABLE)
 
 
 def _names_nobody(*names: str) -> bool:
@@ -90,7 +91,9 @@ def _groups(name: str) -> list[_Group]:
 def _of_groups(one: _Group, other: _Group) -> Likeness:
     if one.words == other.words or one.letters == other.letters:
         return Likeness.SPELLING
-    if one.is_newborn and other.is_newborn and one.given != other.given:
+    if one.is_newborn != other.is_newborn:
+        return Likeness.INCOMPARABLE
+    if one.is_newborn and one.given != other.given:
         return Likeness.OTHER_GIVEN_NAME  # twins may differ in one further letter
     common = one.words & other.words
     if len(common) > 1 and common in (one.words, other.words):
@@ -120,7 +123,7 @@ def _has_given_names(one: _Group, other: _Group) -> bool:
 def _is_part(part: _Group, whole: _Group) -> bool:
     """Whether each word of a name stands for a word of another. `?` is a lost letter."""
     left = sorted(whole.words - part.words)
-    for word in sorted(part.proper_words - whole.words):
+    for word in sorted(part.words - whole.words):
         if (full := next((each for each in left if _stands_for(word, each)), None)) is None:
             return False
         left.remove(full)

@@ -140,7 +140,12 @@ class _Births(Enum):
 
 
 _AGREEING = Likeness.EQUAL, Likeness.SPELLING
-_DIFFERING = Likeness.OTHER_FAMILY_NAME, Likeness.OTHER_GIVEN_NAME, Likeness.UNRELATED
+_DIFFERING = (
+    Likeness.OTHER_FAMILY_NAME,
+    Likeness.OTHER_GIVEN_NAME,
+    Likeness.INCOMPARABLE,
+    Likeness.UNRELATED,
+)
 
 _WITH_ONE_BIRTH_DATE = {
     Likeness.EQUAL: Reason.EQUAL,
@@ -149,6 +154,7 @@ _WITH_ONE_BIRTH_DATE = {
     Likeness.BOTH_MISSING: Reason.INCOMPLETE,
     Likeness.SAME_PLACEHOLDER: Reason.UNIDENTIFIED,
     Likeness.PLACEHOLDER: Reason.PARTIAL_NAME,
+    Likeness.INCOMPARABLE: Reason.PARTIAL_NAME,
     Likeness.PARTIAL: Reason.PARTIAL_NAME,
     Likeness.OTHER_FAMILY_NAME: Reason.FAMILY_NAME,
     Likeness.OTHER_GIVEN_NAME: Reason.GIVEN_NAME,

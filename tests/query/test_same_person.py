@@ -50,6 +50,13 @@ def test_an_unidentified_patient_whose_issuer_was_dropped_stays_consistent():
     assert compare(unknown, unknown._replace(issuer="")) is Reason.UNIDENTIFIED
 
 
+@pytest.mark.parametrize("name", ["Мюллер^Ева", "Müller^Baby of Eva", "Roth^Zwilling 1"])
+def test_the_birth_date_decides_if_the_names_cannot_be_compared(name):
+    others = (EVA._replace(patient_name=name, birth_date=e) for e in ("19700214", "", "20240301"))
+    reasons = [compare(EVA, each) for each in others]
+    assert reasons == [Reason.PARTIAL_NAME, Reason.CONTRADICTED, Reason.STRANGER]
+
+
 def test_the_study_stands_in_for_a_missing_id():
     one = EVA._replace(number="", study_uid="1.2")
     assert compare(one, one).is_same
@@ -59,7 +66,7 @@ def test_the_study_stands_in_for_a_missing_id():
 @pytest.mark.parametrize(
     "name",
     ["MULLER^EVA^^", "Eva^Müller", "Müller, Eva", "Müller-Roth^Eva", "MÃ¼ller^Eva", "M?ller^Eva",
-     "M\ufffdller^Eva", "Müller^E", "Müller", "MüllerEva", "Мюллер^Ева", "Müller^Eva^^Dr.", "^^",
+     "M\ufffdller^Eva", "Müller^E", "Müller", "MüllerEva", "Müller^Eva^^Dr.", "^^",
      "Mülelr^Eva"],
 )  # fmt: skip
 def test_a_spelling_never_makes_two_people(name):

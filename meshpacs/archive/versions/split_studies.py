@@ -4,10 +4,12 @@ Earlier releases split a study for a spelling, or because some instances lacked 
 issuer. They also kept two people with one Patient ID in one row, which only the files reveal.
 """
 
+import json
 import sqlite3
 import threading
 from functools import partial
 from itertools import combinations
+from typing import Any
 
 from meshpacs.archive.context import Storage
 from meshpacs.archive.deletion import recount_study
@@ -17,7 +19,7 @@ from meshpacs.archive.index.instance_header import Header, unpack
 from meshpacs.archive.index.stored_corrections import corrected_header
 from meshpacs.archive.index.writer import complete_study, is_another_persons
 from meshpacs.archive.versions.reindexing import read_header, reindex_study
-from meshpacs.common.disk import ObjectUnavailable
+from meshpacs.common.disk import ObjectInColdStorage, ObjectUnavailable
 from meshpacs.common.ids import Digest
 from meshpacs.common.logger import log
 from meshpacs.query.same_person import Ids, compare_records
@@ -64,28 +66,51 @@ class SplitStudies:
     def split_next(self) -> bool:
         """Compare some instances that an earlier release has indexed with their studies' patients.
 
-        Returns whether more are left. The newest come first, and a restart loses only one step.
+        Returns whether the pass goes on. The newest come first, and a restart loses only one step.
+        The next pass repeats the range of the files that could not be read.
+
+        Raises:
+            MeshError: the archive or its bucket is away. The position stays.
         """
         index = self._index
-        (last,) = index.fetch_one("SELECT value FROM facts WHERE name = 'uncompared'") or (0,)
-        if not last:
+        facts = dict(index.fetch_all("SELECT name, value FROM facts WHERE name LIKE 'uncompared%'"))
+        last, after = facts.get("uncompared", 0), facts.get("uncompared_after", 0)
+        if last <= after:
             return False
-        left = max(0, last - ROWS_AT_ONCE)
+        left = max(after, last - ROWS_AT_ONCE)
         rows = index.fetch_all(_UNCOMPARED, left, last, FILES_AT_ONCE)
         if len(rows) == FILES_AT_ONCE:
             left = rows[-1][0] - 1
-        reindexed = set()
-        for _, uid, study, root, syntax, fetched, *rest in rows:
+        unread = [*json.loads(facts.get("uncompared_unread", "[]")), *self._compare(rows)]
+        goes_on = left > after
+        if unread and goes_on:
+            unread = [min(unread), max(unread)]
+        elif unread:
+            left, after = max(unread), min(unread) - 1
+            unread = []
+        index.execute(
+            "INSERT OR REPLACE INTO facts"
+            " VALUES ('uncompared', ?), ('uncompared_after', ?), ('uncompared_unread', ?)",
+            left, after, json.dumps(unread),
+        )  # fmt: skip
+        return goes_on
+
+    def _compare(self, rows: list[Any]) -> list[int]:
+        """Split the studies in which one of these instances is a stranger's; returns the unread."""
+        reindexed, unread = set(), []
+        for instance, uid, study, root, syntax, fetched, *rest in rows:
             name = BlobName(Digest(root), syntax, fetched=bool(fetched))
             try:
-                header = None if uid in reindexed else read_header(self._storage, name, *rest)
-                if header and self._is_stranger(header, study):
+                if (header := read_header(self._storage, name, *rest)) is None:
+                    unread.append(instance)
+                elif uid not in reindexed and self._is_stranger(header, study):
                     reindex_study(self._storage, uid, lambda _tx, _headers: None)
                     reindexed.add(uid)
-            except ObjectUnavailable as fault:
+            except ObjectInColdStorage as fault:  # it stays there, and each request costs money
                 log.warning("patient_not_compared", cause=fault.what)
-        index.execute("UPDATE facts SET value = ? WHERE name = 'uncompared'", left)
-        return bool(left)
+            except ObjectUnavailable:
+                unread.append(instance)
+        return unread
 
     def _is_stranger(self, header: Header, study: bytes) -> bool:
         with self._index.reader() as con:

@@ -12,7 +12,14 @@ from meshpacs.common.limits import MAX_IDS_OF_PERSON, MAX_PATIENT_LINKS
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.node.core.pending_changes import record_change
-from meshpacs.node.patients.person import Known, Person, is_meant, is_named_by, patient_in
+from meshpacs.node.patients.person import (
+    Known,
+    Person,
+    is_meant,
+    is_named_by,
+    may_be_twins,
+    patient_in,
+)
 from meshpacs.node.patients.views import PatientLink, StudyPatient
 from meshpacs.query.merge import Match
 
@@ -69,7 +76,9 @@ class _Graph:
     def changed(self) -> _Document:
         return _Document(tuple(self.links.all), tuple(self.rejections.all))
 
-    def links_of(self, patient: StudyPatient) -> list[tuple[PatientLink, Known]]:
+    def links_of(
+        self, patient: StudyPatient, *, through_twins: bool = True
+    ) -> list[tuple[PatientLink, Known]]:
         rejections = self.rejections_of(patient)
 
         def is_rejected(end: Known) -> bool:
@@ -81,6 +90,8 @@ class _Graph:
         reached: list[Known] = [patient]
         for each in reached:
             for link, near, other in self.links.about(each):
+                if not through_twins and may_be_twins(each, near):
+                    continue
                 if link not in found and not is_rejected(near) and not is_rejected(other):
                     found[link] = other
                     reached.append(other)
@@ -237,7 +248,11 @@ class PatientLinks:
         own = patient_in(study.record)
         linked = tuple(other for _, other in self.links_of(own))
         rejected = (pair[1:] for each in (own, *linked) for pair in self.rejections_of(each))
-        return Person(study, linked, tuple(rejected))
+        certain = self._read().links_of(own, through_twins=False) if linked else []
+        confirmed = [other for _, other in certain]
+        doubtful = frozenset(linked).difference(confirmed)
+        linked += tuple(each for each in confirmed if each not in linked)  # a link between twins
+        return Person(study, linked, tuple(rejected), doubtful=doubtful)
 
     def links_of(self, patient: StudyPatient) -> list[tuple[PatientLink, Known]]:
         """The links from a patient to others, direct or indirect, each with the other patient."""

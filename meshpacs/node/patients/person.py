@@ -82,6 +82,13 @@ def is_named_by(patient: Known, named: Known) -> bool:
     return patient == named or compare(patient, named).is_id_confirmed
 
 
+def may_be_twins(one: Known, other: Known) -> bool:
+    """Whether two patients have one Patient ID and birth date, but different given names."""
+    if isinstance(one, PatientId) or isinstance(other, PatientId):
+        return False
+    return compare(one, other) is Reason.GIVEN_NAME
+
+
 def is_meant(patient: StudyPatient, meant: StudyPatient, instead_of: StudyPatient) -> bool:
     """Of two patients that staff have judged, whether this one is `meant` and not the other."""
     return are_identical(patient, meant) or (
@@ -100,6 +107,8 @@ class Person(Frozen):
     """Rejected matches: each pairs this person with a patient who, staff say, is someone else."""
     others: tuple[StudyPatient, ...] | None = None
     """The person's further names, once `Patients.with_all_names` has looked for them."""
+    doubtful: frozenset[Known] = frozenset()
+    """Those of `linked` whose link may be a twin's. Their studies are only possible priors."""
 
     @property
     def patient(self) -> StudyPatient:
@@ -134,7 +143,11 @@ class Person(Frozen):
             return Relation.REJECTED
         if (
             compare(own, other).is_probable
-            or any(is_named_by(other, each) for each in self.linked)
+            or any(
+                is_named_by(other, each) and not may_be_twins(other, each)
+                for each in self.linked
+                if each not in self.doubtful
+            )
             or self._is_of_same_clinic(match)
         ):
             return Relation.SAME

@@ -18,6 +18,9 @@ TERMS_S, PENDING_STUDIES = 30.0, 100
 """Seconds between checks for studies whose names are not indexed yet, and the number of such
 studies that is worth a commit. Until they are indexed, each search by name reads them."""
 
+UPGRADE_S = 24 * 3600.0
+"""Seconds until the upgrade of the index tries again the files that it could not read."""
+
 RECORD_S = 60.0
 """Seconds until the record of owners catches up with a change that it has missed."""
 
@@ -30,7 +33,7 @@ def archive_workers(context: NodeContext) -> tuple[Worker, ...]:
     check = partial(_check_archive, context.executor)
     return (
         Worker("archive_check", check, UNTIL_WOKEN, fatal=(IndexDamaged,)),
-        Worker("index_upgrade", partial(_fill_index, context), UNTIL_WOKEN),
+        Worker("index_upgrade", partial(_fill_index, context), UPGRADE_S),
         Worker("name_index", partial(_index_terms, context), TERMS_S),
         Worker("owner_record", partial(_record_owners, context.executor), RECORD_S),
     )

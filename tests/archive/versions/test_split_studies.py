@@ -10,6 +10,7 @@ import pytest
 from meshpacs.archive.archive import Archive
 from meshpacs.archive.index import writer as index_writer
 from meshpacs.archive.versions import split_studies
+from meshpacs.common.disk import BucketUnavailable
 from meshpacs.dataset.attributes import Level
 from meshpacs.query.query import Query
 from tests.dataset.small_files import instance, tag_of, take
@@ -117,3 +118,26 @@ def test_stored_studies_are_compared_once_across_restarts(tmp_path, monkeypatch,
     monkeypatch.delattr(split_studies, "read_header")
     with Archive.open(tmp_path / "a") as archive:
         assert not archive.split_studies.split_next()
+
+
+def test_files_that_cannot_be_read_are_compared_in_the_next_pass(tmp_path, monkeypatch):
+    monkeypatch.setattr(split_studies, "FILES_AT_ONCE", 1)
+    with (
+        Archive.open(tmp_path / "a") as archive,
+        mock.patch.object(index_writer, "is_another_persons", never_split),
+    ):
+        add(archive, RELATIVES.one, RELATIVES.other)
+    as_of_earlier_release(tmp_path)
+    with Archive.open(tmp_path / "a") as archive:
+        step = archive.split_studies.split_next
+        with (
+            mock.patch.object(
+                archive._storage.blobs, "open", side_effect=BucketUnavailable("Away.")
+            ),
+            pytest.raises(BucketUnavailable),
+        ):
+            step()
+        with mock.patch.object(archive._storage.blobs, "open", side_effect=OSError):
+            assert [step(), step()] == [True, False]
+        assert [step(), step(), step()] == [True, False, False]
+        assert counts(archive) == [1, 1]

@@ -124,6 +124,21 @@ def test_a_rejection_parts_patients_that_the_data_makes_one_and_keeps_their_link
     assert links.person(namesake).has(anna)
 
 
+def test_a_link_makes_a_twins_study_only_a_possible_prior_until_staff_confirm_it(tmp_path):
+    anna, there = study("1.1", issuer="NORD", **ANNA), study("1.3", "K-8", "SUED", **ANNA)
+    twin = study("1.2", issuer="NORD", **ANNA | {"PatientName": "Muster^Berta"})
+    links = PatientLinks(tmp_path / "patients.json")
+
+    def relations():
+        pairs = (anna, twin), (twin, anna), (there, twin), (twin, there)
+        return {links.person(one).relation(other) for one, other in pairs}
+
+    links.decide(patient_in(anna.record), patient_in(there.record), "eva", same=True)
+    assert relations() == {"possible"}
+    links.decide(patient_in(anna.record), patient_in(twin.record), "eva", same=True)
+    assert relations() == {"same"}
+
+
 def test_links_of_the_last_release_still_apply(tmp_path):
     ids = '"first":{"number":"4711","issuer":"NORD"},"second":{"number":"K-8","issuer":"SUED"}'
     (tmp_path / "patients.json").write_text(f'{{"links":[{{{ids},"by":"eva","at_us":1}}]}}')
