@@ -82,7 +82,7 @@ class SplitStudies:
         if len(rows) == FILES_AT_ONCE:
             left = rows[-1][0] - 1
         unread = [*json.loads(facts.get("uncompared_unread", "[]")), *self._compare(rows)]
-        goes_on = left > after
+        goes_on: bool = left > after
         if unread and goes_on:
             unread = [min(unread), max(unread)]
         elif unread:
