@@ -49,6 +49,7 @@ from meshpacs.node.replication.clean_stop import CleanStop
 from meshpacs.node.replication.popular_studies import PopularStudies
 from meshpacs.node.replication.replicator import Replicator
 from meshpacs.node.replication.views import DiskProgress
+from meshpacs.node.search.former_ids import FormerIds
 from meshpacs.node.storage_commitment import SCHEMA, CommitmentResult, CommitmentStore
 from meshpacs.node.study_state.states import StudyStates
 from meshpacs.node.worklist.performed_steps import PerformedSteps
@@ -454,6 +455,10 @@ class FakeNodeService:
         )
         patients.not_asked_about = AsyncMock(return_value=None)
         return patients
+
+    @cached_property
+    def former_ids(self) -> FormerIds:
+        return FormerIds(self.patients.decisions.survivors, lambda _: ())
 
     async def _search(self, query: Query, *, local_only: bool = False) -> QueryResult:
         async with self.find(query, None, local_only=local_only) as finding:

@@ -58,7 +58,7 @@ class CorrectedImages(Frozen):
     differences: tuple[Difference, ...]
     """`used` is the value after the correction, `other` the one before."""
     taken_along: int = 0
-    """Those of the images that were added with the values of a correction that is withdrawn."""
+    """Those of the images that were added with the values of an earlier correction."""
 
 
 def preview_correction(storage: Storage, wanted: PatientCorrection) -> CorrectedImages:
@@ -125,6 +125,8 @@ def _changes(
         after = _with_values(before, wanted.values, selected, others, wanted.scope, source)
         if all(_is_void(find_rule(after, record)) for record in files):
             after = ()
+        if any(find_rule(before, record) for record in selected):
+            taken_along = sum(_shown(e, before) == e != _shown(e, after) for e in selected)
     found = [_differences(_shown(each, before), _shown(each, after)) for each in files]
     differences = dict.fromkeys(difference for each in found for difference in each)
     return after, CorrectedImages(sum(map(bool, found)), tuple(differences), taken_along)

@@ -140,6 +140,9 @@ def unlink(patient_id: str, home: Home) -> Output:
 def _undone_merges(document: Json) -> Iterator[str]:
     for uid in document.get("studies", ()):
         yield f"The study {uid} has its former patient again."
+    if n := document.get("taken_along"):
+        yield f"Reports, attachments and images that were added since the merge changed, too: {n}."
+        yield "Check that they are this patient's."
     for uid in document.get("studies_to_check", ()):
         yield f"The study {uid} was not changed. Unless it is erased, check its patient."
     if document.get("results_withdrawn"):

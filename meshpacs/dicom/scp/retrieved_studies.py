@@ -123,7 +123,7 @@ async def _studies_of_patient(
 
 def _survivors(association: AcceptedAssociation, patient_id: str, issuer: str) -> list[PatientId]:
     """The Patient IDs into which one was merged."""
-    return association.node_service.patient_links.survivors(PatientId(patient_id, issuer))
+    return association.node_service.patients.decisions.survivors(PatientId(patient_id, issuer))
 
 
 async def _studies_with_patient(

@@ -101,7 +101,7 @@ async def _expected_patients(node: NodeService, change: PatientChange) -> set[St
 async def _announce(
     node: NodeService,
     change: PatientChange,
-    former: Iterable[StudyPatient],
+    former: Collection[StudyPatient],
     received_s: float,
     studies: Iterable[Match],
 ) -> None:
@@ -120,7 +120,8 @@ async def _announce(
             is_merge=change.is_merge,
             former=frozenset(former),
             corrections=frozenset(corrections),
-        )
+        ),
+        is_seen=bool(former) or any(e.former for e in await store.announcements_naming(number)),
     )
     numbers = [number]
     for later in numbers:
@@ -154,7 +155,12 @@ def _is_about(node: NodeService, announcement: Announcement, patient: StudyPatie
         return False
     if any(compare(patient, each, Ids.ONE_ISSUER).is_consistent for each in former):
         return True
-    return change.has_new_id and (change.resembles(patient) or (change.is_merge and not former))
+    if not change.has_new_id:
+        return False
+    if not former:
+        return change.is_merge or change.resembles(patient)
+    renamed = replace(announcement.new, number=patient.number)
+    return any(is_described_by(patient, each) for each in (*former, renamed))
 
 
 def _dismissal(announcement: Announcement, patient: StudyPatient) -> str:
@@ -234,6 +240,9 @@ async def refresh(node: NodeService, numbers: Iterable[str]) -> None:
     for number in numbers:
         async with node.practice_store.proposing:
             derived = (await _derive(node, number)).values()
+            await node.practice_store.keep_announcements(
+                [e for each in derived for e in each.steps]
+            )
             await node.practice_store.set_proposals(number, [each.proposal for each in derived])
 
 
@@ -246,11 +255,14 @@ async def _waiting(node: NodeService, name: str) -> _Derived:
 
 async def dismiss(node: NodeService, proposal: Proposal) -> None:
     """End a proposal for good. Raises `LocalFault` at the limit of notes."""
-    old = proposal.old
+    old, uids = proposal.old, set()
     while found := (await _derive(node, old.number)).get(proposal.name):  # messages may repeat
+        uids |= {*found.study_uids}
         for each in found.steps:
             await node.access_changes.remove(_dismissal(each, old))
     await refresh(node, [old.number])
+    if proposal.new.number != old.number:  # the entries have the new ID, and the studies never will
+        await node.decisions.detach(uids, proposal.new.number)
 
 
 async def confirm(node: NodeService, name: str) -> Proposal:

@@ -12,11 +12,12 @@ import trio
 from meshpacs.common.ids import SECOND
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Component, Frozen, replace
-from meshpacs.common.workers import UNTIL_WOKEN, Worker, logged
+from meshpacs.common.workers import RETRY, UNTIL_WOKEN, Worker, logged
 from meshpacs.dataset import attributes
 from meshpacs.node.audit.access_changes import AccessChanges
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.corrections.patient_corrections import PatientCorrections
+from meshpacs.node.corrections.views import CorrectedStudyView
 from meshpacs.node.decisions.identity_notes import SEX, ConfirmedChange
 from meshpacs.node.decisions.node_decisions import NodeDecisions
 from meshpacs.node.decisions.resolver import Resolver, Subject
@@ -26,16 +27,18 @@ from meshpacs.node.patients.views import PatientLink, StudyPatient
 from meshpacs.node.worklist.entry_files import entry_files
 from meshpacs.query.query import Query
 
-SEEK_S = 600.0
-"""Seconds between two searches for the patients of a rejected match that a restore has lost."""
+SEEK_S = 10.0, 24 * 3600.0
+"""The first and the longest pause between searches for the patients of a lost rejected match."""
 
 
 class UnlinkedView(Frozen, kw_only=True):
     removed: int
     studies: tuple[str, ...]
     """The merged studies that have their former patient again."""
+    taken_along: int
+    """Their instances that were added with the surviving patient."""
     studies_to_check: tuple[str, ...]
-    """Those that have not: they are not here, were corrected since, or their notes are lost."""
+    """The merged studies that are not here, were corrected since, or have lost their notes."""
     results_withdrawn: bool
     entries_to_check: tuple[str, ...]
     """The accession numbers of the surviving patient's worklist entries: they may be either's."""
@@ -66,7 +69,10 @@ class LinkedPatients(Component):
         self._links = self._patients.decisions
         self._notes = self._decisions.identities
         self._undoing = trio.Lock()
-        self.worker = Worker("rejected_matches", self._restore_rejections, UNTIL_WOKEN)
+        self.worker = Worker(
+            "rejected_matches", self._restore_rejections, UNTIL_WOKEN, retry_s=SEEK_S
+        )
+        self._sought: set[PatientLink] = set()
 
     # ------------------------------------------------------------ taking back
 
@@ -89,11 +95,12 @@ class LinkedPatients(Component):
             before = await self._decisions.sent_results(uids)
             for each in merges:
                 await self._give_back(each, confirmed=False)
-            back = {e.study_uid for e in merges[::-1] if await self._give_back(e, confirmed=True)}
+            views = [v for e in merges[::-1] for v in await self._give_back(e, confirmed=True)]
             removed = await self._patients.take_back(lambda each: each.at_us in times, by)
         with logged("decisions_not_applied"):
             await self._decisions.reconcile(uids)
         after = await self._decisions.sent_results(uids)
+        back = {each.study_uid for each in views}
         unmerged = {each.study_uid for each in here if not each.former}
         survivors = {each.second.number for each in links if each.is_merge}
         entries = await trio.to_thread.run_sync(entry_files, self._context.home)
@@ -101,23 +108,26 @@ class LinkedPatients(Component):
         return UnlinkedView(
             removed=removed,
             studies=tuple(sorted(back)),
+            taken_along=sum(each.taken_along for each in views),
             studies_to_check=tuple(sorted(uids - back - unmerged)),
             results_withdrawn=after.withdrawals > before.withdrawals,
             entries_to_check=tuple(sorted(to_check)),
         )
 
-    async def _give_back(self, merge: ConfirmedChange, *, confirmed: bool) -> bool:
-        """Correct a study to its former patient. False if it is gone, or somebody else's by now."""
-        is_changed = False
+    async def _give_back(
+        self, merge: ConfirmedChange, *, confirmed: bool
+    ) -> list[CorrectedStudyView]:
+        """Correct a study to its former patient, unless it is gone, or somebody else's by now."""
+        changed: list[CorrectedStudyView] = []
         for person in await self._patients.people_in(merge.study_uid) if merge.study_uid else ():
             present = person.patient
             is_merged = present.patient_id != merge.old.patient_id
             if is_merged and self._decisions.is_same(present, merge.new):
                 values = changed_values((present, merge.new_sex), (merge.old, merge.old_sex))
                 correct = partial(self._corrections.correct, confirmed=confirmed, is_merge=True)
-                await correct(merge.study_uid, str(present.patient_id), values)
-                is_changed = True
-        return is_changed
+                view = await correct(merge.study_uid, str(present.patient_id), values)
+                changed += view.studies
+        return changed
 
     # ------------------------------------------------------------ following decisions
 
@@ -141,7 +151,8 @@ class LinkedPatients(Component):
         if erased := await resolver.resolve(rows):
             await self._patients.remove_names(erased)
         await notes.sign_rejections(links.rejected())
-        if self._lost(notes.rejections()):
+        if new := {*self._lost(notes.rejections())} - self._sought:
+            self._sought |= new
             self.worker.wake()
 
     def _is_removed(self, decision: PatientLink) -> bool:
@@ -169,7 +180,7 @@ class LinkedPatients(Component):
         stored = {each.at_us for each in (*self._links.all(), *self._links.rejected())}
         return [each for each in noted if each.at_us not in stored and not self._is_removed(each)]
 
-    async def _restore_rejections(self) -> float | None:
+    async def _restore_rejections(self) -> object:
         """Reject lost matches again, once their studies are found: only these have the names."""
         for each in self._lost(self._notes.rejections()):
             one, other = [await self._unmasked(patient) for patient in each.patients or ()]
@@ -177,7 +188,7 @@ class LinkedPatients(Component):
                 await self._removals.sign_pending()
                 named = replace(each, patients=(one, other))
                 await self._patients.restore(self._lost([named]), same=False)
-        return SEEK_S if self._lost(self._notes.rejections()) else None
+        return RETRY if self._lost(self._notes.rejections()) else None
 
     async def _unmasked(self, masked: StudyPatient) -> StudyPatient | None:
         tag = attributes.PATIENT_ID if masked.number else attributes.STUDY_INSTANCE_UID

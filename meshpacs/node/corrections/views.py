@@ -62,7 +62,7 @@ class CorrectedStudyView(Frozen):
     differences: tuple[DifferenceView, ...]
     """`used` is the value after the correction, `other` the one before."""
     taken_along: int = 0
-    """Those of the images that were added with the values of a correction that is undone."""
+    """Those of the images that were added with the values of an earlier correction."""
 
 
 class UncorrectableView(Frozen):

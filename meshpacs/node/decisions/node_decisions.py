@@ -165,6 +165,12 @@ class NodeDecisions(Component):
         """
         await self._run(await self._resolver(frozenset(study_uids)), self._stores)
 
+    async def detach(self, study_uids: Collection[str], patient_id: str) -> None:
+        """Make the rows with a Patient ID stop referring to these studies of somebody else."""
+        wrong = {(uid, patient_id) for uid in study_uids}
+        erased = await trio.to_thread.run_sync(self.erased_patients.all)
+        await self._run(self._new(Resolver, erased, study_uids, wrong), self._stores)
+
     async def named_in_stores(self, patients: Collection[PatientErasure]) -> set[PatientErasure]:
         """Those of the patients whose erasure would remove a row."""
         probe = self._new(Probe, patients, ())

@@ -295,10 +295,11 @@ class Patients(Component):
             LocalFault: there are none, or they are of several people.
         """
         query = _query((ACCESSION, (accession,)))
+        ids = [patient_id, *self.decisions.survivors(patient_id)] if patient_id else []
         result = await self.search(query, local_only=True)
-        if not any(_is_of(match, patient_id) for match in result.matches):
+        if not any(_is_of(match, ids) for match in result.matches):
             result = await self.search(query)
-        found = [match for match in result.matches if _is_of(match, patient_id)]
+        found = [match for match in result.matches if _is_of(match, ids)]
         if not found:
             _check_not_withheld(result)
             raise LocalFault("No study has this accession number.", _remedy(_silent(result)))
@@ -558,8 +559,8 @@ def _query(*keys: tuple[int, tuple[str, ...]]) -> Query:
     return Query(Level.STUDY, tuple(sorted(keys)), returns=tuple(sorted(tags)))
 
 
-def _is_of(match: Match, patient_id: PatientId | None) -> bool:
-    return patient_id is None or may_be(patient_id_in(match.record), patient_id)
+def _is_of(match: Match, ids: Collection[PatientId]) -> bool:
+    return not ids or any(may_be(patient_id_in(match.record), each) for each in ids)
 
 
 def may_be(found: PatientId, wanted: PatientId) -> bool:

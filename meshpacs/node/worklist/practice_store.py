@@ -36,6 +36,9 @@ KEPT_S = 90 * DAY_S
 REFUSED_S = 30 * DAY_S
 """Seconds for which a refused message waits."""
 
+STRANGER_S = 3 * DAY_S
+"""Seconds for which the new ID of a patient whom this clinic has never seen waits for images."""
+
 _ISSUER = "json_extract(CAST(document AS TEXT), '$.patient.issuer')"
 _OLD_ID = "json_extract(CAST(document AS TEXT), '$.old.number')"
 
@@ -406,8 +409,9 @@ class PracticeStore(Component):
 
     async def refused_patients(self, patient_id: str) -> set[StudyPatient]:
         """The patients with an ID in the waiting messages, except in reports."""
-        source = "refused WHERE instr(document, ?)"
-        found = await self._select(RefusedMessage, source, msgspec.json.encode(patient_id))
+        found, quoted = [], msgspec.json.encode(patient_id)
+        for table in ("refused", "counted"):
+            found += await self._select(RefusedMessage, f"{table} WHERE instr(document, ?)", quoted)
         return {p for e in found for p in e.patients if p.number == patient_id and not e.is_report}
 
     async def is_refused(self, name: str) -> bool:
@@ -437,10 +441,17 @@ class PracticeStore(Component):
 
     # ------------------------------------------------------------ proposals
 
-    async def announce(self, new: Announcement) -> None:
-        row = new.name, new.received_s + KEPT_S, msgspec.json.encode(new)
+    async def announce(self, new: Announcement, *, is_seen: bool) -> None:
+        kept_s = KEPT_S if is_seen else STRANGER_S
+        row = new.name, new.received_s + kept_s, msgspec.json.encode(new)
         insert = "REPLACE INTO announcements VALUES (?, ?, ?, ?, ?)"
         await self._store.execute(insert, *row, new.old.number, new.new.number)
+
+    async def keep_announcements(self, needed: Collection[Announcement]) -> None:
+        """Keep announcements for the full time, since a study of their patient has arrived."""
+        if rows := [(each.received_s + KEPT_S, each.name) for each in needed if not each.former]:
+            update = "UPDATE announcements SET expires_s = ?1 WHERE name = ?2 AND expires_s < ?1"
+            await self._store.execute_many(update, rows)
 
     async def announcements(self, patient_id: str, after: str = "") -> list[Announcement]:
         """The changes of the patients with an ID, since the announcement with the name `after`."""
@@ -458,13 +469,10 @@ class PracticeStore(Component):
 
     async def forget_change(self, source: Source, patient_id: str, until_s: float) -> None:
         """Remove the changes of a patient that were announced until a time."""
-        select = (
-            "SELECT name FROM announcements WHERE old_id = ?1 AND expires_s <= ?3"
-            " UNION ALL SELECT name FROM new_ids WHERE name = ?2 AND sent_s <= ?4"
-        )
-        new_id = name_for("new ID", source, patient_id)
-        rows = await self._rows(select, patient_id, new_id, until_s + KEPT_S, until_s)
-        await self.remove([name for (name,) in rows])
+        select = "SELECT name FROM new_ids WHERE name = ? AND sent_s <= ?"
+        rows = await self._rows(select, name_for("new ID", source, patient_id), until_s)
+        earlier = [e.name for e in await self.announcements(patient_id) if e.received_s <= until_s]
+        await self.remove([*earlier, *(name for (name,) in rows)])
 
     async def set_proposals(self, patient_id: str, proposals: Collection[Proposal]) -> None:
         """Replace the proposals for a Patient ID."""

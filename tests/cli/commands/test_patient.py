@@ -1,10 +1,12 @@
 """`meshpacs patient` shows whose numbers are linked, and asks before it links them."""
 
 import json
+from types import SimpleNamespace
 
 import pytest
 
 from meshpacs.common.structs import replace
+from meshpacs.node.corrections.linked_patients import UnlinkedView
 from meshpacs.query.matching import Matcher
 from meshpacs.query.merge import Match, QueryResult
 from meshpacs.query.query import Rules
@@ -32,7 +34,17 @@ def node(tmp_path):
         matcher = Matcher(query, Rules())
         return replace(found, matches=tuple(m for m in matches if matcher.matches(m.record)))
 
+    async def unlink(patient_id, by):
+        removed = await mesh.patients.take_back(
+            mesh.patients.links_with(patient_id).__contains__, by
+        )
+        return UnlinkedView(
+            removed=removed, studies=("1.4",), taken_along=2, studies_to_check=("1.5",),
+            results_withdrawn=True, entries_to_check=("A4",),
+        )  # fmt: skip
+
     mesh.patients.search = search
+    mesh.linked_patients = SimpleNamespace(unlink=unlink)
     with served(tmp_path / "home", mesh) as running:
         yield running
 
@@ -48,7 +60,9 @@ def test_numbers_are_linked_after_a_person_has_seen_whose_they_are(node):
     (link,) = json.loads(node.run("patient", "links", "--json").stdout)["links"]
     assert link["second"] == {"number": "K-8", "issuer": "SUED"}
 
-    assert "Removed 1 link of 4711." in node.run("patient", "unlink", "4711").stdout
+    said = node.run("patient", "unlink", "4711").stdout
+    for each in ("Removed 1 link of 4711.", "1.4 has", "too: 2.", "1.5 was not", "withdrawn", "A4"):
+        assert each in said
     assert json.loads(node.run("patient", "links", "--json").stdout) == {
         "links": [],
         "rejected": [],

@@ -193,10 +193,12 @@ async def test_linked_numbers_are_one_person_until_they_are_unlinked(tmp_path):
     (link,) = after_restart.decisions.all()
     assert link.by == "eva"
 
-    assert await after_restart.unlink(numbers[1], "eva") == 1
+    assert (
+        await after_restart.take_back(after_restart.links_with(numbers[1]).__contains__, "eva") == 1
+    )
     assert await uids_with(after_restart, here) == ["1.1"]
     with pytest.raises(LocalFault, match="no other Patient ID"):
-        await after_restart.unlink(numbers[1], "eva")
+        after_restart.links_with(numbers[1])
 
 
 async def test_a_number_without_a_study_or_an_issuer_is_not_linked(tmp_path):

@@ -110,8 +110,11 @@ class ImageDisplay(Views):
             studies, absent = await self._listed_studies(uids, asked)
             selects = True
         elif "patientID" in asked:
-            person = await self._patients.person_with(parse_patient_id(asked["patientID"]))
-            _check_patient(person.patient, asked)
+            wanted = parse_patient_id(asked["patientID"])
+            person = await self._patients.person_with(wanted)
+            # A link with a merged Patient ID has the name from before the merge, too.
+            named = (each for each in person.described if each.number == wanted.number)
+            _check_patient(next(named, person.patient), asked)
             every = (await self._patients.studies(person)).matches or (person.study,)
             studies = _filtered(every, asked)
             selects = len(studies) < len(every)

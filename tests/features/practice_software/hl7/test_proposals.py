@@ -18,6 +18,7 @@ from meshpacs.node.health.views import PeerState
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.search.study_search import find_text
 from meshpacs.node.worklist.entry_files import entry_files
+from meshpacs.node.worklist.practice_store import STRANGER_S
 from meshpacs.query.query import Query
 from meshpacs.query.typed_search import read_search
 from tests.features.practice_software.hl7.conftest import Clinic
@@ -106,17 +107,55 @@ async def test_an_unlink_gives_back_all_studies_and_keeps_an_earlier_correction(
     await changed(clinic)
     await clinic.add_study("1.3")
     await confirm(clinic)
+    await clinic.node.reports.sign("1.1", "Normal.", signer="Eva")
     view = await clinic.node.linked_patients.unlink(FORMER, "Eva")
     (entry,) = entry_files(clinic.local.home)
     assert (view.removed, view.studies, view.studies_to_check) == (1, ("1.1", "1.2", "1.3"), ())
     assert {await patient(clinic, each) for each in view.studies} == {before}
-    assert view.entries_to_check == (entry.accession,)
+    assert (view.taken_along, view.entries_to_check) == (1, (entry.accession,))
     assert entry.study_uid != "1.1"
     await clinic.add_study("1.4")
     assert await derived(clinic) == []
     await clinic.accept(change(pid=IRMA.replace("Quastel", "Muster").replace("Irma", "Anna")))
     await confirm(clinic)
     assert len(clinic.node.patient_links.all()) == 1
+
+
+async def test_a_dismissed_merge_gives_the_entry_another_study(clinic):
+    await clinic.accept(order("NW", "P1", "ZDS|1.1"))
+    await clinic.add_study()
+    await clinic.accept(change())
+    await waiting.dismiss(clinic.node, [(await derived(clinic))[0].name])
+    (entry,), (placed,) = entry_files(clinic.local.home), await clinic.store.orders()
+    assert entry.study_uid == placed.study_uid != "1.1"
+
+
+async def test_a_twin_who_comes_later_under_the_former_id_gets_no_proposal(clinic):
+    await clinic.accept(order(), change("A47", ANNA.replace("4711", "9")))
+    await clinic.add_study(person={"PatientName": "Muster^Berta", "PatientBirthDate": "19700101"})
+    assert await derived(clinic) == []
+
+
+async def test_a_merge_of_strangers_is_soon_forgotten_unless_a_study_arrives(clinic):
+    await clinic.accept(change(), change(former="5"))
+    await clinic.add_study()
+    assert await derived(clinic)
+    later_s = clinic.store.now_s() + STRANGER_S + 1
+    clinic.store.now_s = lambda: later_s
+    await clinic.store.worker.catch_up()
+    assert await clinic.store.announced_ids() == {"4711"}
+
+
+async def test_a_held_study_is_merged_while_a_clinic_is_off_and_old_links_open_it(clinic, tmp_path):
+    await (await clinic.mesh.member("Sued", clinic.local, issuer="SUED")).stop()
+    await clinic.add_study()
+    await clinic.node.holds.hold("1.1", "legal")
+    await clinic.accept(order(), change())
+    await confirm(clinic)
+    staff = await browser(clinic.node, tmp_path)
+    for more in ("PATIENT&patientName=Muster", "STUDY&accessionNumber=A1"):
+        asked = await staff.get(f"/IHEInvokeImageDisplay?patientID=4711&requestType={more}")
+        assert "/1.1" in (await staff.get(asked.headers["location"])).headers["location"]
 
 
 async def test_a_merge_into_the_id_of_a_stranger_is_refused_and_links_nothing(clinic):
