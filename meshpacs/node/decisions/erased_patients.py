@@ -29,6 +29,8 @@ class PatientErasure(Frozen):
     marks: frozenset[str]
     """The patient's `ErasedPatients.marks`, since two people can have one Patient ID."""
     at_s: int = 0
+    spared: frozenset[str] = frozenset()
+    """The marks that tell possible twins with this Patient ID apart. Their rows stay."""
 
 
 class ErasedPatients(Component):

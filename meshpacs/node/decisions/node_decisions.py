@@ -171,8 +171,10 @@ class NodeDecisions(Component):
         erased = await trio.to_thread.run_sync(self.erased_patients.all)
         await self._run(self._new(Resolver, erased, study_uids, wrong), self._stores)
 
-    async def named_in_stores(self, patients: Collection[PatientErasure]) -> set[PatientErasure]:
-        """Those of the patients whose erasure would remove a row."""
+    async def named_in_stores(
+        self, patients: Collection[PatientErasure]
+    ) -> dict[PatientErasure, set[StudyPatient]]:
+        """Those of the patients whose erasure would remove a row, each as these rows name them."""
         probe = self._new(Probe, patients, ())
         if patients:
             await self._run(probe, self._stores)

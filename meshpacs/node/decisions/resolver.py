@@ -184,7 +184,8 @@ class Resolver(Component):
 
         def is_meant(erased: PatientErasure) -> bool:
             if patient.number:
-                return not (is_checked and marks.isdisjoint(erased.marks))
+                has_own_mark = not marks.isdisjoint(erased.marks)
+                return not is_checked or (has_own_mark and marks.isdisjoint(erased.spared))
             if is_checked:
                 return patient.study_uid == erased.study_uid and not marks.isdisjoint(erased.marks)
             return bool(patient.patient_name) and marks <= erased.marks
@@ -245,7 +246,8 @@ class Probe(Resolver):
     """Changes no row, and only notes which of some patients the stores name."""
 
     def __post_init__(self) -> None:
-        self.named: set[PatientErasure] = set()
+        self.named: dict[PatientErasure, set[StudyPatient]] = {}
 
     def _outcome(self, subject: Subject) -> None:
-        self.named.update(self._notes_about_patient(subject))
+        for each in self._notes_about_patient(subject):
+            self.named.setdefault(each, set()).add(subject.patient)

@@ -56,16 +56,14 @@ class PatientTraces(Component):
             naming, patient = links.with_name_of(person.patient), person.patient
             own = [each for each in entries if each.patient.number == patient.number]
             own = [
-                each
-                for each in own
-                if compare(each.patient, patient, Ids.ONE_ISSUER).is_id_confirmed
+                each for each in own if compare(each.patient, patient, Ids.ONE_ISSUER).is_probable
             ]
             own_items = {
                 uid: each.day
                 for uid, each in items.items()
                 if not (is_whole and each.study_uid == plan.study_uid)
                 and each.patient.number == patient.number
-                and compare(each.patient, patient, Ids.ONE_ISSUER).is_id_confirmed
+                and compare(each.patient, patient, Ids.ONE_ISSUER).is_probable
             }
             is_last = (
                 bool(naming or own or own_items) and is_whole and await self._is_last(plans, person)
@@ -97,9 +95,12 @@ class PatientTraces(Component):
                         replace(person.study, record=_record_of(former))
                     )
                     people[erased.describe(former, uid)] = [person, as_former]
-        for each in await self._decisions.named_in_stores(people):
+        for each, named in (await self._decisions.named_in_stores(people)).items():
             if all([await self._is_last(plans, person) for person in people[each]]):
-                await erased.sign([each])
+                own = people[each][-1].patient
+                twins = (e for e in named if compare(own, e, Ids.LINKED) is Reason.GIVEN_NAME)
+                spared = frozenset(mark for twin in twins for mark in erased.marks(twin))
+                await erased.sign([replace(each, spared=spared - each.marks)])
 
     async def _with_former_ids(self, study_uid: str) -> list[Person]:
         """A study's patients, also as they were before a correction that gave them another ID."""

@@ -68,14 +68,17 @@ async def test_a_restriction_still_covers_the_linked_ids_of_an_erased_patient(cl
 
 async def test_past_worklist_entries_are_removed_and_appointments_are_named(clinics):
     nord, _ = clinics
-    for accession, person, days in (("PAST", ANNA, -2), ("NEXT", ANNA, 2), ("BELA", BELA, -2)):
+    twin = ANNA | {"PatientName": ANNA["PatientName"].replace("Anna", "Ida")}
+    entries = ("PAST", ANNA, -2), ("NEXT", ANNA, 2), ("BELA", BELA, -2), ("TWIN", twin, -2)
+    for accession, person, days in entries:
         name, born = person["PatientName"], person["PatientBirthDate"]
         day = f"{datetime.now(UTC) + timedelta(days=days):%Y%m%d}"
         values = {"modality": "CT", "description": "Head", "accession": accession}
         save_entry(nord.home, Entry(name, "4711", born, date=day, **values))
     traces = await erase(nord)
     assert (traces.entries_removed, traces.entries_kept) == (("PAST",), ("NEXT",))
-    assert {entry_of(each).accession for each in read_entries(nord.home)} == {"NEXT", "BELA"}
+    left = {entry_of(each).accession for each in read_entries(nord.home)}
+    assert left == {"NEXT", "BELA", "TWIN"}
 
 
 @pytest.mark.expensive
