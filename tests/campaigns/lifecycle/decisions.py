@@ -1,7 +1,9 @@
 """Steps about opt-outs and consent, and the changes that these must survive."""
 
 import re
+from contextlib import suppress
 
+from meshpacs.common.errors import LocalFault
 from meshpacs.features.practice_software.patient_changes import (
     PatientChange,
     update_worklist,
@@ -13,7 +15,7 @@ from tests.campaigns.lifecycle.clinic import Clinic
 from tests.campaigns.lifecycle.commands import note_lifted, note_restricted
 from tests.campaigns.lifecycle.faults import stopped
 from tests.campaigns.lifecycle.hosts import on
-from tests.campaigns.lifecycle.images import PEOPLE, other_id
+from tests.campaigns.lifecycle.images import PEOPLE, other_id, study_uid
 from tests.campaigns.lifecycle.steps import needs, step
 from tests.campaigns.lifecycle.world import Rule, World
 
@@ -90,9 +92,19 @@ async def merge(world: World, owner: Clinic, patient: str) -> None:
     with on(owner.host):
         await propose(node, change)
         await update_worklist(node, change)
+        earlier = node.decisions.identities.changes()
         for proposal in await node.practice_store.proposals():
-            await confirm(node, proposal.name)
-            model.decide("link IDs", owner, {patient, survivor}, is_told=False)
+            if proposal.old.number == patient:
+                with suppress(LocalFault):  # as a correction is, if a study must be fetched first
+                    await confirm(node, proposal.name)
+                    model.decide("link IDs", owner, {patient, survivor}, is_told=False)
+    merged = {each.study_uid for each in node.decisions.identities.changes() if each not in earlier}
+    shown = world.seen[owner].shown
+    for study in sorted({each.study for each in shown if study_uid(each.study) in merged}):
+        model.end(model.decisions("correct", study), None)
+        if model.owners(study) == {owner}:
+            images = {each for each in shown if each.study == study and shown[each] == patient}
+            model.decide("correct", owner, study, (survivor, images))
 
 
 @step(1)
