@@ -428,7 +428,12 @@ class NodeParts:
         self.s3 = S3Service(context, unreleased)
         self.access_changes = AccessChanges(context, exchange, audit)
         self.linked_patients = LinkedPatients(
-            context, self.patients, self.decisions, self.patient_corrections, self.access_changes
+            context,
+            self.patients,
+            self.decisions,
+            self.corrections,
+            self.patient_corrections,
+            self.access_changes,
         )
         self.audit_requests = AuditRequests(context, audit, self.recipients.withholds, self.access)
         self.founders = Founders(context, self.membership)

@@ -144,7 +144,7 @@ def _undone_merges(document: Json) -> Iterator[str]:
         yield f"Reports, attachments and images that were added since the merge changed, too: {n}."
         yield "Check that they are this patient's."
     for uid in document.get("studies_to_check", ()):
-        yield f"The study {uid} was not changed. Unless it is erased, check its patient."
+        yield f"The study {uid} was not changed. Check its patient."
     if document.get("results_withdrawn"):
         yield "Results in the wrong chart are being withdrawn: see `meshpacs practice results`."
     if entries := ", ".join(document.get("entries_to_check", ())):

@@ -19,7 +19,7 @@ from meshpacs.common.ids import Digest, NodeId
 from meshpacs.common.logger import log
 from meshpacs.common.phrases import phrase
 from meshpacs.common.workers import Worker
-from meshpacs.dataset.attributes import Value, attribute_by_tag
+from meshpacs.dataset.attributes import Record, Value, attribute_by_tag
 from meshpacs.mesh.signed_notes.study_notes import SIGNER_BYTES, Act, SignedNote
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.study_changes import Changed, StudyChanges
@@ -29,6 +29,7 @@ from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.readers.access import ReadAccess
 from meshpacs.node.signed_notes.exchange import NoteExchange
 from meshpacs.node.signed_notes.store import NoteStore
+from meshpacs.transcoding.corrections import merged, text_values
 
 LOOK_S = 2.0
 """Poll interval in seconds for new corrections."""
@@ -154,6 +155,35 @@ class Corrections:
                 await store.write(Act.END, note.digest)
         self._exchange.contact()
         return whole
+
+    async def amend_absent(
+        self, study_uid: str, values_for: Callable[[Record], Mapping[int, str]]
+    ) -> bool:
+        """Change this clinic's corrections of a study that is erased, or only at other clinics.
+
+        `values_for` returns the new values for a corrected patient, or none. Instances that were
+        added with that patient get them, too. Returns whether anything has changed.
+        """
+        store, is_changed = self._store, False
+        async with self._publishing:
+            rules = _rules(store, study_uid, [self._context.node])
+            latest_s = max((signed.note.at_s for signed, _ in rules), default=0)
+            for signed, rule in (each for each in rules if self._is_ours(each[0])):
+                if not (values := values_for({**rule.old_values, **rule.values})):
+                    continue
+                new = merged(rule.new, text_values(values))
+                for old in (rule.old, merged(rule.old, rule.new)):
+                    if merged(old, new) != old:
+                        sealed = store.seal(study_uid, write_rule(Rule(old, new, store.now_s)))
+                        await store.write(
+                            Act.CORRECT, signed.note.about, after_s=latest_s, sealed=sealed
+                        )
+                await store.write(Act.END, signed.digest)
+                is_changed = True
+        if is_changed:
+            self._exchange.contact()
+            await self._context.executor.write(self._use_notes_about, study_uid)
+        return is_changed
 
     def _use_notes(self) -> None:
         """Apply the correction notes of all studies in the archive. Runs in a worker thread."""

@@ -16,6 +16,7 @@ from meshpacs.common.workers import RETRY, UNTIL_WOKEN, Worker, logged
 from meshpacs.dataset import attributes
 from meshpacs.node.audit.access_changes import AccessChanges
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.corrections.corrections import Corrections
 from meshpacs.node.corrections.patient_corrections import PatientCorrections
 from meshpacs.node.corrections.views import CorrectedStudyView
 from meshpacs.node.decisions.identity_notes import SEX, ConfirmedChange
@@ -38,7 +39,7 @@ class UnlinkedView(Frozen, kw_only=True):
     taken_along: int
     """Their instances that were added with the surviving patient."""
     studies_to_check: tuple[str, ...]
-    """The merged studies that are not here, were corrected since, or have lost their notes."""
+    """The merged studies that were corrected to somebody else since, or have lost their notes."""
     results_withdrawn: bool
     entries_to_check: tuple[str, ...]
     """The accession numbers of the surviving patient's worklist entries: they may be either's."""
@@ -62,7 +63,8 @@ class LinkedPatients(Component):
     _context: NodeContext
     _patients: Patients
     _decisions: NodeDecisions
-    _corrections: PatientCorrections
+    _corrections: Corrections
+    _patient_corrections: PatientCorrections
     _removals: AccessChanges
 
     def __post_init__(self) -> None:
@@ -117,16 +119,30 @@ class LinkedPatients(Component):
     async def _give_back(
         self, merge: ConfirmedChange, *, confirmed: bool
     ) -> list[CorrectedStudyView]:
-        """Correct a study to its former patient, unless it is gone, or somebody else's by now."""
-        changed: list[CorrectedStudyView] = []
-        for person in await self._patients.people_in(merge.study_uid) if merge.study_uid else ():
-            present = person.patient
+        """Correct a study to its former patient, unless it is somebody else's by now."""
+        context, uid = self._context, merge.study_uid
+
+        def values_for(record: attributes.Record) -> dict[int, str]:
+            present = patient_in(record)
+            present = replace(present, issuer=present.issuer or merge.new.issuer)
             is_merged = present.patient_id != merge.old.patient_id
-            if is_merged and self._decisions.is_same(present, merge.new):
-                values = changed_values((present, merge.new_sex), (merge.old, merge.old_sex))
-                correct = partial(self._corrections.correct, confirmed=confirmed, is_merge=True)
-                view = await correct(merge.study_uid, str(present.patient_id), values)
-                changed += view.studies
+            if not (is_merged and self._decisions.is_same(present, merge.new)):
+                return {}
+            return changed_values((present, merge.new_sex), (merge.old, merge.old_sex))
+
+        if not await context.executor.read(context.archive.study_entries, uid):
+            if confirmed and await self._corrections.amend_absent(uid, values_for):
+                return [
+                    CorrectedStudyView(
+                        study_uid=uid, study_date="", description="", images=0, differences=()
+                    )
+                ]
+            return []
+        correct = partial(self._patient_corrections.correct, confirmed=confirmed, is_merge=True)
+        changed: list[CorrectedStudyView] = []
+        for person in await self._patients.people_in(uid):
+            if values := values_for(person.study.record):
+                changed += (await correct(uid, str(person.patient.patient_id), values)).studies
         return changed
 
     # ------------------------------------------------------------ following decisions

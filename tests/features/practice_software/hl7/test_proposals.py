@@ -121,6 +121,26 @@ async def test_an_unlink_gives_back_all_studies_and_keeps_an_earlier_correction(
     assert len(clinic.node.patient_links.all()) == 1
 
 
+@pytest.mark.parametrize("is_erased", [False, True])
+async def test_an_unlink_gives_back_a_study_that_is_not_here(clinic, is_erased):
+    async def is_hers(node):
+        return [e.patient.number for e in await node.patients.people_in("1.1")] == ["4711"]
+
+    node, sued = clinic.node, await clinic.mesh.member("Sued", clinic.local, issuer="SUED")
+    await changed(clinic)
+    await node.reports.sign("1.1", "Normal.", signer="Eva")
+    await sued.fetch("1.1")
+    if is_erased:
+        await node.erasures.erase("1.1", "requested", confirmed=True)
+    else:
+        await node.deletion.delete("1.1")
+    assert (await node.linked_patients.unlink(FORMER, "Eva")).studies == ("1.1",)
+    if is_erased:
+        await node.erasures.stop("1.1")
+    await until(lambda: is_hers(node))
+    await until(lambda: is_hers(sued.service))
+
+
 async def test_a_dismissed_merge_gives_the_entry_another_study(clinic):
     await clinic.accept(order("NW", "P1", "ZDS|1.1"))
     await clinic.add_study()
@@ -258,6 +278,7 @@ async def test_merges_rejections_and_dismissals_survive_a_restore(clinic, tmp_pa
         again = await restarted(clinic, put_back)
         await wait_for_state(again.local, "Sued", PeerState.LINKED)
         await again.node.decisions.settled()
+        await until(lambda: again.node.patients.people_in("1.3"))  # Sued answers queries
         await again.node.linked_patients.worker.catch_up()
         return again
 
