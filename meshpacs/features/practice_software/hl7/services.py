@@ -53,8 +53,22 @@ _OTHER_SERVICE = re.compile(
     r"|(physical|occupational) therapy|physiotherap\w+)\b",
     re.IGNORECASE,
 )
-_LIKE_A_MODALITY = re.compile(r"(?i:magnesi|[ck]reatinin|chlamydia|calcitonin)|(Mg|Cr)( level|$)")
-"""Laboratory tests whose usual codes are `MG`, `CR` and `CT`."""
+_TEST_WORD = (
+    r"\b(magnesi|[ck]reatinin|chlamydi|calcitonin|i\. ?[spu]\b"
+    r"|(serum|plasma(?! cell)|urine?|urinstatus|vollblut|rbc|pcr|naat|dna|swab|abstrich)\b)"
+)
+_TEST_NAME = re.compile(
+    rf"(?i:((MG|CR|CT)\W+((NG|GC|in|im|total|24 ?h)\W+)*)?{_TEST_WORD}"
+    r"|(MG|CR)\W+(level|spiegel|clearance|blood)\b|MG ?2?\+|CT\W+(NG|GC)$)|(Mg|Cr)$"
+)
+"""Laboratory tests whose usual codes are `MG`, `CR` and `CT`. Not `CT abdomen, creatinine 1.1`."""
+_IMAGING_HINT = re.compile(
+    r"\b([AC]XR|KUB|CC?TA|CCT|CTPA|HRCT|MRA|MRCP|ERCP|T[EOT]E|RÖ|ROE|NUK|ECHO|"
+    r"DSA|CBCT|DVT|OPG)\b|angio(\b|gra)|echo[ck]ard|doppler|duplex|sono|r(ö|oe)ntgen"
+    r"|grafie|fluoros[ck]op|durchleucht|\bebenen\b|\bviews?\b",
+    re.IGNORECASE,
+)
+"""Jargon that suggests imaging. It is enough to ask staff, but not for an entry."""
 _VISIT = re.compile(
     r"\b(check-?up|follow-? ?up|consult\w*|(office|clinic|routine) visit|therapy|sprechstunde)\b",
     re.IGNORECASE,
@@ -84,6 +98,8 @@ class _Signs(Frozen, kw_only=True):
     has_described_modality: bool
     """The description does, which is less often chance."""
     has_imaging_word: bool
+    has_imaging_hint: bool
+    """The service or the department's name has such a word, or jargon such as `CXR`."""
     has_supplies: bool
     """It orders drugs or supplies, and has nothing in OBR-18."""
     is_other_service: bool
@@ -157,8 +173,7 @@ class Triage(Frozen, kw_only=True):
             return decided.modality
         if code in (*OTHER_SECTIONS, self.default_modality.upper()) or _is_modality(code):
             return self.default_modality
-        own_code = "" if decided else code  # a device may ask for it
-        return modality_in(code) or self.default_modality or own_code
+        return modality_in(code) or self.default_modality
 
     def _signs_in(self, orc: Segment, part: Message) -> _Signs:
         obr, names = part.first("OBR"), {each.name for each in part.segments}
@@ -167,7 +182,11 @@ class Triage(Frozen, kw_only=True):
         has_specimen = obr.text(15).upper() in SPECIMENS and not obr.text(18)
         is_in_words = described != obr.text(4) or " " in described
         has_described_modality = is_in_words and _begins_with_modality(described)
-        is_test = _LIKE_A_MODALITY.match(described) or (has_specimen and not has_described_modality)
+        has_test_word = re.search(_TEST_WORD, described, re.IGNORECASE)
+        is_test = _TEST_NAME.match(described) or (
+            (has_specimen or has_test_word) and not has_described_modality
+        )
+        has_jargon = _IMAGING_HINT.search(f"{obr.text(4)} {described} {obr.text(24)}")
         return _Signs(
             has_study=bool(names & {"ZDS", "IPC"})
             or any(map(fields.is_study_uid, part.all("OBX"))),
@@ -176,6 +195,7 @@ class Triage(Frozen, kw_only=True):
             has_modality=_begins_with_modality(obr.text(4)) or _begins_with_modality(described),
             has_described_modality=has_described_modality,
             has_imaging_word=_names_imaging(described),
+            has_imaging_hint=bool(has_jargon) or _names_imaging(described),
             has_supplies=bool(names & SUPPLY_SEGMENTS) and not obr.text(18),
             is_other_service=bool(
                 names & OTHER_SEGMENTS or has_specimen or _OTHER_SERVICE.match(described)
@@ -201,7 +221,7 @@ def _without_department(signs: _Signs) -> Purpose:
 def _in_care(signs: _Signs) -> Purpose:
     if signs.has_modality:
         return Purpose.DOUBTFUL if signs.is_laboratory_test else Purpose.IMAGING
-    return Purpose.DOUBTFUL if signs.has_imaging_word or signs.has_accession else Purpose.OTHER
+    return Purpose.DOUBTFUL if signs.has_imaging_hint or signs.has_accession else Purpose.OTHER
 
 
 def _in_laboratory(signs: _Signs, decision: Decision) -> Purpose:
@@ -215,7 +235,7 @@ def _in_laboratory(signs: _Signs, decision: Decision) -> Purpose:
 def _in_unknown_department(signs: _Signs) -> Purpose:
     if signs.has_described_modality and not signs.is_laboratory_test:
         return Purpose.IMAGING
-    weak = signs.has_modality, signs.has_imaging_word, signs.has_accession, signs.has_known_number
+    weak = signs.has_modality, signs.has_imaging_hint, signs.has_accession, signs.has_known_number
     return Purpose.DOUBTFUL if any(weak) else Purpose.PRESUMED_OTHER
 
 

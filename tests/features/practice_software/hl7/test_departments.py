@@ -173,3 +173,9 @@ async def test_the_next_start_finishes_an_interrupted_decision(clinic):
     await DepartmentStore(clinic.store).decide(decided)
     await EarlyReports(clinic.node, clinic.receiver)._retry_all()
     assert modalities(clinic) == ["ES"]
+
+
+async def test_an_order_with_only_a_department_waits_for_a_modality(clinic):
+    assert await clinic.send(order(obr={4: "4^XR Chest", 24: "ER"})) == "AE OBR-24"
+    await decide(clinic.node, "ER", "imaging", sender="PVS", modality="DX")
+    assert modalities(clinic) == ["DX"]

@@ -20,6 +20,14 @@ ORDERS = [
     ("H", "MG^Magnesium", WAITS),
     ("H", "MG", WAITS),
     ("H", "^Mg level", WAITS),
+    ("ZLAB", "MG^Mg i.S.", WAITS),
+    ("ZLAB", "^CR CLEARANCE", WAITS),
+    ("ER", "3^CXR", WAITS),
+    ("ICU", "CXR^Portable", WAITS),
+    ("H", "D^DSA Becken", WAITS),
+    ("CARD", "5^Echo TTE", WAITS),
+    ("ROE", "T2^Thorax", WAITS),
+    ("H", "^Echovirus antibodies", KEPT),
     ("H", "XR12^Chest", WAITS),
     ("H", "^Chest XR", WAITS),
     ("H", "^XR chest", IMAGING),
@@ -76,7 +84,13 @@ def test_any_sign_of_imaging_keeps_an_order_from_being_only_counted():
         ("OWN", "^US knee", "OWN", "OWN"),
         ("CT2", "^Knee", "CR", "CT"),
         ("Radiology", "^MRI knee", "CR", "MR"),
-        ("Radiology", "^Knee", "", "RADIOLOGY"),
+        ("Radiology", "^Knee", "CR", "CR"),
+        ("ER", "^XR chest", "DX", "DX"),
+        ("", "^CT abdomen, creatinine 1.1", "", "CT"),
+        ("", "^CR NG tube", "", "CR"),
+        ("", "US^Urinary tract", "", "US"),
+        ("", "^Mg Screening", "", "MG"),
+        ("", "^CXR", "CR", "CR"),
         ("ER", "^CT head", "", "CT"),
     ],
 )
@@ -88,3 +102,17 @@ def test_the_imaging_orders_of_earlier_releases_need_no_decision(code, service, 
     assert triage.purpose_of(sent.first("ORC"), sent) is IMAGING
     named = triage.modality_of(sent.first("OBR"), Segment("IPC"))
     assert (named or triage.default_for(code.upper())) == modality
+
+
+@pytest.mark.parametrize("code", ["", "MB", "ZLAB", "ICU"])
+@pytest.mark.parametrize(
+    "service", ["MG^Mg serum", "MG^MG i.S.", "MG^S-Magnesium", "1^CT NG Chlamydia PCR"]
+)
+def test_a_laboratory_test_is_not_taken_for_a_modality(code, service):
+    assert purpose(code, service, obr={18: "A1"}) is WAITS
+
+
+@pytest.mark.parametrize("code", ["ER", "RADIOLOGY"])
+def test_a_department_is_not_taken_for_a_modality(code):
+    assert purpose(code, "4^XR Chest") is IMAGING
+    assert Triage().default_for(code) == ""
