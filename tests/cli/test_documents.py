@@ -13,16 +13,16 @@ from meshpacs.common.fetch_results import FetchDone
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.problems import Problem
 from meshpacs.features.practice_software.model.results import ResultView
-from meshpacs.features.practice_software.waiting import RetriedView, WaitingView
+from meshpacs.features.practice_software.waiting import DismissedView, RetriedView, WaitingView
 from meshpacs.mesh.transport.metrics import CounterView
 from meshpacs.node.core.config_file import ConfigView
-from meshpacs.node.corrections.linked_patients import UnlinkedView
 from meshpacs.node.corrections.views import (
     ConflictView,
     CorrectedStudyView,
     DifferenceView,
     PatientCorrectionView,
     UncorrectableView,
+    UnlinkedView,
     VersionsView,
 )
 from meshpacs.node.erasure.reasons import EraseReason, HoldReason
@@ -75,7 +75,7 @@ WORDS = set(re.findall(r"[a-z_0-9]+", " ".join(re.findall(r"`([^`]+)`", PAGE))))
         VersionsView, DifferenceView, TracesView,
         HealthView, PatientId, PatientLink, PatientView, LinkView, UnlinkedView,
         PatientCorrectionView, CorrectedStudyView, UncorrectableView,
-        WaitingView, RetriedView, RefusedMessage, Proposal, ResultView,
+        WaitingView, DismissedView, RetriedView, RefusedMessage, Proposal, ResultView,
     ],
 )  # fmt: skip
 def test_every_key_is_documented(view: type) -> None:

@@ -122,7 +122,7 @@ def _move(client: Client, body: Json, *, yes: bool) -> Output:
     yield Answer(done)
     yield f"Moved {describe(done)}."
     yield from move_findings(from_json(MoveView, done))
-    yield "`meshpacs erase --list` shows which clinics have hidden the wrong ones."
+    yield "`meshpacs erase --list` shows which clinics have hidden them in the study they left."
 
 
 def _change_lines(document: Json) -> Lines:

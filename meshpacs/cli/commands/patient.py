@@ -1,7 +1,5 @@
 """`meshpacs patient`: lists priors, and decides which patients are one person."""
 
-from collections.abc import Iterator
-
 import click
 
 from meshpacs.cli.client import FIND_S, Client
@@ -130,26 +128,15 @@ def link(patient_id: str, other: str, *, yes: bool, home: Home) -> Output:
 @click.argument("patient_id")
 def unlink(patient_id: str, home: Home) -> Output:
     """Remove all links of PATIENT_ID, and take back its merges."""
+    from meshpacs.node.core.view_json import from_json
+    from meshpacs.node.corrections.findings import unlink_findings
+    from meshpacs.node.corrections.views import UnlinkedView
+
     body = {"number": patient_id, "by": caller_name()}
     document = Client(home).post("/v1/patients/unlink", body)
     yield Answer(document)
     yield f"Removed {plural(document['removed'], 'link')} of {patient_id}."
-    yield from _undone_merges(document)
-
-
-def _undone_merges(document: Json) -> Iterator[str]:
-    for uid in document.get("studies", ()):
-        yield f"The study {uid} has its former patient again."
-    if n := document.get("taken_along"):
-        yield f"Reports, attachments and images that were added since the merge changed, too: {n}."
-        yield "Check that they are this patient's."
-    for uid in document.get("studies_to_check", ()):
-        yield f"The study {uid} was not changed. Check its patient."
-    if document.get("results_withdrawn"):
-        yield "Results in the wrong chart are being withdrawn: see `meshpacs practice results`."
-    if entries := ", ".join(document.get("entries_to_check", ())):
-        yield f"These worklist entries still have the surviving patient: {entries}."
-        yield "If one is the other patient's, cancel it in the practice software, and order again."
+    yield from unlink_findings(from_json(UnlinkedView, document))
 
 
 @node_command(patient)

@@ -87,9 +87,14 @@ def retry(names: tuple[str, ...], study: str | None, home: Home, *, every: bool)
 @all_option
 def dismiss(names: tuple[str, ...], home: Home, *, every: bool) -> Output:
     """Delete refused messages or proposals."""
+    from meshpacs.node.corrections.findings import entry_findings
+
     document = _post(home, "/v1/practice/dismiss", names, every=every)
     yield Answer(document)
     yield f"Dismissed {plural(document['dismissed'], 'message')}."
+    yield from entry_findings(
+        document.get("entries_to_check", ()), document.get("entries_examined", ())
+    )
 
 
 @node_command(practice)

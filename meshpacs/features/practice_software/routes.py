@@ -28,7 +28,7 @@ async def _department(
 
 @ROUTES.add("POST /v1/practice/dismiss")
 async def _dismiss(node: NodeService, *, names: list[str]) -> object:
-    return {"dismissed": await waiting.dismiss(node, names)}
+    return await waiting.dismiss(node, names)
 
 
 @ROUTES.add("POST /v1/practice/confirm")

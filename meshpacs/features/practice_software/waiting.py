@@ -12,6 +12,7 @@ from meshpacs.features.practice_software.hl7.departments import departments
 from meshpacs.features.practice_software.hl7.server import is_listed
 from meshpacs.features.practice_software.studies import own_studies_with, patient_ids_in
 from meshpacs.node.audit.messages import Event
+from meshpacs.node.corrections.linked_patients import entries_to_check
 from meshpacs.node.incoming.recent_callers import RecentCallers
 from meshpacs.node.service import NodeService
 from meshpacs.node.worklist.practice_store import Proposal, RefusedMessage, not_waiting
@@ -33,6 +34,14 @@ class RetriedView(Frozen):
     applied: int
     reasons: list[str]
     """The reason for each message that was refused again."""
+
+
+class DismissedView(Frozen, kw_only=True):
+    dismissed: int
+    entries_to_check: tuple[str, ...]
+    """The accession numbers of the worklist entries with a dismissed proposal's new Patient ID."""
+    entries_examined: tuple[str, ...]
+    """Those of the entries that have images."""
 
 
 async def waiting(node: NodeService, hl7_senders: RecentCallers) -> WaitingView:
@@ -75,7 +84,7 @@ async def retry(node: NodeService, names: Sequence[str], study_uid: str = "") ->
     return RetriedView(len(found) - len(reasons), reasons)
 
 
-async def dismiss(node: NodeService, names: Sequence[str]) -> int:
+async def dismiss(node: NodeService, names: Sequence[str]) -> DismissedView:
     """Delete refused messages or proposals. Raises if one is not waiting."""
     patients = {each.name: each.patients for each in await node.practice_store.refused()}
     proposed = {each.name: each for each in await node.practice_store.proposals()}
@@ -89,7 +98,12 @@ async def dismiss(node: NodeService, names: Sequence[str]) -> int:
         patient = next((each.patient_id for each in patients[name]), None)
         detail = "dismissed a message of practice software"
         node.audit.note(Event.CHANGED, patient=patient, detail=detail)
-    return len({*names})
+    changes = (proposed[name] for name in proposed.keys() & names)
+    new_ids = {each.new.number for each in changes if each.new.number != each.old.number}
+    entries, examined = await entries_to_check(node.context, new_ids)
+    return DismissedView(
+        dismissed=len({*names}), entries_to_check=entries, entries_examined=examined
+    )
 
 
 async def problems(node: NodeService) -> list[Problem]:

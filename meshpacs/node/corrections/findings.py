@@ -1,9 +1,14 @@
 """Findings about corrections and duplicate instances, for commands and the page."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
-from meshpacs.common.phrases import counted, phrase
-from meshpacs.node.corrections.views import MoveView, PatientCorrectionView, VersionsView
+from meshpacs.common.phrases import counted, naming, phrase
+from meshpacs.node.corrections.views import (
+    MoveView,
+    PatientCorrectionView,
+    UnlinkedView,
+    VersionsView,
+)
 from meshpacs.node.erasure.findings import RESULTS_WITHDRAWN, kept_findings
 
 
@@ -51,6 +56,41 @@ def move_findings(view: MoveView) -> Iterator[str]:
             "The practice software has received results of the former study. The chart keeps them, "
             "unless a report or the last image is moved. Check whether they describe these images."
         )
+    yield from map(two_patients_finding, view.two_patients)
+
+
+def unlink_findings(view: UnlinkedView) -> Iterator[str]:
+    """Sentences about the studies, results and worklist entries of merges that were taken back."""
+    for uid in view.studies:
+        if patient := view.patients.get(uid):
+            yield phrase("The study {uid} now belongs to {patient}.", uid=uid, patient=patient)
+        else:
+            yield phrase("The study {uid} has its former patient again.", uid=uid)
+    if view.taken_along:
+        yield phrase(
+            "Reports, attachments and images that were added since the merge changed, too: {n}. "
+            "Check that they are this patient's.",
+            n=view.taken_along,
+        )
+    for uid in view.studies_to_check:
+        yield phrase("The study {uid} was not changed. Check its patient.", uid=uid)
+    if view.results_withdrawn:
+        yield RESULTS_WITHDRAWN
+    yield from entry_findings(view.entries_to_check, view.entries_examined)
+
+
+def entry_findings(entries: Sequence[str], examined: Sequence[str]) -> Iterator[str]:
+    """Sentences about the worklist entries that may have followed a wrong merge or new ID."""
+    yield from naming(
+        "These worklist entries keep the surviving patient: {names}. If one is the other "
+        "patient's, cancel it in the practice software, and order again.",
+        (each for each in entries if each not in examined),
+    )
+    yield from naming(
+        "These examinations are already stored under the surviving patient: {names}. Correct one "
+        "only if it was ordered for the other patient.",
+        examined,
+    )
 
 
 def two_patients_finding(study_uid: str) -> str:

@@ -11,14 +11,15 @@ import trio
 
 from meshpacs.common.ids import SECOND
 from meshpacs.common.patient_id import PatientId
-from meshpacs.common.structs import Component, Frozen, replace
+from meshpacs.common.structs import Component, replace
 from meshpacs.common.workers import RETRY, UNTIL_WOKEN, Worker, logged
 from meshpacs.dataset import attributes
 from meshpacs.node.audit.access_changes import AccessChanges
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.corrections.corrections import Corrections
+from meshpacs.node.corrections.moves import describe_patients
 from meshpacs.node.corrections.patient_corrections import PatientCorrections
-from meshpacs.node.corrections.views import CorrectedStudyView
+from meshpacs.node.corrections.views import CorrectedStudyView, UnlinkedView
 from meshpacs.node.decisions.identity_notes import SEX, ConfirmedChange
 from meshpacs.node.decisions.node_decisions import NodeDecisions
 from meshpacs.node.decisions.resolver import Resolver, Subject
@@ -30,19 +31,6 @@ from meshpacs.query.query import Query
 
 SEEK_S = 10.0, 24 * 3600.0
 """The first and the longest pause between searches for the patients of a lost rejected match."""
-
-
-class UnlinkedView(Frozen, kw_only=True):
-    removed: int
-    studies: tuple[str, ...]
-    """The merged studies that have their former patient again."""
-    taken_along: int
-    """Their instances that were added with the surviving patient."""
-    studies_to_check: tuple[str, ...]
-    """The merged studies that were corrected to somebody else since, or have lost their notes."""
-    results_withdrawn: bool
-    entries_to_check: tuple[str, ...]
-    """The accession numbers of the surviving patient's worklist entries: they may be either's."""
 
 
 def changed_values(old: tuple[StudyPatient, str], new: tuple[StudyPatient, str]) -> dict[int, str]:
@@ -57,6 +45,16 @@ def changed_values(old: tuple[StudyPatient, str], new: tuple[StudyPatient, str])
     if len({each.patient_name.rstrip("^").casefold() for each in (before, after)}) > 1:
         pairs[attributes.PATIENT_NAME] = before.patient_name, after.patient_name
     return {tag: value for tag, (former, value) in pairs.items() if former != value}
+
+
+async def entries_to_check(
+    context: NodeContext, numbers: Collection[str]
+) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    """The accession numbers of the entries with these Patient IDs: all, and those with images."""
+    entries = await trio.to_thread.run_sync(entry_files, context.home)
+    found = sorted((e.accession, e.study_uid) for e in entries if e.patient.number in numbers)
+    here = await context.executor.read(context.archive.study_patients, [uid for _, uid in found])
+    return tuple(each for each, _ in found), tuple(each for each, uid in found if uid in here)
 
 
 class LinkedPatients(Component):
@@ -105,15 +103,17 @@ class LinkedPatients(Component):
         back = {each.study_uid for each in views}
         unmerged = {each.study_uid for each in here if not each.former}
         survivors = {each.second.number for each in links if each.is_merge}
-        entries = await trio.to_thread.run_sync(entry_files, self._context.home)
-        to_check = (each.accession for each in entries if each.patient.number in survivors)
+        entries, examined = await entries_to_check(context, survivors)
+        now = await context.executor.read(context.archive.study_patients, [*back])
         return UnlinkedView(
             removed=removed,
             studies=tuple(sorted(back)),
             taken_along=sum(each.taken_along for each in views),
             studies_to_check=tuple(sorted(uids - back - unmerged)),
             results_withdrawn=after.withdrawals > before.withdrawals,
-            entries_to_check=tuple(sorted(to_check)),
+            entries_to_check=entries,
+            entries_examined=examined,
+            patients={uid: describe_patients(each.records) for uid, each in now.items()},
         )
 
     async def _give_back(

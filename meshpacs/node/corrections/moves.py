@@ -60,6 +60,11 @@ class _Document(Frozen):
     moves: tuple[_Move, ...] = ()
 
 
+def describe_patients(records: Collection[Record]) -> str:
+    """The name, birth date and Patient ID of each patient in these records."""
+    return joined(*dict.fromkeys(map(describe_patient, records)), by=phrase(" and "))
+
+
 class SeriesMoves(Component):
     """Moves instances between studies that this clinic owns."""
 
@@ -172,7 +177,8 @@ class SeriesMoves(Component):
                 "may belong to the same person.",
                 "First restrict its patient, too: `meshpacs restrict PATIENT_ID`.",
             ).format(source=source, target=target)
-        patients = joined(*map(describe_patient, before), by=phrase(" and "))
+        groups = self._context.archive.patients_of_instances([each.sop_uid for each in entries])
+        patients = describe_patients([record for record, _ in groups])
         return entries, MoveView(len(entries), patients, describe_patient(after[0]), moved=False)
 
     def _patients(self, study_uid: str) -> list[Record]:
@@ -256,6 +262,9 @@ class SeriesMoves(Component):
                     view = replace(view, results_withdrawn=withdrawn)
                 await self._save(move, None)
                 self._note(move, "move undone")
+                now = await executor.read(archive.study_patients, [source])
+                mixed = tuple(uid for uid, each in now.items() if len(each.records) > 1)
+                view = replace(view, two_patients=mixed)
             return view
 
     def _note(self, move: _Move, what: str) -> None:

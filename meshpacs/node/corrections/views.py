@@ -1,7 +1,7 @@
 """Results of `conflicts` and `correct`."""
 
 from meshpacs.common.ids import Digest, Micros
-from meshpacs.common.structs import Frozen
+from meshpacs.common.structs import Frozen, field
 
 
 class ConflictView(Frozen):
@@ -105,3 +105,22 @@ class MoveView(Frozen):
     has_results: bool = False
     """Whether practice software had got results of the study that the images leave."""
     results_withdrawn: bool = False
+    two_patients: tuple[str, ...] = ()
+    """The study that has two patients again after an undo, if any."""
+
+
+class UnlinkedView(Frozen, kw_only=True):
+    removed: int
+    studies: tuple[str, ...] = ()
+    """The merged studies that have their former patient again."""
+    taken_along: int = 0
+    """Their instances that were added with the surviving patient."""
+    studies_to_check: tuple[str, ...] = ()
+    """The merged studies that were corrected to somebody else since, or have lost their notes."""
+    results_withdrawn: bool = False
+    entries_to_check: tuple[str, ...] = ()
+    """The accession numbers of the surviving patient's worklist entries: they may be either's."""
+    entries_examined: tuple[str, ...] = ()
+    """Those of the entries that have images."""
+    patients: dict[str, str] = field(default_factory=dict)
+    """The name, birth date and Patient ID of each of the `studies` that is here."""

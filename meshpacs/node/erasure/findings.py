@@ -54,8 +54,8 @@ def kept_findings(kept_until: str, *, is_held: bool) -> Iterator[str]:
     """What delays the deletion of hidden instances."""
     if kept_until:
         yield phrase(
-            "The hidden files are kept until the retention period ends on {day}, and can be "
-            "brought back until then.",
+            "The hidden files are kept at least until the retention period ends on {day}, and can "
+            "be brought back until then.",
             day=kept_until,
         )
     if is_held:

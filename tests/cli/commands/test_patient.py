@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from meshpacs.common.structs import replace
-from meshpacs.node.corrections.linked_patients import UnlinkedView
+from meshpacs.node.corrections.views import UnlinkedView
 from meshpacs.query.matching import Matcher
 from meshpacs.query.merge import Match, QueryResult
 from meshpacs.query.query import Rules
@@ -61,7 +61,7 @@ def test_numbers_are_linked_after_a_person_has_seen_whose_they_are(node):
     assert link["second"] == {"number": "K-8", "issuer": "SUED"}
 
     said = node.run("patient", "unlink", "4711").stdout
-    for each in ("Removed 1 link of 4711.", "1.4 has", "too: 2.", "1.5 was not", "withdrawn", "A4"):
+    for each in ("Removed 1 link of 4711.", "1.4 has", "too: 2.", "1.5 was not", "withdraw", "A4"):
         assert each in said
     assert json.loads(node.run("patient", "links", "--json").stdout) == {
         "links": [],

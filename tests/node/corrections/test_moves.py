@@ -10,6 +10,7 @@ import trio
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import SECOND
 from meshpacs.common.structs import replace
+from meshpacs.dataset.attributes import PATIENT_ID
 from meshpacs.features.reports.marks import Measurement
 from meshpacs.node.corrections.findings import move_findings
 from meshpacs.node.corrections.patient_corrections import StudyPart, typed_values
@@ -207,3 +208,16 @@ async def test_kept_measurements_move_and_hide_with_their_image(node):
     assert await measured() == [images[:1], []]
     await node.service.erasures.stop(STUDY)
     assert await measured() == [images, []]
+
+
+async def test_a_move_names_the_patient_of_its_images_and_an_undo_the_mixed_study(node):
+    service, stranger = node.service, typed_values("Nuss, Nora", None, None, None)
+    await service.patient_corrections.correct(
+        STUDY, "", stranger | {PATIENT_ID: "99"}, part=SERIES, confirmed=True
+    )
+    view = await service.moves.move(STUDY, SERIES, TARGET, confirmed=True)
+    assert "Nuss" in view.source_patient
+    assert "Muster" not in view.source_patient
+    assert "at least until" in next(move_findings(replace(view, kept_until="2036-12-31")))
+    undone = await service.moves.undo(STUDY, SERIES, TARGET, confirmed=True)
+    assert f"{STUDY} now has two patients" in " ".join(move_findings(undone))

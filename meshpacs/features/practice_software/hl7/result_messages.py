@@ -27,7 +27,7 @@ STUDY = "113014", "DICOM Study", "DCM"
 LINK = "IID", "Link to the images", "L"
 REPORT = "18748-4", "Diagnostic imaging study", "LN"
 
-WITHDRAWN = "Withdrawn: the images and reports of this examination may not be this patient's."
+WITHDRAWN = "Withdrawn: a report or an image sent for this examination may not be this patient's."
 
 
 def result_message(result: Result, config: Config, now: datetime) -> bytes:

@@ -1,6 +1,6 @@
 """The view of one patient: certain and possible studies, and the decisions of staff."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from urllib.parse import quote
 
 from starlette.requests import Request
@@ -10,6 +10,7 @@ from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.person_names import readable_names
 from meshpacs.features.whole_node import WholeNode
+from meshpacs.node.corrections.findings import unlink_findings
 from meshpacs.node.patients.person import Known, Person, study_uid_of
 from meshpacs.node.patients.timeline import find_timeline
 from meshpacs.node.patients.views import PatientLink, PatientView, StudyPatient
@@ -70,13 +71,17 @@ class PatientViews(Views):
         if "decision" in form:
             stored = *self._patients.decisions.all(), *self._patients.decisions.rejected()
             chosen = [each for each in stored if str(each.at_us) == form["decision"]]
-            await self._node.linked_patients.take_back(chosen, by)
+            view = await self._node.linked_patients.take_back(chosen, by)
         else:
-            await self._node.linked_patients.unlink(_patient_id_in(form), by)
+            view = await self._node.linked_patients.unlink(_patient_id_in(form), by)
+        if findings := [*unlink_findings(view)]:
+            return await self.show(request, findings=findings)
         return redirect(request, _path(request))
 
     @get("/patients/{study}")
-    async def show(self, request: Request, found: tuple[PatientView, ...] = ()) -> Response:
+    async def show(
+        self, request: Request, found: tuple[PatientView, ...] = (), findings: Sequence[str] = ()
+    ) -> Response:
         """Show the patient, and the other patients who may be the same person."""
         node, study = self._node, request.path_params["study"]
         asked, names = request.query_params, node.names()
@@ -89,6 +94,7 @@ class PatientViews(Views):
             request,
             "patient.html",
             study=study,
+            findings=findings,
             is_selection=bool(only),
             is_incomplete="absent" in asked,
             patient=study_row(node, person.study, names),

@@ -1,6 +1,6 @@
 """The view "Practice software": waiting messages and results, and the approval of senders."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from starlette.requests import Request
 from starlette.responses import Response
@@ -12,6 +12,7 @@ from meshpacs.features.practice_software.hl7 import departments
 from meshpacs.features.practice_software.hl7.server import is_listed
 from meshpacs.features.practice_software.results.own_study import own_study
 from meshpacs.features.whole_node import WholeNode
+from meshpacs.node.corrections.findings import entry_findings
 from meshpacs.node.worklist.practice_store import RefusedMessage
 from meshpacs.web.page.study_rows import StudyRow, study_row
 from meshpacs.web.page.view_base import Views, get, post, read_form, redirect
@@ -35,7 +36,9 @@ class PracticeViews(Views):
     """Shows and handles the messages of practice software, as `meshpacs practice` does."""
 
     @get("/practice", UserRole.STAFF)
-    async def show(self, request: Request, error: LocalFault | None = None) -> Response:
+    async def show(
+        self, request: Request, error: LocalFault | None = None, dismissal: Sequence[str] = ()
+    ) -> Response:
         view = await waiting.waiting(self._node, self._node.practice_software.hl7_senders)
         results, context = await self._node.results.unsent(), self._node.context
         return self._writer.page(
@@ -48,7 +51,8 @@ class PracticeViews(Views):
             results=[(e, await own_study(context, e.study_uid)) for e in results[:SHOWN]],
             further=len(view.refused[SHOWN:]) + len(view.proposals[SHOWN:]) + len(results[SHOWN:]),
             refused_hosts=view.refused_hosts,
-            done=request.query_params.get("done"),
+            done="dismissed" if dismissal else request.query_params.get("done"),
+            findings=dismissal,
             error=error,
             readable=person_name,
         )
@@ -73,7 +77,9 @@ class PracticeViews(Views):
                 )
                 done = "refused" if retried.reasons else "applied"
             else:
-                await waiting.dismiss(self._node, form.get("dismiss", "").split(" "))
+                view = await waiting.dismiss(self._node, form.get("dismiss", "").split(" "))
+                if findings := [*entry_findings(view.entries_to_check, view.entries_examined)]:
+                    return await self.show(request, dismissal=findings)
                 done = "dismissed"
         except LocalFault as fault:
             return await self.show(request, fault)

@@ -118,7 +118,8 @@ async def test_a_report_that_fits_two_examinations_waits_until_staff_choose(clin
         await waiting.retry(clinic.node, [e.name for e in await clinic.store.refused()])
     ).applied == 1
     staff, (refused,) = await browser(clinic.node, tmp_path), await clinic.store.refused()
-    assert b'name="study" value="1.2"' in (await staff.get("/practice")).body
+    choice = (await staff.get("/practice")).body.decode().split('name="study" value="1.2"')[1]
+    assert "Muster, Anna · 1970-01-01" in choice.partition("</label>")[0]
     await clinic.add_study("1.3", "8", accession="A3")
     assert (await waiting.retry(clinic.node, [refused.name], "1.3")).applied == 0
     await staff.post("/practice", {"retry": refused.name, "study": "1.2"})

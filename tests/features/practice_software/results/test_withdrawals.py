@@ -105,6 +105,7 @@ async def test_only_an_erasure_as_the_wrong_patients_withdraws(practice, reason,
     view = await practice.node.service.erasures.erase(ONE, reason, series=series, confirmed=True)
     await practice.settle()
     assert sent(practice, "OBX", 11) == ["W"] * (reason == "wrong-patient")
+    assert all("a report or an image" in each for each in sent(practice, "OBX", 5))
     assert ("withdrawal" if practice.messages else "chart keeps") in [*plan_findings(view)][-1]
     for file in practice.node.home.folder.glob("results.sqlite*") if is_whole else ():
         assert b"ller^Eva" not in file.read_bytes()
