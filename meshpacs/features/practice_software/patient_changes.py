@@ -73,7 +73,10 @@ class PatientChange(Frozen):
 
 async def update_worklist(node: NodeService, change: PatientChange) -> None:
     """Apply a change to everything but the patient's studies."""
-    await keep_objections(node, change.old.patient_id, change.patient(change.old).patient_id)
+    former, surviving = change.old.patient_id, change.patient(change.old).patient_id
+    await keep_objections(node, former, surviving)
+    if change.is_merge:  # studies keep the former ID until staff confirm the merge
+        await keep_objections(node, surviving, former)
     await update_entries(node, change)
 
 

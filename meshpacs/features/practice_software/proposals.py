@@ -34,7 +34,7 @@ from meshpacs.node.corrections.linked_patients import changed_values
 from meshpacs.node.decisions.identity_notes import ConfirmedChange, is_described_by
 from meshpacs.node.decisions.resolver import Outcome, Resolver, Subject
 from meshpacs.node.patients.patients import may_be
-from meshpacs.node.patients.person import patient_in, study_uid_of
+from meshpacs.node.patients.person import is_unidentified, patient_in, study_uid_of
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.service import NodeService
 from meshpacs.node.worklist.entry_files import entry_files
@@ -68,8 +68,9 @@ async def propose(node: NodeService, change: PatientChange) -> None:
     earlier = await store.announcements_naming(number)
     studies = await own_studies_with(node, PATIENT_ID, number)
     sex = change.values.get("sex", "")
-    expected = [(each, sex) for each in await _expected_patients(node, change)]
-    meant = _meant(node, change, [*map(spelling_in, studies)]) + _meant(node, change, expected)
+    expected = await _expected_patients(node, change)
+    meant = _meant(node, change, [*map(spelling_in, studies)], expected)
+    meant += _meant(node, change, [(each, sex) for each in expected], expected)
     former = {each[0] for each in meant if changed_values(each, change.spelling(each))}
     if not change.has_new_id:  # most updates change nothing, or repeat the last one
         last = earlier[-1] if earlier else None
@@ -79,14 +80,25 @@ async def propose(node: NodeService, change: PatientChange) -> None:
     await _announce(node, change, former, store.now_s(), studies)
 
 
-def _meant(node: NodeService, change: PatientChange, known: list[Spelling]) -> list[Spelling]:
+def _meant(
+    node: NodeService,
+    change: PatientChange,
+    known: list[Spelling],
+    expected: Collection[StudyPatient],
+) -> list[Spelling]:
     """Those of the patients with a change's former ID that it is about."""
     own = node.patients.own_issuer
     issuer = change.old.issuer or own
     # Many modalities drop the sender's issuer, so that their studies get this clinic's.
     alike = [(p, sex) for p, sex in known if p.issuer in (issuer, own, "") and change.resembles(p)]
     # An unknown patient of an emergency gets both another name and another birth date.
-    return alike or [(p, sex) for p, sex in known if p.issuer in (issuer, "")]
+    with_id = [(p, sex) for p, sex in known if p.issuer in (issuer, "")]
+    likely = [
+        (p, sex)
+        for p, sex in with_id
+        if is_unidentified(p) or any(is_described_by(p, each) for each in expected)
+    ]
+    return alike or likely or ([] if expected else with_id)  # any other may be from a CD
 
 
 async def _expected_patients(node: NodeService, change: PatientChange) -> set[StudyPatient]:
@@ -107,7 +119,7 @@ async def _announce(
 ) -> None:
     """Store an announcement. The present corrections of `studies` do not end it."""
     store, number = node.practice_store, change.old.number
-    uids = map(study_uid_of, studies)
+    uids = {*map(study_uid_of, studies), *(e.study_uid for e in await store.orders_of(number))}
     corrections = (each.name for uid in uids for each in node.decisions.identities.corrections(uid))
     await store.announce(
         Announcement(
@@ -120,6 +132,7 @@ async def _announce(
             is_merge=change.is_merge,
             former=frozenset(former),
             corrections=frozenset(corrections),
+            studies=frozenset(uids),
         ),
         is_seen=bool(former) or any(e.former for e in await store.announcements_naming(number)),
     )
@@ -168,18 +181,49 @@ def _dismissal(announcement: Announcement, patient: StudyPatient) -> str:
     return f"proposal {name_for(announcement.name, patient)}"
 
 
-async def _steps(node: NodeService, patient: StudyPatient, study_uid: str) -> list[Announcement]:
-    """The announcements that a study has still to follow, one after the other."""
+async def _about_predecessors(node: NodeService, patient: StudyPatient, study_uid: str) -> set[str]:
+    """The announcements about earlier unidentified patients who had this one's temporary ID.
+
+    A study belongs to the first change of the ID that has known it. If none has, it belongs to the
+    last one, unless the ID was ordered for again since.
+    """
+    if not is_unidentified(patient):
+        return set()
+    store = node.practice_store
+    announced = await store.announcements(patient.number)
+    ends = [at for at, each in enumerate(announced) if change_in(each).has_new_id]
+    if knowing := [at for at in ends if study_uid in announced[at].studies]:
+        ends = ends[: ends.index(knowing[0])]
+    elif not await _is_in_use_again(node, patient.number):
+        ends = ends[:-1]
+    return {each.name for each in announced[: ends[-1] + 1]} if ends else set()
+
+
+async def _is_in_use_again(node: NodeService, number: str) -> bool:
+    """Whether an order for a Patient ID was sent after the last change of that ID."""
+    store = node.practice_store
+    orders = await store.orders_of(number)
+    return not all([await store.later_ids(each.source, number, each.sent_s) for each in orders])
+
+
+async def _steps(
+    node: NodeService, patient: StudyPatient, study_uid: str, *, of_chart: bool = False
+) -> list[Announcement]:
+    """The announcements that a study has still to follow, one after the other.
+
+    With `of_chart`, those that the chart with its results has followed. No correction ends these.
+    """
     corrections = {
         each.name
-        for each in node.decisions.identities.corrections(study_uid)
+        for each in (() if of_chart else node.decisions.identities.corrections(study_uid))
         if is_described_by(patient, each.received) or is_described_by(patient, each.corrected)
     }
+    of_others = await _about_predecessors(node, patient, study_uid)
     steps: list[Announcement] = []
     present = patient
 
     def is_next(each: Announcement) -> bool:
-        if node.access_changes.is_removed(_dismissal(each, patient)):
+        if each.name in of_others or node.access_changes.is_removed(_dismissal(each, patient)):
             return False
         if not steps:
             return corrections <= each.corrections and _is_about(node, each, patient)
@@ -195,9 +239,33 @@ async def _steps(node: NodeService, patient: StudyPatient, study_uid: str) -> li
         present = change_in(step).patient(present)
 
 
-async def as_announced(node: NodeService, patient: StudyPatient) -> StudyPatient:
+async def awaits_new_id(node: NodeService, patient: StudyPatient, study_uid: str) -> bool:
+    """Whether staff have still to decide about another Patient ID for a study."""
+    steps = await _steps(node, patient, study_uid)
+    return bool(steps) and steps[-1].new.number != patient.number
+
+
+async def contradicts_merge(node: NodeService, change: PatientChange) -> bool:
+    """Whether a merge's former ID was merged into somebody else, and has not been used since."""
+    store, number = node.practice_store, change.old.number
+    changes = [e for e in await store.announcements_naming(number) if change_in(e).has_new_id]
+    if not (change.is_merge and changes and changes[-1].is_merge):
+        return False
+    last, survivor = changes[-1], change.patient(change.old).number
+    if not (may_be(last.old.patient_id, change.old.patient_id) and last.studies):
+        return False
+    if survivor in (number, last.new.number, *await store.later_ids(last.source, number)):
+        return False
+    studies = await own_studies_with(node, PATIENT_ID, number)
+    is_removed = node.access_changes.is_removed
+    is_dismissed = any(is_removed(_dismissal(last, patient_in(each.record))) for each in studies)
+    has_new_study = not {*map(study_uid_of, studies)} <= last.studies
+    return not (is_dismissed or has_new_study or await store.orders_of(number))
+
+
+async def as_announced(node: NodeService, patient: StudyPatient, study_uid: str) -> StudyPatient:
     """A patient as the practice software has them now, even if staff have not confirmed that."""
-    for each in await _steps(node, patient, ""):
+    for each in await _steps(node, patient, study_uid, of_chart=True):
         patient = change_in(each).patient(patient)
     return patient
 
@@ -257,6 +325,8 @@ async def dismiss(node: NodeService, proposal: Proposal) -> None:
     """End a proposal for good. Raises `LocalFault` at the limit of notes."""
     old, uids = proposal.old, set()
     while found := (await _derive(node, old.number)).get(proposal.name):  # messages may repeat
+        if found.proposal.new != proposal.new:
+            break
         uids |= {*found.study_uids}
         for each in found.steps:
             await node.access_changes.remove(_dismissal(each, old))

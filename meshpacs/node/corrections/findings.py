@@ -31,6 +31,12 @@ def correction_findings(view: PatientCorrectionView) -> Iterator[str]:
             others=counted(view.differing, "other study keeps", "other studies keep"),
         )
     yield from map(two_patients_finding, view.two_patients)
+    if view.still_merged:
+        yield phrase(
+            "This ends a merge, whose other studies keep the surviving patient: {studies}. If the "
+            "merge was wrong, undo them, too.",
+            studies=", ".join(view.still_merged),
+        )
     if view.entries_detached:
         yield phrase(
             "The former patient keeps these worklist entries, each with a new study: {entries}. "

@@ -77,8 +77,16 @@ class LinkedPatients(Component):
     # ------------------------------------------------------------ taking back
 
     async def unlink(self, patient_id: PatientId, by: str) -> UnlinkedView:
-        """Take back all links of a Patient ID. Raises `LocalFault` if there are none."""
-        return await self.take_back(self._patients.links_with(patient_id), by)
+        """Take back the links of a Patient ID. Raises `LocalFault` if there are none.
+
+        If its patient was merged into another, the earlier merges of third patients into it stay.
+        """
+        links = self._patients.links_with(patient_id)
+        noted = {each.linked_us for each in self._notes.changes()}
+        merges = {each for each in links if each.at_us in noted}
+        if survivors := {each.second for each in merges if each.first.number == patient_id.number}:
+            links -= {each for each in merges if survivors.isdisjoint((each.first, each.second))}
+        return await self.take_back(links, by)
 
     async def take_back(self, links: Collection[PatientLink], by: str) -> UnlinkedView:
         """Remove links or rejections, and give merged studies back to their former patients.

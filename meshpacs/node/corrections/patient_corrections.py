@@ -152,7 +152,7 @@ class PatientCorrections(Component):
                 "Only {clinics} can correct this, as its owner.",
                 "The founding clinic can, too, once it has fetched the study.",
             ).format(clinics=", ".join(clinics))
-        differing = 0
+        differing, still_merged = 0, self._decisions.identities.merged_with(studies)
         if values is None:
             for uid in studies:
                 self._corrections.check_can_withdraw(uid)
@@ -207,6 +207,7 @@ class PatientCorrections(Component):
             has_results=sent.studies > 0,
             results_withdrawn=now.withdrawals > sent.withdrawals,
             two_patients=await self._with_two_patients(views) if is_by_staff else (),
+            still_merged=tuple(sorted(still_merged)) if values is None and not scope else (),
         )
 
     async def _with_two_patients(self, studies: Collection[CorrectedStudyView]) -> tuple[str, ...]:
@@ -364,8 +365,14 @@ class PatientCorrections(Component):
                 if uid in studies or patient_id_in(other.record) != patient_id:
                     continue
                 reason = compare_records(other.record, after, Ids.LINKED)
-                if reason.is_consistent:
+                was_stranger = compare_records(other.record, match.record, Ids.LINKED).is_other
+                if reason.is_consistent or (was_stranger and patient_id == before):
                     continue
+                if is_merge and reason.is_other:
+                    raise LocalFault(
+                        "The Patient ID {id} belongs to {person}.",
+                        "If that study is from elsewhere, first correct its Patient ID.",
+                    ).format(id=patient_id, person=_person(patient_in(other.record)))
                 if (patient_id != before and not is_merge) or reason.is_other:
                     raise _two_people(
                         patient_id, patient_in(other.record), moved=patient_id != before

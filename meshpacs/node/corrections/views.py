@@ -88,6 +88,8 @@ class PatientCorrectionView(Frozen):
     results_withdrawn: bool = False
     two_patients: tuple[str, ...] = ()
     """The corrected studies that now have two patients."""
+    still_merged: tuple[str, ...] = ()
+    """If a merge is undone: its other studies, which keep the surviving patient."""
 
 
 class MoveView(Frozen):

@@ -16,7 +16,7 @@ from meshpacs.dataset.attributes import tag_of
 from meshpacs.mesh.signed_notes.study_notes import Act
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.decisions.private_notes import PrivateNotes
-from meshpacs.node.patients.person import PERSON_TAGS, patient_in
+from meshpacs.node.patients.person import PERSON_TAGS, is_unidentified, patient_in
 from meshpacs.node.patients.views import PatientLink, StudyPatient
 from meshpacs.node.signed_notes.exchange import NoteExchange
 from meshpacs.query.same_person import Ids, compare
@@ -49,7 +49,8 @@ class ConfirmedChange(Frozen, kw_only=True):
         if not self.linked_us:
             return None
         ids = self.old.patient_id, self.new.patient_id
-        return PatientLink(*ids, self.by, self.linked_us, (self.old, self.new), is_merge=True)
+        link = PatientLink(*ids, self.by, self.linked_us, (self.old, self.new), is_merge=True)
+        return replace(link, is_temporary=is_unidentified(self.old))
 
 
 class NotedCorrection(Frozen, kw_only=True):
@@ -97,16 +98,20 @@ class IdentityNotes(Component):
             self._by_number = revision, found
         return self._by_number[1].get(number, [])
 
-    def latest(self, patient: StudyPatient, after_us: Micros = 0) -> StudyPatient:
-        """A patient after all confirmed changes."""
+    def latest(
+        self, patient: StudyPatient, study_uid: str = "", after_us: Micros = 0
+    ) -> StudyPatient:
+        """A patient after all confirmed changes. An unidentified one follows only their study's."""
         for each in self._naming(patient.number):
-            if each.at_us > after_us and is_described_by(patient, each.old):
-                return self.latest(each.new, each.at_us)
+            is_theirs = each.study_uid == study_uid or not is_unidentified(patient)
+            if is_theirs and each.at_us > after_us and is_described_by(patient, each.old):
+                return self.latest(each.new, each.study_uid, each.at_us)
         return patient
 
     def later_ids(self, number: str) -> set[PatientId]:
         """The present IDs of the patients who had this one before a confirmed change."""
-        patients = (self.latest(e.old) for e in self._naming(number) if e.old.number == number)
+        changes = (each for each in self._naming(number) if each.old.number == number)
+        patients = (self.latest(each.old, each.study_uid) for each in changes)
         return {each.patient_id for each in patients if each.number != number}
 
     def former(self, patient: StudyPatient) -> list[StudyPatient]:
@@ -117,6 +122,12 @@ class IdentityNotes(Component):
                 if each.old not in found and is_described_by(later, each.new):
                     found.append(each.old)
         return found[1:]
+
+    def merged_with(self, study_uids: Collection[str]) -> set[str]:
+        """The further studies of the merges that have changed these."""
+        merges = [each for each in self.changes() if each.linked_us]
+        links = {each.linked_us for each in merges if each.study_uid in study_uids}
+        return {each.study_uid for each in merges if each.linked_us in links} - {"", *study_uids}
 
     async def sign_change(self, change: ConfirmedChange) -> None:
         """Call it before the correction. Raises `LocalFault` at the limit of notes."""
@@ -160,6 +171,10 @@ class IdentityNotes(Component):
         """
         if self.count_decisions(change.study_uid) <= change.earlier_corrections:
             return False
+        for later in self._naming(change.old.number):
+            is_inverse = later.new.number == change.old.number != change.new.number
+            if is_inverse and later.study_uid == change.study_uid and later.at_us > change.at_us:
+                return False  # a further announced change has brought the ID back
         corrections = self.corrections(change.study_uid)
         shown = {each.received: each.received for each in corrections}
         shown |= {each.received: each.corrected for each in corrections if not each.is_ended}

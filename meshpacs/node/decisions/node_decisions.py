@@ -118,11 +118,12 @@ class NodeDecisions(Component):
 
     def is_same(self, one: StudyPatient, other: StudyPatient) -> bool:
         """Whether two patients of this clinic are one person: by data, link or confirmed change."""
-        latest = self.identities.latest
+        latest, former = self.identities.latest, self.identities.former
+        pairs = {(one, other), (other, one), (latest(one), latest(other))}
         return any(
             is_described_by(each, theirs)
-            for ours, theirs in {(one, other), (latest(one), latest(other))}
-            for each in self.known_as(ours)
+            for ours, theirs in pairs
+            for each in (*self.known_as(ours), *former(ours))
         )
 
     # ------------------------------------------------------------ before sending

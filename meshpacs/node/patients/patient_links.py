@@ -17,6 +17,7 @@ from meshpacs.node.patients.person import (
     Person,
     is_meant,
     is_named_by,
+    is_unidentified,
     may_be_twins,
     patient_in,
 )
@@ -77,7 +78,7 @@ class _Graph:
         return _Document(tuple(self.links.all), tuple(self.rejections.all))
 
     def links_of(
-        self, patient: StudyPatient, *, through_twins: bool = True
+        self, patient: StudyPatient, *, only_certain: bool = False
     ) -> list[tuple[PatientLink, Known]]:
         rejections = self.rejections_of(patient)
 
@@ -90,7 +91,8 @@ class _Graph:
         reached: list[Known] = [patient]
         for each in reached:
             for link, near, other in self.links.about(each):
-                if not through_twins and may_be_twins(each, near):
+                is_doubted = only_certain and (link.is_temporary or may_be_twins(each, near))
+                if is_doubted or not link.leads_from(near):
                     continue
                 if link not in found and not is_rejected(near) and not is_rejected(other):
                     found[link] = other
@@ -129,8 +131,11 @@ class _Graph:
         """Like `PatientLinks.decide`, in memory. It changes nothing if it raises."""
         both = self.links, self.rejections
         former = {e for e, _, end in self.links.about(one) if is_named_by(other, end)}
-        if same and any(e.is_merge and (not is_merge or e.first == one.patient_id) for e in former):
-            return  # the notes about its studies refer to this link
+        if same:  # a merge stays, because the notes about its studies refer to its link
+            merges = sorted((each for each in former if each.is_merge), key=lambda each: each.at_us)
+            if merges and (not is_merge or merges[-1].first == one.patient_id):
+                return
+            former -= {*merges}
         former |= {each for each, *pair in self.rejections_of(one) if is_meant(other, *pair[::-1])}
         count = sum(len(each.all) for each in both) - len(former)
         if same is not None and count >= MAX_PATIENT_LINKS:
@@ -146,6 +151,7 @@ class _Graph:
             last_us = max((next(reversed(e.all)).at_us for e in both if e.all), default=0)
             at_us = max(wall_us(), last_us + 1)
             new = PatientLink(one.patient_id, other.patient_id, by, at_us, (one, other), is_merge)
+            new = replace(new, is_temporary=is_merge and is_unidentified(one))
             (self.links if same else self.rejections).add(new)
 
     def _check_size(self, one: StudyPatient, other: StudyPatient, former: set[PatientLink]) -> None:
@@ -212,7 +218,7 @@ class PatientLinks:
         links = self._read().links
         found: list[Known] = [patient_id]
         for each in found:
-            for _, _, end in links.about(each):
+            for end in (far for link, near, far in links.about(each) if link.leads_from(near)):
                 other = PatientId(end.number, end.issuer) if end.number else end
                 if (other.issuer or not other.number) and other not in found:
                     found.append(other)
@@ -223,8 +229,16 @@ class PatientLinks:
         found = self._read().links.naming(number)
         return [each for each, _, _ in found if each.is_merge and each.second.number == number]
 
+    def identified_as(self, temporary: PatientId) -> list[PatientId]:
+        """The IDs into which the unidentified patients with this one were merged."""
+        found = self._read().links.about(temporary)
+        return [link.second for link, near, _ in found if not link.leads_from(near)]
+
     def survivors(self, former: PatientId) -> list[PatientId]:
-        """The IDs into which one was merged, one after the other. Without an issuer, any fits."""
+        """The IDs into which one was merged, one after the other. Without an issuer, any fits.
+
+        A temporary ID that was merged into several has none.
+        """
         try:
             links = self._read().links
         except Damaged:  # searches and retrievals must go on
@@ -234,6 +248,8 @@ class PatientLinks:
             for link, _, _ in links.naming(each.number):
                 is_former = each in (link.first, replace(link.first, issuer=""))
                 if link.is_merge and is_former and link.second not in found:
+                    if len({*self.identified_as(link.first)}) > 1:
+                        return []
                     found.append(link.second)
         return found[1:]
 
@@ -248,7 +264,7 @@ class PatientLinks:
         own = patient_in(study.record)
         linked = tuple(other for _, other in self.links_of(own))
         rejected = (pair[1:] for each in (own, *linked) for pair in self.rejections_of(each))
-        certain = self._read().links_of(own, through_twins=False) if linked else []
+        certain = self._read().links_of(own, only_certain=True) if linked else []
         confirmed = [other for _, other in certain]
         doubtful = frozenset(linked).difference(confirmed)
         linked += tuple(each for each in confirmed if each not in linked)  # a link between twins

@@ -82,6 +82,11 @@ def is_named_by(patient: Known, named: Known) -> bool:
     return patient == named or compare(patient, named).is_id_confirmed
 
 
+def is_unidentified(patient: StudyPatient) -> bool:
+    """Whether a patient has only a placeholder, so that even equal data may be somebody else's."""
+    return compare(patient, patient, Ids.LINKED) is Reason.UNIDENTIFIED
+
+
 def may_be_twins(one: Known, other: Known) -> bool:
     """Whether two patients have one Patient ID and birth date, but different given names."""
     if isinstance(one, PatientId) or isinstance(other, PatientId):
@@ -108,7 +113,7 @@ class Person(Frozen):
     others: tuple[StudyPatient, ...] | None = None
     """The person's further names, once `Patients.with_all_names` has looked for them."""
     doubtful: frozenset[Known] = frozenset()
-    """Those of `linked` whose link may be a twin's. Their studies are only possible priors."""
+    """Those of `linked` that may be a twin, or unidentified. Their priors are only possible."""
 
     @property
     def patient(self) -> StudyPatient:

@@ -66,6 +66,13 @@ class PatientLink(Frozen):
     """The two people, since two can share one Patient ID. Links of 0.2.0 lack them."""
     is_merge: bool = False
     """Whether the practice software has merged the first patient into the second."""
+    is_temporary: bool = False
+    """Whether that first patient was unidentified. The next one may get the same ID and name, so
+    the link leads only from the second patient to the first."""
+
+    def leads_from(self, end: StudyPatient | PatientId) -> bool:
+        """Whether the patient at one end of the link is taken for the one at the other."""
+        return not (self.is_temporary and PatientId(end.number, end.issuer) == self.first)
 
     @property
     def credential(self) -> str:

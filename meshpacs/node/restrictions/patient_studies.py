@@ -212,7 +212,11 @@ class PatientStudies(Component):
         linking = {self.with_issuer(each, self._context.node) for each in patients}
         linking |= {each.patient for each, is_own in studies if is_own}
         for patient_id, covering in [(each, found.covering(each)) for each in sorted(linking)]:
-            for each, patient in product(self.person(patient_id), covering):
+            identified = (
+                e for s in self.spellings(patient_id) for e in self._links.identified_as(s)
+            )
+            ids = [each for known in (patient_id, *identified) for each in self.person(known)]
+            for each, patient in product(ids, covering):
                 if each.number != patient_id.number or each not in self.spellings(patient_id):
                     add_id(each, patient)
                 for uid in self._links.linked_studies(each):

@@ -192,6 +192,8 @@ class Announcement(Frozen, kw_only=True):
     """The patient as studies, orders and entries had them then."""
     corrections: frozenset[str]
     """The corrections of those studies until then. Any other one ends it for its study."""
+    studies: frozenset[str]
+    """The stored and the ordered studies that had the former Patient ID then."""
 
 
 class Proposal(Frozen):

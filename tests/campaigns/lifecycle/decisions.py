@@ -83,12 +83,14 @@ async def merge(world: World, owner: Clinic, patient: str) -> None:
     old = StudyPatient(patient, "", *PEOPLE[patient[0]])
     change = PatientChange(Source("hl7", "RIS"), old, {"patient_id": survivor}, is_merge=True)
     for kind in ("restrict", "opt out"):
+        of_survivor = [e for e in model.decisions(kind, survivor, owner) if e.may_bind(owner)]
         for each in model.decisions(kind, patient, owner):
             is_new = not any(e.may_bind(owner) for e in model.decisions(kind, survivor, owner))
             if each.may_bind(owner):
                 extended = model.decide(kind, owner, survivor, each.value)
                 is_certain = is_new and each.binds(owner) and not model.decisions("link IDs")
                 model.end([] if is_certain else [extended], None)
+        model.end([model.decide(kind, owner, patient, each.value) for each in of_survivor], None)
     with on(owner.host):
         await propose(node, change)
         await update_worklist(node, change)

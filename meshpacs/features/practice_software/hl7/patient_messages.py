@@ -87,6 +87,11 @@ async def _conflict(node: NodeService, change: PatientChange) -> LocalFault | No
             "A later message has given the former Patient ID to another patient.",
             "Check the studies and worklist entries of both. Then dismiss this message.",
         )
+    if await proposals.contradicts_merge(node, change):
+        return LocalFault(
+            "An earlier message has merged the former Patient ID into another patient.",
+            "If that was wrong, dismiss or unlink it, and try again. Otherwise dismiss this one.",
+        )
     if not change.is_merge and await patient_changes.takes_used_id(node, change):
         return LocalFault(
             "An order for another patient has the new Patient ID.",

@@ -24,7 +24,7 @@ from meshpacs.features.practice_software.studies import (
     is_imported_before,
     own_studies_with,
 )
-from meshpacs.node.patients.person import patient_in, study_uid_of
+from meshpacs.node.patients.person import is_unidentified, patient_in, study_uid_of
 from meshpacs.node.patients.timeline import has_only_attachments
 from meshpacs.node.service import NodeService
 from meshpacs.node.worklist.practice_store import PlacedOrder, name_for
@@ -142,7 +142,10 @@ async def studies_of_patient(node: NodeService, report: SentReport) -> list[Matc
 def patient_ids(node: NodeService, report: SentReport) -> list[str]:
     """All Patient IDs of a report's patient."""
     patients = {*report.patients, *map(node.decisions.identities.latest, report.patients)}
-    return sorted({e.number for each in patients for e in node.decisions.known_as(each)})
+    numbers = {e.number for each in patients for e in node.decisions.known_as(each)}
+    for each in filter(is_unidentified, report.patients):  # the order's numbers tell who it was
+        numbers |= {later.number for later in node.decisions.identities.later_ids(each.number)}
+    return sorted(numbers)
 
 
 async def orders_for(node: NodeService, report: SentReport) -> list[PlacedOrder]:

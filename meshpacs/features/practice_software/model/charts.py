@@ -18,6 +18,10 @@ FROM_ELSEWHERE = phrase(
     "The study may come from elsewhere, and its Patient ID may be somebody else's in the practice "
     "software. Correct the ID, or check it. Then send the result."
 )
+NEW_ID = phrase(
+    "The practice software has replaced the study's Patient ID. Confirm or dismiss that proposal. "
+    "The result is then sent."
+)
 ID_OF_ANOTHER = phrase(
     "Another patient of this clinic has the study's Patient ID. Correct the study's patient. Then "
     "send the result."
@@ -91,6 +95,7 @@ class Provenance(Frozen):
     is_from_elsewhere: bool
     is_reassigned: bool
     is_wrong_entry: bool
+    awaits_new_id: bool
     was_withdrawn: bool
     is_released: bool
     """Staff have sent a result of the study to this person since its last withdrawal."""
@@ -104,6 +109,8 @@ def reason_to_wait(study: Provenance) -> str:
         return ""
     if study.is_wrong_entry:
         return WRONG_ENTRY
+    if study.awaits_new_id:
+        return NEW_ID
     if study.was_withdrawn or (study.is_reassigned and not study.is_ordered):
         return REASSIGNED
     return (

@@ -20,7 +20,7 @@ from meshpacs.features.practice_software.model.results import (
     ResultState,
     ResultView,
 )
-from meshpacs.features.practice_software.proposals import as_announced
+from meshpacs.features.practice_software.proposals import as_announced, awaits_new_id
 from meshpacs.features.practice_software.results.outbox import Outbox
 from meshpacs.features.practice_software.results.own_study import OwnStudy, own_study
 from meshpacs.features.practice_software.studies import (
@@ -68,6 +68,18 @@ class Filing(Component):
             await self.follow(uid, study, now)
             if study is None:
                 await self.outbox.forget(uid)
+        await self._resume_decided()
+
+    async def _resume_decided(self) -> None:
+        """Queue the results again that have waited for a decision about a new Patient ID."""
+        for row in await self.outbox.in_state(ResultState.REFUSED):
+            study = (
+                await own_study(self._context, row.study_uid)
+                if row.reason == charts.NEW_ID
+                else None
+            )
+            if study and not await awaits_new_id(self._node, study.patient, study.uid):
+                await self.outbox.set_state(row, ResultState.WAITING, self._context.clock.wall())
 
     async def follow(self, study_uid: str, study: OwnStudy | None, now: StudyNow) -> None:
         """Apply the fate of each message about a study."""
@@ -81,9 +93,9 @@ class Filing(Component):
         for filed in await self.outbox.filed(study_uid):
             addressed = filed.patient
             if not charts.has_chart(addressed, people):
-                addressed = self._decisions.identities.latest(addressed)
+                addressed = self._decisions.identities.latest(addressed, study_uid)
             if not charts.has_chart(addressed, people):
-                addressed = await self.addressee(addressed)
+                addressed = await self.addressee(addressed, study_uid)
             fate = charts.fate_of(replace(filed, patient=addressed), replace(now, people=people))
             fates[fate].append(filed)
             present = next((each for each in people if charts.has_chart(addressed, [each])), None)
@@ -96,10 +108,10 @@ class Filing(Component):
                 await self._remove_unread([e for e in forgotten if e.channel is Channel.GDT])
             await self.outbox.unfile(forgotten)
 
-    async def addressee(self, patient: StudyPatient) -> StudyPatient:
+    async def addressee(self, patient: StudyPatient, study_uid: str) -> StudyPatient:
         """The patient who has a chart now, after the changes in the practice software."""
-        confirmed = self._decisions.known_as(self._decisions.identities.latest(patient))[0]
-        return await as_announced(self._node, confirmed)
+        latest = self._decisions.identities.latest(patient, study_uid)
+        return await as_announced(self._node, self._decisions.known_as(latest)[0], study_uid)
 
     async def adopt_sent(self) -> None:
         """Note the results that 0.4.0 has sent, as being in the chart of the present patient.
@@ -214,6 +226,7 @@ class Filing(Component):
                 is_from_elsewhere=is_from_elsewhere,
                 is_reassigned=await self.is_reassigned(study),
                 is_wrong_entry=await self._is_wrong_entry(study),
+                awaits_new_id=await awaits_new_id(self._node, patient, study.uid),
                 was_withdrawn=withdrawals > 0,
                 is_released=released_for == _digest_of(patient),
             )

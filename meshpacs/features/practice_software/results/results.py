@@ -51,7 +51,13 @@ RETRY_S = 1.0, 30.0
 
 UNSENT = ResultState.INCOMPLETE, ResultState.WAITING, ResultState.REFUSED
 
-DOUBTS = charts.WRONG_ENTRY, charts.REASSIGNED, charts.FROM_ELSEWHERE, charts.ID_OF_ANOTHER
+DOUBTS = (
+    charts.WRONG_ENTRY,
+    charts.NEW_ID,
+    charts.REASSIGNED,
+    charts.FROM_ELSEWHERE,
+    charts.ID_OF_ANOTHER,
+)
 
 _TURNED_OFF = phrase("No receiver is set.")
 _RESTORED = phrase("It comes from a backup, and waits for the decisions that other clinics know.")
@@ -196,7 +202,7 @@ class Results(Component):
             by_order.setdefault(name, []).append(each)
         for name, filed in by_order.items():
             last, digests = filed[-1], tuple(each.digest for each in filed)
-            patient = await self._filing.addressee(last.patient)
+            patient = await self._filing.addressee(last.patient, row.study_uid)
             withdrawal = Result(
                 name[:20], last.order, patient, "", row.study_uid, last.accession, "", "", "", "",
                 reports=(), withdraws=digests,

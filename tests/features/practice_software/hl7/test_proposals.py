@@ -15,6 +15,7 @@ from meshpacs.dataset.attributes import PATIENT_ID, PATIENT_NAME, Level
 from meshpacs.dicom.scp import retrieved_studies
 from meshpacs.features.practice_software import proposals, waiting
 from meshpacs.node.health.views import PeerState
+from meshpacs.node.outgoing.gate import LinkVisitor
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.search.study_search import find_text
 from meshpacs.node.worklist.entry_files import entry_files
@@ -139,6 +140,98 @@ async def test_an_unlink_gives_back_a_study_that_is_not_here(clinic, is_erased):
         await node.erasures.stop("1.1")
     await until(lambda: is_hers(node))
     await until(lambda: is_hers(sued.service))
+
+
+@pytest.mark.parametrize("event", ["A40", "A47"])
+async def test_two_unidentified_patients_with_one_temporary_id_stay_two(clinic, event):
+    node, unknown = clinic.node, {"PatientName": "Unknown^Female", "PatientBirthDate": ""}
+    temporary = "PID|||4711||Unknown^Female|||F"
+    for n, survivor in enumerate((IRMA, ANNA.replace("4711", "10")), 1):
+        uid = f"1.{n}"
+        await clinic.accept(order("NW", f"P{n}", f"ZDS|{uid}", pid=temporary, obr={18: f"A{n}"}))
+        await clinic.add_study(uid, person=unknown, accession=f"A{n}")
+        received = await patient(clinic, uid)
+        assert await derived(clinic) == []
+        assert node.decisions.known_as(received) == [received]
+        assert await node.results._filing.addressee(received, uid) == received
+        assert uid == "1.1" or (await node.patients.match("1.1", uid)).relation != "same"
+        await clinic.accept(message(f"ADT^{event}", survivor, "MRG|4711"))
+        await confirm(clinic)
+        assert node.decisions.is_same(received, await patient(clinic, uid))
+    first, second = await patient(clinic, "1.1"), await patient(clinic, "1.2")
+    assert (first.number, second.number) == ("9", "10")
+    assert not node.decisions.is_same(first, second)
+    assert second.patient_id not in node.restrictions.resolver.person(first.patient_id)
+    assert node.patient_links.survivors(FORMER) == []
+    await clinic.accept(result(pid=temporary, obr={18: "A2"}))
+    assert [len(await node.reports.of_study(each)) for each in ("1.1", "1.2")] == [0, 1]
+
+
+async def test_an_unlink_takes_back_a_merge_and_its_inverse(clinic):
+    await clinic.add_study("1.2", "9", AS_IRMA)
+    await changed(clinic)
+    await clinic.accept(change(pid=ANNA, former="9"))
+    await confirm(clinic)
+    await clinic.node.linked_patients.unlink(FORMER, "Eva")
+    assert [(await patient(clinic, each)).number for each in ("1.1", "1.2")] == ["4711", "9"]
+
+
+async def test_an_unlink_in_a_chain_keeps_the_earlier_merge(clinic):
+    await changed(clinic)
+    await clinic.accept(change(pid=ANNA.replace("4711", "10"), former="9"))
+    await confirm(clinic)
+    for number, former in (("9", "9"), ("9", "4711")):
+        await clinic.node.linked_patients.unlink(PatientId(number, ""), "Eva")
+        assert (await patient(clinic)).number == former
+
+
+@pytest.mark.parametrize("is_confirmed", [False, True])
+async def test_a_merge_that_contradicts_an_earlier_one_waits_for_staff(clinic, is_confirmed):
+    await clinic.accept(order("NW", "P1", "ZDS|1.1"))
+    await clinic.add_study()
+    await clinic.accept(change())
+    if is_confirmed:
+        await confirm(clinic)
+    assert await clinic.send(change(pid=ANNA.replace("4711", "10"))) == "AE PID-3"
+    if is_confirmed:
+        await clinic.node.linked_patients.unlink(FORMER, "Eva")
+    else:
+        await waiting.dismiss(clinic.node, [(await derived(clinic))[0].name])
+    await waiting.retry(clinic.node, [(await clinic.store.refused())[0].name])
+    await confirm(clinic)
+    assert (await patient(clinic)).number == "10"
+
+
+async def test_a_cd_under_the_id_of_an_unidentified_patient_is_not_merged(clinic):
+    await clinic.add_study("1.2", person=BELA)
+    await clinic.accept(order(pid="PID|||4711||Unknown^Female"))
+    await clinic.add_study(person={"PatientName": "Unknown^Female"})
+    await clinic.accept(message("ADT^A40", IRMA, "MRG|4711"))
+    assert [each.old.patient_name for each in await derived(clinic)] == ["Unknown^Female"]
+
+
+async def test_an_undo_lists_the_other_studies_of_the_merge(clinic):
+    await clinic.add_study("1.2")
+    await changed(clinic)
+    view = await clinic.node.patient_corrections.correct("1.1", "", None, confirmed=True)
+    assert view.still_merged == ("1.2",)
+
+
+async def test_a_strangers_cd_under_her_id_does_not_prevent_a_new_name(clinic):
+    await clinic.add_study()
+    await clinic.add_study("1.2", person=BELA)
+    await clinic.accept(message("ADT^A08", ANNA.replace("Muster", "Distel")))
+    await confirm(clinic)
+    names = [(await patient(clinic, each)).patient_name for each in ("1.1", "1.2")]
+    assert names == ["Distel^Anna", BELA["PatientName"]]
+
+
+async def test_the_survivors_restriction_applies_before_the_merge_is_confirmed(clinic):
+    await clinic.add_study()
+    await clinic.add_study("1.2", "9", AS_IRMA)
+    await clinic.node.restrictions.restrict("9")
+    await clinic.accept(order(), change())
+    assert "1.1" in await clinic.node.gate.withheld(LinkVisitor())
 
 
 async def test_a_dismissed_merge_gives_the_entry_another_study(clinic):

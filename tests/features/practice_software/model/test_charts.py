@@ -40,6 +40,7 @@ def test_only_a_decision_ends_a_result(report, study, fate):
         ("is_wrong_entry is_ordered", charts.WRONG_ENTRY),
         ("is_wrong_entry is_released", ""),
         ("was_withdrawn is_ordered", charts.REASSIGNED),
+        ("awaits_new_id is_ordered", charts.NEW_ID),
         ("is_reassigned", charts.REASSIGNED),
         ("is_reassigned is_ordered", ""),
         ("is_from_elsewhere", charts.FROM_ELSEWHERE),

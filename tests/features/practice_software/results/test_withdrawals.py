@@ -18,7 +18,7 @@ from meshpacs.features.practice_software.patient_changes import (
     PatientChange,
     update_worklist,
 )
-from meshpacs.features.practice_software.proposals import confirm, propose
+from meshpacs.features.practice_software.proposals import confirm, dismiss, propose
 from meshpacs.features.practice_software.results.outbox import Outbox
 from meshpacs.node.corrections.findings import correction_findings, move_findings
 from meshpacs.node.corrections.patient_corrections import StudyPart, typed_values
@@ -65,6 +65,23 @@ def charted(practice):
             *(sent(practice, *each) for each in (("PID", 3), ("OBR", 2), ("OBX", 11))), strict=True
         )
     ]
+
+
+@pytest.mark.parametrize(("is_confirmed", "chart"), [(True, "8"), (False, "7")])
+async def test_a_result_waits_for_the_decision_about_a_merge(practice, is_confirmed, chart):
+    node = practice.node.service
+    old = (await practice.order(ONE)).patient
+    change = PatientChange(Source("hl7", "RIS"), old, {"patient_id": "8"}, is_merge=True)
+    await practice.store(ONE)
+    await practice.settle()
+    practice.messages.clear()
+    await propose(node, change)
+    await update_worklist(node, change)
+    await node.reports.sign(ONE, "Tumour.", signer="Dr. A")
+    assert (await practice.settle(), practice.messages) == (["refused"], [])
+    (proposal,) = await node.practice_store.proposals()
+    await (confirm(node, proposal.name) if is_confirmed else dismiss(node, proposal))
+    assert (await practice.settle(), sent(practice, "PID", 3)) == ([], [chart])
 
 
 @pytest.mark.parametrize("name", ["Meier, Anna", None])
