@@ -211,6 +211,9 @@ async def restore_clinic(world):
     world.filed.clear()
     await faults.lose_host(world, world.founder)
     await world.founder.command("fetch", "--own")
+    if TODAY in world.ever_restricted:  # it may have no copy, so the modality sends it again
+        for series in sorted(world.series - world.erased):
+            await _store(world, TODAY, series, world.admitted, ACCESSION)
     for each in world.unconfirmed:
         await _send(world, each)
     await _confirm_all(world)
