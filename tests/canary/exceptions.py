@@ -6,7 +6,16 @@ A line has patterns for: the patient's fate, the clinic, the mark that is found,
 MAY_STAY = {
     "Hidden images stay for a week after an erasure, and for as long as a restriction lasts.": (
         "erased * file archive/hidden",
+        "merged * file archive/hidden",
         "restricted * file archive/hidden",
+    ),
+    "A study's correction is deleted with its hidden images, since the erasure can be stopped.": (
+        "merged * name file archive/index.sqlite",
+        "merged * id file archive/index.sqlite",
+    ),
+    "The link of an erased patient keeps the IDs without the names, as restrictions need them.": (
+        "merged North id file patients.json",
+        "merged North id GET /v1/patients/links",
     ),
     "The access log is the legal record of who has seen whom. It has Patient IDs, and no names.": (
         "* id file access/",

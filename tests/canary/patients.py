@@ -50,6 +50,8 @@ CONTROL, ERASED, CORRECTED, RESTRICTED, BLOCKED = (
     Patient(fate, number)
     for number, fate in enumerate(("control", "erased", "corrected", "restricted", "blocked"), 1)
 )
+MERGED = Patient("merged", 6)
+"""She is merged into another record, and then erased."""
 
 
 def data_set(**attributes):
@@ -106,6 +108,14 @@ def _publish(patient, owner, other):
     wait_until(lambda: other.request("GET", path)[0] == 200)
     edited = owner.post("/v1/cases/prepare", case=case)["review"]
     return [{"name": "chest", "study": published["study_uid"]}, {"name": edited}]
+
+
+def merge(patient, owner):
+    """Merge a patient into a record with another ID and name, which both contain her marks."""
+    survivor = f"PID|1||{patient.id}2||{patient.marks['name']}s^Eva||{patient.born}|F"
+    assert owner.send_hl7("ADT^A40", survivor, f"MRG|{patient.id}") == "AA"
+    (proposal,) = (e for e in owner.get("/v1/practice")["proposals"] if e["kind"] == "link")
+    owner.post("/v1/practice/confirm", name=proposal["name"])
 
 
 def _pid(patient):

@@ -19,21 +19,30 @@ from testbed.nodes import Broken
 from tests.canary import places
 from tests.canary.clinics import PASSWORD, Clinic, two_clinics, unpack_release, wait_until
 from tests.canary.exceptions import MAY_STAY, NOT_PLANTED
-from tests.canary.patients import BLOCKED, CONTROL, CORRECTED, ERASED, RESTRICTED, plant
+from tests.canary.patients import (
+    BLOCKED,
+    CONTROL,
+    CORRECTED,
+    ERASED,
+    MERGED,
+    RESTRICTED,
+    merge,
+    plant,
+)
 
 pytestmark = [pytest.mark.slow, pytest.mark.live, pytest.mark.timeout(900)]
 
 PREVIOUS_RELEASE = "da4731d3"
 
 FORBIDDEN = {
-    "North": (ERASED, CORRECTED, BLOCKED),
-    "South": (ERASED, CORRECTED, RESTRICTED),
+    "North": (ERASED, MERGED, CORRECTED, BLOCKED),
+    "South": (ERASED, MERGED, CORRECTED, RESTRICTED),
 }
 """The patients whom each clinic must not have any more. South owns `BLOCKED`, North the others."""
 
 DECIDED = {
-    "links": [], "opt-outs": True, "holds": True, "restrictions": True, "erasures": True, "bob": [],
-    "AEs": False, "blocks": True,
+    "links": [True], "opt-outs": True, "holds": True, "restrictions": True, "erasures": True,
+    "bob": [], "AEs": False, "blocks": True,
 }  # fmt: skip
 """What `Canary.decisions` returns while all of them stand."""
 
@@ -52,6 +61,7 @@ class Canary:
         self.planted = plant(BLOCKED, south, north)
         for patient in (CONTROL, ERASED, CORRECTED, RESTRICTED):
             self.planted += plant(patient, north, south)
+        plant(MERGED, north, south)
         north.say("user", "add", "bob", "--role", "administrator", typed=PASSWORD)
         north.say("user", "change", "bob", "--signs-as", "Bob")
         north.say("dicom", "ae", "add", "OLD", "192.0.2.1")
@@ -100,14 +110,16 @@ class Canary:
         north.post("/v1/restrict", patient=RESTRICTED.id)
         south.say("config", "set", "readers.blocked=North")
         south.post("/v1/config/reload")
-        north.post("/v1/erase", study_uid=ERASED.study, reason="requested", confirmed=True)
+        merge(MERGED, north)
+        for patient in (MERGED, ERASED):
+            north.post("/v1/erase", study_uid=patient.study, reason="requested", confirmed=True)
 
     def decisions(self):
         """The decisions that take a right away, as the clinics list them."""
         north, south = self.clinics
         users = north.run("user", "list")["users"]
         return {
-            "links": north.get("/v1/patients/links")["links"],
+            "links": [each["is_merge"] for each in north.get("/v1/patients/links")["links"]],
             "opt-outs": CONTROL.id in str(north.get("/v1/patients/opt-outs")),
             "holds": CONTROL.study in str(north.get("/v1/holds")),
             "restrictions": RESTRICTED.id in str(north.get("/v1/restrictions")),
