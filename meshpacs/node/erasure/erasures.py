@@ -167,13 +167,15 @@ class Erasures(Component):
 
     async def _check_not_kept(self, plan: ErasurePlan, reason: str, *, is_part: bool) -> None:
         """Refuse all but the repair of a study that has a legal hold or must be retained."""
+        read = self._context.executor.read
+        is_left = is_part and await read(leaves_study, plan, self._ownership)
         try:
             await self._retention.check(plan.study_uid)
             self._holds.check_not_held(plan.study_uid)
         except LocalFault as kept:
             if not is_part:
                 raise
-            if not await self._context.executor.read(leaves_study, plan, self._ownership):
+            if not is_left:
                 raise LocalFault(
                     "{why} No image of it would be left.",
                     "If the whole study is another patient's, correct its patient instead.",

@@ -135,14 +135,17 @@ async def _apply_kept(store: PracticeStore, message: RefusedMessage) -> None:
     data = await DepartmentStore(store).data_of(message.name)
     if data is None:
         return
+    refusal = None
     try:
         await store.retries[message.source.format](message, data, "")
     except LocalFault as fault:
-        if not await store.keep_refused(replace(message, name=name_for(message.name)), data, fault):
-            raise _NoRoom(
-                "Too many messages are waiting, so the other orders stay kept.",
-                "Deal with the refused messages, and decide again.",
-            ) from fault
-        await store.remove([message.name])
-        raise
+        refusal = fault
+    waiting = replace(message, name=name_for(message.name))
+    if refusal and not await store.keep_refused(waiting, data, refusal):
+        raise _NoRoom(
+            "Too many messages are waiting, so the other orders stay kept.",
+            "Deal with the refused messages, and decide again.",
+        ) from refusal
     await store.remove([message.name])
+    if refusal:
+        raise refusal
