@@ -35,6 +35,7 @@ def list_waiting(home: Home) -> Output:
         kind = "merge" if each["kind"] == "link" else each["kind"]
         yield f"{each['name']}: proposed {kind} {_origin(each)}"
         yield from listed([f"{k}: {_patient(each[k], each[f'{k}_sex'])}" for k in ("old", "new")])
+        yield from listed([f"study {uid}" for uid in each.get("study_uids", ())])
     if document["proposals"]:
         yield COLLECTIONS
     for host in document["refused_hosts"]:

@@ -53,7 +53,6 @@ from meshpacs.query.same_person import Ids, compare
 class _Derived(NamedTuple):
     proposal: Proposal
     steps: list[Announcement]
-    study_uids: list[str]
 
 
 # ---------------------------------------------------------------- announcements
@@ -289,9 +288,10 @@ async def _derive(node: NodeService, number: str) -> dict[str, _Derived]:
         kind, last = "link" if is_merge or not uid else "correction", steps[-1]
         name = name_for(*old, keeps_id)
         proposal = Proposal(name, last.source, kind, last.received_s, *old, *new)
-        derived = found.setdefault(name, _Derived(proposal, steps, []))
-        if uid and derived.proposal == proposal:  # or it gets its own after this one
-            derived.study_uids.append(uid)
+        first, first_steps = found.setdefault(name, _Derived(proposal, steps))
+        if uid and replace(first, study_uids=()) == proposal:  # or it gets its own after this one
+            uids = tuple(sorted((*first.study_uids, uid)))
+            found[name] = _Derived(replace(first, study_uids=uids), first_steps)
     return found
 
 
@@ -314,10 +314,10 @@ async def refresh(node: NodeService, numbers: Iterable[str]) -> None:
             await node.practice_store.set_proposals(number, [each.proposal for each in derived])
 
 
-async def _waiting(node: NodeService, name: str) -> _Derived:
+async def _waiting(node: NodeService, name: str) -> Proposal:
     for each in await node.practice_store.proposals():
         if each.name == name and (found := (await _derive(node, each.old.number)).get(name)):
-            return found
+            return found.proposal
     raise not_waiting()
 
 
@@ -327,7 +327,7 @@ async def dismiss(node: NodeService, proposal: Proposal) -> None:
     while found := (await _derive(node, old.number)).get(proposal.name):  # messages may repeat
         if found.proposal.new != proposal.new:
             break
-        uids |= {*found.study_uids}
+        uids |= {*found.proposal.study_uids}
         for each in found.steps:
             await node.access_changes.remove(_dismissal(each, old))
     await refresh(node, [old.number])
@@ -341,8 +341,8 @@ async def confirm(node: NodeService, name: str) -> Proposal:
     Raises:
         LocalFault: it is not waiting, or the correction is refused.
     """
-    proposal, _, uids = await _waiting(node, name)
-    store, old, new = node.practice_store, proposal.old, proposal.new
+    proposal = await _waiting(node, name)
+    store, old, new, uids = node.practice_store, proposal.old, proposal.new, proposal.study_uids
     values = changed_values((old, proposal.old_sex), (new, proposal.new_sex))
     here = await studies_with(node, PATIENT_ID, old.number)
     with_id = {study_uid_of(m) for m in here if patient_in(m.record).issuer == old.issuer}

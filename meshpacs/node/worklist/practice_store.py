@@ -209,6 +209,8 @@ class Proposal(Frozen):
     old_sex: str
     new: StudyPatient
     new_sex: str
+    study_uids: tuple[str, ...] = ()
+    """The studies that it would change."""
 
 
 def name_for(*parts: object) -> str:

@@ -6,14 +6,17 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from meshpacs.common.errors import LocalFault
+from meshpacs.dataset.attributes import PATIENT_ID
 from meshpacs.dataset.person_names import person_name
 from meshpacs.features.practice_software import proposals, waiting
 from meshpacs.features.practice_software.hl7 import departments
 from meshpacs.features.practice_software.hl7.server import is_listed
 from meshpacs.features.practice_software.results.own_study import own_study
+from meshpacs.features.practice_software.studies import own_studies_with
 from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.corrections.findings import entry_findings
-from meshpacs.node.worklist.practice_store import RefusedMessage
+from meshpacs.node.patients.person import study_uid_of
+from meshpacs.node.worklist.practice_store import Proposal, RefusedMessage
 from meshpacs.web.page.study_rows import StudyRow, study_row
 from meshpacs.web.page.view_base import Views, get, post, read_form, redirect
 from meshpacs.web.users import UserRole
@@ -47,7 +50,7 @@ class PracticeViews(Views):
             refused=[(each, await self._choices(each)) for each in view.refused[:SHOWN]],
             departments=view.departments,
             ignored=view.ignored,
-            proposals=view.proposals[:SHOWN],
+            proposals=[(each, await self._studies_of(each)) for each in view.proposals[:SHOWN]],
             results=[(e, await own_study(context, e.study_uid)) for e in results[:SHOWN]],
             further=len(view.refused[SHOWN:]) + len(view.proposals[SHOWN:]) + len(results[SHOWN:]),
             refused_hosts=view.refused_hosts,
@@ -56,6 +59,11 @@ class PracticeViews(Views):
             error=error,
             readable=person_name,
         )
+
+    async def _studies_of(self, proposal: Proposal) -> list[StudyRow]:
+        found = await own_studies_with(self._node, PATIENT_ID, proposal.old.number)
+        changed = (each for each in found if study_uid_of(each) in proposal.study_uids)
+        return [study_row(self._node, each, self._node.names()) for each in changed]
 
     async def _choices(self, message: RefusedMessage) -> list[StudyRow]:
         found, names = await waiting.studies_to_choose(self._node, message), self._node.names()

@@ -290,7 +290,9 @@ async def test_a_merge_without_a_name_takes_that_of_the_survivor(clinic, tmp_pat
     await clinic.add_study()
     await clinic.accept(order(), change(pid="PID|||9^^^PRAXIS"))
     staff = await browser(clinic.node, tmp_path)
-    assert b"research collection" in (await staff.get("/practice")).body
+    page = (await staff.get("/practice")).body
+    assert b"research collection" in page
+    assert [uid in page for uid in (b"/images/1.1", b"/images/1.2")] == [True, False]
     await confirm(clinic)
     assert await patient(clinic) == await patient(clinic, "1.2")
 
