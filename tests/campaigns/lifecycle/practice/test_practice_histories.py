@@ -59,7 +59,7 @@ def test_a_history_that_has_found_a_fault_holds(runner, steps):
             Rule.VERSIONS,
         ),
         (
-            (services, "purpose_of", lambda _: services.Purpose.IMAGING),
+            (services.Triage, "purpose_of", lambda *_: services.Purpose.IMAGING),
             "send_other_messages 1",
             Rule.NO_STAFF,
         ),
