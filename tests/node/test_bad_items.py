@@ -393,7 +393,7 @@ async def test_a_repair_keeps_deletions_erasures_corrections_and_restrictions(si
     second = instance("1.2.9", study=BAD[1], series=f"{BAD[1]}.1", PatientID="4711")
     await node.take_in(site.folder / "second", {"1": second})
     await site.save()
-    values = typed_values("Meier, Anna", None, None, None)
+    values = typed_values("Meier, Eva", None, None, None)
     await node.service.patient_corrections.correct(BAD[2], "", values, confirmed=True)
     await node.service.restrictions.restrict("4711")
     site.spoil()
@@ -402,7 +402,7 @@ async def test_a_repair_keeps_deletions_erasures_corrections_and_restrictions(si
     await node.service.erasures.erase(BAD[1], "other", confirmed=True)
     await node.service.image_repair.repair()
     assert await site.readable() == [*GOOD, BAD[2]]
-    assert listed(site.folder / "readable")[f"{BAD[2]}.1.1"].PatientName == "Meier^Anna"
+    assert listed(site.folder / "readable")[f"{BAD[2]}.1.1"].PatientName == "Meier^Eva"
     assert BAD[2] in await node.service.gate.withheld(LinkVisitor())
     assert not node.context.archive.unreadable.all()
 
