@@ -74,7 +74,11 @@ us instead of 54 (measured)."""
 
 OUTDATED_TRIGGERS = """
 CREATE TEMP TRIGGER study_outdated AFTER DELETE ON studies
-BEGIN SELECT note_outdated(old.study); END;
+BEGIN
+    SELECT note_outdated(old.study);
+    -- Up to 0.5.0, each patient of a study was indexed with all instances of a common series.
+    SELECT note_outdated(study) FROM studies WHERE study_uid = old.study_uid;
+END;
 CREATE TEMP TRIGGER instance_outdated AFTER DELETE ON instances
 BEGIN SELECT note_outdated(study) FROM series WHERE series = old.series; END;
 CREATE TEMP TRIGGER version_outdated AFTER UPDATE OF series, content ON instances

@@ -74,6 +74,13 @@ In SQLite 3.37 and 3.40 each `optimize` adds two levels, and over 2,000 count as
 
 _STUDIES = "SELECT study, study_uid, changed, instance_count FROM studies"
 
+_OF_OTHER_PATIENTS = (
+    "SELECT sop_uid FROM studies AS own CROSS JOIN studies AS other USING (study_uid)"
+    " CROSS JOIN series ON series.study = other.study CROSS JOIN instances USING (series)"
+    " WHERE own.study = ? AND other.study != own.study"
+)
+"""SQL: the instances of a study's other patients, who can even share a series with this one."""
+
 
 class _Damaged(Unavailable):
     """The text index is damaged, and must be rebuilt."""
@@ -390,6 +397,7 @@ class TextIndex:
             patient = archive.execute(query, (study,)).fetchone()
             query = "SELECT series_uid, instance_count FROM series WHERE study = ? ORDER BY series"
             series = archive.execute(query, (study,)).fetchmany(2**SERIES_BITS)
+            of_others = {uid for (uid,) in archive.execute(_OF_OTHER_PATIENTS, (study,))}
         if row is None:
             return
         query = f"SELECT document, series_uid, instances FROM series WHERE {OF_STUDY}"  # noqa: S608
@@ -399,7 +407,8 @@ class TextIndex:
                 read = self._metadata.of_series(row[1], series_uid, slowly=slowly, keep=False)
                 if read.missing:  # raises if that is because the archive was closed meanwhile
                     self._storage.index.fetch_one("SELECT 1")
-                values = make_document((text for _, text in read.instances()), self._storage.codec)
+                texts = (text for uid, text in read.instances() if uid not in of_others)
+                values = make_document(texts, self._storage.codec)
                 if document in known:
                     _remove_document(con, document)
                 add_document(con, document, series_uid, count - read.missing, values)

@@ -154,6 +154,14 @@ def test_a_removed_value_is_not_found_at_once_and_leaves_the_file(
     assert found(archive, "right") == ([3] if how == "corrected" else [])
 
 
+def test_two_people_in_one_series_are_each_found_by_their_own_words(archive: Archive) -> None:
+    take(archive, file_of("3.1.1"))
+    take(archive, file_of("3.1.2", PatientName="Xylophon"))
+    archive.text.catch_up()
+    rows = archive.search(Query(Level.STUDY, text="xylophon")).rows
+    assert [row.record[PATIENT_NAME] for row in rows] == [("Xylophon",)]
+
+
 def remove(archive: Archive, number: int) -> None:
     """Remove a study from archive and index, without a scrub."""
     archive.remove_study(f"2.25.{number}", archive.study_entries(f"2.25.{number}"))
