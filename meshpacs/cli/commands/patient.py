@@ -1,5 +1,7 @@
 """`meshpacs patient`: lists priors, and decides which patients are one person."""
 
+from collections.abc import Iterator
+
 import click
 
 from meshpacs.cli.client import FIND_S, Client
@@ -128,15 +130,19 @@ def link(patient_id: str, other: str, *, yes: bool, home: Home) -> Output:
 @click.argument("patient_id")
 def unlink(patient_id: str, home: Home) -> Output:
     """Remove all links of PATIENT_ID, and take back its merges."""
-    from meshpacs.node.core.view_json import from_json
-    from meshpacs.node.corrections.findings import unlink_findings
-    from meshpacs.node.corrections.views import UnlinkedView
-
     body = {"number": patient_id, "by": caller_name()}
     document = Client(home).post("/v1/patients/unlink", body)
     yield Answer(document)
     yield f"Removed {plural(document['removed'], 'link')} of {patient_id}."
-    yield from unlink_findings(from_json(UnlinkedView, document))
+    yield from _undone_merges(document)
+
+
+def _undone_merges(document: Json) -> Iterator[str]:
+    from meshpacs.node.core.view_json import from_json
+    from meshpacs.node.corrections.findings import unlink_findings
+    from meshpacs.node.corrections.views import UnlinkedView
+
+    return unlink_findings(from_json(UnlinkedView, document))
 
 
 @node_command(patient)

@@ -5,7 +5,7 @@ import click
 from meshpacs.cli.client import Client
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.output import Json, listed
-from meshpacs.cli.typed_options import WORDS
+from meshpacs.cli.typed_options import MODALITY, WORDS
 from meshpacs.cli.wording import clock, plural
 from meshpacs.node.core.home import Home
 
@@ -52,7 +52,9 @@ def list_waiting(home: Home) -> Output:
 @node_command(practice)
 @click.argument("code")
 @click.argument("decision", type=click.Choice(["imaging", "other", "undecided"]))
-@click.option("--modality", default="", help="The modality of its orders that name none.")
+@click.option(
+    "--modality", default="", callback=MODALITY, help="The modality of its orders that name none."
+)
 @click.option("--sender", help="The application in MSH-3, unless CODE is listed for only one.")
 def department(code: str, decision: str, modality: str, sender: str | None, home: Home) -> Output:
     """Decide whether the department CODE does imaging. Exits with 1 if its messages still wait."""
