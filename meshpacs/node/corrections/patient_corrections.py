@@ -152,7 +152,7 @@ class PatientCorrections(Component):
                 "Only {clinics} can correct this, as its owner.",
                 "The founding clinic can, too, once it has fetched the study.",
             ).format(clinics=", ".join(clinics))
-        differing, still_merged = 0, self._decisions.identities.merged_with(studies)
+        differing, still_merged = 0, self._still_merged(studies, part) if values is None else ()
         if values is None:
             for uid in studies:
                 self._corrections.check_can_withdraw(uid)
@@ -207,8 +207,14 @@ class PatientCorrections(Component):
             has_results=sent.studies > 0,
             results_withdrawn=now.withdrawals > sent.withdrawals,
             two_patients=await self._with_two_patients(views) if is_by_staff else (),
-            still_merged=tuple(sorted(still_merged)) if values is None and not scope else (),
+            still_merged=still_merged,
         )
+
+    def _still_merged(self, undone: Collection[str], part: StudyPart) -> tuple[str, ...]:
+        """The other studies of the merges that an undo ends. The undo of a part ends none."""
+        if part.series or part.instances:
+            return ()
+        return tuple(sorted(self._decisions.identities.merged_with(undone)))
 
     async def _with_two_patients(self, studies: Collection[CorrectedStudyView]) -> tuple[str, ...]:
         uids = [each.study_uid for each in studies]

@@ -73,11 +73,9 @@ class Filing(Component):
     async def _resume_decided(self) -> None:
         """Queue the results again that have waited for a decision about a new Patient ID."""
         for row in await self.outbox.in_state(ResultState.REFUSED):
-            study = (
-                await own_study(self._context, row.study_uid)
-                if row.reason == charts.NEW_ID
-                else None
-            )
+            if row.reason != charts.NEW_ID:
+                continue
+            study = await own_study(self._context, row.study_uid)
             if study and not await awaits_new_id(self._node, study.patient, study.uid):
                 await self.outbox.set_state(row, ResultState.WAITING, self._context.clock.wall())
 
