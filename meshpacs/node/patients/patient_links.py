@@ -205,20 +205,28 @@ class PatientLinks:
         """All rejected matches, the oldest first."""
         return self._file.now.rejected
 
-    def linked_ids(self, patient_id: PatientId) -> tuple[PatientId, ...]:
-        """This Patient ID, then all IDs with an issuer that are linked with it, even indirectly."""
-        return tuple(each for each in self._reached(patient_id) if isinstance(each, PatientId))
+    def linked_ids(
+        self, patient_id: PatientId, *, with_temporary: bool = True
+    ) -> tuple[PatientId, ...]:
+        """This Patient ID, then all IDs with an issuer that are linked with it, even indirectly.
+
+        `with_temporary` includes those that the patient had while unidentified.
+        """
+        reached = self._reached(patient_id, with_temporary=with_temporary)
+        return tuple(each for each in reached if isinstance(each, PatientId))
 
     def linked_studies(self, patient_id: PatientId) -> list[str]:
         """The studies without a Patient ID that are linked with this one, even indirectly."""
         reached = self._reached(patient_id)
         return [each.study_uid for each in reached if isinstance(each, StudyPatient)]
 
-    def _reached(self, patient_id: PatientId) -> list[Known]:
+    def _reached(self, patient_id: PatientId, *, with_temporary: bool = True) -> list[Known]:
         links = self._read().links
         found: list[Known] = [patient_id]
         for each in found:
-            for end in (far for link, near, far in links.about(each) if link.leads_from(near)):
+            for link, near, end in links.about(each):
+                if not link.leads_from(near) or (link.is_temporary and not with_temporary):
+                    continue
                 other = PatientId(end.number, end.issuer) if end.number else end
                 if (other.issuer or not other.number) and other not in found:
                     found.append(other)
@@ -229,10 +237,10 @@ class PatientLinks:
         found = self._read().links.naming(number)
         return [each for each, _, _ in found if each.is_merge and each.second.number == number]
 
-    def identified_as(self, temporary: PatientId) -> list[PatientId]:
-        """The IDs into which the unidentified patients with this one were merged."""
+    def identifications(self, temporary: PatientId) -> list[PatientLink]:
+        """The merges of the unidentified patients who had this ID."""
         found = self._read().links.about(temporary)
-        return [link.second for link, near, _ in found if not link.leads_from(near)]
+        return [link for link, near, _ in found if not link.leads_from(near)]
 
     def survivors(self, former: PatientId) -> list[PatientId]:
         """The IDs into which one was merged, one after the other. Without an issuer, any fits.
@@ -248,7 +256,7 @@ class PatientLinks:
             for link, _, _ in links.naming(each.number):
                 is_former = each in (link.first, replace(link.first, issuer=""))
                 if link.is_merge and is_former and link.second not in found:
-                    if len({*self.identified_as(link.first)}) > 1:
+                    if len({e.second for e in self.identifications(link.first)}) > 1:
                         return []
                     found.append(link.second)
         return found[1:]

@@ -4,7 +4,8 @@ A consent is a row of the table and has no signed note, so a lost consent counts
 withdrawal is a restriction. The setting has a note, so that an older backup does not switch it off.
 
 A consent is interpreted more narrowly than an objection: it covers only a study's current Patient
-ID, with its issuer, and a study of two patients needs the consent of both.
+ID, with its issuer, and a study of two patients needs the consent of both. One under the ID of an
+unidentified patient ends with its merge, since nobody can tell which bearer of that ID gave it.
 """
 
 from collections.abc import Collection, Iterable, Sequence
@@ -85,9 +86,13 @@ class Consents(Component):
     def _first(self, person: Iterable[PatientId]) -> Consent | None:
         for wanted in dict.fromkeys(map(self._resolver.shortened, person)):
             for each in read_consents(self._table.select, wanted.number):
-                if each.patient == wanted:
+                if each.patient == wanted and not self._has_ended_with_merge(each):
                     return each
         return None
+
+    def _has_ended_with_merge(self, consent: Consent) -> bool:
+        merges = self._resolver.identifications(consent.patient)
+        return any(consent.at_us <= each.at_us for each in merges)
 
     def lacking(self) -> Collection[str]:
         """This clinic's studies that need a consent and have none, including later arrivals."""
@@ -223,7 +228,11 @@ class Consents(Component):
         await self._tell_replication(studies)
 
     async def all(self) -> list[Consent]:
-        return await trio.to_thread.run_sync(read_consents, self._table.select)
+        def read() -> list[Consent]:
+            recorded = read_consents(self._table.select)
+            return [each for each in recorded if not self._has_ended_with_merge(each)]
+
+        return await trio.to_thread.run_sync(read)
 
     async def if_required(self, patient: PatientId | None) -> ConsentView | None:
         """For the page: a patient's consent, if this clinic asks for one."""

@@ -23,6 +23,7 @@ from meshpacs.node.core.init_join import is_default_issuer
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.patients.patient_links import PatientLinks
 from meshpacs.node.patients.person import patient_in
+from meshpacs.node.patients.views import PatientLink
 from meshpacs.node.restrictions.table import ISSUERS, PRACTICE_ISSUERS, DecisionTable
 from meshpacs.node.signed_notes.store import NoteStore
 
@@ -159,13 +160,22 @@ class PatientStudies(Component):
         issuers = sorted((practice | self._issuers()) - {""}) if practice else []
         return [replace(patient_id, issuer=e) for e in issuers if patient_id.issuer in issuers]
 
-    def person(self, patient_id: PatientId) -> list[PatientId]:
-        """A Patient ID, and all other IDs of the same person."""
+    def person(self, patient_id: PatientId, *, with_temporary: bool = False) -> list[PatientId]:
+        """A Patient ID, and all other IDs of the same person.
+
+        `with_temporary` includes those that the patient had while unidentified. Others can have
+        had them, too.
+        """
         found = [patient_id]
         for known in found:
             for spelling in self.spellings(known):
-                found += [each for each in self._links.linked_ids(spelling) if each not in found]
+                linked = self._links.linked_ids(spelling, with_temporary=with_temporary)
+                found += [each for each in linked if each not in found]
         return found
+
+    def identifications(self, temporary: PatientId) -> list[PatientLink]:
+        """The merges of the unidentified patients who had this ID, with any of its issuers."""
+        return [e for each in self.spellings(temporary) for e in self._links.identifications(each)]
 
     def with_issuer(self, patient_id: PatientId, origin: NodeId) -> PatientId:
         """A Patient ID with the issuer of the node that has received it, if it names none."""
@@ -212,10 +222,8 @@ class PatientStudies(Component):
         linking = {self.with_issuer(each, self._context.node) for each in patients}
         linking |= {each.patient for each, is_own in studies if is_own}
         for patient_id, covering in [(each, found.covering(each)) for each in sorted(linking)]:
-            identified = (
-                e for s in self.spellings(patient_id) for e in self._links.identified_as(s)
-            )
-            ids = [each for known in (patient_id, *identified) for each in self.person(known)]
+            known = patient_id, *(each.second for each in self.identifications(patient_id))
+            ids = [e for each in known for e in self.person(each, with_temporary=True)]
             for each, patient in product(ids, covering):
                 if each.number != patient_id.number or each not in self.spellings(patient_id):
                     add_id(each, patient)

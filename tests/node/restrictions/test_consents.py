@@ -10,6 +10,7 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.common.fetch_results import NoHolderFound
 from meshpacs.common.patient_id import PatientId
 from meshpacs.node.outgoing.gate import LinkVisitor
+from meshpacs.node.patients.views import StudyPatient
 from tests.dataset.small_files import instance
 from tests.features.migration.test_migration import COPYING
 from tests.node.backup.test_backup import save
@@ -87,6 +88,19 @@ async def test_a_consent_covers_linked_ids_but_no_other_issuer_and_no_former_id(
     await nord.service.linked_patients.unlink(other, "Eva")
     await correct(nord, FIRST, "9")
     assert await withheld(nord) == {FIRST, SECOND, "1.2.3"}
+
+
+async def test_a_consent_under_a_reused_emergency_id_counts_for_no_other_patient(nord):
+    unknown = StudyPatient("E1", "NORD", "Unknown^Female", "")
+    consents = nord.service.consents
+    await consents.give("E1")
+    jane = StudyPatient("7", "NORD", "Roe^Jane", "")
+    await nord.service.patients.keep_decision(unknown, jane, "Eva", same=True, is_merge=True)
+    await receive(nord, "1.2.3", "E1", PatientName=unknown.patient_name)
+    assert await withheld(nord) == {FIRST, SECOND, "1.2.3"}
+    assert not await consents.all()
+    await consents.give("E1")
+    assert await withheld(nord) == {FIRST, SECOND}
 
 
 async def test_a_consent_does_not_lift_a_restriction_and_needs_a_past_date(nord):
