@@ -129,7 +129,7 @@ def link(patient_id: str, other: str, *, yes: bool, home: Home) -> Output:
 @node_command(patient)
 @click.argument("patient_id")
 def unlink(patient_id: str, home: Home) -> Output:
-    """Remove all links of PATIENT_ID, and take back its merges."""
+    """Remove the links of PATIENT_ID, and take back its merges; in a chain, earlier ones stay."""
     body = {"number": patient_id, "by": caller_name()}
     document = Client(home).post("/v1/patients/unlink", body)
     yield Answer(document)

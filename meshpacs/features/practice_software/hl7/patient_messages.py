@@ -90,7 +90,8 @@ async def _conflict(node: NodeService, change: PatientChange) -> LocalFault | No
     if await proposals.contradicts_merge(node, change):
         return LocalFault(
             "An earlier message has merged the former Patient ID into another patient.",
-            "If that was wrong, dismiss or unlink it, and try again. Otherwise dismiss this one.",
+            "If that was wrong, dismiss or unlink it, and try again; if no images have come yet, "
+            "cancel its orders and order again. Otherwise dismiss this one.",
         )
     if not change.is_merge and await patient_changes.takes_used_id(node, change):
         return LocalFault(
