@@ -36,7 +36,7 @@ from meshpacs.dicom.ae_registry import AeRegistry
 from meshpacs.dicom.connection import SEND_S
 from meshpacs.dicom.scp.acceptor import ScpContext
 from meshpacs.dicom.scp.commitment_reporter import CommitmentReporter
-from meshpacs.dicom.scp.modality_worklist import Worklist
+from meshpacs.dicom.scp.modality_worklist import Worklist, scheduled_studies
 from meshpacs.dicom.scp.sub_operations import DeliverySender
 from meshpacs.dicom.scu.storage_commitment import CommitmentRequests
 from meshpacs.dicom.server import DicomServer
@@ -265,6 +265,7 @@ def _dicom_server(node: WholeNode, parts: _DicomParts, watchers: trio.Nursery) -
     """Make the DICOM server, add the health checks, and start the prefetch for its worklist."""
     home, config = node.context.home, node.context.config
     worklist = Worklist.of(home, config.config)
+    node.additions.orders.in_worklist_folder = partial(scheduled_studies, worklist)
     node.context.checks.add(
         Report.BOTH,
         partial(_key_problems, home, config),

@@ -21,8 +21,8 @@ from meshpacs.archive.erased_instances import ErasedInstances, knows_erasure
 from meshpacs.archive.files.blob_store import BlobStore
 from meshpacs.archive.files.folder_id import ArchiveMissing, FolderId
 from meshpacs.archive.files.image_folders import ImageFolders
+from meshpacs.archive.index import added_series, reader_filter, substrings
 from meshpacs.archive.index import reader as index_reader
-from meshpacs.archive.index import reader_filter, substrings
 from meshpacs.archive.index.database import (
     IndexDatabase,
     IndexTransaction,
@@ -30,6 +30,8 @@ from meshpacs.archive.index.database import (
     save_manifest,
 )
 from meshpacs.archive.index.patient_studies import (
+    PatientStudy,
+    StudyPatients,
     patient_names,
     patient_studies,
     patients_of_instances,
@@ -133,7 +135,6 @@ class Archive:
         self._storage = storage
         self._issuer = issuer
         self._issuers = issuers
-        self._node = NodeId(b"")
         self._successors: Callable[[], Mapping[NodeId, Collection[NodeId]]] = dict
         self._states = StudyStateCache()
         self.folder = storage.blobs.folder
@@ -311,11 +312,9 @@ class Archive:
     replace_image = _on_storage(restoring.replace_image)
     image_of = _on_index(index_reader.image_of)
     patient_names = _on_index(patient_names)
-    patient_studies = _on_index(patient_studies)
     patients_of_instances = _on_index(patients_of_instances)
     studies_since = _on_index(studies_since)
     studies_with = _on_index(studies_with)
-    study_patients = _on_index(study_patients)
     studies_from = _on_index(index_reader.studies_from)
     entries_of = _on_index(index_reader.entries_of)
     report_uids = _on_index(report_uids)
@@ -449,7 +448,7 @@ class Archive:
 
     @contextmanager
     def _search(self, query: Query, withheld: Collection[str]) -> Iterator[Search]:
-        issuers = Issuers(self._issuer, self._issuers(), self._node, self._successors())
+        issuers = Issuers(self._issuer, self._issuers(), self._storage.node, self._successors())
         matching = nullcontext() if query.text is None else self.text.matching(query.text)
         with matching as text, self._storage.index.reading() as con:
             yield Search(con, query, self._states, issuers, withheld, text)
@@ -472,6 +471,36 @@ class Archive:
     count_by_origins = _on_index(reader_filter.count_by_origins)
     indexed_patients = _on_index(reader_filter.indexed_patients)
     was_received_first = _on_index(was_received_first)
+    listed_origins = _on_index(added_series.listed_origins)
+    studies_added_by = _on_index(added_series.studies_added_by)
+    copied_records = _on_index(added_series.copied_records)
+
+    def patient_studies(self, numbers: Collection[str]) -> list[PatientStudy]:
+        with self._storage.index.reading() as con:
+            return patient_studies(con, numbers, self._storage.node)
+
+    def study_patients(self, study_uids: Iterable[str]) -> dict[str, StudyPatients]:
+        with self._storage.index.reading() as con:
+            return study_patients(con, study_uids, self._storage.node)
+
+    def traces(self, study_uid: str, sop_uid: str) -> added_series.Traces:
+        with self._storage.index.reader() as con:
+            return added_series.traces(con, study_uid, sop_uid, self._storage.node)
+
+    def marks(self, study_uid: str, signer: NodeId | None = None) -> added_series.Marks:
+        """The series of a study that a node, by default this one, has marked in its manifest."""
+        with self._storage.index.reader() as con:
+            return added_series.marks(con, study_uid, signer or self._storage.node)
+
+    def undecided_studies(self, most: int, among: Iterable[str] | None = None) -> list[str]:
+        with self._storage.index.reader() as con:
+            return added_series.undecided_studies(con, most, among, node=self._storage.node)
+
+    def owned_entries(self, study_uid: str, since_us: int = 0) -> tuple[InstanceEntry, ...]:
+        """Like `own_entries`, but without the additions to another clinic's study."""
+        entries = self.own_entries(study_uid, since_us)
+        added = self.marks(study_uid).added
+        return tuple(entry for entry in entries if entry.series_uid not in added)
 
     def set_successors(
         self, node: NodeId, successors: Callable[[], Mapping[NodeId, Collection[NodeId]]]
@@ -481,7 +510,7 @@ class Archive:
         Studies then keep their Issuer of Patient ID after a handover. `successors` is called in
         worker threads.
         """
-        self._node, self._successors = node, successors
+        self._storage.node, self._successors = node, successors
 
     @property
     def transactions(self) -> tuple[int, int]:

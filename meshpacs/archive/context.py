@@ -7,6 +7,7 @@ from threading import Lock
 from meshpacs.archive.files.blob_store import BlobStore
 from meshpacs.archive.index.database import IndexDatabase
 from meshpacs.archive.unreadable import UnreadableImages
+from meshpacs.common.ids import NodeId
 from meshpacs.common.structs import Mutable, field
 
 
@@ -41,3 +42,5 @@ class Storage(Mutable):
     correcting: Lock = field(default_factory=Lock)
     """Held while the studies in `resent` are corrected."""
     unreadable: UnreadableImages = field(default_factory=UnreadableImages)
+    node: NodeId = NodeId(b"")
+    """The node whose archive this is, once it runs."""

@@ -9,8 +9,8 @@ connection. Its object is deleted once it has been downloaded, or the placeholde
 
 import os
 import shutil
-from collections.abc import Callable, Collection, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from itertools import product
 from pathlib import Path
 from sqlite3 import Connection
@@ -65,6 +65,8 @@ class ErasedInstances:
         self.folder = storage.blobs.images.hidden
         self._removing = Lock()
         """Prevents `fill` from bringing back a file that is being removed."""
+        self.adding = Lock()
+        """Held around `add`, which any thread may call, and while a subfolder is deleted."""
 
     def names(self) -> tuple[str, ...]:
         """The names of the subfolders of `hidden/`, one for each erased study."""
@@ -174,21 +176,12 @@ class ErasedInstances:
         with self._storage.index.reading() as con:
             query = "SELECT sop_uid, root FROM losses WHERE study_uid = ?"
             lost = [each for each in con.execute(query, (study_uid,)) if is_erased(*each)]
-            query = "SELECT signed FROM manifests WHERE study_uid = ?"
-            manifests = [signed for (signed,) in con.execute(query, (study_uid,))]
         if not rows and not lost:
             return 0
-        folder = self.folder / name
-        self._storage.blobs.check_folder()
-        with disk.disk_faults(folder):
-            folder.mkdir(parents=True, exist_ok=True)
-            with suppress(OSError):  # a full disk must not keep erased instances visible
-                disk.write_durably(folder / MANIFESTS, msgpack.packb(manifests))
+        with self._filling(name, study_uid) as folder:
             for row in rows:
                 prefix = OWN if row.own else FETCHED
                 self._keep(row.name, folder / f"{prefix}{row.name.file}")
-            for each in (folder, self.folder, self.folder.parent):
-                self._storage.blobs.sync_folder(each)
 
         def remove(tx: IndexTransaction) -> None:
             for row in rows:
@@ -212,6 +205,28 @@ class ErasedInstances:
 
         self._storage.index.write(remove)
         return len(rows)
+
+    def add(self, name: str, writer: InstanceWriter) -> None:
+        """Store a finished instance durably in the subfolder `name`, without ever showing it."""
+        written = writer.leave_prepared_file()
+        writer.make_durable()
+        blob = BlobName(written.content.root, written.content.transfer_syntax, fetched=False)
+        with self._filling(name, written.header.study_uid) as folder:
+            _link(written.file, folder / f"{OWN}{blob.file}")
+
+    @contextmanager
+    def _filling(self, name: str, study_uid: str) -> Iterator[Path]:
+        """Yield a study's subfolder with its manifests, and make the new files' names durable."""
+        query = "SELECT signed FROM manifests WHERE study_uid = ?"
+        manifests, folder = self._storage.index.column(query, study_uid), self.folder / name
+        self._storage.blobs.check_folder()
+        with disk.disk_faults(folder):
+            folder.mkdir(parents=True, exist_ok=True)
+            with suppress(OSError):  # a full disk must not keep erased instances visible
+                disk.write_durably(folder / MANIFESTS, msgpack.packb(manifests))
+            yield folder
+            for each in (folder, self.folder, self.folder.parent):
+                self._storage.blobs.sync_folder(each)
 
     def _keep(self, name: BlobName, target: Path) -> None:
         _link(self._storage.blobs.path(name), target)
@@ -287,8 +302,9 @@ class ErasedInstances:
                 self._storage.blobs.move_to_damaged(path)
             except OSError as error:
                 raise disk.disk_fault(error, path.parent) from error
-        if not self.count(name):
-            self.delete(name)
+        with self.adding:
+            if not self.count(name):
+                self.delete(name)
         return restored
 
     def delete_contents(self, name: str, roots: Collection[Digest]) -> int:

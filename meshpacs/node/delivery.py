@@ -98,6 +98,7 @@ class DeliveryService:
         self._membership = membership
         self._running: Counter[NodeId] = Counter()
         """Orders that are carried out now, by ordering member."""
+        self._shared_here: tuple[str, ...] = ()
         self._carry_out: OrderHandler | None = None
 
     # ------------------------------------------------------------ shared AEs
@@ -107,8 +108,12 @@ class DeliveryService:
 
         `send` carries out their orders.
         """
-        self._carry_out = send
+        self._carry_out, self._shared_here = send, titles
         await self._membership.publish_destinations(titles)
+
+    def is_shared_here(self, title: str) -> bool:
+        """Whether this clinic shares an AE. For any thread."""
+        return title in self._shared_here
 
     def sharers(self, title: str) -> tuple[NodeId, ...]:
         """Other members that share this AE title, sorted by id."""

@@ -22,6 +22,7 @@ from meshpacs.mesh.fetching.fetch_services import FetchServices
 from meshpacs.mesh.fetching.holder_sessions import RETURN_S
 from meshpacs.mesh.fetching.manifest_store import ManifestStore
 from meshpacs.mesh.replication.copy_count import DAY_S
+from meshpacs.node.additions import Additions
 from meshpacs.node.audit.access_changes import AccessChanges
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.audit_requests import AuditRequests
@@ -50,6 +51,7 @@ from meshpacs.node.erasure.expired_studies import ExpiredStudies
 from meshpacs.node.erasure.instance_erasures import InstanceErasures
 from meshpacs.node.erasure.legal_holds import LegalHolds
 from meshpacs.node.erasure.local_deletion import LocalDeletion
+from meshpacs.node.erasure.older_holders import OlderHolders
 from meshpacs.node.erasure.patient_traces import PatientTraces
 from meshpacs.node.erasure.restricted_copies import RestrictedCopies
 from meshpacs.node.erasure.retention import Retention
@@ -122,6 +124,7 @@ from meshpacs.node.storage_commitment import CommitmentCheck, CommitmentStore
 from meshpacs.node.study_state.lost_studies import LostStudies, still_lost
 from meshpacs.node.study_state.states import StudyStates
 from meshpacs.node.worklist.entry_files import reconcile_entries
+from meshpacs.node.worklist.ordered_studies import OrderedStudies
 from meshpacs.node.worklist.performed_steps import PerformedSteps
 from meshpacs.node.worklist.practice_store import PracticeStore
 from meshpacs.node.worklist.work_items import WorkItems
@@ -362,7 +365,8 @@ class NodeParts:
     ) -> None:
         ownership, manifests = self.ownership, self.manifest_store
         rules = StudyRules(
-            owns=ownership.owns,
+            owns=ownership.looks_after,
+            added_to=ownership.added_to,
             owner_of=ownership.owner_of,
             is_held=self.holds.is_held,
             is_erased=self.erasures.is_erased,
@@ -419,6 +423,11 @@ class NodeParts:
         self.delivery = DeliveryService(
             context, self.membership, self.gate, self.access, self.retrievals
         )
+        orders = OrderedStudies(context.home, self.practice_store, self.performed_steps)
+        self.additions = Additions(
+            context, self._services, self.stores.notes, self.ownership, self._erased, self.audit,
+            orders, self.delivery.is_shared_here, self.recipients.kept_inside,
+        )  # fmt: skip
         self.commitment_check = CommitmentCheck(context.executor)
         self.dicom_callers = RecentCallers()
 
@@ -557,6 +566,7 @@ class NodeParts:
         yield from (*self._relays.workers(), *self.restrictions.workers, *self.s3.workers)
         yield from (
             *self._hidden.workers,
+            *self.additions.workers,
             *self.opt_outs.workers,
             self.consents.worker,
             self.list_notes.worker,
@@ -564,6 +574,7 @@ class NodeParts:
         )
         yield Worker("expired_grants", self.access.grants.load, DAY_S, delay_s=DAY_S)
         yield from (*archive_workers(context), self.note_exchange.check_worker)
+        yield OlderHolders(context, self.note_exchange, self.manifest_store, self.ownership).worker
         yield last_heard.last_heard_worker(context)
         yield manifest_worker(context, self._services, self.note_exchange, self.erasures)
         yield from self._added_workers

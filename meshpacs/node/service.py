@@ -2,6 +2,7 @@
 
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
 from typing import Protocol
 
@@ -94,7 +95,17 @@ class NodeService(NodeParts):
         """Receive one data set in pieces, as a C-STORE request has announced it."""
         announced = AnnouncedInstance(sop_class, sop_uid, transfer_syntax, calling_ae)
         admit = None if self.store_hook is None else self.store_hook.admit_for(calling_ae)
-        return InstanceReceiver(self.context.executor, announced, admit=admit)
+        if admit is not None:  # a migration is an import
+            return InstanceReceiver(self.context.executor, announced, admit=admit)
+        commit = partial(self.additions.commit, calling_ae)
+        return InstanceReceiver(self.context.executor, announced, commit=commit)
+
+    def receive_from_client(self, came_from: str, study_uid: str = "") -> InstanceReceiver:
+        """Like `receive_file`, for STOW-RS: the file may belong to another clinic's study."""
+        commit = partial(self.additions.commit, None)
+        return InstanceReceiver(
+            self.context.executor, None, came_from=came_from, study_uid=study_uid, commit=commit
+        )
 
     def note_stored(self, study_uid: str) -> None:
         """Tell the listeners of the event `stored` about a study. For any thread."""
@@ -102,9 +113,13 @@ class NodeService(NodeParts):
             listener(study_uid)
 
     def receive_file(self, came_from: str, study_uid: str = "") -> InstanceReceiver:
-        """Receive one DICOM file in pieces; if `study_uid` is given, only of that study."""
+        """Receive one own DICOM file in pieces; if `study_uid` is given, only of that study."""
         return InstanceReceiver(
-            self.context.executor, None, came_from=came_from, study_uid=study_uid
+            self.context.executor,
+            None,
+            came_from=came_from,
+            study_uid=study_uid,
+            admit=self.additions.claim,
         )
 
     def temporary_file(self) -> TemporaryFile:
@@ -131,7 +146,9 @@ class NodeService(NodeParts):
         """
         async with self._imports:
             archive, old_homes = self.context.archive, self.old_home_import()
-            source = Importer(archive, paths, issuer=issuer, screen=old_homes.screen)
+            source = Importer(
+                archive, paths, issuer=issuer, screen=old_homes.screen, admit=self.additions.claim
+            )
             importing = RunningImport(source, lambda: (old_homes.restricted, old_homes.opted_out))
             try:
                 yield importing

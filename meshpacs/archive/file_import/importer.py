@@ -16,7 +16,7 @@ from meshpacs.archive.archive import Archive
 from meshpacs.archive.file_import.media_reader import Media, MediaFile, UnreadableSource
 from meshpacs.archive.file_import.views import ImportOutcome, ImportStatus, ImportSummary
 from meshpacs.archive.index.writer import StoreResult
-from meshpacs.archive.writers.instance_writer import InstanceWriter
+from meshpacs.archive.writers.instance_writer import Admit, InstanceWriter
 from meshpacs.common.disk import DiskFull
 from meshpacs.common.errors import MeshError, Reason, Refused, Unavailable
 from meshpacs.common.ids import Digest
@@ -110,9 +110,11 @@ class Importer:
         *,
         issuer: str = "",
         screen: Screen = lambda _: Handling(),
+        admit: Admit | None = None,
         workers: int = WORKERS,
     ) -> None:
         """The import starts when it is iterated. `issuer` is for Patient IDs without one."""
+        self._admit = admit
         self._archive = archive
         self._issuer = issuer
         self._screen = screen
@@ -203,7 +205,10 @@ class Importer:
                     continue
                 try:
                     writer = self._archive.write_instance(
-                        own=how.own, came_from="import", is_new=how.own
+                        own=how.own,
+                        came_from="import",
+                        is_new=how.own,
+                        admit=self._admit if how.own else None,
                     )
                     unchanged = self._write(source, how, writers.enter_context(writer))
                 except (Refused, Unavailable) as fault:

@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import Any, Generic, TypeVar
 
 from meshpacs.archive.index import interruption
+from meshpacs.archive.index.added_series import index_earlier_marks, index_marks
 from meshpacs.archive.index.reports import REPORT_INDEX
 from meshpacs.archive.index.sort_keys import SEVERAL_INDEX, add_missing_sort_keys
 from meshpacs.archive.index.study_ids import STUDY_ID_INDEX
@@ -197,6 +198,7 @@ class IndexDatabase:
         indexes = f"{REPORT_INDEX}\n{SEVERAL_INDEX}\n{STUDY_ID_INDEX}"
         self._writer.executescript(f"BEGIN IMMEDIATE;\n{schema}\n{indexes}\nCOMMIT;")
         add_missing_sort_keys(self._writer)
+        index_earlier_marks(self._writer)
         self._writer.execute(f"PRAGMA user_version = {version or SCHEMA_VERSION}")
         (self._transactions,) = self._writer.execute(
             "SELECT coalesce(max(changed), 0) FROM studies"
@@ -508,4 +510,6 @@ def save_manifest(tx: IndexTransaction, study_uid: str, manifest: NewManifest) -
         " WHERE excluded.version > version",
         (study_uid, manifest.origin, manifest.version, manifest.signed),
     )
+    if changed.rowcount:
+        index_marks(tx.con, study_uid, manifest.origin, manifest.signed)
     return changed.rowcount > 0

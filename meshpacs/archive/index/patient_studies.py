@@ -8,6 +8,7 @@ import sqlite3
 from collections.abc import Collection, Iterable, Iterator
 from functools import lru_cache
 
+from meshpacs.archive.index.added_series import INSTANCES, IS_OWNED, listed_origins
 from meshpacs.archive.index.instance_header import header_of, unpack
 from meshpacs.archive.index.search import was_received_first
 from meshpacs.archive.index.stored_corrections import unpack_correction
@@ -23,9 +24,9 @@ AT_ONCE = 500
 """Patient IDs in one statement: SQLite allows at least 999 parameters."""
 
 OWN = (
-    "SELECT 1 FROM studies JOIN series USING (study) JOIN instances USING (series)"
-    " WHERE study_uid = ?1 AND own"
-    " UNION ALL SELECT 1 FROM losses WHERE study_uid = ?1 AND own LIMIT 1"
+    f"SELECT 1 FROM {INSTANCES} WHERE study_uid = ?1 AND {IS_OWNED}"  # noqa: S608
+    " UNION ALL SELECT 1 FROM losses WHERE study_uid = ?1 AND own AND NOT EXISTS"
+    " (SELECT 1 FROM added_series WHERE study_uid = ?1 AND signer = ?2 AND is_all) LIMIT 1"
 )
 
 
@@ -38,14 +39,16 @@ class PatientStudy(Frozen):
     former: bool
     """Whether these are the values before a correction."""
     received: bool
-    """Whether this archive has received instances of it directly."""
+    """Whether this archive has received instances of it directly, other than additions."""
     origins: tuple[NodeId, ...]
-    """The signers of its stored manifests."""
+    """The origins that it belongs to, according to its stored manifests."""
     began_as_copy: bool = False
     """Whether its first instance was fetched. Searches then show the other owner's issuer."""
 
 
-def patient_studies(con: sqlite3.Connection, numbers: Collection[str]) -> list[PatientStudy]:
+def patient_studies(
+    con: sqlite3.Connection, numbers: Collection[str], node: NodeId
+) -> list[PatientStudy]:
     """The studies that have one of these Patient IDs, or had it before a correction.
 
     Lost studies are included.
@@ -53,8 +56,8 @@ def patient_studies(con: sqlite3.Connection, numbers: Collection[str]) -> list[P
     wanted, found = set(numbers), []
     for uid, patient, former in _candidates(con, [*wanted, NOT_COMPARABLE] if wanted else []):
         if patient.number in wanted:
-            received, origins = _owners(con, uid)
-            was_copy = received and bool(origins) and not was_received_first(con, uid)
+            received, origins = _owners(con, uid, node)
+            was_copy = received and bool(origins) and not was_received_first(con, uid, node)
             found.append(PatientStudy(uid, patient, former, received, origins, was_copy))
     return found
 
@@ -67,13 +70,15 @@ class StudyPatients(Frozen):
     origins: tuple[NodeId, ...]
 
 
-def study_patients(con: sqlite3.Connection, study_uids: Iterable[str]) -> dict[str, StudyPatients]:
+def study_patients(
+    con: sqlite3.Connection, study_uids: Iterable[str], node: NodeId
+) -> dict[str, StudyPatients]:
     """The patients of each of these studies that is in the archive."""
     found = {}
     for uid in study_uids:
         rows = con.execute("SELECT record FROM studies WHERE study_uid = ?", (uid,))
         if records := [unpack(record) for (record,) in rows]:
-            found[uid] = StudyPatients(records, *_owners(con, uid))
+            found[uid] = StudyPatients(records, *_owners(con, uid, node))
     return found
 
 
@@ -90,10 +95,8 @@ def patients_of_instances(
     return [(unpack(record), json.loads(uids)) for record, uids in rows]
 
 
-def _owners(con: sqlite3.Connection, uid: str) -> tuple[bool, tuple[NodeId, ...]]:
-    rows = con.execute("SELECT origin FROM manifests WHERE study_uid = ?", (uid,))
-    origins = tuple(NodeId(origin) for (origin,) in rows)
-    return con.execute(OWN, (uid,)).fetchone() is not None, origins
+def _owners(con: sqlite3.Connection, uid: str, node: NodeId) -> tuple[bool, tuple[NodeId, ...]]:
+    return con.execute(OWN, (uid, node)).fetchone() is not None, listed_origins(con, uid)
 
 
 def _candidates(

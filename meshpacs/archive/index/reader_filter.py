@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
+from meshpacs.archive.index.added_series import IS_OWNED
 from meshpacs.archive.index.conditions import Condition
 from meshpacs.archive.index.instance_header import unpack
 from meshpacs.common.ids import NodeId
@@ -18,6 +19,14 @@ from meshpacs.dataset.attributes import PATIENT_ID, PATIENT_NAME, stripped_text
 
 FEW_STUDIES = 1_000
 """If a clinic may read fewer studies, selecting them is faster than reading a sort order."""
+
+_IS_RECEIVED = (
+    "study IN received_studies AND (NOT EXISTS"  # noqa: S608
+    " (SELECT 1 FROM added_series WHERE study_uid = studies.study_uid AND signer = ?2 AND is_all)"
+    " OR EXISTS (SELECT 1 FROM series JOIN instances USING (series)"
+    f"  WHERE study = studies.study AND {IS_OWNED}))"
+)
+"""SQL condition: the node in parameter 2, which is this one, has received more than additions."""
 
 
 class IndexedPatient(NamedTuple):
@@ -87,7 +96,11 @@ class ReaderFilter(Frozen):
             "EXISTS (SELECT 1 FROM manifests m INDEXED BY manifests_study"  # noqa: S608
             f" WHERE m.study_uid = t.study_uid AND +origin IN ({self._origins()}))"
         )
-        tests = [signed, "+t.study IN (SELECT value FROM json_each(?))"]
+        added = (
+            "EXISTS (SELECT 1 FROM added_series a"  # noqa: S608
+            f" WHERE a.study_uid = t.study_uid AND owner IN ({self._origins()}))"
+        )
+        tests = [signed, added, "+t.study IN (SELECT value FROM json_each(?))"]
         if self.node in self.open_origins:
             tests.insert(0, "+t.study IN received_studies")
         return f"({' OR '.join(tests)})", (json.dumps([*self.granted()]),)
@@ -101,7 +114,8 @@ class ReaderFilter(Frozen):
             return None
         selected = (
             f"t.study IN ({received} UNION SELECT value FROM json_each(?)"  # noqa: S608
-            f" UNION SELECT study FROM studies WHERE study_uid IN (SELECT study_uid {signed}))"
+            f" UNION SELECT study FROM studies WHERE study_uid IN (SELECT study_uid {signed}"
+            f" UNION SELECT study_uid FROM added_series WHERE owner IN ({self._origins()})))"
         )
         return selected, (json.dumps([*self.granted()]),)
 
@@ -112,11 +126,11 @@ class ReaderFilter(Frozen):
 def origins_of(con: sqlite3.Connection, study_uid: str, node: NodeId) -> set[NodeId]:
     """The nodes that have received instances of a study, including erased instances.
 
-    `node` is the id of this node.
+    An addition counts for its owners. `node` is the id of this node.
     """
     rows = con.execute(
-        "SELECT origin FROM manifests INDEXED BY manifests_study WHERE study_uid = ?1 UNION ALL"
-        " SELECT ?2 FROM studies JOIN received_studies USING (study) WHERE study_uid = ?1",
+        "SELECT origin FROM origins WHERE study_uid = ?1 UNION ALL"  # noqa: S608
+        f" SELECT ?2 FROM studies WHERE study_uid = ?1 AND {_IS_RECEIVED}",
         (study_uid, node),
     )
     return {NodeId(origin) for (origin,) in rows}
@@ -125,14 +139,18 @@ def origins_of(con: sqlite3.Connection, study_uid: str, node: NodeId) -> set[Nod
 def count_by_origins(
     con: sqlite3.Connection, study_uids: Iterable[str], node: NodeId
 ) -> Counter[frozenset[NodeId]]:
-    """Count these studies by their `origins_of`, with one statement."""
+    """Count these studies by their `origins_of`. Only those with additions are read one by one."""
+    listed = json.dumps([*study_uids])
+    is_marked = "EXISTS (SELECT 1 FROM added_series WHERE study_uid = value)"
+    marked = con.execute(f"SELECT value FROM json_each(?) WHERE {is_marked}", (listed,))  # noqa: S608
+    counts = Counter(frozenset(origins_of(con, uid, node)) for (uid,) in marked)
     rows = con.execute(
-        "SELECT (SELECT json_group_array(hex(origin)) FROM manifests INDEXED BY manifests_study"
+        "SELECT (SELECT json_group_array(hex(origin)) FROM manifests INDEXED BY manifests_study"  # noqa: S608
         "  WHERE study_uid = value), EXISTS (SELECT 1 FROM studies JOIN received_studies"
-        "  USING (study) WHERE study_uid = value), count(*) FROM json_each(?) GROUP BY 1, 2",
-        (json.dumps([*study_uids]),),
+        "  USING (study) WHERE study_uid = value), count(*) FROM json_each(?)"
+        f" WHERE NOT {is_marked} GROUP BY 1, 2",
+        (listed,),
     )
-    counts = Counter[frozenset[NodeId]]()
     for origins, is_received, count in rows:
         signers = (NodeId(bytes.fromhex(each)) for each in json.loads(origins))
         counts[frozenset((*signers, *[node] * is_received))] += count

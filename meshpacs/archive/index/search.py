@@ -14,6 +14,7 @@ from itertools import groupby, islice
 from operator import itemgetter
 from typing import Protocol
 
+from meshpacs.archive.index.added_series import INSTANCES, IS_OWNED
 from meshpacs.archive.index.conditions import (
     DATES,
     MODALITIES,
@@ -86,26 +87,22 @@ UNIQUE_COLUMNS = {
     Level.IMAGE: "i.sop_uid",
 }  # fmt: skip
 
-OWN_OF_STUDY = "SELECT 1 FROM series JOIN instances USING (series) WHERE study = ? AND own LIMIT 1"
-OWN_OF_PATIENT = (
-    "SELECT 1 FROM studies JOIN series USING (study) JOIN instances USING (series)"
-    " WHERE patient = ? AND own LIMIT 1"
-)
+OWN_OF_STUDY = f"SELECT 1 FROM {INSTANCES} WHERE study = ?1 AND {IS_OWNED} LIMIT 1"  # noqa: S608
+OWN_OF_PATIENT = f"SELECT 1 FROM {INSTANCES} WHERE patient = ?1 AND {IS_OWNED} LIMIT 1"  # noqa: S608
 
 FIRST_IS_OWN = (
-    "SELECT 1 FROM instances JOIN contents USING (content) WHERE own AND NOT fetched"
+    "SELECT 1 FROM instances i JOIN contents USING (content) WHERE own AND NOT fetched"
     " AND instance = (SELECT min(instance) FROM instances"
-    "  WHERE series = (SELECT min(series) FROM series WHERE study = ?))"
+    "  WHERE series = (SELECT min(series) FROM series WHERE study = ?1))"
+    " AND NOT EXISTS (SELECT 1 FROM studies CROSS JOIN added_series USING (study_uid)"
+    "  WHERE study = ?1 AND signer = ?2 AND owner IS NOT NULL"
+    "  AND +series_uid = (SELECT series_uid FROM series WHERE series = i.series))"
 )
 """An SQL query: was the study received here before any of its instances was fetched?"""
 
-ORIGINS_OF_STUDY = (
-    "SELECT DISTINCT origin FROM studies JOIN manifests USING (study_uid) WHERE study = ?"
-)
-ORIGINS_OF_PATIENT = (
-    "SELECT DISTINCT origin FROM studies JOIN manifests USING (study_uid) WHERE patient = ?"
-)
-"""An SQL query for the owners of a patient's studies: the signers of their manifests."""
+ORIGINS_OF_STUDY = "SELECT origin FROM studies JOIN origins USING (study_uid) WHERE study = ?"
+ORIGINS_OF_PATIENT = "SELECT origin FROM studies JOIN origins USING (study_uid) WHERE patient = ?"
+"""An SQL query for the owners of a patient's studies, according to their manifests."""
 
 SERIES_OF_STUDY = (
     "SELECT series_uid FROM studies JOIN series USING (study) WHERE study_uid = ? AND patient = ?"
@@ -586,7 +583,7 @@ class Search:
         """The nodes that have issued the Patient ID of a patient's or study's row."""
 
         def holds(statement: str) -> bool:
-            return self._con.execute(statement, (number,)).fetchone() is not None
+            return self._con.execute(statement, (number, self._issuers.node)).fetchone() is not None
 
         issuers, of_study = self._issuers, level is Level.STUDY
         own = holds(FIRST_IS_OWN if of_study else OWN_OF_PATIENT)
@@ -622,10 +619,10 @@ class Search:
         return tuple(self._states.get(self._con, *r) for r in rows if not self._is_left_out(r[0]))
 
 
-def was_received_first(con: sqlite3.Connection, study_uid: str) -> bool:
+def was_received_first(con: sqlite3.Connection, study_uid: str, node: NodeId) -> bool:
     """Whether a study was received here before any of its instances was fetched."""
     first = con.execute("SELECT min(study) FROM studies WHERE study_uid = ?", (study_uid,))
-    return con.execute(FIRST_IS_OWN, first.fetchone()).fetchone() is not None
+    return con.execute(FIRST_IS_OWN, (*first.fetchone(), node)).fetchone() is not None
 
 
 def _uid(record: Record, level: Level) -> str:

@@ -23,8 +23,10 @@ from functools import partial
 from meshpacs.archive.context import CorrectionPolicy, Storage
 from meshpacs.archive.deletion import remove_unused_contents
 from meshpacs.archive.files.blob_store import BlobName
+from meshpacs.archive.index.added_series import marks
 from meshpacs.archive.index.database import IndexTransaction
 from meshpacs.archive.index.instance_header import Header, header_of, unpack
+from meshpacs.archive.index.reader import entries_of
 from meshpacs.archive.index.stored_corrections import (
     MOST_RULES,
     Correction,
@@ -158,9 +160,12 @@ def _correct_if_complete(storage: Storage, study_uid: str) -> None:
         sources = {each.came_from for each in undecided} | {
             source_of(storage, each.visible.name, each.visible.offset) for each in undecided
         }
+        added = marks(con, study_uid, storage.node).added  # they give no right to correct
+        resent = entries_of(con, study_uid, (e.sop_uid for e in undecided)) if added else ()
         complete = (
             len(sources) == 1
             and "" not in sources
+            and added.isdisjoint(entry.series_uid for entry in resent)
             and _is_complete(storage, con, study_uid, *sources)
         )
     if complete:
@@ -305,6 +310,20 @@ def _forget(storage: Storage, conflict: Conflict, tx: IndexTransaction, *, equal
             con.execute("DELETE FROM conflicts WHERE conflict = ?", (conflict.number,))
             note_received(tx, conflict.sop_uid, Micros(received[0]))
             remove_unused_contents(tx, storage.blobs, [aside.number])
+
+
+def forget_returned(storage: Storage, sop_uid: str, content: Content, sender: str) -> None:
+    """Remove the inactive version of a copy that its sender has returned with the same values."""
+
+    def remove(tx: IndexTransaction) -> None:
+        rows = tx.con.execute(
+            "DELETE FROM conflicts WHERE sop_uid = ? AND came_from = ? AND NOT own"
+            " AND content IN (SELECT content FROM contents WHERE root = ?) RETURNING content",
+            (sop_uid, sender, content.root),
+        ).fetchall()
+        remove_unused_contents(tx, storage.blobs, [number for (number,) in rows])
+
+    storage.index.write(remove)
 
 
 def mark_settled(conflict: Conflict, tx: IndexTransaction, *, redundant: bool = False) -> None:

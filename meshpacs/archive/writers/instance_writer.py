@@ -26,7 +26,7 @@ from meshpacs.archive.index.writer import (
     add_instance,
     has_size,
 )
-from meshpacs.archive.versions.conflicts import settle
+from meshpacs.archive.versions.conflicts import forget_returned, settle
 from meshpacs.common.disk import disk_fault, disk_faults, remove_file, write_all
 from meshpacs.common.errors import Reason, Refused, Unavailable
 from meshpacs.common.instances import DIGEST_BYTES, Content, InstanceEntry, LeafDigests
@@ -190,9 +190,10 @@ class InstanceWriter:
             Refused: it cannot be stored; nothing of it remains.
             MeshError: the disk is full or failing; nothing of it remains.
         """
-        unchanged = self.finish()
-        if unchanged is not None:
-            return unchanged
+        return self.finish() or self.store()
+
+    def store(self) -> StoreResult:
+        """Complete the `commit` of an instance that is finished."""
         self.make_durable()
         try:
             (result,) = _add_to_index(self._storage, [self])
@@ -200,6 +201,28 @@ class InstanceWriter:
             self.discard()
             raise
         return result
+
+    def store_as_copy(self) -> StoreResult:
+        """Like `store`, for a received instance that has turned out to be another member's."""
+        assert self.written is not None, "it is finished"
+        self.written = replace(self.written, own=False)
+        if (unchanged := _find_unchanged(self._storage, self.written)) is not None:
+            return unchanged
+        self.leave_prepared_file()
+        result = self.store()
+        if result.outcome is StoreOutcome.UNCHANGED:
+            entry = result.entry
+            forget_returned(self._storage, entry.sop_uid, entry.content, self._came_from)
+        return result
+
+    def leave_prepared_file(self) -> WrittenInstance:
+        """Move a finished instance to a file that no start after a crash would store as own."""
+        assert self.written is not None, "it is finished"
+        if self._path in self._storage.blobs.prepared:
+            with disk_faults(self._storage.blobs.folder):
+                self._prepend(b"")
+            self.written = replace(self.written, file=self._path)
+        return self.written
 
     def commit_as(self, entry: InstanceEntry) -> bool:
         """Store the instance only if it is this entry of a manifest; return whether it is."""
@@ -283,7 +306,7 @@ class InstanceWriter:
         return written
 
     def _prepend(self, preface: bytes) -> None:
-        """Copy a data set that was received without a preface into a file with one."""
+        """Copy the written bytes into a new file, after this preface."""
         self._storage.blobs.space.require(self._digests.size)
         path, file = self._storage.blobs.new_file()
         try:
@@ -296,7 +319,7 @@ class InstanceWriter:
             remove_file(path, missing_ok=True)
             raise
         self.discard()
-        self._path, self._file, self._offset = path, file, len(preface)
+        self._path, self._file, self._offset = path, file, self._offset + len(preface)
 
     def make_durable(self) -> None:
         """Wait until the disk has the file of an instance that is finished.

@@ -34,6 +34,7 @@ from meshpacs.dicom.scp.worklist_values import with_modality_codes
 from meshpacs.node.core.config import Config
 from meshpacs.node.core.home import Home
 from meshpacs.node.worklist.mpps_status import Progress, State, read_progress
+from meshpacs.node.worklist.ordered_studies import OrderedStudy
 from meshpacs.query.matching import flat_matcher
 from meshpacs.query.query import Rules
 
@@ -47,6 +48,8 @@ T = TypeVar("T")
 
 SEARCH_S = 10.0
 """Seconds to read the folder, which may be on a network share that does not answer."""
+
+STORE_WAITS_S = 2.0
 
 SEARCH_THREADS = trio.CapacityLimiter(4)
 """Threads that read the folder. Separate from all others, which a hanging share must not block."""
@@ -101,6 +104,14 @@ async def serve_worklist_find(
     association.counts["scheduled"] += 1
     operation.finishing = True
     await connection.send(context.id, final)
+
+
+async def scheduled_studies(worklist: "Worklist") -> list[OrderedStudy]:
+    """The studies on a worklist, for a waiting C-STORE; none if the folder does not answer."""
+    with trio.move_on_after(STORE_WAITS_S), suppress(Unavailable):
+        listing = await with_timeout(worklist.everything)
+        return [OrderedStudy.of(step.record) for step in listing.steps]
+    return []
 
 
 async def with_timeout(search: Callable[[], T]) -> T:

@@ -12,13 +12,28 @@ from meshpacs.common.errors import PeerFault
 from meshpacs.common.ids import Digest, NodeId
 from meshpacs.common.instances import Content, InstanceEntry
 from meshpacs.common.limits import MAX_INSTANCE_BYTES, MAX_STUDY_INSTANCES
-from meshpacs.common.structs import Frozen
+from meshpacs.common.structs import Frozen, OmittedIfNone, replace
 from meshpacs.mesh.membership.keys import NO_PREVIOUS
 from meshpacs.mesh.protocol.codec import Buffer, Malformed, pack, unpack
 
 MANIFEST_CONTEXT = b"meshpacs/manifest/1"
 
 FIRST_VERSION = 1
+
+MAX_OWNERS = 8
+"""Maximum owners of one addition."""
+
+
+Owners = tuple[tuple[NodeId, int], ...]
+"""Origins of a study, each with a version of its manifest, sorted."""
+
+
+class AddedSeries(Frozen):
+    """Marks a manifest's entries of one series as additions to another clinic's study."""
+
+    series_uid: str
+    owners: Owners
+    """The manifests whose fate they share. Empty while undecided: then they are the signer's."""
 
 
 class Manifest(Frozen):
@@ -34,6 +49,33 @@ class Manifest(Frozen):
     """Digest of the origin's roster at that time."""
     entries: tuple[InstanceEntry, ...]
     """The instances, sorted by SOP Instance UID, each once."""
+    additions: OmittedIfNone[tuple[AddedSeries, ...]] = None
+    """The marked series, sorted (PROTOCOL 11.11)."""
+
+
+def shares(manifest: Manifest) -> list[Manifest]:
+    """Split a manifest by the origins that its entries belong to.
+
+    Additions get their owner's origin and version, as if that node had listed them.
+    """
+    owners = {each.series_uid: each.owners for each in manifest.additions or () if each.owners}
+    if not owners:
+        return [manifest]
+    signer = ((manifest.origin, manifest.version),)
+    found = {owner: list[InstanceEntry]() for some in owners.values() for owner in some}
+    for entry in manifest.entries:
+        for owner in owners.get(entry.series_uid, signer):
+            found.setdefault(owner, []).append(entry)
+    return [
+        replace(manifest, origin=origin, version=version, entries=tuple(entries), additions=None)
+        for (origin, version), entries in found.items()
+    ]
+
+
+def added_entries(manifest: Manifest) -> tuple[InstanceEntry, ...]:
+    """The entries of a manifest that are additions."""
+    series = {each.series_uid for each in manifest.additions or () if each.owners}
+    return tuple(e for e in manifest.entries if e.series_uid in series) if series else ()
 
 
 class SignedManifest(Frozen):
@@ -69,7 +111,7 @@ def draft(
 ) -> Manifest:
     """Create the next version with these entries, which `write_body` can write.
 
-    `after` has the previous version and the digest of its body.
+    `after` has the previous version and the digest of its body. Its marks are kept.
     """
     return Manifest(
         origin=origin,
@@ -78,6 +120,7 @@ def draft(
         previous=after[1] if after else NO_PREVIOUS,
         roster_head=roster_head,
         entries=tuple(sorted(entries)),
+        additions=after[0].additions if after else None,
     )
 
 
@@ -110,6 +153,8 @@ def read_body(body: Buffer) -> Manifest:
             raise Malformed(f"Manifest.entries[{number}] is out of order or comes twice.")
         if entry.size_bytes > MAX_INSTANCE_BYTES:
             raise Malformed(f"Manifest.entries[{number}].size_bytes exceeds {MAX_INSTANCE_BYTES}.")
+    if any(len(each.owners) > MAX_OWNERS for each in manifest.additions or ()):
+        raise Malformed(f"Manifest.additions has a series with more than {MAX_OWNERS} owners.")
     if manifest.version < FIRST_VERSION:
         raise Malformed(f"Manifest.version is {manifest.version}; versions begin at 1.")
     if (manifest.version == FIRST_VERSION) != (manifest.previous == NO_PREVIOUS):

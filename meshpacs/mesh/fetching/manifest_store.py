@@ -10,6 +10,7 @@ Manifests are sent with a bit for each entry, which says whether the sender's ar
 An erasure withdraws an origin's manifests of a study up to one version (PROTOCOL 11.1). They are
 ignored here, and the origin's next version lists only instances received after the erasure. Single
 erased instances stay listed, so that the erasure can be stopped, and are left out when it is read.
+Additions are withdrawn with the manifests of their owners, and not with their signer's.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
@@ -24,15 +25,18 @@ from meshpacs.common.instances import Content, InstanceEntry
 from meshpacs.common.structs import Component, Frozen, replace
 from meshpacs.mesh.fetching.manifest import (
     MANIFEST_CONTEXT,
+    AddedSeries,
     Forked,
     Manifest,
     SignedManifest,
     StudyManifests,
+    added_entries,
     digest,
     draft,
     follows,
     read_body,
     read_signed,
+    shares,
     write_body,
     write_signed,
 )
@@ -118,7 +122,7 @@ class ManifestStore(Component):
         return tuple(
             stored[origin][1]
             for origin in sorted(stored)
-            if not self._is_withdrawn(study_uid, NodeId(origin), stored[origin][0])
+            if not self._is_void(self._read(stored[origin][1])[1])
         )
 
     def kept(self, study_uid: str, *, update_own: bool = True) -> tuple[Manifest, ...]:
@@ -130,13 +134,17 @@ class ManifestStore(Component):
         return tuple(self._unerased(self._read(each)[1]) for each in signed)
 
     def _unerased(self, manifest: Manifest) -> Manifest:
-        erasure = self._erased(manifest.study_uid, manifest.origin)
-        if erasure is None or not erasure.parts:
+        parts = [(each, self._erased(each.study_uid, each.origin)) for each in shares(manifest)]
+        if all(erasure is None for _, erasure in parts):
             return manifest
-        left = (
-            entry for entry in manifest.entries if not erasure.covers(entry.sop_uid, entry.root)
-        )
-        return replace(manifest, entries=tuple(left))
+        left = {
+            entry
+            for share, erasure in parts
+            if erasure is None or not erasure.withdraws(share.version)
+            for entry in share.entries
+            if erasure is None or not erasure.covers(entry.sop_uid, entry.root)
+        }
+        return replace(manifest, entries=tuple(e for e in manifest.entries if e in left))
 
     def stored(self, study_uid: str) -> tuple[Manifest, ...]:
         """All stored manifests of a study, including withdrawn ones. No new version is signed."""
@@ -153,11 +161,48 @@ class ManifestStore(Component):
         return self._archive.own_entries(study_uid, erasure.at_s * SECOND, erasure.version)
 
     def _valid_own(self, study_uid: str, stored: tuple[int, bytes] | None) -> Manifest | None:
-        """This node's stored manifest of a study; None if there is none, or it was erased."""
-        erasure = self._erased(study_uid, self._node)
-        if stored is None or (erasure is not None and stored[0] <= erasure.version):
+        """This node's stored manifest of a study; after its erasure only the additions, or None."""
+        if stored is None:
             return None
-        return self._read(stored[1])[1]
+        manifest, erasure = self._read(stored[1])[1], self._erased(study_uid, self._node)
+        if erasure is None or stored[0] > erasure.version:
+            return manifest
+        added = added_entries(manifest)
+        return replace(manifest, entries=added) if added else None
+
+    def mark(
+        self,
+        study_uid: str,
+        added: Collection[AddedSeries] = (),
+        *,
+        own: Collection[str] = (),
+        hidden: Collection[InstanceEntry] = (),
+    ) -> None:
+        """Mark series in this node's manifest durably, and unmark those that are its `own`.
+
+        `hidden` are additions to list although they are not visible here.
+        """
+        with self._lock:
+            former = self._archive.manifests(study_uid).get(self._node)
+            before = (self._read(former[1])[1].additions if former else None) or ()
+            marks = {e.series_uid: e for e in (*before, *added) if e.series_uid not in own}
+            after = tuple(marks[series] for series in sorted(marks))
+            if after == before and not hidden:
+                return
+            # A new mark must not bring back what was erased under the former one.
+            erased = {e.series_uid for e in {*before} - {*after} if self._is_erased(study_uid, e)}
+            valid = self._valid_own(study_uid, former)
+            listed = (e for e in (valid.entries if valid else ()) if e.series_uid not in erased)
+            entries = {e.sop_uid: e for e in (*listed, *hidden, *self.received(study_uid))}
+            newest = self._next_version(study_uid, former, entries.values(), after)
+            assert newest is not None, "it has or had marks"
+            self._archive.keep_manifest(study_uid, self._node, *newest)
+
+    def _is_erased(self, study_uid: str, series: AddedSeries) -> bool:
+        return bool(series.owners) and all(
+            version <= (self._erased(study_uid, origin) or Erasure()).version
+            for origin, version in series.owners
+        )
 
     def _update_own(
         self, study_uid: str, former: tuple[int, bytes] | None
@@ -174,21 +219,27 @@ class ManifestStore(Component):
         return newest
 
     def _next_version(
-        self, study_uid: str, former: tuple[int, bytes] | None, entries: Iterable[InstanceEntry]
+        self,
+        study_uid: str,
+        former: tuple[int, bytes] | None,
+        entries: Iterable[InstanceEntry],
+        marks: tuple[AddedSeries, ...] | None = None,
     ) -> tuple[int, bytes] | None:
-        """A new signed version, or the former one if it has the same entries."""
+        """A new signed version, or the former one if it has the same entries and no new `marks`."""
         wanted = tuple(sorted(entries))
         erasure = self._erased(study_uid, self._node)
         withdrawn = 0 if erasure is None else erasure.version
         after: tuple[Manifest, Digest] | None = None
         if former is not None:
             signed, manifest = self._read(former[1])
-            if manifest.entries == wanted and manifest.version > withdrawn:
+            if manifest.entries == wanted and manifest.version > withdrawn and marks is None:
                 return former
             after = manifest, digest(signed.manifest)
-        elif not wanted:
+        elif not wanted and not marks:
             return None
         newer = draft(self._node, study_uid, wanted, roster_head=self._roster_head(), after=after)
+        if marks is not None:
+            newer = replace(newer, additions=marks or None)
         if newer.version <= withdrawn:  # this home was restored; others know higher versions
             previous = newer.previous if after else digest(b"")
             newer = replace(newer, version=withdrawn + 1, previous=previous)
@@ -233,7 +284,7 @@ class ManifestStore(Component):
                 raise PeerFault(
                     f"{short(sender)} sent a manifest that {short(manifest.origin)} never signed."
                 )
-            if self._is_withdrawn(study_uid, manifest.origin, manifest.version):
+            if self._is_void(manifest):
                 withdrawn += 1
             elif valid:
                 verified.append(self._unerased(manifest))
@@ -267,7 +318,7 @@ class ManifestStore(Component):
                 signed, manifest = self._read(packed)
                 origin = manifest.origin
                 if not self._is_signed(manifest, signed) or (
-                    not withdrawn and self._is_withdrawn(study_uid, origin, manifest.version)
+                    not withdrawn and self._is_void(manifest)
                 ):
                     continue
                 if origin in stored:
@@ -298,13 +349,20 @@ class ManifestStore(Component):
                     manifest.origin == self._node
                     and (known is None or manifest.version >= known.version)
                     and manifest != known
-                    and not self._is_withdrawn(study_uid, self._node, manifest.version)
+                    and not self._is_void(manifest)
                     and self._is_signed(manifest, signed)
                 ):
                     forgotten.append((signed, manifest))
             if not forgotten:
                 return
-            listed = [known, *(manifest for _, manifest in forgotten)]
+            listed = [known]
+            listed += (
+                self._valid_own(study_uid, (m.version, write_signed(s))) for s, m in forgotten
+            )
+            marks = {e.series_uid: e for one in listed if one for e in one.additions or ()}
+            for one in filter(None, listed):  # ownership comes first
+                for series in _unmarked_series(one):
+                    marks.pop(series, None)
             entries = {entry.sop_uid: entry for one in listed if one for entry in one.entries}
             signed, newest = max(forgotten, key=lambda one: one[1].version)
             after = newest, digest(signed.manifest)
@@ -315,6 +373,7 @@ class ManifestStore(Component):
                 roster_head=self._roster_head(),
                 after=after,
             )
+            newer = replace(newer, additions=tuple(marks[e] for e in sorted(marks)) or None)
             self._archive.keep_manifest(study_uid, self._node, newer.version, self._sign(newer))
 
     def list_held(self, study_uid: str) -> None:
@@ -328,6 +387,8 @@ class ManifestStore(Component):
                 return
             former = stored.get(self._node)
             own = self._valid_own(study_uid, former)
+            if own is not None and added_entries(own):
+                return
             listed = contents_of(own.entries if own else ())
             listed |= contents_of(self._archive.own_entries(study_uid))
             held = self._archive.study_entries(study_uid)
@@ -342,7 +403,11 @@ class ManifestStore(Component):
         body = write_body(manifest)
         return write_signed(SignedManifest(body, self._crypto.sign(MANIFEST_CONTEXT, body)))
 
-    def _is_withdrawn(self, study_uid: str, origin: NodeId, version: int) -> bool:
+    def _is_void(self, manifest: Manifest) -> bool:
+        """Whether every share of a manifest is withdrawn."""
+        return all(self.is_withdrawn(e.study_uid, e.origin, e.version) for e in shares(manifest))
+
+    def is_withdrawn(self, study_uid: str, origin: NodeId, version: int) -> bool:
         """Whether the origin has erased the instances that this version of its manifest lists."""
         erasure = self._erased(study_uid, origin)
         return erasure is not None and erasure.withdraws(version)
@@ -361,6 +426,11 @@ class ManifestStore(Component):
             manifest = read_body(signed.manifest)
             self._cache.add(key, manifest, len(manifest.entries) + 1)
         return signed, manifest
+
+
+def _unmarked_series(manifest: Manifest) -> set[str]:
+    marked = {each.series_uid for each in manifest.additions or ()}
+    return {entry.series_uid for entry in manifest.entries} - marked
 
 
 def _distinct(manifests: Iterable[Manifest]) -> list[InstanceEntry]:

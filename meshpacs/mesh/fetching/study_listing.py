@@ -1,11 +1,11 @@
 """`StudyListing`: a study's instances according to its manifests, compared with the archive."""
 
-from collections.abc import Iterable
+from collections.abc import Collection
 
 from meshpacs.common.instances import Content, InstanceEntry
 from meshpacs.common.structs import Frozen
 from meshpacs.mesh.fetching.fetch_services import FetchServices
-from meshpacs.mesh.fetching.manifest import Manifest, union
+from meshpacs.mesh.fetching.manifest import Manifest, shares, union
 from meshpacs.mesh.fetching.manifest_store import contents_of
 from meshpacs.mesh.fetching.selection import Selection
 
@@ -24,7 +24,7 @@ class StudyListing(Frozen):
 
 
 def list_study(
-    services: FetchServices, selection: Selection, manifests: Iterable[Manifest]
+    services: FetchServices, selection: Selection, manifests: Collection[Manifest]
 ) -> StudyListing:
     """Merge a study's manifests, and apply its owners' corrections. For worker threads.
 
@@ -32,7 +32,7 @@ def list_study(
     """
     archive, uid = services.archive, selection.study_uid
     study = union(manifests)
-    services.correct(uid, study.origins.keys())
+    services.correct(uid, {share.origin for each in manifests for share in shares(each)})
     stored = archive.study_entries(uid)
     listed = {entry.sop_uid for entry in study.entries}
     unlisted = [entry for entry in stored if entry.sop_uid not in listed]

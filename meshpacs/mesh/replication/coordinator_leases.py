@@ -66,7 +66,7 @@ class CoordinatorLeases(LeaseRows):
             settled = [NodeId(holder) for holder, is_settled in copies if is_settled]
             if declined and self._node not in settled:
                 settled.append(self._node)
-            allowed = self.allowed(study.origin)
+            allowed = self.allowed_for(study.study_uid, study.origin)
             users = self._con.execute(
                 "SELECT DISTINCT clinic, instances >= ?2 FROM retrievals"
                 " LEFT JOIN cached_at USING (study_uid, clinic) WHERE study_uid = ?1 ORDER BY 1",

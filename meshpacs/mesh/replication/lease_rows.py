@@ -91,6 +91,21 @@ class LeaseRows:
         rows = self._con.execute("SELECT holder FROM allowed WHERE origin = ?", (origin,))
         return tuple(NodeId(holder) for (holder,) in rows)
 
+    def added_to(self, study_uid: str) -> NodeId | None:
+        """The origin of a study that this node coordinates only because of its additions."""
+        row = self._con.execute(
+            "SELECT belongs_to FROM studies JOIN added_to USING (study) WHERE study_uid = ?",
+            (study_uid,),
+        ).fetchone()
+        return None if row is None else NodeId(row[0])
+
+    def allowed_for(self, study_uid: str, origin: NodeId) -> tuple[NodeId, ...]:
+        """Like `allowed`, for one study. An addition follows the list of its study's owner."""
+        if (belongs_to := self.added_to(study_uid)) is None:
+            return self.allowed(origin)
+        allowed = self.allowed(belongs_to)
+        return (*allowed, self._node) if allowed else ()
+
     def set_gone(self, gone: Collection[NodeId], at_once: int = ALL_STUDIES) -> bool:
         """Set the members whose copies count as lost.
 
@@ -253,14 +268,16 @@ class LeaseRows:
         gone = {NodeId(node) for (node,) in self._con.execute("SELECT node FROM gone")}
         owners: dict[NodeId, tuple[NodeId, tuple[NodeId, ...]]] = {}
         for number in numbers:
-            study_uid, origin, wanted, declined, absent = self._con.execute(
-                "SELECT study_uid, origin, wanted, declined, study IN absent FROM studies"
-                " WHERE study = ?",
+            study_uid, origin, wanted, declined, absent, is_added = self._con.execute(
+                "SELECT study_uid, origin, wanted, declined, study IN absent,"
+                " study IN (SELECT study FROM added_to) FROM studies WHERE study = ?",
                 (number,),
             ).fetchone()
             if origin not in owners:
                 owners[origin] = self.owner_of(origin), self.allowed(origin)
             owner, allowed = owners[origin]
+            if is_added:
+                allowed = self.allowed_for(study_uid, origin)
             rows = self._con.execute(
                 "SELECT held, holder = ?2, root, size, holder, leaving, failed"
                 " FROM copies WHERE study = ?1",

@@ -56,6 +56,12 @@ CREATE TABLE IF NOT EXISTS allowed (
     PRIMARY KEY (origin, holder)
 ) WITHOUT ROWID;
 
+-- Studies that this node coordinates only for its additions, each with its true origin.
+CREATE TABLE IF NOT EXISTS added_to (study INTEGER PRIMARY KEY, belongs_to BLOB NOT NULL);
+CREATE TRIGGER IF NOT EXISTS forget_added AFTER DELETE ON studies BEGIN
+    DELETE FROM added_to WHERE study = OLD.study;
+END;
+
 -- Own studies whose copy here was deleted or lost. They are remembered even if nobody holds them.
 CREATE TABLE IF NOT EXISTS absent (study INTEGER PRIMARY KEY);
 
@@ -141,9 +147,12 @@ CREATE TABLE IF NOT EXISTS shortages (node BLOB PRIMARY KEY, bytes INTEGER NOT N
 RESTRICTED = -1
 """The value of the column `wanted` for a study that only its owner may hold."""
 
+_RULING = "coalesce((SELECT belongs_to FROM added_to WHERE study = studies.study), studies.origin)"
+
 EXCLUDED = (
-    "(origin IN (SELECT origin FROM allowed) AND NOT EXISTS (SELECT 1 FROM allowed"
-    " WHERE allowed.origin = studies.origin AND allowed.holder = copies.holder))"
+    f"({_RULING} IN (SELECT origin FROM allowed) AND copies.holder != studies.origin"  # noqa: S608
+    " AND NOT EXISTS (SELECT 1 FROM allowed"
+    f" WHERE allowed.origin = {_RULING} AND allowed.holder = copies.holder))"
 )
 """SQL condition: the study's owner does not allow this copy."""
 

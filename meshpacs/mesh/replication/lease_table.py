@@ -56,6 +56,21 @@ class LeaseTable(CoordinatorLeases, HolderLeases):
         self._save_copy(number, self._node, study, FOREVER_S)
         self._update([number])
 
+    def set_added_to(self, study_uid: str, origin: NodeId | None, now_s: int) -> None:
+        """Note whose study it is that this node has only added to; None if it owns a part."""
+        if origin == self.added_to(study_uid) or (number := self._number(study_uid)) is None:
+            return
+        self._con.execute("DELETE FROM added_to WHERE study = ?", (number,))
+        if origin is not None:
+            self._con.execute("INSERT INTO added_to VALUES (?, ?)", (number, origin))
+            self._con.execute("DELETE FROM ages WHERE study = ?", (number,))
+            self._add_holders(number, [self.owner_of(origin)])  # so it is among the first to get it
+        self._con.execute(  # the holders are asked again, and get the manifest that says so
+            "UPDATE copies SET leaving = 1, until_s = ? WHERE study = ? AND holder != ?",
+            (now_s, number, self._node),
+        )
+        self._update([number])
+
     def hold_copy(self, study: LeasedStudy, holders: Iterable[NodeId], now_s: int) -> None:
         """Note a copy that this node has made, and give it a lease.
 

@@ -181,10 +181,13 @@ class OfferTable:
                 for holder in asked
                 if offered[holder][0] != study.root or offered[holder][1] <= now_s
             ]
+            known = (*partners, *owed.users)
+            if self._table.added_to(study.study_uid):  # its owner has other partners
+                known += (*owed.holders, *owed.allowed)
             for nth in range(len(asked), owed.lacking):
                 able = [
                     member
-                    for member in map(free.get, dict.fromkeys((*partners, *owed.users)))
+                    for member in map(free.get, dict.fromkeys(known))
                     if member is not None
                     and member.node not in offered
                     and owed.can_get(member.node)

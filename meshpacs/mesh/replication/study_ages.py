@@ -29,6 +29,7 @@ class StudyAges:
         rows = self._con.execute(
             f"SELECT study_uid FROM studies WHERE {self._owned}"  # noqa: S608
             " AND study NOT IN (SELECT study FROM ages)"
+            " AND study NOT IN (SELECT study FROM added_to)"
         )
         return [study_uid for (study_uid,) in rows]
 

@@ -37,6 +37,9 @@ DELETE_OFFSET_S = 24 * 3600
 """Difference to the neighbours' clocks beyond which nothing is deleted: after a jump of this node's
 clock, the week in which an erasure can be stopped may not be over."""
 
+ADDITIONS = "additions"
+"""The reason in a `hidden` receipt for a copy with additions, which its owner may not know of."""
+
 UNCONFIRMED_HOURS = 40
 """Hours that a node must run before it deletes hidden instances by an unconfirmed clock.
 
@@ -110,15 +113,21 @@ class DueReceipt(Frozen):
     erasure: SignedNote
     act: Act
     number: int
+    reason: str = ""
 
 
 def due_receipts(
-    notes: StudyNotes, node: NodeId, postponed: Collection[Digest], hidden: Mapping[Digest, int]
+    notes: StudyNotes,
+    node: NodeId,
+    postponed: Collection[Digest],
+    hidden: Mapping[Digest, int],
+    with_additions: Collection[Digest] = (),
 ) -> list[DueReceipt]:
     """The receipts that a node has yet to sign for its copies of erased studies.
 
     `postponed` are the studies that could not be hidden yet. `hidden` has the hidden studies, each
-    with its number of instances. A node that never had a copy signs nothing.
+    with its number of instances. A node that never had a copy signs nothing. For the restricted
+    studies `with_additions`, each new number is signed, so that their owners fetch these.
     """
     due = []
     for erasure in chain.from_iterable(map(notes.all, WITHDRAWALS)):
@@ -134,8 +143,11 @@ def due_receipts(
         else:
             continue
         signed = last is not None and last.note.act == act
+        reason = ADDITIONS if act is Act.HIDDEN and study in with_additions else ""
+        if last is not None and reason:
+            signed = (last.note.reason, last.note.number) == (reason, number)
         if not signed and notes.hides(erasure):
-            due.append(DueReceipt(erasure, act, number))
+            due.append(DueReceipt(erasure, act, number, reason))
     return due
 
 

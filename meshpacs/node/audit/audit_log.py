@@ -13,7 +13,7 @@ from collections import OrderedDict, deque
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
-from itertools import groupby
+from itertools import chain, groupby, islice
 from operator import eq
 from pathlib import Path
 from typing import Any, TypeVar
@@ -68,6 +68,12 @@ STUDIES_AT_ONCE = 100
 
 SHOWN = 10_000
 """Maximum entries that a search returns, the newest ones."""
+
+RECENT = 20_000
+"""The number of newest entries in which `was_sent` looks, while a C-STORE waits."""
+
+SENT_TO = "sent to the AE {title}"
+"""The detail of an entry about a study that this node has sent by C-STORE."""
 
 BLOCK_BYTES = 256 * 1024
 """Bytes that are read at once from the end of a file."""
@@ -275,6 +281,27 @@ class AuditLog:
         await self.write()
         return await trio.to_thread.run_sync(self._search, studies, patient_id, eq)
 
+    def was_sent(self, study_uid: str, title: str) -> bool:
+        """Whether an AE has lately retrieved a study, or was sent it. For worker threads."""
+        detail = SENT_TO.format(title=title)
+        entries = [
+            (e.event.meaning, e.user.name, e.detail)
+            for e in self._waiting[:]
+            if e.study_uid == study_uid
+        ]
+        encoded = msgspec.json.encode(study_uid)
+        with suppress(OSError, Damaged):  # `check` reports it
+            lines = chain.from_iterable(map(_lines_backwards, reversed(self._files())))
+            for _, line in islice(lines, RECENT):
+                if encoded in line:
+                    view = access_view(_decoded(line, self._folder, dict[str, Any]))
+                    entries.append((view.event, view.user, view.detail))
+        return any(
+            event in (Event.OPENED.meaning, Event.SENT.meaning)
+            and (user == title or said == detail)
+            for event, user, said in entries
+        )
+
     async def listings(self, owner: NodeId) -> tuple[AccessView, ...]:
         """The newest entries about members that have listed an owner's studies here."""
         await self.write()
@@ -398,7 +425,7 @@ class AuditLog:
         return await trio.to_thread.run_sync(work)
 
 
-def _lines_backwards(path: Path, end: int | None) -> Iterator[tuple[int, bytes]]:
+def _lines_backwards(path: Path, end: int | None = None) -> Iterator[tuple[int, bytes]]:
     """The complete lines before an offset, with their offsets. The file is open only to read."""
     start, data = path.stat().st_size, b""
     start = start if end is None else min(start, end)

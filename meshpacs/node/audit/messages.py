@@ -56,6 +56,10 @@ class Event(Enum):
     ASKED = ("110101", "Audit Log Used", "R")
     """Another clinic has asked who has opened a study, or the audit log was exported."""
 
+    @property
+    def meaning(self) -> str:
+        return self.value[1]
+
 
 class Entry(Frozen):
     """The content of one audit message."""

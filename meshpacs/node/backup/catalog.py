@@ -19,7 +19,7 @@ from meshpacs.archive.index.reader import image_of
 from meshpacs.archive.writers.restoring import SavedCorrection, SavedInstance
 from meshpacs.common.ids import SECOND, Digest, NodeId
 from meshpacs.common.structs import Component, Frozen, Mutable, field, replace
-from meshpacs.mesh.fetching.manifest import read_body, read_signed
+from meshpacs.mesh.fetching.manifest import added_entries, read_body, read_signed, shares
 from meshpacs.mesh.signed_notes.note_table import NoteTable
 from meshpacs.mesh.signed_notes.study_notes import Act, Erasure, StudyNotes, notes_key, study_digest
 from meshpacs.node.backup.folder import INDEX, BackupFolder, BackupRecord, open_index
@@ -136,19 +136,23 @@ class Decisions(Frozen):
         if not self.notes.erasures(self.digest(study.uid)):
             return set()
         own = self.erasure(study.uid, self.node)
+        manifests = [read_body(read_signed(e).manifest) for _, e in study.manifests.values()]
+        added = {
+            e.sop_uid for each in manifests if each.origin == self.node for e in added_entries(each)
+        }
         claimed = {
             key
             for key, image in study.images.items()
             if image.instance.own and image.survived >= own.version
+            if image.instance.sop_uid not in added
             if not (own.whole or own.covers(image.instance.sop_uid, key[0]))
         }
-        for origin, (version, signed) in study.manifests.items():
-            erasure = self.erasure(study.uid, origin)
-            if not erasure.withdraws(version):
-                entries = read_body(read_signed(signed).manifest).entries
+        for share in (share for each in manifests for share in shares(each)):
+            erasure = self.erasure(study.uid, share.origin)
+            if not erasure.withdraws(share.version):
                 claimed |= {
                     (entry.root, entry.transfer_syntax)
-                    for entry in entries
+                    for entry in share.entries
                     if not erasure.covers(entry.sop_uid, entry.root)
                 }
         return study.images.keys() - claimed

@@ -20,6 +20,7 @@ from meshpacs.common.limits import MAX_NOTES_PER_MESSAGE
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Component
 from meshpacs.mesh.fetching.fetch_services import FetchServices
+from meshpacs.mesh.fetching.manifest import added_entries, shares
 from meshpacs.mesh.protocol.messages import ExchangeNotes
 from meshpacs.mesh.signed_notes.study_notes import Act, Erasure, SignedNote, origin_of
 from meshpacs.node.audit.access_changes import AccessChanges
@@ -64,6 +65,7 @@ class OldHomeImport(Component):
         self._inside: set[str] = set()
         """The studies that these folders list as unreleased: their home may be lost."""
         self._listed = lru_cache(MANIFESTS_AT_ONCE)(self._origins)
+        self._added = lru_cache(MANIFESTS_AT_ONCE)(self._additions)
         self._corrected = lru_cache(STUDIES_AT_ONCE)(self._correct)
         self._needing_consent: set[OldHome] = set()
         self.opted_out = 0
@@ -110,6 +112,8 @@ class OldHomeImport(Component):
                 raise _left_out("It is a copy whose owner is not known.")
             return Handling(check=partial(self._check, home, None))
         uid, root = image.study_uid, file.name.root
+        if image.own and image.sop_uid in self._added(home, uid):
+            image = image._replace(own=False)
         if not image.own and uid in home.confined:
             raise _left_out("It came with a question, only for the old node.")
         origins = () if image.own else self._listed(home, uid).get(root, ())
@@ -183,13 +187,19 @@ class OldHomeImport(Component):
         if home is not None:
             manifests.keep(uid, [home.manifests(uid)])
         origins: dict[Digest, set[NodeId]] = {}
-        for manifest in manifests.stored(uid):
+        for manifest in (share for each in manifests.stored(uid) for share in shares(each)):
             is_old = self._is_old(home, manifest.origin)
             erasure = store.erased(uid, manifest.origin, restricted=not is_old) or Erasure()
             for entry in () if erasure.withdraws(manifest.version) else manifest.entries:
                 if not erasure.covers(entry.sop_uid, entry.root):
                     origins.setdefault(entry.root, set()).add(manifest.origin)
         return origins
+
+    def _additions(self, home: OldHome, uid: str) -> set[str]:
+        """The instances that the old node has received as additions to another clinic's study."""
+        self._listed(home, uid)
+        stored = self._services.manifest_store.stored(uid)
+        return {e.sop_uid for m in stored if m.origin == home.node for e in added_entries(m)}
 
     def _correct(self, home: OldHome | None, uid: str) -> bool:
         """Store a study's manifests and correction. Returns whether it has a correction."""
@@ -200,7 +210,7 @@ class OldHomeImport(Component):
         if saved is not None and not (saved.published == 1 and has_notes):
             archive.restore_correction(uid, saved._replace(published=0))
         if has_notes:
-            self._services.correct(uid, [NodeId(origin) for origin in archive.manifests(uid)])
+            self._services.correct(uid, archive.listed_origins(uid))
         return has_notes or saved is not None
 
     def _is_old(self, home: OldHome | None, origin: bytes) -> bool:

@@ -21,7 +21,7 @@ from meshpacs.archive.s3.bucket import object_id
 from meshpacs.archive.unreadable import is_store_down
 from meshpacs.common.disk import disk_fault, make_folder, remove_file, replace_file, sync_folder
 from meshpacs.common.errors import Damaged, LocalFault, Unavailable
-from meshpacs.common.ids import Micros, NodeId
+from meshpacs.common.ids import Micros
 from meshpacs.common.logger import log
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Component, Mutable, field
@@ -299,7 +299,7 @@ class Backups(Component):
 
     def _prepare(self, study: SavedStudy) -> None:
         """Apply the corrections that were made or withdrawn since the backup."""
-        self._services.correct(study.uid, [NodeId(origin) for origin in study.manifests])
+        self._services.correct(study.uid, self._context.archive.listed_origins(study.uid))
 
 
 def replaced_archive(context: NodeContext) -> Iterator[Problem]:

@@ -195,7 +195,7 @@ class Corrections:
 
     def _use_notes_about(self, study_uid: str) -> None:
         archive, node = self._context.archive, self._context.node
-        origins = [NodeId(origin) for origin in archive.manifests(study_uid)]
+        origins = archive.listed_origins(study_uid)
         if origins:
             self._without_manifests.discard(study_uid)
         else:
@@ -232,9 +232,23 @@ class Corrections:
         archive = self._context.archive
         if not newer:
             self.check_can_withdraw(study_uid)
+        elif not self._context.is_founder:
+            await self._context.executor.read(self._check_can_describe, study_uid)
         return await self._context.executor.write(
             lambda: archive.use_versions(study_uid, newer=newer)
         )
+
+    def _check_can_describe(self, study_uid: str) -> None:
+        """Refuse to give another clinic's study the description that an AE has sent here."""
+        owners = self.ownership.parts(study_uid)
+        if not owners or self.ownership.owns(study_uid):
+            return
+        if any(
+            e.study_uid == study_uid and e.differences for e in self._context.archive.versions()
+        ):
+            raise LocalFault("The study {uid} is owned by {owners}.", "Ask one of them.").format(
+                uid=study_uid, owners=", ".join(map(self._context.name_of, owners))
+            )
 
     def history(self, study_uid: str) -> tuple[Rule, ...]:
         """The rules of all published corrections of a study, even ended ones, the oldest first."""

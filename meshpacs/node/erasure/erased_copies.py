@@ -6,7 +6,6 @@ Erased instances are hidden at once and deleted after seven days. The node signs
 import re
 from collections.abc import Collection
 from contextlib import suppress
-from functools import partial
 from itertools import chain
 
 import trio
@@ -73,7 +72,9 @@ class ErasedCopies(Component):
         self._changes = StudyChanges(self._context.executor, self._hide_arrived)
         self._applying = trio.Lock()
         self._last_in_turn = b""
-        self._applier = Worker("erasures", self._apply_soon, UNTIL_WOKEN, delay_s=UNTIL_WOKEN)
+        self._applier = Worker(
+            "erasures", self._apply_after_pause, UNTIL_WOKEN, delay_s=UNTIL_WOKEN
+        )
         self._arrivals = Worker("erased_arrivals", self._changes.poll, LOOK_S)
         self.workers = (
             self._applier,
@@ -86,7 +87,11 @@ class ErasedCopies(Component):
         )
         self._gate.pending.append(self._wait_hidden)
 
-    async def _apply_soon(self) -> None:
+    def apply_soon(self) -> None:
+        """Have the notes applied again, as an instance was added to the hidden ones."""
+        self._applier.wake()
+
+    async def _apply_after_pause(self) -> None:
         await trio.sleep(POSTPONED_S)
         await self._apply()
 
@@ -105,8 +110,16 @@ class ErasedCopies(Component):
                 await store.do(lambda _: store.table.correct_times(store.now_s))
 
     async def _hide_arrived(self, study_uids: Changed) -> None:
-        """Hide single instances that arrive after their erasure."""
-        if any(map(self._has_erased_parts, study_uids)):
+        """Hide instances that arrive after their erasure, or that turn out to be additions."""
+        erasures, digest = self._store.table.notes.erasures, self._store.digest
+
+        def shows_erased() -> bool:
+            return any(erasures(digest(uid)) and self._shows_unlisted(uid) for uid in study_uids)
+
+        if not study_uids or not self._store.table.count((*WITHDRAWALS, Act.BATCH)):
+            return
+        has_parts = any(map(self._has_erased_parts, study_uids))
+        if has_parts or await self._context.executor.read(shows_erased):
             await self.apply()
 
     async def _wait_hidden(self, study_uid: str) -> None:
@@ -275,6 +288,9 @@ class ErasedCopies(Component):
             count += archive.hidden.hide(
                 study_uid, name, lambda *one: is_erased(*one) and own.covers(*one)
             )
+        added = {entry.sop_uid for entry in self._ownership.additions(study_uid)}
+        if added := added - {sop_uid for sop_uid, _ in kept}:  # and their other versions
+            count += archive.hidden.hide(study_uid, name, lambda sop_uid, _: sop_uid in added)
         return patient, count
 
     def _listed(self, study_uid: str) -> list[InstanceEntry]:
@@ -315,6 +331,7 @@ class ErasedCopies(Component):
             if not (roots := listed & hidden.files(name).keys()):
                 return 0
             own = {e.root for e in self._ownership.origins(study_uid).get(self._context.node, ())}
+            own |= {entry.root for entry in self._ownership.additions(study_uid)}
             return hidden.restore(name, {root: root in own for root in roots})
 
         if count := await self._context.executor.write(restore):
@@ -323,11 +340,17 @@ class ErasedCopies(Component):
             if study_uid:
                 await self._context.events.restored.tell(study_uid)
         if step is erasure_steps.HiddenStep.DELETE and await self._has_waited(study):
+            examined = await self._context.executor.read(hidden.files, name)
             spared = await self._unconfirmed(study, study_uid)
-            if not self._store.table.notes.holds(study):  # a legal hold may have arrived
-                delete = partial(self._delete, study, study_uid, spared)
-                if count := await self._context.executor.write(delete):
-                    log.info("study_erased", erasure=name[:8], instances=count)
+
+            def delete() -> int:
+                with hidden.adding:  # an addition may have come while the owners were asked
+                    new = hidden.files(name).keys() - examined.keys()
+                    return self._delete(study, study_uid, spared | new)
+
+            is_held = self._store.table.notes.holds(study)  # a legal hold may have arrived
+            if not is_held and (count := await self._context.executor.write(delete)):
+                log.info("study_erased", erasure=name[:8], instances=count)
 
     async def _has_waited(self, study: Digest) -> bool:
         """Whether the week before a deletion has really passed.
@@ -407,17 +430,30 @@ class ErasedCopies(Component):
                 ):
                     remove_file(path)
 
+    async def _restricted_with_additions(self, hidden: Collection[Digest]) -> set[Digest]:
+        table = self._store.table
+        restricted = {each.note.about for each in table.notes.all(Act.RESTRICT)} & {*hidden}
+        if not restricted:
+            return set()
+        uids = await self._store.call(table.study_uids, restricted)
+        return await self._context.executor.read(
+            lambda: {study for study, uid in uids.items() if self._ownership.additions(uid)}
+        )
+
     async def _sign_receipts(self, postponed: Collection[Digest]) -> None:
         """Sign receipts for the copies here, and send them to the erasing members."""
         node = self._context.node
         table, read = self._store.table, self._context.executor.read
         hidden = await read(self._hidden)
-        due = await read(erasure_steps.due_receipts, table.notes, node, postponed, hidden)
+        added = await self._restricted_with_additions(hidden)
+        due = await read(erasure_steps.due_receipts, table.notes, node, postponed, hidden, added)
         for each in due:
             last = self._store.table.notes.receipt(each.erasure, node)
             after_s = 0 if last is None else last.note.at_s
             about = each.erasure.digest
-            await self._store.write(each.act, about, number=each.number, after_s=after_s)
+            await self._store.write(
+                each.act, about, number=each.number, reason=each.reason, after_s=after_s
+            )
         signers = {NodeId(each.erasure.note.by): None for each in due}
         for batch, progress in await read(
             erasure_steps.due_batch_receipts, table, node, {*postponed}, hidden

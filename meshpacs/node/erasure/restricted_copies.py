@@ -20,10 +20,11 @@ from meshpacs.common.limits import MAX_FILE_META_BYTES, MIB
 from meshpacs.common.logger import log
 from meshpacs.common.structs import Component
 from meshpacs.common.workers import Worker, logged
-from meshpacs.mesh.fetching.manifest import Manifest, StudyManifests
+from meshpacs.mesh.fetching.manifest import Manifest, StudyManifests, shares
 from meshpacs.mesh.fetching.manifest_store import ManifestStore
 from meshpacs.mesh.protocol.codec import pack, unpack
 from meshpacs.mesh.protocol.messages import ConfirmHeld, Held, HiddenPart, ReadHidden
+from meshpacs.mesh.signed_notes.erasure_steps import ADDITIONS
 from meshpacs.mesh.signed_notes.study_notes import Act, SignedNote
 from meshpacs.mesh.transport.link import Link
 from meshpacs.node.core.context import NodeContext
@@ -73,6 +74,8 @@ class RestrictedCopies(Component):
         """By study and holder: the times of the last failed request and note comparison."""
         self._whole: dict[tuple[Digest, NodeId], tuple[int, int, int]] = {}
         """By complete study and holder: instance counts here and there, and the last comparison."""
+        self._followed: dict[tuple[Digest, NodeId], set[Digest]] = {}
+        """By study and holder: the receipts with additions for which the holder has been asked."""
         self._unconsented: dict[NodeId, set[Digest]] = {}
         """This clinic's studies that each member withholds.
 
@@ -119,7 +122,7 @@ class RestrictedCopies(Component):
     async def _read(self, peer: NodeId, message: ReadHidden) -> HiddenPart:
         """Answer only an owner of a withheld study, and only with its own instances."""
         table, study, offset = self._store.table, message.study, max(0, message.offset)
-        archive, read = self._context.archive, self._context.executor.read
+        read = self._context.executor.read
         if study == WITHOUT_CONSENT:
             return HiddenPart("", (await self._withheld_from(peer))[offset : offset + PART_BYTES])
         study_uid = (await self._store.call(table.study_uids, [study])).get(study, "")
@@ -127,8 +130,7 @@ class RestrictedCopies(Component):
         if not study_uid or not (lacks_consent or table.notes.restrictions(study)):
             return HiddenPart("", b"")
         if not message.root:
-            stored = await read(lambda: archive.manifests(study_uid))
-            own = [s for one, (_, s) in stored.items() if self._ownership.owner_of(one) == peer]
+            own = await read(self._manifests_for, peer, study_uid)
             packed = pack(StudyManifests(tuple(own)))[offset : offset + PART_BYTES]
             return HiddenPart(study_uid, packed) if own else HiddenPart("", b"")
         owned = await read(lambda: self._ownership.parts(study_uid).get(peer, ()))
@@ -138,6 +140,17 @@ class RestrictedCopies(Component):
             study.hex(), Digest(message.root), offset, PART_BYTES
         )
         return HiddenPart(study_uid, data)
+
+    def _manifests_for(self, owner: NodeId, study_uid: str) -> list[bytes]:
+        """The signed manifests that list a member's part of a study, or additions to it."""
+        self._manifests.signed(study_uid)  # lists the newest additions
+        signers = {
+            each.origin
+            for each in self._manifests.stored(study_uid)
+            if any(self._ownership.owner_of(share.origin) == owner for share in shares(each))
+        }
+        stored = self._context.archive.manifests(study_uid)
+        return [signed for origin, (_, signed) in stored.items() if origin in signers]
 
     async def _withheld_from(self, peer: NodeId) -> bytes:
         """The digests of the studies that lack consent here and are partly owned by a member."""
@@ -200,9 +213,11 @@ class RestrictedCopies(Component):
         here = await self._context.executor.read(count_here)
         for (study, holder), count in hidden.items():
             asked_s, compared_s = self._asked.get((study, holder), (-inf, 0))
+            receipts = self._receipts_with_additions(study, holder)
+            has_news = not receipts <= self._followed.get((study, holder), set())
             if trio.current_time() < asked_s + AGAIN_S and table.compared_s(holder) == compared_s:
                 continue
-            if study in uids:  # its manifests are read again only if something has changed
+            if study in uids and not has_news:  # its manifests are read again only after a change
                 state = here[uids[study]], count, table.compared_s(holder)
                 if self._whole.get((study, holder)) == state or await self._context.executor.read(
                     self._is_whole, uids[study], count
@@ -212,9 +227,19 @@ class RestrictedCopies(Component):
             self._asked[study, holder] = trio.current_time(), table.compared_s(holder)
             work, connections = partial(self._fetch, study), self._context.connections
             found = await ask_members(connections, [holder], work, inf, "holder_silent")
-            if not isinstance(fetched := found[holder], NoAnswer) and fetched:
+            if isinstance(fetched := found[holder], NoAnswer):
+                continue
+            if has_news:
+                self._followed[study, holder] = receipts
+            if fetched:
                 log.info("hidden_copy_fetched", peer=short(holder), instances=fetched)
+            if fetched or has_news:
                 del self._asked[study, holder]
+
+    def _receipts_with_additions(self, study: Digest, holder: NodeId) -> set[Digest]:
+        notes = self._store.table.notes
+        receipts = (notes.receipt(each, holder) for each in notes.restrictions(study))
+        return {each.digest for each in receipts if each and each.note.reason == ADDITIONS}
 
     async def _get_from_owners(self, study_uid: str) -> None:
         """For a study that a user opens, fetch this clinic's part from owners that withhold it."""
@@ -328,7 +353,7 @@ class RestrictedCopies(Component):
             self._manifests.check(study_uid, received, link.peer)
             self._manifests.recover_own(study_uid, [received.signed])
             self._manifests.keep(study_uid, [received.signed])
-            self._correct(study_uid, [*map(NodeId, self._context.archive.manifests(study_uid))])
+            self._correct(study_uid, self._context.archive.listed_origins(study_uid))
             return self._lacking(study_uid)
 
         await self._store.name_study(study_uid)

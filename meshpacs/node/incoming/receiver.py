@@ -1,6 +1,6 @@
 """Stores new instances: from a C-STORE, from files while no node runs, or temporarily."""
 
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, closing, contextmanager
 from pathlib import Path
 from typing import BinaryIO, Self
@@ -15,6 +15,7 @@ from meshpacs.archive.file_import.importer import Handling, Importer, outcome_of
 from meshpacs.archive.file_import.other_archives import TEMPORARY as TEMPORARY  # noqa: PLC0414 - for `dicom get`
 from meshpacs.archive.file_import.other_archives import ArchiveFiles
 from meshpacs.archive.file_import.views import ImportOutcome, ImportSummary
+from meshpacs.archive.index.writer import StoreResult
 from meshpacs.archive.writers.instance_writer import Admit, AnnouncedInstance, InstanceWriter
 from meshpacs.common.disk import DiskFull
 from meshpacs.common.errors import MeshError, Reason, Refused
@@ -57,17 +58,19 @@ class InstanceReceiver:
         came_from: str = "",
         study_uid: str = "",
         admit: Admit | None = None,
+        commit: Callable[[InstanceWriter], StoreResult] = InstanceWriter.commit,
     ) -> None:
         """Expect the data set that is announced, or else a whole DICOM file.
 
         With `study_uid`, an instance of another study is refused. Nothing is opened before the
-        first write.
+        first write. By default, `commit` stores the instance as this clinic's own.
         """
         self._executor = executor
         self._announced = announced
         self._came_from = came_from
         self._study_uid = study_uid
         self._admit = admit
+        self._commit = commit
         self._buffer: memoryview | None = None
         self._filled = 0
         """Bytes in the buffer."""
@@ -125,8 +128,8 @@ class InstanceReceiver:
         self._write_buffer()
         writer, self._writer = self._writer, None  # a commit that fails leaves nothing to discard
         assert writer is not None
-        with _not_kept():
-            verdict = writer.commit()
+        with _not_kept(), writer:
+            verdict = self._commit(writer)
         self._release_buffer()
         assert writer.written is not None, "a commit reads the header"
         header = writer.written.header

@@ -39,7 +39,7 @@ from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import MAX_NAME_CHARACTERS
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset.byte_stream import Read
-from meshpacs.node.audit.audit_log import AuditLog
+from meshpacs.node.audit.audit_log import SENT_TO, AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.outgoing.data_set import DataSet, data_set_of, in_memory, needs_padding
 from meshpacs.node.outgoing.frames import InstanceFrames, open_frames
@@ -136,7 +136,7 @@ def noted_as(detail: str) -> Iterator[None]:
 
 def sending_to(title: str) -> AbstractContextManager[None]:
     """Let the audit log name the AE to which studies are sent in this context."""
-    return noted_as(f"sent to the AE {title}")
+    return noted_as(SENT_TO.format(title=title))
 
 
 class AnyOf(AbstractSet[str]):

@@ -1,17 +1,40 @@
 """`Ownership`: determines who owns a study, from signed manifests and notes (PROTOCOL 11.9).
 
 A clinic owns the instances that it has received from outside the mesh, until it erases them or
-hands them over. It does not matter where their bytes are.
+hands them over. It does not matter where their bytes are. Additions belong to the owners of their
+study, whoever has received them (11.11).
 """
 
 from collections.abc import Collection, Iterator, Sequence
 
 from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import InstanceEntry
+from meshpacs.common.structs import Frozen, replace
+from meshpacs.mesh.fetching.manifest import (
+    FIRST_VERSION,
+    MAX_OWNERS,
+    Manifest,
+    Owners,
+    added_entries,
+    shares,
+)
 from meshpacs.mesh.fetching.manifest_store import ManifestStore
-from meshpacs.mesh.signed_notes.study_notes import parts_of
+from meshpacs.mesh.signed_notes.study_notes import Erasure, origin_of, parts_of
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.ownership.attribution import is_image
 from meshpacs.node.signed_notes.store import NoteStore
+from meshpacs.query.coverage import NOT_READ
+
+
+class OtherOwners(Frozen):
+    """What this node knows of the other clinics' part of a study, even if that is erased."""
+
+    versions: Owners
+    """The origins that an addition would belong to."""
+    modalities: frozenset[str]
+    """The modalities of their images."""
+    sop_uids: frozenset[str]
+    """The instances that other nodes' manifests list."""
 
 
 class Ownership:
@@ -41,16 +64,89 @@ class Ownership:
         """
         return any(self.is_ours(origin) for origin, _ in self._received(study_uid))
 
+    def added_to(self, study_uid: str) -> NodeId | None:
+        """An origin of a study, if this clinic has only received additions to it.
+
+        Additions that are erased or restricted do not count.
+        """
+        origins = [
+            share.origin
+            for manifest in self._manifests.stored(study_uid)
+            if manifest.additions and self.is_ours(manifest.origin)
+            for share in shares(manifest)
+            if share.origin != manifest.origin
+            and not self._manifests.is_withdrawn(study_uid, share.origin, share.version)
+        ]
+        return min(origins) if origins and not self.owns(study_uid) else None
+
+    def looks_after(self, study_uid: str) -> bool:
+        """Whether this clinic must keep a study and have it copied, for its part or an addition."""
+        if self.owns(study_uid):
+            return True
+        is_added = self.added_to(study_uid) is not None
+        return is_added and not self._context.archive.absent_studies([study_uid])
+
+    def is_own_study(self, study_uid: str, series_uid: str = "") -> bool:
+        """Whether this clinic owns images of a study, or instances of this series of it.
+
+        Undecided series do not count.
+        """
+        undecided = self._context.archive.marks(study_uid).undecided
+        return any(
+            entry.modality not in NOT_READ or entry.series_uid == series_uid
+            for origin, entries in self._received(study_uid)
+            if self.is_ours(origin)
+            for entry in entries
+            if entry.series_uid not in undecided
+        )
+
+    def others(self, study_uid: str) -> OtherOwners:
+        """The other owners of a study, by their manifests, or else by their notes.
+
+        Clinics that have only attached something do not count beside those with images.
+        """
+        stored = [e for e in self._manifests.stored(study_uid) if e.origin != self._context.node]
+        listed = [
+            share
+            for each in stored
+            for share in shares(each)
+            if share.entries and not self.is_ours(share.origin)
+        ]
+        examined = [each for each in listed if _modalities([each]) - NOT_READ]
+        versions = {} if examined else self._withdrawing(study_uid)
+        for each in () if versions else examined or listed:
+            versions[each.origin] = max(each.version, versions.get(each.origin, 0))
+        for origin in self.restricting(study_uid) & versions.keys():
+            if not self.is_restriction_erased(origin, study_uid):  # it was stored again
+                erasure = self._notes.erased(study_uid, origin) or Erasure()
+                versions[origin] = max(versions[origin], erasure.version + 1)
+        return OtherOwners(
+            versions=tuple(sorted(versions.items()))[:MAX_OWNERS],
+            modalities=_modalities(examined),
+            sop_uids=frozenset(entry.sop_uid for each in stored for entry in each.entries),
+        )
+
+    def _withdrawing(self, study_uid: str) -> dict[NodeId, int]:
+        """The other origins that have erased or restricted all of their part of a study."""
+        erasures = self._notes.table.notes.erasures(self._notes.digest(study_uid))
+        origins = (origin_of(each.note) for each in erasures if not parts_of(each.note))
+        return {origin: FIRST_VERSION for origin in origins if not self.is_ours(origin)}
+
+    def additions(self, study_uid: str) -> set[InstanceEntry]:
+        """The additions that a study's stored manifests list, including erased ones."""
+        return {e for each in self._manifests.stored(study_uid) for e in added_entries(each)}
+
     def is_incomplete(self, study_uid: str) -> bool:
         """Whether this node has received instances of a study, and lacks others that it owns."""
         if not self._manifests.received(study_uid):
             return False
         here = {entry.sop_uid for entry in self._context.archive.study_entries(study_uid)}
         owned = self.parts(study_uid).get(self._context.node, ())
-        return any(entry.sop_uid not in here for entry in owned)
+        lacking = {entry for entry in owned if entry.sop_uid not in here}
+        return bool(lacking and lacking - self.additions(study_uid))
 
     def origins(self, study_uid: str) -> dict[NodeId, tuple[InstanceEntry, ...]]:
-        """The instances that each origin has received and that are not erased, sorted."""
+        """The instances that belong to each origin and that are not erased, sorted."""
         found: dict[NodeId, dict[str, InstanceEntry]] = {}
         for origin, entries in self._received(study_uid):
             listed = found.setdefault(origin, {})
@@ -93,10 +189,13 @@ class Ownership:
 
     def _received(self, study_uid: str) -> Iterator[tuple[NodeId, Sequence[InstanceEntry]]]:
         """Each origin with its instances, starting with this node's possibly unsigned ones."""
-        node = self._context.node
-        if entries := self._left(study_uid, node, self._manifests.received(study_uid)):
+        node, received = self._context.node, self._manifests.received(study_uid)
+        stored = self._manifests.stored(study_uid)  # second, as a mark precedes its instances
+        if marked := [each for each in stored if each.origin == node and each.additions]:
+            stored = (replace(marked[0], version=0, entries=received), *stored)
+        elif entries := self._left(study_uid, node, received):
             yield node, entries
-        for each in self._manifests.stored(study_uid):
+        for each in (share for manifest in stored for share in shares(manifest)):
             if entries := self._left(study_uid, each.origin, each.entries, each.version):
                 yield each.origin, entries
 
@@ -110,3 +209,7 @@ class Ownership:
         if erasure.whole or 0 < version <= erasure.version:
             return ()
         return [entry for entry in entries if not erasure.covers(entry.sop_uid, entry.root)]
+
+
+def _modalities(manifests: Sequence[Manifest]) -> frozenset[str]:
+    return frozenset(e.modality for each in manifests for e in each.entries if is_image(e))

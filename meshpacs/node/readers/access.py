@@ -128,7 +128,7 @@ class ReadAccess(Component):
             for origin in origins.keys() - limits.open_origins
             if _has_examination({*origins[origin]}.difference(own))
         } - {reader}
-        if reader == self.node and archive.was_received_first(uid):
+        if reader == self.node and archive.was_received_first(uid, self.node):
             return examining.isdisjoint(limits.blocked_by)
         return not examining and len({(e.birth_day, fold_name(e.name)) for e in patients}) == 1
 

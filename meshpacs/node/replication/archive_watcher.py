@@ -45,7 +45,7 @@ class _StudyNow(Frozen):
 
     study: LeasedStudy
     own: bool
-    """Whether this clinic owns part of the study."""
+    """Whether this clinic owns part of the study, or has received additions to it."""
     lost: bool
     """Whether the disk has lost part of the study, or the study has grown after a deletion."""
     restricted: bool
@@ -55,6 +55,7 @@ class _StudyNow(Frozen):
     given_up: bool
     day: int | None
     """The study's date, in days since 1970."""
+    added_to: NodeId | None
 
 
 class ArchiveWatcher:
@@ -232,8 +233,11 @@ class ArchiveWatcher:
             # An incomplete study counts as lost, so that its missing instances are fetched back.
             lacks = uid in lost or self._rules.is_incomplete(uid)
             given_up = self._rules.is_given_up(uid, archive)
+            added_to = self._rules.added_to(uid) if own else None
             studies.append(
-                _StudyNow(study, own, lacks, uid in restricted, erased, given_up, days[uid])
+                _StudyNow(
+                    study, own, lacks, uid in restricted, erased, given_up, days[uid], added_to
+                )
             )
         return studies
 
@@ -265,6 +269,8 @@ class ArchiveWatcher:
             coordinator = None if copy.decider == self._node else copy.decider
         store.set_restricted(uid, restricted=now.restricted)
         if now.own:
+            store.table.set_added_to(uid, now.added_to, now_s)
+        if now.own and now.added_to is None:  # only the owner moves a study's copies
             store.demand.ages.note_dates({uid: now.day})
         return coordinator
 

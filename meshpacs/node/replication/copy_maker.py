@@ -109,7 +109,10 @@ class CopyMaker(Component):
         absent = await read(lambda: archive.absent_studies(uids))
         unsigned = await read(
             lambda: [
-                one for one in offers if one[0].origin not in archive.manifests(one[0].study_uid)
+                one
+                for one in offers
+                if one[0].origin not in archive.manifests(one[0].study_uid)
+                or any(archive.marks(one[0].study_uid, offerer))  # they may have changed
             ]
         )
         offered_bytes = (await self.space()).offered_bytes

@@ -188,8 +188,12 @@ class CopyStore(SqliteStore):
         return next((NodeId(node) for (node,) in rows), None)
 
     def studies_from(self, origins: Iterable[NodeId]) -> set[str]:
-        """The listed studies of the given origins."""
-        studies = "SELECT study_uid FROM studies WHERE origin = ?"
+        """The listed studies of the given origins. An addition makes no study this node's."""
+        studies = (
+            "SELECT study_uid FROM studies WHERE origin = ?1"
+            " AND study NOT IN (SELECT study FROM added_to)"
+            " UNION SELECT study_uid FROM added_to JOIN studies USING (study) WHERE belongs_to = ?1"
+        )
         return {uid for origin in origins for (uid,) in self._con.execute(studies, (origin,))}
 
     def is_held_elsewhere(self, study_uid: str) -> bool:

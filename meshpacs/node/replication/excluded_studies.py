@@ -110,9 +110,11 @@ class ExcludedStudies:
         self, excluding: frozenset[NodeId], uids: Iterable[str]
     ) -> dict[str, tuple[NodeId, ...]]:
         """The given studies whose origins all exclude this node. For worker threads."""
-        origins = ((uid, tuple(map(NodeId, self._context.archive.manifests(uid)))) for uid in uids)
+        origins = ((uid, self._context.archive.listed_origins(uid)) for uid in uids)
         return {
             uid: its
             for uid, its in origins
-            if its and excluding.issuperset(its) and not self._rules.owns(uid)
+            if its
+            and excluding.issuperset(its)
+            and (not self._rules.owns(uid) or self._rules.added_to(uid))
         }

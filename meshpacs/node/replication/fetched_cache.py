@@ -203,7 +203,7 @@ class FetchedCache(Component):
         conflicts = archive.conflicts()
         for copy in copies:
             uid = copy.study_uid
-            entries, origins = archive.study_entries(uid), archive.manifests(uid)
+            entries, origins = archive.study_entries(uid), archive.listed_origins(uid)
             if entries and not self._rules.must_stay(uid):
                 aside = {(each.sop_uid, each.aside) for each in conflicts if each.study_uid == uid}
                 origin = NodeId(min(origins, default=self._context.node))

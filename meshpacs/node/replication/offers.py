@@ -9,7 +9,7 @@ import trio
 from meshpacs.common.errors import PeerFault, Unavailable
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.logger import log
-from meshpacs.common.structs import Component
+from meshpacs.common.structs import Component, replace
 from meshpacs.common.workers import Worker
 from meshpacs.mesh.protocol.messages import AskSpace, OfferAnswer, OfferAnswers, OfferCopies, Space
 from meshpacs.mesh.replication.lease_table import StudyHolders
@@ -88,7 +88,8 @@ class Offers(Component):
             owed = store.offers.plan_offers(
                 candidates, hours, now_s, others, store.moves.is_too_old
             )
-            return owed, store.moves.plan_moves(others, current, now_s)
+            moving = store.moves.plan_moves(others, current, now_s)
+            return self._with_origins(owed), self._with_origins(moving)
 
         owed, moving = await store.call(plan)
         for holder, studies in owed.items():
@@ -96,6 +97,18 @@ class Offers(Component):
         for holder, studies in moving.items():
             self.worker.start_soon(partial(self._offer, holder, studies, are_moves=True))
         await trio.sleep(PAUSE_S)
+
+    def _with_origins(self, offers: _ByHolder) -> _ByHolder:
+        """Name the true origin of studies with additions, so that holders follow its rules."""
+
+        def offered(holder: NodeId, offer: StudyHolders) -> StudyHolders:
+            study, holders = offer
+            origin = self._store.table.added_to(study.study_uid)
+            if origin is None or holder == self._context.node:
+                return offer
+            return replace(study, origin=origin), holders
+
+        return {to: tuple(offered(to, each) for each in some) for to, some in offers.items()}
 
     async def _offer(
         self, holder: NodeId, studies: Sequence[StudyHolders], *, are_moves: bool = False

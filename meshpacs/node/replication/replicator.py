@@ -498,14 +498,14 @@ class Replicator:
             return
 
         def read() -> LeasedStudy | None:
-            origins = sorted(archive.manifests(study_uid))
+            origins = archive.listed_origins(study_uid)
             entries = archive.study_entries(study_uid)
             if self._rules.owns(study_uid) or not origins or not entries:
                 return None
             if {*entries} - {e for each in self._manifests.kept(study_uid) for e in each.entries}:
                 return None  # the owner's offer brings the manifest that lists them again
             size = sum(entry.size_bytes for entry in entries)
-            origin = NodeId(origins[0])
+            origin = origins[0]
             return LeasedStudy(study_uid, origin, study_root(entries), len(entries), size)
 
         def note(copy: LeasedStudy) -> None:

@@ -11,7 +11,9 @@ class StudyRules(Frozen, kw_only=True):
     """Functions for worker threads. Studies are named by their UID."""
 
     owns: Callable[[str], bool]
-    """Whether this clinic owns instances of a study, wherever their bytes are."""
+    """Whether this clinic owns instances of a study, wherever their bytes are, or has additions."""
+    added_to: Callable[[str], NodeId | None]
+    """The origin of a study to which this clinic has only received additions."""
     owner_of: Callable[[NodeId], NodeId]
     """The member that owns an origin's studies now. For any thread."""
     is_held: Callable[[str], bool]
@@ -31,7 +33,7 @@ class StudyRules(Frozen, kw_only=True):
 
     def owners(self, study_uid: str, archive: Archive) -> list[NodeId]:
         """The present owners of a study, by the manifests that are here."""
-        return sorted({self.owner_of(NodeId(origin)) for origin in archive.manifests(study_uid)})
+        return sorted({self.owner_of(origin) for origin in archive.listed_origins(study_uid)})
 
     def must_stay(self, study_uid: str) -> bool:
         """Whether a study has a legal hold, or this clinic owns some of it."""

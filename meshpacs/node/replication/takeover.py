@@ -98,7 +98,7 @@ class Takeover(Component):
         def read(unknown: Sequence[str]) -> list[LeasedStudy]:
             found = []
             for uid in unknown:
-                origins = archive.manifests(uid).keys()
+                origins = {*archive.listed_origins(uid)}
                 if (
                     origins
                     and origins.isdisjoint(members)

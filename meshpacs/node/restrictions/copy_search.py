@@ -14,7 +14,7 @@ from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Component, Mutable, field, replace
 from meshpacs.dataset.attributes import PATIENT_ID, STUDY_INSTANCE_UID, Level, stripped_text
 from meshpacs.mesh.fetching.bulk_client import BulkClient
-from meshpacs.mesh.fetching.manifest import StudyManifests
+from meshpacs.mesh.fetching.manifest import StudyManifests, shares
 from meshpacs.mesh.fetching.manifest_store import ManifestStore
 from meshpacs.mesh.transport.link import Link
 from meshpacs.node.core.context import NodeContext
@@ -96,7 +96,7 @@ class CopySearch(Component):
         """
         manifests = self._manifests.check(uid, received, holder).manifests
         origins = {
-            *(each.origin for each in manifests if each.entries),
+            *(share.origin for each in manifests for share in shares(each) if share.entries),
             *self._ownership.origins(uid),
         }
         if any(map(self._ownership.is_ours, origins)):

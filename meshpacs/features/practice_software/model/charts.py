@@ -99,6 +99,8 @@ class Provenance(Frozen):
     was_withdrawn: bool
     is_released: bool
     """Staff have sent a result of the study to this person since its last withdrawal."""
+    is_owner_unknown: bool = False
+    """The study may be a program's result about another clinic's patient."""
 
 
 def reason_to_wait(study: Provenance) -> str:
@@ -113,8 +115,5 @@ def reason_to_wait(study: Provenance) -> str:
         return NEW_ID
     if study.was_withdrawn or (study.is_reassigned and not study.is_ordered):
         return REASSIGNED
-    return (
-        FROM_ELSEWHERE
-        if study.is_from_elsewhere and not (study.is_ordered or study.is_known)
-        else ""
-    )
+    is_stranger = study.is_from_elsewhere and not (study.is_ordered or study.is_known)
+    return FROM_ELSEWHERE if is_stranger or study.is_owner_unknown else ""

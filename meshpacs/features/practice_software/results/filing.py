@@ -222,6 +222,7 @@ class Filing(Component):
                 is_known=bool(await self._as_ordered(patient)),
                 is_id_shared=not all(self._decisions.is_same(patient, each) for each in others),
                 is_from_elsewhere=is_from_elsewhere,
+                is_owner_unknown=not has_own_id and await self._is_owner_unknown(study),
                 is_reassigned=await self.is_reassigned(study),
                 is_wrong_entry=await self._is_wrong_entry(study),
                 awaits_new_id=await awaits_new_id(self._node, patient, study.uid),
@@ -257,6 +258,16 @@ class Filing(Component):
         if patient.issuer in ("", self._node.patients.own_issuer):
             return False
         return await self._node.practice_store.has_only_other_issuers(patient.issuer)
+
+    async def _is_owner_unknown(self, study: OwnStudy) -> bool:
+        """Whether a study without an order has only results, or came only from shared AEs."""
+        node, context = self._node, self._context
+        senders = await senders_of(context, study.uid)
+        is_shared = bool(senders) and all(map(node.delivery.is_shared_here, senders))
+        marks = await context.executor.read(context.archive.marks, study.uid)
+        if not (is_shared or marks.undecided) or context.is_only_member:
+            return False
+        return not await node.additions.orders.includes(study.records[0])
 
     async def _is_from_elsewhere(self, study: OwnStudy) -> bool:
         """Whether a study has a foreign issuer, came in a file, or came long after it was made."""

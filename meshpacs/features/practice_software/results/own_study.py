@@ -35,11 +35,11 @@ class OwnStudy(Frozen):
 
 
 async def own_study(context: NodeContext, study_uid: str) -> OwnStudy | None:
-    """This clinic's part of a study; None if it has received nothing of it, or that is erased."""
+    """This clinic's part of a study; None if it has none, or only additions, or it is erased."""
     archive = context.archive
 
     def read() -> OwnStudy | None:
-        entries = archive.own_entries(study_uid)
+        entries = archive.owned_entries(study_uid)
         patients = archive.patients_of_instances([each.sop_uid for each in entries])
         records = tuple(record for record, _ in patients)
         images = {each.sop_uid for each in entries if each.modality not in NO_IMAGES}

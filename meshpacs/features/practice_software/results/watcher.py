@@ -106,7 +106,9 @@ class ResultWatcher(Component):
             is_ordered = bool(await outbox.orders(study.uid, channel))
             if not is_ordered and (channel is Channel.GDT or study.patient.issuer in others):
                 continue
-            entries = await context.executor.read(context.archive.own_entries, study.uid, since_us)
+            entries = await context.executor.read(
+                context.archive.owned_entries, study.uid, since_us
+            )
             images = sum(each.modality not in NO_IMAGES for each in entries)
             if images and (is_ordered or await self._is_new_examination(study)):
                 await outbox.add(channel, study.uid, "", now_us, images)

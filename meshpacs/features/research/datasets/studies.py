@@ -184,7 +184,7 @@ class CollectionStudies:
 
     # ------------------------------------------------------------ the reader's own instances
 
-    def receive_file(self, came_from: str, study_uid: str = "") -> InstanceReceiver:
+    def receive_from_client(self, came_from: str, study_uid: str = "") -> InstanceReceiver:
         return InstanceReceiver(
             self._executor, None, came_from=came_from, study_uid=study_uid, admit=self._admit
         )

@@ -259,6 +259,7 @@ class DiskExport(Component):
             self._leave_out(study_uid, "It must stay in this clinic.")
             return False
         manifests = await self._sources.manifests(study)
+        origin = await self._store.call(self._store.table.added_to, study_uid) or origin
 
         def write() -> bool:
             entries = study.entries()

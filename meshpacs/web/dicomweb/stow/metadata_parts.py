@@ -171,7 +171,7 @@ class MetadataStorage:
             raise Refused(Reason.MALFORMED, fault.what) from fault
 
     async def _store(self, pieces: Sequence[bytes | memoryview | BulkPart]) -> None:
-        async with self._node.receive_file(self._source, self._study_uid) as receiver:
+        async with self._node.receive_from_client(self._source, self._study_uid) as receiver:
             for piece in pieces:
                 if not isinstance(piece, BulkPart):
                     await receiver.write(memoryview(piece))

@@ -155,7 +155,7 @@ class FileStorage:
             )
         self._head = b""
         if media_type in ("", DICOM, "application/octet-stream"):
-            self._receiver = self._node.receive_file(self._source, self._study_uid)
+            self._receiver = self._node.receive_from_client(self._source, self._study_uid)
         else:
             self._report.fail(STORE_CANNOT_UNDERSTAND, f"A part is {media_type}, not {DICOM}.")
 

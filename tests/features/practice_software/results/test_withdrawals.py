@@ -37,6 +37,7 @@ from tests.features.practice_software.results.practice import (
     sent,
 )
 from tests.node.rejections.test_rejections import item, send
+from tests.node.whole_nodes import LocalMesh
 from tests.web.page.test_patients import browser
 
 ONE = "1.2.3"
@@ -219,6 +220,18 @@ async def test_a_study_from_elsewhere_is_not_sent_under_its_own_id(practice, tit
         assert await send_first(practice) == ["refused"]
         await correct(practice, ONE, None, "5")
     assert (await send_first(practice), sent(practice, "PID", 3)[-1]) == ([], "5")
+
+
+@pytest.mark.parametrize(("title", "sop_class"), [("AI", "2"), ("VIEWER", "7")])
+async def test_a_result_about_a_study_of_unknown_owner_waits_for_staff(
+    practice, tmp_path, title, sop_class
+):
+    await LocalMesh(tmp_path, practice.node.nursery).member("Sued", practice.node)
+    await practice.node.service.delivery.share(("AI",), None)
+    values = {"StudyDate": today(), "SOPClassUID": f"1.2.840.10008.5.1.4.1.1.{sop_class}"}
+    await send(practice.node, image(ONE, **values), title=title)
+    assert (await practice.settle(), practice.messages) == (["refused"], [])
+    assert (await send_first(practice), len(practice.messages)) == ([], 1)
 
 
 @pytest.mark.parametrize(("issuer", "waits"), [("", True), ("ELSEWHERE", False)])

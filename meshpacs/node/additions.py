@@ -1,0 +1,286 @@
+"""`Additions`: stores what AEs and STOW-RS clients send as own, as a copy, or as an addition.
+
+It gathers the facts for `ownership/attribution.py` without asking another clinic. An addition's
+series is marked in this node's manifest before its first instance is stored, so no member ever
+sees it as this clinic's.
+"""
+
+from collections.abc import Callable, Collection, Iterable
+from datetime import UTC, datetime, timedelta
+
+import trio
+
+from meshpacs.archive.index.added_series import Traces
+from meshpacs.archive.index.instance_header import Header
+from meshpacs.archive.index.writer import StoreOutcome, StoreResult, WrittenInstance
+from meshpacs.archive.writers.instance_writer import InstanceWriter
+from meshpacs.common.acting_user import acting_user
+from meshpacs.common.cache import Cache
+from meshpacs.common.ids import NodeId
+from meshpacs.common.instances import InstanceEntry
+from meshpacs.common.limits import MAX_STUDY_INSTANCES
+from meshpacs.common.structs import Component, Frozen
+from meshpacs.common.workers import Worker
+from meshpacs.dataset.attributes import Record, stripped_text, tag_of
+from meshpacs.mesh.fetching.fetch_services import FetchServices
+from meshpacs.mesh.fetching.manifest import AddedSeries, Owners
+from meshpacs.node.audit.audit_log import AuditLog
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.core.study_changes import LOOK_S, Changed, StudyChanges
+from meshpacs.node.erasure.erased_copies import ErasedCopies
+from meshpacs.node.ownership.attribution import Arrival, Attribution, Sender, attribute, is_image
+from meshpacs.node.ownership.holder_manifests import ask_manifests
+from meshpacs.node.ownership.ownership import OtherOwners, Ownership
+from meshpacs.node.signed_notes.store import NoteStore
+from meshpacs.node.worklist.ordered_studies import OrderedStudies
+
+CACHED_S = 30.0
+"""Seconds for which the facts about a study are reused for its next instances."""
+
+CACHED_STUDIES = 256
+
+NEW_ACQUISITION = timedelta(days=3)
+"""The age up to which an image may be a new acquisition; less than a copy stays hidden."""
+
+SOUGHT = 1_000
+"""Maximum studies whose owners are sought in the mesh."""
+
+SEEK_S, SEEK_AGAIN_S = 5.0, 600.0
+"""Seconds until members are asked about a study, and until silent ones are asked again."""
+
+IMAGE_TYPE = tag_of("ImageType")
+DATE_TIME, DATE, TIME = map(tag_of, ("AcquisitionDateTime", "AcquisitionDate", "AcquisitionTime"))
+
+
+class _Study(Frozen, kw_only=True):
+    """The facts that all instances of one series and sender share."""
+
+    is_own: bool
+    others: OtherOwners
+    sender: Sender
+    acquisitions: Collection[str]
+    """The moments at which the images of the copy were acquired."""
+
+
+class Additions(Component):
+    """Synchronous methods are for trio's worker threads."""
+
+    _context: NodeContext
+    _services: FetchServices
+    _notes: NoteStore
+    _ownership: Ownership
+    _erased: ErasedCopies
+    _audit: AuditLog
+    orders: OrderedStudies
+    _is_shared: Callable[[str], bool]
+    """Whether this clinic shares the AE with this title."""
+    _kept_inside: Callable[[], Collection[str]]
+
+    def __post_init__(self) -> None:
+        self._manifests, notes = self._services.manifest_store, self._notes
+        self._own = Cache[frozenset[str]](CACHED_STUDIES, CACHED_S, lambda: notes.withdrawals)
+        """The studies that have just got an own image, each with its added series."""
+        self._studies = Cache[_Study](MAX_STUDY_INSTANCES, CACHED_S, lambda: notes.table.revision)
+        self._changes = StudyChanges(self._context.executor, self._note_changed)
+        self._sought: dict[str, float] = {}
+        """The studies with undecided series, each with the time at which to ask the members."""
+        self.workers = (
+            Worker("additions", self._changes.poll, LOOK_S),
+            Worker("undecided_results", self._seek_owners, SEEK_S, prepare=self._resume),
+        )
+
+    # ------------------------------------------------------------ on receipt
+
+    def commit(self, calling_ae: str | None, writer: InstanceWriter) -> StoreResult:
+        """Store an instance like `InstanceWriter.commit`. A STOW-RS client has no `calling_ae`."""
+        if (unchanged := writer.finish()) is not None:
+            return unchanged
+        written, context = writer.written, self._context
+        assert written is not None, "it is finished"
+        uid, entry = written.header.study_uid, written.entry
+        added = self._own.get(uid)
+        if added is not None and entry.series_uid not in added:
+            return writer.store()
+        traces = context.archive.traces(uid, entry.sop_uid)
+        is_plain = not (any(traces) or self._is_shared(calling_ae or "") or self._has_notes(uid))
+        if is_plain and is_image(entry):  # as `attribute` decides, without gathering the facts
+            return self._store_own(writer, written, traces)
+        study = self._study(written.header, calling_ae, traces)
+        match attribute(self._arrival(written, study, traces)):
+            case Attribution.OWN:
+                return self._store_own(writer, written, traces)
+            case Attribution.COPY if self._is_hidden(uid, study.others.versions):
+                return StoreResult(StoreOutcome.UNCHANGED, entry, uid)
+            case Attribution.COPY:
+                return writer.store_as_copy()
+            case Attribution.ADDITION:
+                return self._store_addition(writer, written, study.others.versions)
+            case Attribution.UNDECIDED:
+                if not any(entry.series_uid in some for some in context.archive.marks(uid)):
+                    self._manifests.mark(uid, [AddedSeries(entry.series_uid, ())])
+                return writer.store()
+
+    def claim(self, header: Header, _entry: InstanceEntry) -> None:
+        """Make the series of an imported instance this clinic's own, if it is marked."""
+        if any(header.series_uid in some for some in self._context.archive.marks(header.study_uid)):
+            self._manifests.mark(header.study_uid, own=[header.series_uid])
+
+    def _store_own(
+        self, writer: InstanceWriter, written: WrittenInstance, traces: Traces
+    ) -> StoreResult:
+        uid, stamp = written.header.study_uid, self._own.stamp()
+        added = self._claim_examination(written) if traces.has_marks else frozenset[str]()
+        result = writer.store()
+        if is_image(written.entry):
+            self._own.add(uid, added, 1, stamp)
+        return result
+
+    def _claim_examination(self, written: WrittenInstance) -> frozenset[str]:
+        """Unmark the series that are part of an own examination; return the remaining additions.
+
+        A modality may send its dose report before its images.
+        """
+        archive, uid = self._context.archive, written.header.study_uid
+        marks = archive.marks(uid)
+        own = {written.header.series_uid, *marks.undecided}
+        if marks.added and is_image(written.entry):
+            senders, entries = archive.senders(uid), archive.own_entries(uid)
+            own |= {e.series_uid for e in entries if senders.get(e.sop_uid) == written.came_from}
+        self._manifests.mark(uid, own=own)
+        return marks.added - own
+
+    def _store_addition(
+        self, writer: InstanceWriter, written: WrittenInstance, owners: Owners
+    ) -> StoreResult:
+        uid, entry, hidden = written.header.study_uid, written.entry, self._context.archive.hidden
+        mark = AddedSeries(entry.series_uid, owners)
+        self._manifests.mark(uid, [mark])
+        if not self._is_hidden(uid, owners):
+            return writer.store()
+        trio.from_thread.run(self._notes.name_study, uid)
+        with hidden.adding:
+            self._manifests.mark(uid, [mark], hidden=[entry])
+            hidden.add(self._notes.digest(uid).hex(), writer)
+        trio.from_thread.run_sync(self._erased.apply_soon)
+        return StoreResult(StoreOutcome.STORED, entry, uid)
+
+    def _has_notes(self, study_uid: str) -> bool:
+        return bool(self._notes.table.notes.erasures(self._notes.digest(study_uid)))
+
+    def _is_hidden(self, study_uid: str, owners: Owners) -> bool:
+        """Whether each of these owners has erased or restricted a study."""
+        is_withdrawn = self._manifests.is_withdrawn
+        return bool(owners) and all(is_withdrawn(study_uid, *owner) for owner in owners)
+
+    # ------------------------------------------------------------ the facts
+
+    def _arrival(self, written: WrittenInstance, study: _Study, traces: Traces) -> Arrival:
+        record, others = written.header.record, study.others
+        oldest = datetime.fromtimestamp(self._context.clock.wall_s(), UTC) - NEW_ACQUISITION
+        moment = _acquired(record)
+        return Arrival(
+            entry=written.entry,
+            sender=study.sender,
+            is_own_study=study.is_own,
+            has_other_owner=bool(others.versions),
+            modalities=others.modalities,
+            is_known=traces.is_staged or written.header.sop_uid in others.sop_uids,
+            is_derived=stripped_text(record, IMAGE_TYPE) == "DERIVED",
+            is_new_acquisition=moment >= f"{oldest:%Y%m%d}" and moment not in study.acquisitions,
+        )
+
+    def _study(self, header: Header, calling_ae: str | None, traces: Traces) -> _Study:
+        uid, stamp = header.study_uid, self._studies.stamp()
+        key = uid, header.series_uid, calling_ae, traces
+        if (study := self._studies.get(key)) is not None:
+            return study
+        others = self._ownership.others(uid)
+        is_own = self._ownership.is_own_study(uid, header.series_uid) or trio.from_thread.run(
+            self.orders.includes, header.record
+        )
+        is_foreign = not is_own and bool(others.versions or traces.is_staged)
+        sender = self._sender(uid, calling_ae, others, is_foreign=is_foreign)
+        records = self._context.archive.copied_records(uid) if is_foreign else ()
+        study = _Study(
+            is_own=is_own, others=others, sender=sender, acquisitions={*map(_acquired, records)}
+        )
+        weight = MAX_STUDY_INSTANCES // CACHED_STUDIES + len(others.sop_uids)
+        self._studies.add(key, study, weight, stamp)
+        return study
+
+    def _sender(
+        self, uid: str, calling_ae: str | None, others: OtherOwners, *, is_foreign: bool
+    ) -> Sender:
+        if calling_ae is None:
+            # An upload to the wrong clinic is erased there, and must then be stored here.
+            is_erased = self._is_hidden(uid, others.versions) and not self._ownership.restricting(
+                uid
+            )
+            has_study = not is_erased or self._audit.was_sent(uid, acting_user().name)
+        elif self._is_shared(calling_ae):
+            return Sender.SHARED
+        else:
+            has_study = is_foreign and self._audit.was_sent(uid, calling_ae)
+        return Sender.WORKSTATION if has_study else Sender.MODALITY
+
+    # ------------------------------------------------------------ results that came first
+
+    async def _resume(self) -> None:
+        archive = self._context.archive
+        await self._note_undecided(
+            await self._context.executor.read(archive.undecided_studies, SOUGHT)
+        )
+
+    async def _note_changed(self, changed: Changed) -> None:
+        if changed:
+            undecided = self._context.archive.undecided_studies
+            await self._note_undecided(
+                await self._context.executor.read(undecided, len(changed), changed)
+            )
+
+    async def _note_undecided(self, study_uids: Iterable[str]) -> None:
+        for uid in study_uids:
+            if not await self._context.executor.write(self._decide, uid):
+                self._sought[uid] = trio.current_time() + SEEK_S
+                if len(self._sought) > SOUGHT:
+                    del self._sought[next(iter(self._sought))]
+
+    async def _seek_owners(self) -> None:
+        """Get the manifests of one study that has only results here, as no copy may ever come."""
+        context, now_s = self._context, trio.current_time()
+        due = (uid for uid, due_s in reversed(self._sought.items()) if due_s <= now_s)
+        if (uid := next(due, None)) is None:
+            return
+        self._sought[uid], silent = now_s + SEEK_AGAIN_S, set[NodeId]()
+        if context.other_archives() and await context.executor.read(self._is_sought, uid):
+            located = await self._services.locate(uid)
+            asked = await ask_manifests(context, self._manifests, uid, located.holders, own=False)
+            silent = {*located.unheard, *located.holders} - asked.keys()
+        if await context.executor.write(self._decide, uid) or not silent:
+            self._sought.pop(uid, None)
+
+    def _is_sought(self, study_uid: str) -> bool:
+        undecided = self._context.archive.marks(study_uid).undecided
+        return bool(undecided) and study_uid not in self._kept_inside()
+
+    def _decide(self, study_uid: str) -> bool:
+        """Attribute a study's undecided series; False if its examination is still unknown."""
+        archive = self._context.archive
+        if not (undecided := archive.marks(study_uid).undecided):
+            return True
+        if self._ownership.is_own_study(study_uid):
+            self._manifests.mark(study_uid, own=undecided)
+        elif (others := self._ownership.others(study_uid)).modalities:
+            self._manifests.mark(study_uid, [AddedSeries(e, others.versions) for e in undecided])
+        else:
+            return False
+        archive.note_changed([study_uid])
+        self._context.revision.advance()
+        return True
+
+
+def _acquired(record: Record) -> str:
+    """The date and time of an image's acquisition, to the second; empty without a date."""
+    date = stripped_text(record, DATE)
+    moment = date + stripped_text(record, TIME) if date else stripped_text(record, DATE_TIME)
+    return moment[: len("YYYYMMDDhhmmss")]

@@ -1,0 +1,111 @@
+"""Decides whose instance it is that an AE or a STOW-RS client has sent (PROTOCOL 11.11).
+
+Ownership comes first: in doubt an image is this clinic's, because another clinic's erasure must
+never remove an examination that was made here.
+"""
+
+from enum import Enum, auto
+
+from meshpacs.common.instances import InstanceEntry
+from meshpacs.common.structs import Frozen
+from meshpacs.query.coverage import NO_IMAGES
+
+STORAGE = "1.2.840.10008.5.1.4.1.1."
+
+CAPTURES = f"{STORAGE}7."
+"""The family of the Secondary Capture SOP classes (PS3.4 B.5)."""
+
+RESULTS = tuple(f"{STORAGE}{family}." for family in ("11", "30", "66", "67", "88", "91", "104"))
+"""Families of SOP classes that describe images: presentation states, parametric maps, segmentations
+and registrations, value maps, structured reports, annotations and documents."""
+
+RESULT_MODALITIES = NO_IMAGES | {"RTSTRUCT"}
+
+CAPTURED_MODALITIES = frozenset(
+    {"BMD", "CR", "DX", "ECG", "ES", "GM", "IO", "OP", "PX", "RF", "US", "XA", "XC"}
+)
+"""Modalities that may store their examinations as Secondary Capture, as frame grabbers do."""
+
+
+class Attribution(Enum):
+    OWN = auto()
+    COPY = auto()
+    """Another clinic's instance has come back."""
+    ADDITION = auto()
+    """A new instance that belongs to the owners of its study."""
+    UNDECIDED = auto()
+    """A result whose examination is unknown. It is this clinic's until that is found elsewhere."""
+
+
+class Sender(Enum):
+    MODALITY = auto()
+    """An AE that has not got the study from this node, so it cannot be returning it."""
+    WORKSTATION = auto()
+    """An AE that has got the study from this node, or a STOW-RS client."""
+    SHARED = auto()
+    """An AE to which other clinics can send their studies."""
+
+
+class Arrival(Frozen, kw_only=True):
+    """The facts about a received instance."""
+
+    entry: InstanceEntry
+    sender: Sender
+    is_own_study: bool
+    """This clinic has ordered or performed the study, or owns images of it."""
+    has_other_owner: bool
+    """A manifest, restriction or erasure says that the study is another clinic's."""
+    modalities: frozenset[str]
+    """The modalities of the other clinics' images; empty if none are known."""
+    is_known: bool
+    """The instance is here as a copy, or another clinic's manifest lists it."""
+    is_derived: bool
+    """Its Image Type begins with DERIVED."""
+    is_new_acquisition: bool
+    """It was acquired lately, and not at the same moment as an image of the copy."""
+
+
+def attribute(arrival: Arrival) -> Attribution:
+    if arrival.is_own_study:
+        return Attribution.OWN
+    if arrival.sender is Sender.MODALITY:
+        return _from_modality(arrival)
+    if arrival.is_known:
+        return Attribution.COPY
+    if is_image(arrival.entry) and _is_acquired(arrival):
+        return Attribution.OWN
+    return Attribution.ADDITION if arrival.has_other_owner else Attribution.UNDECIDED
+
+
+def _from_modality(arrival: Arrival) -> Attribution:
+    """A modality may send one examination to two nodes, and the other's copy may be here first."""
+    if is_image(arrival.entry):
+        return Attribution.OWN
+    if not arrival.modalities:  # the whole examination may be a document, as of an ECG
+        return Attribution.UNDECIDED
+    return Attribution.COPY if arrival.is_known else Attribution.ADDITION
+
+
+def _is_acquired(arrival: Arrival) -> bool:
+    """Whether a new image from an AE that gets other clinics' studies is an examination."""
+    is_shared = arrival.sender is Sender.SHARED
+    is_processed = arrival.is_derived or _is_capture(arrival.entry)
+    if not arrival.has_other_owner:
+        return not (is_shared and is_processed)
+    if arrival.modalities and arrival.entry.modality not in {*arrival.modalities, "OT"}:
+        return True
+    if is_shared:  # programs copy the Image Type of their input
+        return arrival.is_new_acquisition and not is_processed
+    # Once the manifests are deleted, a returned original cannot be recognized by its UID.
+    return arrival.is_new_acquisition or (bool(arrival.modalities) and not is_processed)
+
+
+def is_image(entry: InstanceEntry) -> bool:
+    """Whether an instance is of a kind that modalities acquire, such as an image or a waveform."""
+    if _is_capture(entry):
+        return entry.modality in CAPTURED_MODALITIES
+    return not (f"{entry.sop_class}.".startswith(RESULTS) or entry.modality in RESULT_MODALITIES)
+
+
+def _is_capture(entry: InstanceEntry) -> bool:
+    return f"{entry.sop_class}.".startswith(CAPTURES)

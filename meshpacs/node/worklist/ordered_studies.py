@@ -1,0 +1,63 @@
+"""`OrderedStudies`: says whether this clinic has ordered, scheduled or performed a study."""
+
+from collections.abc import Awaitable, Callable, Iterable
+from typing import NamedTuple
+
+import trio
+
+from meshpacs.common.structs import Component
+from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Record, stripped_text
+from meshpacs.node.core.home import Home
+from meshpacs.node.patients.person import patient_in
+from meshpacs.node.patients.views import StudyPatient
+from meshpacs.node.worklist.entry_files import entry_files
+from meshpacs.node.worklist.performed_steps import PerformedSteps
+from meshpacs.node.worklist.practice_store import PracticeStore
+from meshpacs.query.order import ACCESSION
+from meshpacs.query.same_person import Ids, compare
+
+
+class OrderedStudy(NamedTuple):
+    study_uid: str
+    accession: str
+    patient: StudyPatient
+
+    @classmethod
+    def of(cls, record: Record) -> "OrderedStudy":
+        uid, accession = stripped_text(record, STUDY_INSTANCE_UID), stripped_text(record, ACCESSION)
+        return cls(uid, accession, patient_in(record))
+
+
+class OrderedStudies(Component):
+    _home: Home
+    _practice: PracticeStore
+    _performed: PerformedSteps
+
+    def __post_init__(self) -> None:
+        self.in_worklist_folder: Callable[[], Awaitable[Iterable[OrderedStudy]]] | None = None
+        """Reads the worklist files of other programs. The DICOM server sets it."""
+
+    async def includes(self, instance: Record) -> bool:
+        """Whether an order has the instance's study, or its accession number and its patient.
+
+        Accession numbers and Patient IDs alone say nothing, as other clinics use the same ones.
+        """
+        uid, accession, patient = OrderedStudy.of(instance)
+        if await self._performed.of_studies([uid]):
+            return True
+        placed = await self._practice.orders_for(uid, accession)
+        entries = await trio.to_thread.run_sync(entry_files, self._home)
+        orders = [
+            *(OrderedStudy(e.study_uid, e.accession, e.patient) for e in placed if not e.cancelled),
+            *(OrderedStudy(e.study_uid, e.accession, e.patient) for e in entries),
+            *(await self.in_worklist_folder() if self.in_worklist_folder else ()),
+        ]
+        return any(
+            order.study_uid == uid
+            or (
+                accession
+                and (order.accession, order.patient.number) == (accession, patient.number)
+                and not compare(order.patient, patient, Ids.LINKED).is_other
+            )
+            for order in orders
+        )

@@ -1,0 +1,292 @@
+"""What a clinic receives for another clinic's study belongs to that study."""
+
+import io
+import sqlite3
+from contextlib import closing
+
+import pydicom
+import pytest
+import trio
+
+from meshpacs.common.acting_user import ActingUser
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.instances import InstanceReference
+from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID, PATIENT_NAME, Level, first_text
+from meshpacs.dataset.part10 import file_meta_of
+from meshpacs.dataset.uids import IMPLICIT_LITTLE
+from meshpacs.features.practice_software.results.own_study import own_study
+from meshpacs.mesh.signed_notes.study_notes import parts_of
+from meshpacs.node import additions
+from meshpacs.node.audit.messages import Event
+from meshpacs.node.backup.backup import back_up
+from meshpacs.node.backup.restore import restore
+from meshpacs.node.core.home import Home
+from meshpacs.node.erasure import erased_copies, older_holders, restricted_copies
+from meshpacs.node.worklist.entry_files import write_entry
+from meshpacs.query.query import Query
+from tests.mesh.fetching.fetch_nodes import CT, STUDY, instance
+from tests.node.erasure.test_erasure_plan import hidden
+from tests.node.erasure.test_erasures import held, pass_a_week
+from tests.node.replication.test_replicator import COPYING
+from tests.node.whole_nodes import local_mesh
+from tests.waiting import until
+
+pytestmark = pytest.mark.expensive
+
+IMAGES = instance(1), instance(2)
+LETTER = instance(1, series="8", modality="DOC", sop_class="1.2.840.10008.5.1.4.1.1.104.1")
+
+
+@pytest.fixture(autouse=True)
+def short_pauses(monkeypatch):
+    monkeypatch.setattr(additions, "SEEK_S", 0.1)
+    monkeypatch.setattr(erased_copies, "POSTPONED_S", 0.1)
+    monkeypatch.setattr(restricted_copies, "LOOK_S", 0.1)
+
+
+def capture(number=1):
+    return instance(number, series="9", modality="OT", sop_class="1.2.840.10008.5.1.4.1.1.7")
+
+
+def changed(file, syntax="", **values):
+    data, out = pydicom.dcmread(io.BytesIO(file)), io.BytesIO()
+    data.update(values)
+    data.file_meta.TransferSyntaxUID = syntax or data.file_meta.TransferSyntaxUID
+    data.save_as(out)
+    return out.getvalue()
+
+
+async def store(node, title, *files):
+    for file in files:
+        meta = file_meta_of(file)
+        announced = meta.media_class, meta.media_uid, meta.transfer_syntax, title
+        async with node.service.receive_instance(*announced) as receiver:
+            await receiver.write(memoryview(file)[meta.offset :])
+            await receiver.commit()
+
+
+async def two_clinics(mesh, *, with_copy=True):
+    """North has a CT, and South shares the AE `AI`."""
+    north = await mesh.founder("North", issuer="N")
+    south = await mesh.member("South", north, issuer="S")
+    await south.service.delivery.share(("AI",), None)
+    await store(north, "CT1", *IMAGES)
+    if with_copy:
+        await south.fetch(STUDY)
+    return north, south
+
+
+def owned(node):
+    """The number of instances of each owner, as a node sees it."""
+    parts = node.service.ownership.parts(STUDY)
+    return {node.context.name_of(owner): len(part) for owner, part in parts.items()}
+
+
+def shown(node, tag=ISSUER_OF_PATIENT_ID):
+    queries = (Query(level, ((tag, ()),)) for level in (Level.PATIENT, Level.STUDY))
+    return {first_text(r.record, tag) for q in queries for r in node.context.archive.search(q).rows}
+
+
+async def erase(node, **part):
+    await node.service.erasures.erase(STUDY, "requested", confirmed=True, **part)
+
+
+async def test_an_addition_gives_its_receiver_no_right_and_no_patient(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        north, south = await two_clinics(mesh)
+        east = await mesh.member("East", north, issuer="E")
+        await store(south, "VIEWER", capture())
+        await store(south, "CT2", instance(1, study="1.2.3"))
+        await south.service.restrictions.restrict("7")
+        await south.service.change_settings({"readers.consent": "opt-in"})
+        await east.fetch(STUDY)
+        assert owned(south) == owned(east) == {"North": 3}
+        assert (held(east), shown(east)) == (3, {"N"})
+        assert await own_study(south.context, STUDY) is None
+        with pytest.raises(LocalFault, match="owned by North"):
+            await erase(south)
+        with pytest.raises(LocalFault, match="North"):
+            await south.service.patient_corrections.correct(
+                STUDY, "", {PATIENT_NAME: "Muster^Anne"}, confirmed=True
+            )
+        await erase(north)
+        await until(lambda: hidden(south) == hidden(east) == 3)
+        await north.service.erasures.stop(STUDY)
+        await until(lambda: held(south) == held(east) == 3)
+        await erase(north, series=[f"{STUDY}.9"])
+        await until(lambda: held(south) == held(east) == 2)
+
+
+async def test_a_result_that_is_sent_again_with_another_name_renames_nobody(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        north, south = await two_clinics(mesh)
+        await store(south, "AI", capture(), changed(capture(), PatientName="Muster^Anne"))
+        await south.service.corrections.publish()
+        with pytest.raises(LocalFault, match="owned by North"):
+            await south.service.corrections.use(STUDY, newer=True)
+        assert shown(south, PATIENT_NAME) == {"Muster^Anna"}
+        await erase(north)
+        await until(lambda: hidden(south) == 4 and not held(south))
+
+
+@pytest.mark.parametrize("is_evicted", [False, True])
+async def test_returned_images_stay_copies_and_can_be_committed(tmp_path, is_evicted):
+    async with local_mesh(tmp_path) as mesh:
+        north, south = await two_clinics(mesh)
+        south.service.audit.note(Event.OPENED, STUDY, user=ActingUser("VIEWER"))
+        if is_evicted:
+            await south.service.audit.write()
+            await south.service.deletion.delete(STUDY, confirmed=True)
+        await store(south, "VIEWER", *IMAGES, changed(IMAGES[0], IMPLICIT_LITTLE))
+        async with south.service.receive_from_client("a client") as receiver:
+            await receiver.write(memoryview(IMAGES[1]))
+            await receiver.commit()
+        assert (owned(south), shown(south)) == ({"North": 2}, {"N"})
+        assert not south.context.archive.conflicts()
+        check, image = south.service.commitment_check, InstanceReference(CT, f"{STUDY}.1.1")
+        assert await check.commitment_result(image, reread=True) == "committed"
+        await erase(north)
+        await until(lambda: not held(south))
+        await store(south, "AI", *IMAGES, capture())
+        assert not held(south)
+        assert await check.commitment_result(image, reread=True) == "absent"
+
+
+async def test_no_erasure_removes_an_examination_that_a_modality_has_sent_to_two_nodes(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        north, south = await two_clinics(mesh)
+        await store(south, "AI", capture())
+        await store(south, "CT1", LETTER, *IMAGES)
+        await erase(north)
+        await until(lambda: hidden(south) == 1)
+        assert (held(south), owned(south)) == (3, {"South": 3})
+
+
+async def test_all_of_a_study_that_was_scheduled_here_is_own(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        _, south = await two_clinics(mesh)
+        south.home.scheduled.mkdir(exist_ok=True)
+        entry = {
+            "PatientID": "7", "PatientName": "Muster^Anna", "PatientBirthDate": "",
+            "AccessionNumber": "A1", "StudyInstanceUID": STUDY,
+            "ScheduledProcedureStepSequence": [{"ScheduledProcedureStepStartDate": "20260101"}],
+        }  # fmt: skip
+        write_entry(south.home.scheduled / "entry.json", entry)
+        await store(south, "AI", capture(), *IMAGES)
+        assert owned(south) == {"North": 2, "South": 3}
+
+
+async def test_imports_stay_own_beside_an_addition_and_their_erasure_spares_it(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        north, south = await two_clinics(mesh)
+        await south.take_in(tmp_path / "letter", {"1": LETTER})
+        await store(south, "AI", capture())
+        assert owned(south) == {"North": 3, "South": 1}
+        await erase(south)
+        await north.fetch(STUDY)
+        assert held(south) == held(north) == 3
+        await south.take_in(tmp_path / "capture", {"1": capture()})
+        assert owned(south) == {"North": 2, "South": 1}
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+async def test_only_the_owner_gets_additions_to_a_restricted_study(
+    tmp_path, monkeypatch, is_deleted
+):
+    async with local_mesh(tmp_path) as mesh:
+        north, south = await two_clinics(mesh)
+        await store(south, "AI", capture(1))
+        await north.service.restrictions.restrict("7")
+        await until(lambda: hidden(south) == held(north) == 3)
+        if is_deleted:
+            await pass_a_week(south, monkeypatch)
+            assert not hidden(south)
+        for number in 2, 3:
+            await store(south, "AI", capture(number), *IMAGES)
+            assert not held(south)
+            await until(lambda count=2 + number: held(north) == count)
+        assert owned(north) == {"North": 5}
+
+
+async def test_a_result_at_a_node_without_a_copy_follows_the_owner_once_that_is_on(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        north, south = await two_clinics(mesh, with_copy=False)
+        await north.stop()
+        await store(south, "VIEWER", capture())
+        assert owned(south) == {"South": 1}
+        await south.stop()
+        await north.start()
+        await south.start()
+        await until(lambda: owned(south) == {"North": 3})
+        assert shown(south) == {"N"}
+        await erase(north)
+        await until(lambda: not held(south))
+
+
+@pytest.mark.parametrize("event", ["rebuild", "restore", "update"])
+async def test_the_mark_is_kept_without_any_other_clinic(tmp_path, event):
+    async with local_mesh(tmp_path) as mesh:
+        north, south = await two_clinics(mesh)
+        await north.stop()
+        await store(south, "AI", capture())
+        await south.stop()
+        index = south.home.archive / "index.sqlite"
+        if event == "rebuild":
+            index.unlink()
+        elif event == "restore":
+            (backup := tmp_path / "backup").mkdir()
+            await trio.to_thread.run_sync(back_up, south.home, backup, lambda *_: None)
+            south.home = Home(tmp_path / "restored")
+            await trio.to_thread.run_sync(restore, backup, south.home, lambda *_: None)
+        else:
+            with closing(sqlite3.connect(index)) as con:
+                con.executescript("DROP TABLE added_series; DELETE FROM facts WHERE name = 'marks'")
+        await south.start()
+        assert (held(south), owned(south), shown(south)) == (3, {"North": 3}, {"N"})
+
+
+async def test_the_owners_successor_gets_the_additions(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        north = await mesh.founder("North")
+        old, south = [await mesh.member(name, north) for name in ("Old", "South")]
+        await store(old, "CT1", *IMAGES)
+        await south.fetch(STUDY)
+        await old.stop()
+        await north.service.membership.revoke("Old")
+        await store(south, "VIEWER", capture())
+        await north.service.handovers.offer("Old", "North")
+        await until(lambda: owned(south) == {"North": 3})
+        await erase(north)
+        await until(lambda: hidden(south) == 3)
+
+
+@pytest.mark.parametrize("is_owner_on", [True, False])
+async def test_an_addition_is_copied_to_the_holders_of_the_studys_owner(tmp_path, is_owner_on):
+    async with local_mesh(tmp_path) as mesh:
+        north = await mesh.founder("North", **COPYING, copies_members=("Hub",))
+        hub, west = [await mesh.member(name, north, **COPYING) for name in ("Hub", "West")]
+        south = await mesh.member("South", north, **COPYING, copies_members=("West",))
+        await south.service.change_settings({"readers.browse": ("West",)})
+        await store(north, "CT1", *IMAGES)
+        await until(lambda: held(hub) == 2)
+        await south.fetch(STUDY)
+        if not is_owner_on:
+            await north.stop()
+        await store(south, "VIEWER", capture())
+        await until(lambda: held(hub) == 3)
+        assert (owned(hub), held(west)) == ({"North": 3}, 0)
+        assert not await south.service.copies.studies_from([south.context.node])
+
+
+async def test_the_receiver_repeats_an_erasure_only_for_older_releases(tmp_path, monkeypatch):
+    monkeypatch.setattr(older_holders, "ADDITIONS_SINCE", (999,))
+    monkeypatch.setattr(older_holders, "LOOK_S", 0.1)
+    async with local_mesh(tmp_path) as mesh:
+        north, south = await two_clinics(mesh)
+        await store(south, "AI", capture())
+        await erase(north)
+        notes = north.service.stores.notes
+        (repeated,) = await until(lambda: notes.table.notes.repeated(notes.digest(STUDY)))
+        assert len(parts_of(repeated.note)) == len(await north.service.erasure_list.erasures()) == 1
+        await north.service.erasures.stop(STUDY)
+        await until(lambda: notes.table.notes.ends(repeated) and held(south) == 3)
