@@ -162,6 +162,16 @@ async def test_no_erasure_removes_an_examination_that_a_modality_has_sent_to_two
         assert (held(south), owned(south)) == (3, {"South": 3})
 
 
+async def test_an_erased_own_study_that_is_stored_again_is_no_addition_to_an_attachment(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        north, south = await two_clinics(mesh)
+        await south.take_in(tmp_path / "letter", {"1": LETTER})
+        await north.service.delivery.share(("ROUTER",), None)
+        await erase(north)
+        await store(north, "ROUTER", *IMAGES)
+        assert owned(north) == {"North": 2, "South": 1}
+
+
 async def test_all_of_a_study_that_was_scheduled_here_is_own(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         _, south = await two_clinics(mesh)

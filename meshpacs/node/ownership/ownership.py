@@ -113,8 +113,13 @@ class Ownership:
             if share.entries and not self.is_ours(share.origin)
         ]
         examined = [each for each in listed if _modalities([each]) - NOT_READ]
+        is_left = any(self._left(study_uid, e.origin, e.entries, e.version) for e in examined)
+        if not is_left and self._has_had_images(study_uid):  # it is being stored again
+            return OtherOwners(versions=(), modalities=frozenset(), sop_uids=frozenset())
         versions = {} if examined else self._withdrawing(study_uid)
-        for each in () if versions else examined or listed:
+        if not (examined or versions or self.owns(study_uid)):  # a study without images
+            examined = listed
+        for each in examined:
             versions[each.origin] = max(each.version, versions.get(each.origin, 0))
         for origin in self.restricting(study_uid) & versions.keys():
             if not self.is_restriction_erased(origin, study_uid):  # it was stored again
@@ -122,9 +127,16 @@ class Ownership:
                 versions[origin] = max(versions[origin], erasure.version + 1)
         return OtherOwners(
             versions=tuple(sorted(versions.items()))[:MAX_OWNERS],
-            modalities=_modalities(examined),
+            modalities=_modalities(examined) - NOT_READ,
             sop_uids=frozenset(entry.sop_uid for each in stored for entry in each.entries),
         )
+
+    def _has_had_images(self, study_uid: str) -> bool:
+        """Whether this clinic's manifests list own images of a study, even erased ones."""
+        stored = (each for each in self._manifests.stored(study_uid) if self.is_ours(each.origin))
+        own = [share for each in stored for share in shares(each) if share.origin == each.origin]
+        is_undecided = bool(self._context.archive.marks(study_uid).undecided)
+        return bool(_modalities(own) - NOT_READ) and not is_undecided
 
     def _withdrawing(self, study_uid: str) -> dict[NodeId, int]:
         """The other origins that have erased or restricted all of their part of a study."""
