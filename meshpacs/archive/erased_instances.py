@@ -25,7 +25,7 @@ from meshpacs.archive.files.blob_store import COPY_BYTES, BlobName
 from meshpacs.archive.index.database import IndexTransaction
 from meshpacs.archive.index.instance_header import header_of, unpack
 from meshpacs.archive.index.reader import is_uploaded
-from meshpacs.archive.index.writer import add_row
+from meshpacs.archive.index.writer import add_row, choose_study_attributes
 from meshpacs.archive.writers.instance_writer import InstanceWriter
 from meshpacs.common import disk
 from meshpacs.common.clock import wall_us
@@ -145,6 +145,11 @@ class ErasedInstances:
                 (study_uid, NEVER_US if at_us is None else at_us, now),
             )
             con.execute(
+                "DELETE FROM returned_instances WHERE sop_uid IN"  # noqa: S608
+                f" (SELECT sop_uid FROM instances {of_study} AND arrived_us = 0)",
+                (study_uid,),
+            )
+            con.execute(
                 "UPDATE conflicts SET arrived_us = 0 WHERE arrived_us > ?2"  # noqa: S608
                 f" AND sop_uid IN (SELECT sop_uid FROM instances {of_study})",
                 (study_uid, now),
@@ -197,6 +202,7 @@ class ErasedInstances:
             )
             tx.con.executemany(f"DELETE {one}", lost)
             recount_study(tx, study_uid)
+            choose_study_attributes(tx, study_uid)
             if not tx.con.execute(
                 "SELECT 1 FROM losses WHERE study_uid = ?", (study_uid,)
             ).fetchone():

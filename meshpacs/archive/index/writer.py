@@ -7,20 +7,24 @@ the second is kept inactive as a conflict, which `meshpacs conflicts` shows.
 Patients are told apart by PatientID, its issuer and the name. Two names with one PatientID are two
 patients, because wrongly merged patients hide one of them and wrongly split ones do not. Instances
 of one study with the same PatientID and issuer are one study, even if the name is spelled in two
-ways or one of them lacks PatientID or issuer. Each patient and study attribute comes from the first
-instance that has it, the series attributes from the series' first instance. A study whose instances
-have two PatientIDs, or are of two people (`same_person.py`), is two rows. Without a PatientID every
-study has its own patient.
+ways or one of them lacks PatientID or issuer. A study whose instances have two PatientIDs, or are
+of two people (`same_person.py`), is two rows. Without a PatientID every study has its own patient.
+
+Each patient attribute comes from the first instance that has it, the series attributes from the
+series' first instance. The study attributes come from its images (`query/study_attributes.py`).
 """
 
 from contextlib import suppress
 from enum import StrEnum
 from functools import lru_cache, partial
 from pathlib import Path
+from typing import NamedTuple
 
 from meshpacs.archive.files.blob_store import BlobName, BlobStore
+from meshpacs.archive.index import study_values
 from meshpacs.archive.index.database import IndexTransaction
 from meshpacs.archive.index.instance_header import TAGS, Header, pack, unpack
+from meshpacs.archive.index.returned_instances import HAS_RETURNED, note_returned
 from meshpacs.archive.index.sort_keys import write_sort_keys
 from meshpacs.archive.index.stored_corrections import corrected_header
 from meshpacs.common.clock import wall_us
@@ -34,6 +38,7 @@ from meshpacs.dataset.dates import DAY_US, parse_da
 from meshpacs.dataset.person_names import fold_name
 from meshpacs.dataset.uids import KEY_OBJECT_SELECTION
 from meshpacs.query.same_person import Ids, compare_records
+from meshpacs.query.study_attributes import study_attributes
 
 STUDY_DATE = 0x0008_0020
 BIRTH_DATE = 0x0010_0030
@@ -167,6 +172,12 @@ def has_size(path: Path, size: int) -> bool:
         return False
 
 
+_KNOWN = (
+    f"SELECT content, EXISTS (SELECT 1 FROM losses WHERE sop_uid = :sop_uid), {HAS_RETURNED}"  # noqa: S608
+    " FROM (SELECT 1) LEFT JOIN instances ON sop_uid = :sop_uid"
+)
+
+
 def add_row(
     tx: IndexTransaction, header: Header, content: int, *, own: bool, came_from: str
 ) -> StoreOutcome:
@@ -174,11 +185,11 @@ def add_row(
     if own and header.sop_class == KEY_OBJECT_SELECTION:
         row = header.sop_uid, header.study_uid, came_from
         tx.con.execute("INSERT OR IGNORE INTO key_objects VALUES (?, ?, ?)", row)
-    held, lost = tx.con.execute(
-        "SELECT content, EXISTS (SELECT 1 FROM losses WHERE sop_uid = ?1)"
-        " FROM (SELECT 1) LEFT JOIN instances ON sop_uid = ?1",
-        (header.sop_uid,),
+    held, lost, has_returned = tx.con.execute(
+        _KNOWN, {"sop_uid": header.sop_uid, "study_uid": header.study_uid, "content": content}
     ).fetchone()
+    if own and has_returned and held in (None, content):
+        note_returned(tx.con, header, content, came_from)
     if held is None:
         if lost and not own:  # a fetched copy restores a lost own instance
             query = "SELECT 1 FROM losses JOIN contents USING (root) WHERE sop_uid = ?"
@@ -252,7 +263,9 @@ def add_to_series(tx: IndexTransaction, header: Header) -> int:
 
     The series, study and patient are added if they are missing.
     """
-    study, series, modalities, classes = _find_study(tx, header)
+    found = _find_study(tx, header)
+    row = found or _StudyRow(_add_study(tx, header))
+    study, series = row.study, row.series
     con, new_series = tx.con, series is None
     if new_series:
         series = con.execute(
@@ -269,19 +282,59 @@ def add_to_series(tx: IndexTransaction, header: Header) -> int:
         " series_count = series_count + (study = ?2) * ?3,"
         " modalities = CASE study WHEN ?2 THEN ?4 ELSE modalities END,"
         " sop_classes = CASE study WHEN ?2 THEN ?5 ELSE sop_classes END WHERE study_uid = ?6",
-        (tx.number, study, new_series, _add_value(modalities, header.modality),
-         _add_value(classes, header.sop_class), header.study_uid),
+        (tx.number, study, new_series, _add_value(row.modalities, header.modality),
+         _add_value(row.sop_classes, header.sop_class), header.study_uid),
     )  # fmt: skip
     assert series is not None
+    values = study_values.values_of(header)
+    if values != (row.series_precedence, row.series_values):
+        may_change = found is not None and not study_values.has_values(con, series, values)
+        scope = study_values.WHOLE_SERIES if new_series else header.sop_uid
+        study_values.write_values(con, series, scope, values)
+        if may_change and values.record != pack(study_attributes(unpack(row.record))):
+            choose_study_attributes(tx, header.study_uid)
     return series
 
 
-def _find_study(tx: IndexTransaction, header: Header) -> tuple[int, int | None, str, str]:
-    """Find the rows of an instance's study and series; a missing study is added.
+def choose_study_attributes(tx: IndexTransaction, study_uid: str) -> None:
+    """Give a study the attributes that follow from its present instances. Its patient stays."""
+    con = tx.con
+    rows = con.execute("SELECT study, record FROM studies WHERE study_uid = ?", (study_uid,))
+    for study, packed in rows.fetchall():
+        study_values.assume_missing_values(con, study)
+        study_values.remove_unused_values(con, study)
+        before = unpack(packed)
+        patient = {tag: value for tag, value in before.items() if tag in PATIENT_TAGS}
+        record = patient | study_values.chosen_values(con, study)
+        if record != before:
+            con.execute(
+                "UPDATE studies SET study_date = ?, accession = ?, record = ? WHERE study = ?",
+                (_date(record, STUDY_DATE), _single(record, ACCESSION), pack(record), study),
+            )
+            con.execute(
+                "UPDATE studies SET changed = ? WHERE study_uid = ?", (tx.number, study_uid)
+            )
+            write_sort_keys(con, study, record)
 
-    Also returns the study's modalities and SOP classes. This usually takes one statement, because
-    each statement acquires the GIL several times, and the threads that store instances compete for
-    it (measured: a third of the time of four associations).
+
+class _StudyRow(NamedTuple):
+    """A study in the index, and the series of an instance if the study has it."""
+
+    study: int
+    record: bytes = b""
+    modalities: str = ""
+    sop_classes: str = ""
+    series: int | None = None
+    series_precedence: str | None = None
+    series_values: bytes | None = None
+
+
+def _find_study(tx: IndexTransaction, header: Header) -> _StudyRow | None:
+    """Find the rows of an instance's study and series, and complete the study's patient.
+
+    This usually takes one statement, because each statement acquires the GIL several times, and the
+    threads that store instances compete for it (measured: a third of the time of four
+    associations).
     """
     key = (
         header.series_uid, header.study_uid, _joined(header.record, attributes.PATIENT_ID),
@@ -290,28 +343,29 @@ def _find_study(tx: IndexTransaction, header: Header) -> tuple[int, int | None, 
     found = _row_of_person(tx.con.execute(_SAME_STUDY, key).fetchall(), header.record)
     found = found or _row_of_person(tx.con.execute(_SIMILAR_STUDY, key).fetchall(), header.record)
     if found is None:
-        return _add_study(tx, header), None, "", ""
-    study, series, modalities, classes, packed = found
-    if any(map(header.record.get, (header.record.keys() & STUDY_TAGS) - _present(packed))):
-        complete_study(tx, study, header.study_uid, packed, header.part(Level.PATIENT, Level.STUDY))
-    return study, series, modalities, classes
+        return None
+    lacking = (header.record.keys() & PATIENT_TAGS) - _present(found.record)
+    if any(map(header.record.get, lacking)):
+        added = {tag: header.record[tag] for tag in sorted(lacking)}
+        complete_study(tx, found.study, header.study_uid, found.record, added)
+    return found
 
 
 _STUDY = (
-    "SELECT study, (SELECT series FROM series"
-    "  WHERE series.study = studies.study AND series_uid = ?1),"
-    " modalities, sop_classes, studies.record"
-    " FROM studies JOIN patients USING (patient) WHERE study_uid = ?2"
+    "SELECT t.study, t.record, modalities, sop_classes, series.series, v.precedence, v.record"  # noqa: S608
+    " FROM studies t JOIN patients USING (patient)"
+    f" LEFT JOIN series ON series.study = t.study AND series_uid = ?1 {study_values.OF_SERIES}"
+    " WHERE study_uid = ?2"
 )
-_SAME_STUDY = f"{_STUDY} AND key_id = ?3 AND key_issuer = ?4 ORDER BY study"
+_SAME_STUDY = f"{_STUDY} AND key_id = ?3 AND key_issuer = ?4 ORDER BY t.study"
 _SIMILAR_STUDY = (
     f"{_STUDY} AND (key_id = ?3 OR '' IN (key_id, ?3))"
     " AND (key_issuer = ?4 OR '' IN (key_issuer, ?4))"
-    " ORDER BY (key_id > '') + (key_issuer > '') DESC, study"
+    " ORDER BY (key_id > '') + (key_issuer > '') DESC, t.study"
 )
 """SQL condition: Patient ID and issuer are the same, or missing on one side."""
 
-STUDY_TAGS = TAGS[Level.PATIENT] | TAGS[Level.STUDY]
+PATIENT_TAGS = TAGS[Level.PATIENT]
 
 
 @lru_cache(maxsize=16)
@@ -320,15 +374,12 @@ def _present(packed: bytes) -> frozenset[int]:
     return frozenset(tag for tag, value in unpack(packed).items() if value)
 
 
-_StudyRow = tuple[int, int | None, str, str, bytes]
-
-
-def _row_of_person(rows: list[_StudyRow], instance: Record) -> _StudyRow | None:
+def _row_of_person(found: list[tuple[object, ...]], instance: Record) -> _StudyRow | None:
     """The row that an instance joins. That of the same person comes before a doubtful one."""
-    rows = [row for row in rows if not is_another_persons(row[-1], instance)]
+    rows = [e for e in map(_StudyRow._make, found) if not is_another_persons(e.record, instance)]
     if len(rows) > 1:
         rows.sort(
-            key=lambda row: not compare_records(unpack(row[-1]), instance, Ids.LINKED).is_same
+            key=lambda row: not compare_records(unpack(row.record), instance, Ids.LINKED).is_same
         )
     return rows[0] if rows else None
 

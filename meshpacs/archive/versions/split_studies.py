@@ -1,7 +1,8 @@
 """`SplitStudies`: gives stored studies one row for each person, and lists those with several.
 
 Earlier releases split a study for a spelling, or because some instances lacked Patient ID or
-issuer. They also kept two people with one Patient ID in one row, which only the files reveal.
+issuer. They also kept two people with one Patient ID in one row, which only the files reveal. The
+pass that reads the files also records their study attributes (`study_values.py`).
 """
 
 import json
@@ -14,10 +15,15 @@ from typing import Any
 from meshpacs.archive.context import Storage
 from meshpacs.archive.deletion import recount_study
 from meshpacs.archive.files.blob_store import BlobName
+from meshpacs.archive.index import study_values
 from meshpacs.archive.index.database import IndexTransaction
 from meshpacs.archive.index.instance_header import Header, unpack
 from meshpacs.archive.index.stored_corrections import corrected_header
-from meshpacs.archive.index.writer import complete_study, is_another_persons
+from meshpacs.archive.index.writer import (
+    choose_study_attributes,
+    complete_study,
+    is_another_persons,
+)
 from meshpacs.archive.versions.reindexing import read_header, reindex_study
 from meshpacs.common.disk import ObjectInColdStorage, ObjectUnavailable
 from meshpacs.common.ids import Digest
@@ -81,36 +87,47 @@ class SplitStudies:
         rows = index.fetch_all(_UNCOMPARED, left, last, FILES_AT_ONCE)
         if len(rows) == FILES_AT_ONCE:
             left = rows[-1][0] - 1
-        unread = [*json.loads(facts.get("uncompared_unread", "[]")), *self._compare(rows)]
+        headers, failed = self._compare(rows)
+        unread = [*json.loads(facts.get("uncompared_unread", "[]")), *failed]
         goes_on: bool = left > after
         if unread and goes_on:
             unread = [min(unread), max(unread)]
         elif unread:
             left, after = max(unread), min(unread) - 1
             unread = []
-        index.execute(
-            "INSERT OR REPLACE INTO facts"
-            " VALUES ('uncompared', ?), ('uncompared_after', ?), ('uncompared_unread', ?)",
-            left, after, json.dumps(unread),
-        )  # fmt: skip
+
+        def finish(tx: IndexTransaction) -> None:
+            _record_study_values(tx, headers)
+            tx.con.execute(
+                "INSERT OR REPLACE INTO facts"
+                " VALUES ('uncompared', ?), ('uncompared_after', ?), ('uncompared_unread', ?)",
+                (left, after, json.dumps(unread)),
+            )
+
+        index.write(finish)
         return goes_on
 
-    def _compare(self, rows: list[Any]) -> list[int]:
-        """Split the studies in which one of these instances is a stranger's; returns the unread."""
-        reindexed, unread = set(), []
+    def _compare(self, rows: list[Any]) -> tuple[dict[Digest, Header], list[int]]:
+        """Split the studies in which one of these instances is a stranger's.
+
+        Returns the headers by the roots of their contents, and the instances that are unread.
+        """
+        reindexed, headers, unread = set(), {}, []
         for instance, uid, study, root, syntax, fetched, *rest in rows:
             name = BlobName(Digest(root), syntax, fetched=bool(fetched))
             try:
                 if (header := read_header(self._storage, name, *rest)) is None:
                     unread.append(instance)
-                elif uid not in reindexed and self._is_stranger(header, study):
+                    continue
+                headers[name.root] = header
+                if uid not in reindexed and self._is_stranger(header, study):
                     reindex_study(self._storage, uid, lambda _tx, _headers: None)
                     reindexed.add(uid)
             except ObjectInColdStorage as fault:  # it stays there, and each request costs money
                 log.warning("patient_not_compared", cause=fault.what)
             except ObjectUnavailable:
                 unread.append(instance)
-        return unread
+        return headers, unread
 
     def _is_stranger(self, header: Header, study: bytes) -> bool:
         with self._index.reader() as con:
@@ -131,6 +148,33 @@ class SplitStudies:
             (self._seen,) = con.execute("SELECT coalesce(max(changed), 0) FROM studies").fetchone()
             self._split = {uid for uid in self._split if _has_two_patients(con, uid)}
             return sorted(self._split)
+
+
+def _record_study_values(tx: IndexTransaction, headers: dict[Digest, Header]) -> None:
+    """Record the study attributes in some files, and choose those of their studies again.
+
+    The first file that is read of a series stands for its unread ones.
+    """
+    con, changed = tx.con, set()
+    for root, header in headers.items():
+        row = con.execute(
+            "SELECT series.series, v.precedence, v.record FROM instances i"  # noqa: S608
+            f" JOIN contents USING (content) JOIN series USING (series) {study_values.OF_SERIES}"
+            " WHERE i.sop_uid = ? AND root = ?",
+            (header.sop_uid, root),
+        ).fetchone()
+        if row is None:  # it was removed or replaced meanwhile
+            continue
+        series, precedence, record = row
+        values = study_values.values_of(corrected_header(con, header))
+        if study_values.remove_assumed_values(con, series, header.sop_uid):
+            changed.add(header.study_uid)
+        if values != (precedence, record):
+            scope = study_values.WHOLE_SERIES if record is None else header.sop_uid
+            study_values.write_values(con, series, scope, values)
+            changed.add(header.study_uid)
+    for study_uid in sorted(changed):
+        choose_study_attributes(tx, study_uid)
 
 
 def _has_two_patients(con: sqlite3.Connection, study_uid: str) -> bool:
@@ -155,9 +199,11 @@ def _join(tx: IndexTransaction, study_uid: str) -> int:
     joined = 0
     while row := _next_pair(tx.con, study_uid):
         study, packed, other, record = row
+        study_values.copy_values(tx.con, source=other, target=study)
         _move_series(tx, other, study)
         recount_study(tx, study_uid)  # removes the empty row
         complete_study(tx, study, study_uid, packed, unpack(record))
+        choose_study_attributes(tx, study_uid)
         joined += 1
     return joined
 
