@@ -25,6 +25,7 @@ from meshpacs.archive.files.blob_store import COPY_BYTES, BlobName
 from meshpacs.archive.index.database import IndexTransaction
 from meshpacs.archive.index.instance_header import header_of, unpack
 from meshpacs.archive.index.reader import is_uploaded
+from meshpacs.archive.index.returned_instances import Returned, returned_studies
 from meshpacs.archive.index.writer import add_row, choose_study_attributes
 from meshpacs.archive.writers.instance_writer import InstanceWriter
 from meshpacs.common import disk
@@ -159,6 +160,16 @@ class ErasedInstances:
             is_known = knows_erasure(con, study_uid, version)
         if at_us is None or not is_known:
             self._storage.index.write(note)
+
+    def returned(self) -> dict[str, list[Returned]]:
+        """The instances that were received again, by study. Any thread may call this."""
+        with self._storage.index.reader() as con:
+            return returned_studies(con)
+
+    def keep_returned(self, study_uid: str) -> None:
+        """Record a user's decision that the returned instances of a study stay."""
+        update = "UPDATE returned_instances SET is_kept = 1 WHERE study_uid = ?"
+        self._storage.index.execute(update, study_uid)
 
     def hide(
         self,

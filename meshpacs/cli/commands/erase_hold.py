@@ -62,6 +62,7 @@ RESTRICTION_STATES = {
 @click.option("--list", "list_all", is_flag=True, help="List erasures and what each clinic did.")
 @click.option("--stop", is_flag=True, help="Stop an erasure: hidden copies are shown again.")
 @click.option("--approve", is_flag=True, help="Approve an erasure, as the founding clinic.")
+@click.option("--keep", is_flag=True, help="Accept an erased study that was sent again.")
 @yes_option
 def erase(
     study_uid: str | None,
@@ -73,6 +74,7 @@ def erase(
     list_all: bool,
     stop: bool,
     approve: bool,
+    keep: bool,
     yes: bool,
     home: Home,
 ) -> Output:
@@ -85,6 +87,9 @@ def erase(
     studies or one. For --stop and --approve, STUDY_UID can also be an id from this list, or
     `expired` for all erasures with that reason.
 
+    A study that is sent again is visible again. --list and `health` report it with its sender,
+    until you erase it again or accept it with --keep.
+
     During a legal hold or the retention period, only a misfiled series or instance can be erased,
     with --reason wrong-patient. It is hidden at once, and deleted after they have ended.
 
@@ -93,8 +98,8 @@ def erase(
 
     Exits with 1 if something is left to do for some clinic.
     """
-    if list_all + stop + approve + (reason is not None) != 1 or not (study_uid or list_all):
-        raise click.UsageError("Give a study and --reason, --stop or --approve; or --list.")
+    if list_all + stop + approve + keep + (reason is not None) != 1 or not (study_uid or list_all):
+        raise click.UsageError("Give a study and --reason, --stop, --approve or --keep; or --list.")
     if (series or instance) and reason is None:
         raise click.UsageError("--series and --instance need --reason. --stop takes an id.")
     client = Client(home)
@@ -105,7 +110,7 @@ def erase(
                 may_take_long=True,
             )
         else:
-            action = "stop" if stop else "approve"
+            action = "stop" if stop else "keep" if keep else "approve"
             document = client.post(f"/v1/erasures/{action}", {"which": study_uid}, answer_s=None)
         yield Answer(document)
         for erasure in document["erasures"]:

@@ -1,3 +1,4 @@
+from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
 
 from meshpacs.common.ids import SECOND, Micros, NodeId
@@ -80,6 +81,34 @@ def erasure_problems(
                 day=day_of(min(since)),
             )
 
+
+def returned_studies(erasures: Sequence[ErasureView]) -> Iterator[Problem]:
+    """Report the senders of erased studies that are visible again, until a user decides.
+
+    A changed version of a wrong or faulty study is probably its correction, and only a note.
+    """
+    unwanted, corrected = Counter[str](), Counter[str]()
+    for erasure in erasures:
+        if (returned := erasure.returned) and not returned.kept:
+            is_expected = erasure.reason in CORRECTABLE and not returned.unchanged
+            (corrected if is_expected else unwanted).update(returned.senders)
+    remedy = phrase(
+        "`meshpacs erase --list` names them. Erase each again, or accept it with `meshpacs erase "
+        "STUDY_UID --keep`."
+    )
+    for sender, count in sorted(unwanted.items()):
+        yield Problem(
+            Health.DEGRADED,
+            "{name} has sent {studies} again after the erasure, and the images are visible.",
+            remedy,
+        ).format(name=sender, studies=counted(count, "study", "studies"))
+    for sender, count in sorted(corrected.items()):
+        yield Problem(
+            Health.FINE, "{name} has sent a changed version of {studies} after the erasure.", remedy
+        ).format(name=sender, studies=counted(count, "study", "studies"))
+
+
+CORRECTABLE = EraseReason.WRONG_PATIENT, EraseReason.FAULTY
 
 UNFINISHED = {
     ReceiptState.OPEN: (

@@ -1,13 +1,16 @@
 """`ErasureList`: the erasures and restrictions that a node knows, with the members' receipts."""
 
 from collections.abc import Collection, Iterator
+from contextlib import suppress
 from functools import cache
 
 import trio
 
+from meshpacs.archive.index.returned_instances import Returned
+from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import SECOND, Digest, NodeId
 from meshpacs.common.limits import MAX_LISTED_ERASURES
-from meshpacs.common.structs import Component
+from meshpacs.common.structs import Component, replace
 from meshpacs.mesh.signed_notes import batches
 from meshpacs.mesh.signed_notes.erasure_steps import delete_s
 from meshpacs.mesh.signed_notes.study_notes import (
@@ -21,12 +24,15 @@ from meshpacs.mesh.signed_notes.study_notes import (
 )
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.erasure.released_studies import NothingReleased, ReleasedStudies
-from meshpacs.node.erasure.views import ErasedStudy, ErasureView
+from meshpacs.node.erasure.views import ErasedStudy, ErasureView, ReturnedView
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.signed_notes.exchange import NoteExchange
 from meshpacs.node.study_state.receipts import Receipts
 
 ID_CHARACTERS = 16
+
+ARCHIVE_S = 2.0
+"""Seconds that a list waits for the archive, whose disk may hang."""
 
 
 def erasure_id(erasure: SignedNote) -> str:
@@ -55,10 +61,43 @@ class ErasureList(Component):
         table = self._store.table
         if study_uid:
             found = table.notes.about(self._store.digest(study_uid), *WITHDRAWALS)
-            return await self.views(found, study_uid)
-        return await self.views(
-            [*self.withdrawals(), *await trio.to_thread.run_sync(table.disk.batches)]
-        )
+            return await self.with_returned(await self.views(found, study_uid), study_uid)
+        every = [*self.withdrawals(), *await trio.to_thread.run_sync(table.disk.batches)]
+        return await self.with_returned(await self.views(every))
+
+    async def with_returned(
+        self, views: Collection[ErasureView], study_uid: str = ""
+    ) -> tuple[ErasureView, ...]:
+        """Add the erasures whose studies were received again; with `study_uid`, only that study's.
+
+        While the archive's disk fails, which `status` reports, they are left out.
+        """
+        found: dict[SignedNote, tuple[str, ReturnedView]] = {}
+        with trio.move_on_after(ARCHIVE_S), suppress(MeshError):
+            found = await self._context.executor.read(self._find_returned, study_uid)
+        by_id = {erasure_id(erasure): each for erasure, each in found.items()}
+        listed = [view for view in views if view.id not in by_id]
+        for view in await self.views(found) if found else ():
+            uid, returned = by_id[view.id]
+            listed.append(replace(view, study_uid=uid, returned=returned))
+        return tuple(sorted(listed, key=lambda view: -view.at_us))
+
+    def _find_returned(self, study_uid: str) -> dict[SignedNote, tuple[str, ReturnedView]]:
+        """The UID and the returned instances of each erased study, by its latest erasure."""
+        found = {}
+        for uid, groups in self._context.archive.hidden.returned().items():
+            if study_uid not in ("", uid):
+                continue
+            in_force = self._store.table.notes.erasures(self._store.digest(uid))
+            whole = (e for e in in_force if e.note.act in ERASURES and not parts_of(e.note))
+            erasure = max(whole, key=lambda each: each.note.at_s, default=None)
+            if erasure is None:
+                continue
+            # This node's own erasure has removed all earlier records, whatever the clock says.
+            is_own = erasure.note.act == Act.ERASE and erasure.note.by == self._context.node
+            if later := [e for e in groups if is_own or e.last_us >= erasure.note.at_s * SECOND]:
+                found[erasure] = uid, _returned_view(later)
+        return found
 
     async def erased_studies(self) -> list[ErasedStudy]:
         """The erasures in force of all studies whose UIDs this node knows."""
@@ -176,6 +215,18 @@ class ErasureList(Component):
             )
 
         return await trio.to_thread.run_sync(lambda: tuple(map(view, ordered)))
+
+
+def _returned_view(groups: Collection[Returned]) -> ReturnedView:
+    """Once a study is kept, new series may join it. Only an erased instance is reported again."""
+    is_reopened = any(each.is_unchanged and not each.is_kept for each in groups)
+    return ReturnedView(
+        instances=sum(each.instances for each in groups),
+        unchanged=sum(each.instances for each in groups if each.is_unchanged),
+        senders=tuple(sorted({each.sender for each in groups})),
+        at_us=max(each.last_us for each in groups),
+        kept=any(each.is_kept for each in groups) and not is_reopened,
+    )
 
 
 def _studies_in(erasure: SignedNote) -> int:

@@ -269,6 +269,25 @@ class Erasures(Component):
             await self._store.write(Act.END, erasure.digest, as_founder=not self._is_ours(erasure))
         return await self._decided(found, "erasure stopped")
 
+    async def keep(self, which: str) -> tuple[ErasureView, ...]:
+        """Accept a study that was received again after its erasure, so that it is not reported.
+
+        The erasure stays in force for the instances that it has hidden.
+
+        Raises:
+            LocalFault: `which` is not the UID of such a study, or the id of its erasure.
+        """
+        views = await self.listing.with_returned(())
+        uid = next((each.study_uid for each in views if which in (each.study_uid, each.id)), None)
+        if uid is None:
+            raise LocalFault(
+                "This node has not received {which} again since its erasure.",
+                "`meshpacs erase --list` shows all.",
+            ).format(which=which)
+        await self._context.executor.write(self._context.archive.hidden.keep_returned, uid)
+        self._audit.note(Event.CHANGED, uid, detail="kept after an erasure")
+        return await self.listing.with_returned((), uid)
+
     async def _decided(self, found: Collection[SignedNote], how: str) -> tuple[ErasureView, ...]:
         """Apply, publish and audit a decision about erasures."""
         await self.erased_copies.apply()

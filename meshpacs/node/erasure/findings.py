@@ -40,6 +40,21 @@ def erasure_findings(view: ErasureView, day: str) -> Iterator[str]:
     """Sentences about each clinic's progress. `day` is `delete_us`, formatted for the reader."""
     if view.state != "applies":
         return
+    if returned := view.returned:
+        yield phrase(
+            "The study is visible again: since the erasure, {names} has sent {instances} "
+            "({n} unchanged).",
+            names=", ".join(returned.senders),
+            instances=counted(returned.instances, "instance", "instances"),
+            n=returned.unchanged,
+        )
+        if returned.kept:
+            yield phrase("This clinic has decided to keep it.")
+        else:
+            yield phrase(
+                "Erase it again, or accept it with `meshpacs erase {uid} --keep`.",
+                uid=view.study_uid,
+            )
     receipts = [each for each in view.receipts if each.name != view.kept_by]
     yield from naming("Hidden copies are kept for the legal hold of {names}.", view.held_by)
     if not view.held_by and any(each.state not in ("deleted", "heard") for each in receipts):

@@ -16,6 +16,7 @@ from meshpacs.node.ownership.ownership import Ownership
 ROUTES = Routes()
 ROUTES.call("POST /v1/erasures/stop", "erasures", Erasures.stop, "erasures")
 ROUTES.call("POST /v1/erasures/approve", "erasures", Erasures.approve, "erasures")
+ROUTES.call("POST /v1/erasures/keep", "erasures", Erasures.keep, "erasures")
 ROUTES.call("GET /v1/holds", "holds", LegalHolds.holds, "holds")
 
 

@@ -76,6 +76,20 @@ class Laboratories(Frozen):
         return cls(*(tuple(sorted(set().union(*column))) for column in columns))
 
 
+class ReturnedView(Frozen):
+    """The instances of an erased study that this node has received since, and shows."""
+
+    instances: int
+    unchanged: int
+    """The number of those that are exactly as they were erased."""
+    senders: tuple[str, ...]
+    """Calling AE titles, or descriptions such as `DICOMweb client NAME` and `import`."""
+    at_us: Micros
+    """When the last one arrived."""
+    kept: bool
+    """Whether a user has decided that they stay."""
+
+
 class ErasureView(Frozen):
     """The erasure of a study at all members."""
 
@@ -102,6 +116,7 @@ class ErasureView(Frozen):
     laboratories: Laboratories = Laboratories()
     studies: int = 1
     """More than 1 for a batch of expired studies, which has no `study_uid`."""
+    returned: ReturnedView | None = None
 
 
 class ErasedPatient(Frozen):

@@ -19,7 +19,7 @@ from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Component
 from meshpacs.node.core.checks import CHECK_S, day_of
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.erasure.checks import erasure_problems
+from meshpacs.node.erasure.checks import erasure_problems, returned_studies
 from meshpacs.node.erasure.erasures import Erasures
 from meshpacs.node.erasure.views import ErasureView
 from meshpacs.node.health.status_reporter import StatusReporter
@@ -69,14 +69,17 @@ class HealthReporter(Component):
                 await self._context.executor.read(self._read_growth)
         peers, copies = await self._status.peers(), await self._copies.overview()
         erasures: Sequence[ErasureView] = ()
+        returned: Sequence[ErasureView] = ()
         with suppress(MeshError):  # `status` reports errors of the disk
             erasures = await self._erasures.listing.open_erasures()
+            if status.archive.disk is not DiskState.STUCK:
+                returned = await self._erasures.listing.with_returned(())
         now_us = self._context.clock.wall()
         s3 = self._context.archive.s3
         grows = not (s3.is_on and self._context.config.config.s3 and s3.files.is_key_saved())
-        return assess(
-            status, peers, copies, self._arrived_by_week if grows else (0,), now_us, erasures
-        )
+        growth = self._arrived_by_week if grows else (0,)
+        further = [*returned_studies(returned)]
+        return assess(status, peers, copies, growth, now_us, erasures, further=further)
 
     def _read_growth(self) -> None:
         """Read the archive's growth once a day. A thread that times out still stores its result."""
@@ -93,8 +96,10 @@ def assess(
     arrived_by_week: Sequence[int],
     now_us: Micros,
     erasures: Sequence[ErasureView] = (),
+    *,
+    further: Sequence[Problem] = (),
 ) -> HealthView:
-    """Judge a node."""
+    """Judge a node. `further` are other problems that concern only a member of a mesh."""
     configured_us = now_us - status.config.in_force_since_us
     settled = min(status.uptime_us, configured_us) > SETTLED_US
     absent = {peer.node for peer in peers if peer.state is PeerState.UNREACHABLE}
@@ -105,6 +110,7 @@ def assess(
         *(of_copies if has_copies else ()),
         *_member_notes(copies, peers),
         *erasure_problems(erasures, status.node, away, now_us, is_founder=status.founder),
+        *further,
         *_version_problems(status.version, peers),
     ]
     found = [

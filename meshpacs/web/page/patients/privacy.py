@@ -39,6 +39,7 @@ class PrivacyViews(Views):
     async def lists(self, request: Request) -> Response:
         node = self._node
         restricted = sorted(await node.restrictions.all(), key=lambda each: -each.at_us)
+        erasures = await node.erasure_list.erasures()
         return settings_page(
             self._writer,
             request,
@@ -49,7 +50,7 @@ class PrivacyViews(Views):
             # Restrictions that apply have a list of their own, or are another clinic's matter.
             erasures=[
                 each
-                for each in await node.erasure_list.erasures()
+                for each in sorted(erasures, key=lambda e: e.returned is None or e.returned.kept)
                 if not each.kept_by or each.state == "waiting"
             ],
             shown=SHOWN,
@@ -229,9 +230,12 @@ class PrivacyViews(Views):
 
     @post("/privacy/erasures", UserRole.ADMINISTRATOR)
     async def decide(self, request: Request) -> Response:
-        """Stop or approve an erasure."""
+        """Stop or approve an erasure, or keep a study that was sent again."""
         form, erasures = await read_form(request), self._node.erasures
-        await (erasures.approve if "approve" in form else erasures.stop)(form.get("id", ""))
+        if "keep" in form:
+            await erasures.keep(form.get("id", ""))
+        else:
+            await (erasures.approve if "approve" in form else erasures.stop)(form.get("id", ""))
         study = form.get("study", "")
         back = f"/privacy/study/{quote(study, safe='')}" if study else "/settings/privacy"
         return redirect(request, back)
