@@ -1,6 +1,7 @@
 """Members of a mesh, and what their roles allow (PROTOCOL 1.3)."""
 
 import re
+import unicodedata
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum
@@ -185,3 +186,8 @@ class MemberList:
         """Whether queries are accepted over a link between this node and `node`."""
         own, other = self.members.get(self.node), self.members.get(node)
         return own is not None and own.carries and other is not None and other.carries
+
+
+def folded_name(name: str) -> str:
+    """A member's name as it is compared: regardless of case and spacing."""
+    return " ".join(unicodedata.normalize("NFKC", name).casefold().split())

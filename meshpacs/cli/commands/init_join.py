@@ -1,6 +1,5 @@
 """`meshpacs init` and `meshpacs join`: create a node."""
 
-from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -10,7 +9,6 @@ from meshpacs.cli.options import Command, add_options, address_options, config_f
 from meshpacs.cli.output import Json, Lines, print_lines, warning
 from meshpacs.cli.wording import plural, size
 from meshpacs.common.addresses import is_loopback, parse_address
-from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import GIB
 from meshpacs.common.members import Role
 from meshpacs.node.core.home import Home
@@ -32,7 +30,6 @@ name_option = click.option("--name", required=True, help="The clinic's name, whi
 
 issuer_option = click.option(
     "--issuer",
-    default="",
     help="This clinic's Issuer of Patient ID, if its RIS has one or it joins again. Default: from "
     "the name and the node's id.",
 )
@@ -53,11 +50,10 @@ def copies_options(command: Command) -> Command:
         click.option(
             "--copies",
             type=click.IntRange(min=0),
-            default=2,
-            show_default=True,
             metavar="N",
             help="How many clinics should hold each study of this one, itself included. With 1, "
-            "other clinics get no copies. With 0, this node also keeps none for them.",
+            "other clinics get no copies. With 0, this node also keeps none for them. "
+            "Default: 2.",
         ),
         click.option(
             "--space",
@@ -79,7 +75,7 @@ def copies_options(command: Command) -> Command:
 def init(
     name: str,
     mesh_name: str | None,
-    copies: int,
+    copies: int | None,
     space: int | None,
     separate: bool | None,
     home: Home,
@@ -104,6 +100,7 @@ def init(
     yield f"  {node.recovery_key}"
     yield from _browsing_lines(home)
     yield from _copies_lines(home, config)
+    yield from _holder_lines(home)
     yield from _page_lines(config)
     yield f"Next: `{home.start_command}` starts the node. Then, in another window,"
     yield "`meshpacs invite` makes an invite for one other clinic."
@@ -115,11 +112,20 @@ def init(
 @issuer_option
 @separate_option
 @copies_options
+@click.option(
+    "--holders",
+    multiple=True,
+    metavar="CLINICS",
+    help="The clinics that may keep copies of this one's studies, by name or id. Their "
+    "administrators can read the copies. Default: '*', all members, including future ones.",
+)
 @address_options
 def join(
     invite: str,
+    *,
+    holders: tuple[str, ...],
     name: str,
-    copies: int,
+    copies: int | None,
     space: int | None,
     separate: bool | None,
     home: Home,
@@ -129,7 +135,8 @@ def join(
 
         meshpacs join 'meshpacs:5VAz…' --name South --mesh-listen 0.0.0.0:7117
 
-    At least one clinic of the mesh must be running. The settings are saved in config.toml.
+    At least one clinic of the mesh must be running. The settings are saved in config.toml. A
+    separate practice should choose its --holders.
     """
     import trio
 
@@ -137,7 +144,7 @@ def join(
     from meshpacs.node.core.init_join import new_config
 
     config = new_config(home, name, copies, space, **config_fields(options))
-    node = trio.run(join_mesh, home, invite, config, separate)
+    node = trio.run(join_mesh, home, invite, config, separate, holders)
     _warn_of_addresses(home)
     through = {"node": node.through.hex(), "name": node.through_name}
     yield Answer(_node_json(home, node) | {"members": node.members, "through": through})
@@ -149,6 +156,7 @@ def join(
     if node.role is Role.MEMBER:
         yield from _browsing_lines(home)
         yield from _copies_lines(home, config)
+        yield from _holder_lines(home)
         yield from _page_lines(config)
     elif node.role is Role.RESEARCHER:
         yield "As a researcher it finds no patients. It counts cohorts, and asks clinics for"
@@ -162,13 +170,13 @@ def _warn_of_addresses(home: Home) -> None:
     from meshpacs.node.core.config_file import load_config
     from meshpacs.web.listeners import unusable_addresses
 
-    with suppress(LocalFault):  # a mistake in a config.toml that was there before
-        if faults := [fault.what for fault in unusable_addresses(load_config(home.config))]:
-            print_lines(warning(f"The node cannot start yet. {' '.join(faults)}", "yellow"))
-            print_lines(warning(f"  Free each address, or choose another in {home.config}."))
+    if faults := [fault.what for fault in unusable_addresses(load_config(home.config))]:
+        print_lines(warning(f"The node cannot start yet. {' '.join(faults)}", "yellow"))
+        print_lines(warning(f"  Free each address, or choose another in {home.config}."))
 
 
 def _node_json(home: Home, node: "FoundedMesh | JoinedMesh") -> Json:
+    from meshpacs.node.core.config_file import load_config
     from meshpacs.node.core.init_join import is_separate_practice
 
     return {
@@ -179,6 +187,7 @@ def _node_json(home: Home, node: "FoundedMesh | JoinedMesh") -> Json:
         "mesh_name": node.mesh_name,
         "issuer": node.issuer,
         "separate_practices": is_separate_practice(home),
+        "holders": load_config(home.config).copies_members,
     }
 
 
@@ -229,6 +238,27 @@ def _copies_lines(home: Home, config: "Config") -> Lines:
     else:
         told += "This node keeps no copies for other clinics. "
     yield click.wrap_text(f"{told}To change this, edit [copies] in {home.config}.", 78)
+
+
+def _holder_lines(home: Home) -> Lines:
+    """Name the chosen holders, or tell a separate practice how to choose them."""
+    from meshpacs.node.core.config_file import load_config
+    from meshpacs.node.core.holder_choice import ALL_MEMBERS, needs_choice, possible_holders
+    from meshpacs.node.core.init_join import read_stored_identity
+
+    config, stored = load_config(home.config), read_stored_identity(home)
+    clinics = possible_holders(stored.roster, stored.identity.node)
+    names = {node.hex(): name for node, name in clinics.items()}
+    if needs_choice(config):
+        yield "Any member may get these copies, and its administrator can read them."
+        if names:
+            yield f"The other clinics are now: {', '.join(names.values())}."
+        when = "before the first study arrives" if names else "before you invite a clinic"
+        yield f"Choose the holders {when}:"
+        yield "`meshpacs config set copies.members=NAME,NAME`."
+    elif config.copies_least > 1 and ALL_MEMBERS not in config.copies_members:
+        chosen = ", ".join(sorted(names.get(each, each) for each in config.copies_members))
+        yield f"Copies go only to: {chosen}." if chosen else "But copies.members allows no clinic."
 
 
 @node_command()

@@ -66,6 +66,15 @@ def change_settings(
     return tuple(changes)
 
 
+def preview_settings(file: Path, values: Mapping[str, Value]) -> Config:
+    """The configuration that a file would have with these values, by key. Nothing is written.
+
+    Raises:
+        LocalFault: as for `change_settings`.
+    """
+    return config_file.parse_config(_with_values(read_text(file), values, str(file)), str(file))
+
+
 def typed_value(key: str, text: str, members: Iterable[str] = ()) -> Value:
     """The value that a user has typed for a key. The names of `members` may contain commas.
 

@@ -78,6 +78,15 @@ def parse_config(text: str, file: str, flags: Mapping[str, Any] | None = None) -
     return config
 
 
+def written_fields(file: Path) -> dict[str, Any]:
+    """The unchecked values that a file sets, by field of `Config`; none if there is no file.
+
+    Raises:
+        LocalFault: the file cannot be read or is not TOML, or a key is unknown.
+    """
+    return _fields_of(parse_toml(read_text(file), str(file)), str(file)) if file.exists() else {}
+
+
 def _fields_of(tree: Mapping[str, Any], file: str) -> dict[str, Any]:
     """The file's values by field of `Config`. Refuse unknown keys."""
     values: dict[str, Any] = {}

@@ -1,6 +1,5 @@
 """`NodeContext`: the parts of a running node, for code that works with several of them."""
 
-import unicodedata
 from collections.abc import Iterable
 
 import trio
@@ -9,7 +8,7 @@ from meshpacs.archive.archive import Archive
 from meshpacs.archive.executor import ArchiveExecutor
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.limits import MAX_ALLOWED_HOLDERS
-from meshpacs.common.members import Role
+from meshpacs.common.members import Role, folded_name
 from meshpacs.common.structs import Mutable, field
 from meshpacs.common.workers import Workers
 from meshpacs.mesh.engine_driver import Clock, EngineDriver
@@ -119,11 +118,11 @@ class NodeContext(Mutable):
         same clinic.
         """
         chosen, duplicates = self.chosen_names(), self.duplicate_names()
-        taken = {_folded(chosen[node]) for node in self.roster.members() if node in chosen}
+        taken = {folded_name(chosen[node]) for node in self.roster.members() if node in chosen}
         past = chosen.keys() - self.roster.members().keys()
         return {
             node: f"{name} ({short(node)})"
-            if node in duplicates or (node in past and _folded(name) in taken)
+            if node in duplicates or (node in past and folded_name(name) in taken)
             else name
             for node, name in chosen.items()
         }
@@ -132,7 +131,7 @@ class NodeContext(Mutable):
         """Members whose name another member has too, ignoring case, width and spaces."""
         by_name: dict[str, dict[NodeId, str]] = {}
         for node, member in self.roster.members().items():
-            by_name.setdefault(_folded(member.name), {})[node] = member.name
+            by_name.setdefault(folded_name(member.name), {})[node] = member.name
         return {
             node: name
             for members in by_name.values()
@@ -142,10 +141,10 @@ class NodeContext(Mutable):
 
     def is_listed(self, node: NodeId, names_or_ids: Iterable[str]) -> bool:
         """Whether the list has this member's id, or its name if no other member has that name."""
-        name = _folded(self.roster.members()[node].name)
+        name = folded_name(self.roster.members()[node].name)
         unique = node not in self.duplicate_names()
         return any(
-            entry.strip().casefold() == node.hex() or (unique and _folded(entry) == name)
+            entry.strip().casefold() == node.hex() or (unique and folded_name(entry) == name)
             for entry in names_or_ids
         )
 
@@ -171,8 +170,8 @@ class NodeContext(Mutable):
             return (), ()
         others, browse = sorted(self.other_archives()), config.readers_browse
         browsers = (self.node, *(node for node in others if self.is_listed(node, browse)))
-        entries, names = {*map(_folded, config.readers_blocked)}, self.chosen_names()
-        labels = {node: {node.hex(), _folded(name)} for node, name in names.items()}
+        entries, names = {*map(folded_name, config.readers_blocked)}, self.chosen_names()
+        labels = {node: {node.hex(), folded_name(name)} for node, name in names.items()}
         blocked = {node for node in others if labels[node] & entries}
         if entries.difference(*labels.values()):
             blocked.update(self.roster.reader_lists.get(self.node, ((), ()))[1])
@@ -199,7 +198,3 @@ class NodeContext(Mutable):
             if record is not None and node not in names:
                 names[node] = record.record.name
         return names
-
-
-def _folded(name: str) -> str:
-    return " ".join(unicodedata.normalize("NFKC", name).casefold().split())

@@ -7,6 +7,7 @@ import re
 import secrets
 import shutil
 import time
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -16,11 +17,11 @@ from meshpacs import __version__
 from meshpacs.common.addresses import is_private, parse_address
 from meshpacs.common.clock import wall_us
 from meshpacs.common.disk import read_secret, remove_file, write_durably, write_secret
-from meshpacs.common.errors import Damaged, LocalFault, Unavailable
+from meshpacs.common.errors import Damaged, LocalFault, MeshError, Unavailable
 from meshpacs.common.ids import MeshId, NodeId, short
 from meshpacs.common.limits import GIB
 from meshpacs.common.members import Role
-from meshpacs.common.phrases import joined
+from meshpacs.common.phrases import joined, phrase
 from meshpacs.common.structs import Frozen, Mutable, Secret, replace
 from meshpacs.mesh.membership import founder_chains
 from meshpacs.mesh.membership.invite import Invite, read_invite
@@ -32,9 +33,16 @@ from meshpacs.mesh.transport.dialer import dial_invite
 from meshpacs.mesh.transport.join import JoinResult, request_to_join
 from meshpacs.mesh.transport.link import Link
 from meshpacs.mesh.transport.local_network import LocalNetwork
-from meshpacs.node.core.config import COPIES_LEAST, COPIES_MOST, Config
-from meshpacs.node.core.config_change import change_settings
-from meshpacs.node.core.config_file import default_toml, load_config, parse_config
+from meshpacs.node.core.config import COPIES_LEAST, COPIES_MOST, SETTINGS, Config, shown_value
+from meshpacs.node.core.config_change import change_settings, preview_settings
+from meshpacs.node.core.config_file import (
+    default_toml,
+    load_config,
+    parse_config,
+    toml_value,
+    written_fields,
+)
+from meshpacs.node.core.holder_choice import possible_holders, read_holders
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.own_addresses import local_port
 from meshpacs.transcoding.patient_issuer import plain_issuer
@@ -141,27 +149,38 @@ def replace_keys(home: Home) -> None:
 
 
 def new_config(
-    home: Home, name: str, copies: int = COPIES_LEAST, space_gib: int | None = None, **fields: Any
+    home: Home, name: str, copies: int | None = None, space_gib: int | None = None, **fields: Any
 ) -> Config:
-    """The settings for a new config.toml, with space limits that suit the disk's free space.
+    """The settings of a new node: the given ones, then those of a prepared config.toml.
+
+    All others have the defaults for a new node, with space limits that suit the disk.
 
     Raises:
-        LocalFault: a value would be refused in that file.
+        LocalFault: a value would be refused in that file, or the file has an error.
     """
+    prepared = written_fields(home.config)
+    defaults = {"trust_host": False, "copies_least": COPIES_LEAST, **default_space(home)}
+    values: dict[str, Any] = {field: v for field, v in defaults.items() if field not in prepared}
+    values |= {"name": name, **fields}
+    if space_gib is not None:
+        values["copies_space_gib"] = space_gib
+    if copies is not None:
+        values["copies_least"] = copies
+        most = prepared.get("copies_most", COPIES_MOST)
+        if isinstance(most, int) and most < copies:
+            values["copies_most"] = copies
+    if home.config.exists():
+        return preview_settings(home.config, {SETTINGS[f].key: v for f, v in values.items()})
+    return parse_config(default_toml(Config(**values)), "the command line")
+
+
+def default_space(home: Home) -> dict[str, int]:
+    """The space limits for a new node, by field of `Config`."""
     folder = home.folder.absolute()
     while not folder.exists():
         folder = folder.parent
     free_gib = shutil.disk_usage(folder).free // GIB
-    config = Config(
-        name=name,
-        trust_host=False,
-        copies_least=copies,
-        copies_most=max(copies, COPIES_MOST),
-        copies_space_gib=free_gib // 2 if space_gib is None else space_gib,
-        copies_cache_gib=max(1, free_gib // 4),
-        **fields,
-    )
-    return parse_config(default_toml(config), "the command line")
+    return {"copies_space_gib": free_gib // 2, "copies_cache_gib": max(1, free_gib // 4)}
 
 
 def default_issuer(name: str, node: NodeId) -> str:
@@ -179,10 +198,9 @@ def is_default_issuer(issuer: str, node: NodeId) -> bool:
 
 
 def _with_issuer(home: Home, config: Config, node: NodeId) -> Config:
-    """The settings with an issuer. A config.toml that exists already stays as it is."""
-    if home.config.exists():
-        return replace(config, issuer="")
-    return replace(config, issuer=config.issuer or default_issuer(config.name, node))
+    """The settings with an issuer. One that config.toml sets is kept, even if it is empty."""
+    default = written_fields(home.config).get("issuer", default_issuer(config.name, node))
+    return replace(config, issuer=config.issuer or default)
 
 
 def is_separate_practice(home: Home) -> bool | None:
@@ -192,17 +210,35 @@ def is_separate_practice(home: Home) -> bool | None:
     return None
 
 
-def _with_browsing(home: Home, config: Config, separate: bool | None) -> Config:
-    """The settings with `readers.browse` set as `separate` says; unchanged if that is None.
-
-    The choice is also written into an existing config.toml.
-    """
-    if separate is None:
+def _with_browsing(config: Config, separate: bool | None) -> Config:
+    """The settings with `readers.browse` as `separate` says. A list that agrees with it stays."""
+    if separate is None or separate is ("*" not in config.readers_browse):
         return config
-    browse = () if separate else ("*",)
-    if home.config.exists() and is_separate_practice(home) is not separate:
-        change_settings(home.config, {"readers.browse": browse})
-    return replace(config, readers_browse=browse)
+    return replace(config, readers_browse=() if separate else ("*",))
+
+
+def _write_config(home: Home, config: Config) -> None:
+    """Write config.toml. A prepared file keeps its comments, and gets only the changed values."""
+    if not home.config.exists():
+        write_durably(home.config, default_toml(config).encode())
+        return
+    try:
+        before = load_config(home.config)
+    except LocalFault:  # the new values complete the file, for example by the name
+        before = replace(Config(name=""), **written_fields(home.config))
+    changed = [field for field in SETTINGS if getattr(config, field) != getattr(before, field)]
+    values = {SETTINGS[field].key: getattr(config, field) for field in changed}
+    try:
+        if values:
+            change_settings(home.config, values)
+    except MeshError as error:
+        lines = (f"{key} = {toml_value(shown_value(key, value))}" for key, value in values.items())
+        remedy = phrase(
+            "Make the file writable, or put these values into it, and repeat the command: "
+            "{values}.",
+            values=", ".join(lines),
+        )
+        raise LocalFault(error.what, remedy) from error
 
 
 # ---------------------------------------------------------------- founding
@@ -232,7 +268,7 @@ def found(home: Home, config: Config, mesh_name: str, separate: bool | None = No
     home.require_no_node()  # before the lock too: a running node holds it, and is the reason
     with home.lock():
         home.require_no_node()
-        config = _with_browsing(home, config, separate)
+        config = _with_browsing(config, separate)
         identity, founder = Identity.create(), FounderKey.create()
         mesh, genesis = founder_chains.found(founder, mesh_name, secrets.token_bytes(32))
         roster = Roster(mesh)
@@ -257,8 +293,7 @@ def _write_home(
     """Write all files but the secrets, `mesh.json` last. Replace the files of a crashed attempt."""
     remove_file(home.roster_log, missing_ok=True)
     RosterLog(home.roster_log).append(roster)
-    if not home.config.exists():
-        write_durably(home.config, default_toml(config).encode())
+    _write_config(home, config)
     home.admin_token()
     home.write_mesh_file({"mesh": mesh.hex(), "mesh_name": mesh_name, "joined_us": str(wall_us())})
 
@@ -284,17 +319,24 @@ class JoinedMesh(Frozen):
 
 
 async def join(
-    home: Home, invite_text: str, config: Config, separate: bool | None = None
+    home: Home,
+    invite_text: str,
+    config: Config,
+    separate: bool | None = None,
+    holders: Sequence[str] = (),
 ) -> JoinedMesh:
     """Create a node that is a member of the invite's mesh.
 
-    `separate` says whether it is a separate practice; by default the invite does.
+    `separate` says whether it is a separate practice; by default the invite does. `holders` are
+    the typed names of the clinics that may keep its copies. Only a member learns the members'
+    names, so they are checked after the admission.
 
     Can be repeated after a failure or a crash: the identity is stored before the invite is used,
     and an invite admits the same identity again.
 
     Raises:
-        LocalFault: the home is in use or has a node, or the invite is invalid or has expired.
+        LocalFault: the home is in use or has a node, the invite is invalid or has expired, or the
+            holders are unknown or too few.
         Unavailable: no member could be reached, or it refused; the error says why.
         PeerFault: the node that answered does not belong to the invite's mesh.
     """
@@ -309,10 +351,12 @@ async def join(
         home.require_no_node()
         if separate is None and invite.separate_practices:
             separate = True
-        config = _with_browsing(home, config, separate)
+        config = _with_browsing(config, separate)
         identity = _stored_or_new_identity(home)
         joined, through = await _ask_for_admission(invite, identity, config)
         roster = joined.roster
+        if holders:
+            config = _with_holders(config, holders, possible_holders(roster, identity.node))
         everything = roster.everything()
         records: list[tuple[Kind, bytes]] = [
             *(("entry", item) for item in everything.entries),
@@ -334,6 +378,16 @@ async def join(
             through_name=members[through].name if through in members else short(through),
             issuer=config.issuer,
         )
+
+
+def _with_holders(config: Config, typed: Sequence[str], clinics: Mapping[NodeId, str]) -> Config:
+    try:
+        return replace(config, copies_members=read_holders(typed, clinics, config.copies_least))
+    except LocalFault as error:
+        again = phrase(
+            "The invite is not used up: repeat the command with the same invite and home."
+        )
+        raise LocalFault(error.what, joined(error.mend, again)) from error
 
 
 async def _ask_for_admission(

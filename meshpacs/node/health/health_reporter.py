@@ -31,7 +31,7 @@ from meshpacs.node.health.views import (
     StatusView,
     Verdict,
 )
-from meshpacs.node.replication.checks import copy_problems
+from meshpacs.node.replication.checks import copy_problems, unchosen_holders
 from meshpacs.node.replication.replicator import Replicator
 from meshpacs.node.replication.views import CopiesView
 
@@ -79,6 +79,8 @@ class HealthReporter(Component):
         grows = not (s3.is_on and self._context.config.config.s3 and s3.files.is_key_saved())
         growth = self._arrived_by_week if grows else (0,)
         further = [*returned_studies(returned)]
+        if status.role is Role.MEMBER:
+            further += unchosen_holders(self._context.config.config, copies)
         return assess(status, peers, copies, growth, now_us, erasures, further=further)
 
     def _read_growth(self) -> None:

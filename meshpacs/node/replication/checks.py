@@ -5,11 +5,13 @@ from collections.abc import Collection, Iterator, Sequence
 
 from meshpacs.common.ids import SECOND, Micros, NodeId
 from meshpacs.common.limits import GIB
-from meshpacs.common.phrases import counted, joined, phrase
+from meshpacs.common.phrases import counted, joined, naming, phrase
 from meshpacs.common.problems import Health, Problem, ProminentNote
 from meshpacs.mesh.replication.lease_schema import owned_by
 from meshpacs.node.core.checks import day_of
+from meshpacs.node.core.config import Config
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.core.holder_choice import needs_choice
 from meshpacs.node.replication.copy_store import CopyStore
 from meshpacs.node.replication.views import AlwaysOnView, CopiesView, CopyMemberView
 
@@ -78,6 +80,24 @@ def copy_problems(
             "copies, and while this node is gone it may pass them on to each other.",
             "Ask them to update.",
         ).format(names=", ".join(older))
+
+
+def unchosen_holders(config: Config, copies: CopiesView) -> Iterator[Problem]:
+    """Tell a separate practice that any member may get its studies, and which ones have some."""
+    if not needs_choice(config):
+        return
+    what = phrase(
+        "Any member, even a future one, may get copies of this practice's studies, and its "
+        "administrator can read them."
+    )
+    holders = sorted(member.name for member in copies.members if member.holds)
+    yield Problem(
+        Health.FINE,
+        joined(what, *naming("Studies are now kept at {names}.", holders)),
+        "Choose the holders: `meshpacs config set copies.members=NAME,NAME`. The others delete "
+        "their copies in about two days, once the chosen ones have theirs, except for studies "
+        "that were fetched there or are on legal hold.",
+    )
 
 
 def _reach_notes(reach: AlwaysOnView, now_us: Micros) -> Iterator[Problem]:

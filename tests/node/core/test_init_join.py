@@ -9,11 +9,13 @@ import trio
 
 from meshpacs.common.errors import Damaged, LocalFault, MeshError, Unavailable
 from meshpacs.common.members import Role
+from meshpacs.common.structs import replace
 from meshpacs.mesh.membership.invite import make_invite, write_invite
 from meshpacs.mesh.membership.keys import FounderKey
 from meshpacs.mesh.protocol.messages import Welcome
 from meshpacs.node.core import init_join as setup
 from meshpacs.node.core.config_file import load_config
+from meshpacs.node.core.home import Home
 from meshpacs.node.core.init_join import FoundedMesh, read_stored_identity
 from tests.node.whole_nodes import LocalMesh, LocalNode, local_mesh
 
@@ -215,3 +217,61 @@ async def test_the_link_of_a_silent_joining_node_is_closed(tmp_path, monkeypatch
         monkeypatch.setattr(setup, "request_to_join", silent)
         with pytest.raises(Unavailable, match="closed the link"):
             await mesh.new_node("West").join(invite)
+
+
+# ---------------------------------------------------------------- holders and prepared settings
+
+
+async def test_a_misspelt_holder_is_refused_and_the_invite_still_works(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        nord = await mesh.founder()
+        invite, sued = await nord.invite(), mesh.new_node("Sued")
+        with pytest.raises(LocalFault, match="is called 'Nort'") as refused:
+            await setup.join(sued.home, invite, sued.config, holders=["Nort"])
+        assert "from: Nord (" in refused.value.mend
+        assert not sued.home.has_node
+        joined = await setup.join(sued.home, invite, sued.config, holders=["nORD"])
+        assert joined.members == 2
+        assert load_config(sued.home.config).copies_members == (nord.context.node.hex(),)
+
+
+@pytest.mark.parametrize(
+    ("prepared", "given", "expected"),
+    [
+        ('name = "Old"', {}, {"name": "Nord", "copies_least": 2, "trust_host": False}),
+        ("", {"copies": 6, "issuer": "N"}, {"copies_least": 6, "copies_most": 6, "issuer": "N"}),
+        ("", {"copies": 0}, {"copies_least": 0}),
+        ('name = "Nord"', {"copies": 0}, {"copies_least": 0}),
+        ("[copies]\nleast = 3\nspace_gib = 7", {}, {"copies_least": 3, "copies_space_gib": 7}),
+        ("[copies]\nleast = 0", {"copies": 2}, {"copies_least": 2}),
+        ('[dicom]\nissuer = ""\ntrust_host = true', {}, {"issuer": "", "trust_host": True}),
+    ],
+)
+def test_options_precede_a_prepared_file_and_that_the_defaults(tmp_path, prepared, given, expected):
+    home = Home(tmp_path)
+    home.config.write_text(f"# ours\n{prepared}\n", encoding="utf-8")
+    announced = setup.new_config(home, "Nord", **given)
+    founded = setup.found(home, announced, "Verbund")
+    written = load_config(home.config)
+    assert written == replace(announced, issuer=founded.issuer)
+    assert {field: getattr(written, field) for field in expected} == expected
+    assert written.issuer or "issuer" in prepared
+    assert "# ours" in home.config.read_text("utf-8")
+
+
+def test_a_prepared_file_that_cannot_be_written_is_named_with_its_missing_values(
+    tmp_path, monkeypatch
+):
+    def read_only(*_):
+        raise OSError(30, "Read-only file system")
+
+    monkeypatch.setattr("meshpacs.node.core.config_change.write_durably", read_only)
+    home = Home(tmp_path)
+    home.config.write_text("", encoding="utf-8")
+    with pytest.raises(LocalFault) as refused:
+        setup.found(home, setup.new_config(home, "Nord", space_gib=1), "Verbund")
+    assert not home.has_node
+    lines = refused.value.mend.partition("command: ")[2].removesuffix(".").replace(", ", "\n")
+    home.config.write_text(lines, encoding="utf-8")
+    setup.found(home, setup.new_config(home, "Nord", space_gib=1), "Verbund")
+    assert load_config(home.config).copies_least == 2

@@ -181,3 +181,29 @@ async def test_a_port_that_is_taken_is_named_and_can_be_replaced(home):
         await technician.post("/setup", USER | {"free_ports": "on"})
     assert next_step(home) is Step.DONE
     assert load_config(home.config).dicom_listen != (f"127.0.0.1:{port}",)
+
+
+@pytest.mark.parametrize("answer", ["chosen", "all"])
+async def test_a_separate_practice_chooses_its_holders_before_it_starts(home, tmp_path, answer):
+    async with local_mesh(tmp_path) as mesh:
+        nord = await mesh.founder(readers_browse=())
+        form = {"mesh": "join", "invite": await nord.invite(), "copies": "on"}
+        await (await opened(home)).post("/setup", CLINIC | form)
+        holder = nord.context.node.hex()
+    technician = await opened(home)  # even after an interruption
+    assert holder in await technician.shown()
+    nobody = await technician.post("/setup", USER | {"holders": "chosen", "free_ports": "on"})
+    assert "Choose at least 1 other clinic" in nobody.body.decode()
+    assert next_step(home) is Step.USER
+    await technician.post("/setup", USER | {"holders": answer, holder: "on", "free_ports": "on"})
+    assert next_step(home) is Step.DONE
+    assert load_config(home.config).copies_members == (holder if answer == "chosen" else "*",)
+
+
+@pytest.mark.parametrize("kind", ["one", "separate"])
+async def test_a_separate_founder_keeps_copies_on_and_is_told_when_to_choose(home, kind):
+    technician = await opened(home)
+    await technician.post("/setup", CLINIC | {"founds_as": kind, "copies": "on"})
+    await technician.post("/setup", {"step": "2", "written": "on"})
+    assert ("invite your holder first" in await technician.shown()) == (kind == "separate")
+    assert load_config(home.config).copies_members == ("*",)

@@ -22,11 +22,14 @@ from starlette.types import ASGIApp
 from meshpacs.common.acting_user import ActingUser, act_for
 from meshpacs.common.disk import disk_faults, write_durably
 from meshpacs.common.errors import LocalFault, MeshError, only_fault
+from meshpacs.common.ids import NodeId
 from meshpacs.common.limits import GIB
+from meshpacs.common.members import Role
 from meshpacs.node.core import init_join
-from meshpacs.node.core.config import COPIES_LEAST, SETTINGS, Value
+from meshpacs.node.core.config import COPIES_LEAST, Value
 from meshpacs.node.core.config_change import change_settings
 from meshpacs.node.core.config_file import load_config
+from meshpacs.node.core.holder_choice import holder_ids, needs_choice, possible_holders
 from meshpacs.node.core.home import Home
 from meshpacs.web.admin_authentication import ON_TOKEN
 from meshpacs.web.callers import cookie_name, is_from_other_site
@@ -144,7 +147,7 @@ class Setup:
         template = "setup_user.html"
         if step is Step.CLINIC:
             template = "setup_clinic.html"
-            space = init_join.new_config(home, "-").copies_space_gib * GIB
+            space = init_join.default_space(home)["copies_space_gib"] * GIB
             values |= {"ports": self._ports, "space": space, "home": home.folder}
             values["fields"] = form or {"mesh": "found", "founds_as": "one", "copies": "on"}
         elif step is Step.RECOVERY_KEY:
@@ -155,7 +158,18 @@ class Setup:
             values["mesh_name"] = home.facts().get("mesh_name", "")
             values["ports_error"] = _ports_error(self._taken_ports()[0])
             values["separate"] = init_join.is_separate_practice(home)
+            values["holders"] = self._holders_to_choose()
         return HTMLResponse(render(request, template, **values), 400 if error else 200, HEADERS)
+
+    def _holders_to_choose(self) -> dict[NodeId, str] | None:
+        """The clinics among which a separate practice chooses; None if it is not asked."""
+        if not needs_choice(load_config(self._home.config)):
+            return None
+        stored = init_join.read_stored_identity(self._home)
+        own = stored.roster.members().get(stored.identity.node)
+        if own is None or own.role is not Role.MEMBER:
+            return None
+        return possible_holders(stored.roster, own.node)
 
     def _taken_ports(self) -> tuple[list[int], dict[str, Value]]:
         return taken_ports(load_config(self._home.config), self._ports.values())
@@ -210,6 +224,7 @@ class Setup:
             "dicom_listen": (listen("dicom"),),
             "mesh_listen": (listen("mesh"),),
             "http_listen": f"{THIS_HOST}:{self._ports['http']}",
+            "prefetch_enabled": "prefetch" in form,
         }
         config = init_join.new_config(home, name, copies, None, **chosen)
         # First, so that no interruption leaves a node that cannot start.
@@ -227,10 +242,6 @@ class Setup:
             mesh_name = form.get("mesh_name", "").strip() or name
             separate = SEPARATE.get(form.get("founds_as", ""))
             await trio.to_thread.run_sync(init_join.found, home, config, mesh_name, separate)
-        # `init` and `join` keep an existing `config.toml`, such as of an interrupted attempt.
-        chosen |= {"name": name, "copies_least": copies, "prefetch_enabled": "prefetch" in form}
-        values = {SETTINGS[field].key: value for field, value in chosen.items()}
-        await trio.to_thread.run_sync(change_settings, home.config, values)
 
     async def _add_user(self, request: Request, form: Form) -> Response:
         """Add the first administrator, who is signed in once the node has started."""
@@ -240,6 +251,9 @@ class Setup:
         taken, changes = self._taken_ports()
         if taken and "free_ports" not in form:
             return await self._show(request, form)
+        if form.get("holders") == "chosen" and (clinics := self._holders_to_choose()):
+            ticked = [node for node in clinics if node.hex() in form]
+            changes["copies.members"] = holder_ids(ticked, load_config(home.config).copies_least)
         if changes:
             await trio.to_thread.run_sync(change_settings, home.config, changes)
         user = await trio.to_thread.run_sync(

@@ -1,0 +1,69 @@
+"""Turns the holders that a new member has chosen into a value of `copies.members`."""
+
+from collections.abc import Collection, Iterable, Mapping
+
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import NodeId, short
+from meshpacs.common.members import Role, folded_name
+from meshpacs.common.phrases import counted, phrase
+from meshpacs.mesh.membership.roster import Roster
+from meshpacs.node.core.config import Config
+from meshpacs.typed.lists import read_list
+
+ALL_MEMBERS = "*"
+
+
+def needs_choice(config: Config) -> bool:
+    """Whether this is a separate practice whose studies may be copied to any member."""
+    is_separate = ALL_MEMBERS not in config.readers_browse
+    return is_separate and config.copies_least > 1 and ALL_MEMBERS in config.copies_members
+
+
+def possible_holders(roster: Roster, own: NodeId) -> dict[NodeId, str]:
+    """The names of the other members that have an archive, sorted."""
+    members = sorted(roster.members().values(), key=lambda each: folded_name(each.name))
+    return {e.node: e.name for e in members if e.role is Role.MEMBER and e.node != own}
+
+
+def read_holders(
+    typed: Iterable[str], clinics: Mapping[NodeId, str], least: int
+) -> tuple[str, ...]:
+    """The value of `copies.members` for typed lists of names or ids, or for `*`.
+
+    Raises:
+        LocalFault: an entry does not name exactly one of the `clinics`, or they are too few.
+    """
+    entries = [entry for text in typed for entry in read_list(text, names=clinics.values())]
+    if entries == [ALL_MEMBERS]:
+        return (ALL_MEMBERS,)
+    return holder_ids({_clinic(entry, clinics) for entry in entries}, least)
+
+
+def holder_ids(holders: Collection[NodeId], least: int) -> tuple[str, ...]:
+    """The value of `copies.members`. It has ids, because another member can take a name.
+
+    Raises:
+        LocalFault: the holders are too few to have each study at `least` clinics.
+    """
+    if len(holders) < (needed := max(1, least - 1)):
+        raise LocalFault(
+            "With this choice, the studies of this clinic would have too few copies.",
+            "Choose at least {clinics}.",
+        ).format(clinics=counted(needed, "other clinic", "other clinics"))
+    return tuple(sorted(node.hex() for node in holders))
+
+
+def _clinic(entry: str, clinics: Mapping[NodeId, str]) -> NodeId:
+    found = [
+        node
+        for node, name in clinics.items()
+        if folded_name(entry) in (folded_name(name), short(node), node.hex())
+    ]
+    if len(found) == 1:
+        return found[0]
+    listed = ", ".join(f"{clinics[node]} ({short(node)})" for node in found or clinics)
+    if found:
+        what = phrase("Several clinics are called {entry!r}.", entry=entry)
+    else:
+        what = phrase("No other clinic with an archive is called {entry!r}.", entry=entry)
+    raise LocalFault(what, phrase("Choose by name or id from: {names}.", names=listed))
