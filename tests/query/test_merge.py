@@ -519,3 +519,26 @@ def test_holders_without_a_common_instance_show_two_people_apart(pair):
         holdings[node, "1"] = (image,)
     are_apart = pair.verdict == "other" or pair.reason == "another ID, and a placeholder"
     assert len(merge(Level.STUDY, rows, holdings)) == (2 if are_apart else 1)
+
+
+@pytest.mark.parametrize(("one", "other"), [(ANNA, BERT), (BERT, ANNA)])
+@pytest.mark.parametrize(
+    ("modality", "date", "has_lists"),
+    [("SR", "20230101", True), ("CT", "20260101", True), ("SR", "20260101", False)],
+)
+def test_a_holder_of_only_a_larger_result_gives_no_date(one, other, modality, date, has_lists):
+    result = tuple(entry(f"9.{n}", series="1.9", modality=modality) for n in range(5))
+    rows = {
+        one: (study(*CT, StudyDate="20240115", StudyTime="", StudyDescription="Chest"),),
+        other: (study(*result, StudyDate=date, StudyTime="0900", StudyDescription="AI"),),
+    }
+    holdings = {(one, "1.2"): CT, (other, "1.2"): result} if has_lists else {}
+    (match,) = merge(Level.STUDY, rows, holdings)
+    shown = values(match, "StudyDate", "StudyTime", "StudyDescription")
+    assert shown == [("20240115",), (), ("Chest",)]
+
+
+def test_a_holder_of_all_instances_decides_against_an_earlier_date_in_a_part():
+    rows = {ANNA: (study(CT[0], StudyDate="19000101"),), BERT: (study(*CT, StudyDate="20240115"),)}
+    (match,) = merge(Level.STUDY, rows, {(ANNA, "1.2"): CT[:1], (BERT, "1.2"): CT})
+    assert values(match, "StudyDate") == [("20240115",)]

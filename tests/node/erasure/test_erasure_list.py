@@ -1,0 +1,81 @@
+"""An erased study that is sent again is reported with its sender, until a user decides."""
+
+import pytest
+
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.problems import Health
+from meshpacs.web.users import UserRole
+from tests.dataset.small_files import CT, EXPLICIT, dataset
+from tests.node.whole_nodes import local_mesh
+from tests.web.page.browser import Browser
+
+pytestmark = pytest.mark.expensive
+
+STUDY = "2.1"
+
+
+async def send(node, title, *numbers, name="Doe^Jane"):
+    for uid in (f"1.{n}" for n in numbers):
+        async with node.service.receive_instance(CT, uid, EXPLICIT, title) as receiver:
+            await receiver.write(memoryview(dataset(uid, STUDY, PatientID="7", PatientName=name)))
+            await receiver.commit()
+
+
+async def after_erasure(mesh, reason="wrong-patient"):
+    node = await mesh.founder()
+    await send(node, "CT1", 1, 2)
+    await node.service.erasures.erase(STUDY, reason, confirmed=True)
+    assert await reported(node) == []
+    return node
+
+
+async def reported(node):
+    report = await node.service.health.report()
+    found = [each for each in (*report.troubles, *report.notes) if "the erasure" in each.what]
+    assert not any(text in each.what + each.mend for each in found for text in ("Doe", STUDY))
+    return [(each.level, each.what.split()[0]) for each in found]
+
+
+@pytest.mark.parametrize("end", ["erase", "stop", "keep"])
+async def test_the_finding_survives_a_restart_and_ends_with_a_decision(tmp_path, end):
+    async with local_mesh(tmp_path) as mesh:
+        node = await after_erasure(mesh)
+        await send(node, "ROUTER", 1, 2)
+        await node.stop()
+        erasures = (await node.start()).erasures
+        assert await reported(node) == [(Health.DEGRADED, "ROUTER")]
+        (view,) = await erasures.listing.erasures()
+        assert (view.returned.senders, view.returned.unchanged) == (("ROUTER",), 2)
+        if end == "erase":
+            await erasures.erase(STUDY, "wrong-patient", confirmed=True)
+        else:
+            await getattr(erasures, end)(STUDY)
+        assert await reported(node) == []
+        assert len(node.context.archive.study_entries(STUDY)) == (0 if end == "erase" else 2)
+
+
+@pytest.mark.parametrize(
+    ("reason", "level"), [("wrong-patient", Health.FINE), ("requested", Health.DEGRADED)]
+)
+async def test_a_changed_version_is_a_note_if_a_correction_is_expected(tmp_path, reason, level):
+    async with local_mesh(tmp_path) as mesh:
+        node = await after_erasure(mesh, reason)
+        await send(node, "CT1", 1, name="Roe^Mary")
+        assert await reported(node) == [(level, "CT1")]
+
+
+async def test_a_study_that_is_kept_on_the_page_is_reported_only_for_erased_images(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        node = await after_erasure(mesh)
+        with pytest.raises(LocalFault, match="has not received"):
+            await node.service.erasures.keep(STUDY)
+        await send(node, "ROUTER", 1)
+        user = Browser(node.service, tmp_path / "web", UserRole.ADMINISTRATOR)
+        await user.sign_in()
+        assert b"ROUTER has sent 1 instance" in (await user.get("/settings/privacy")).body
+        (view,) = await node.service.erasure_list.erasures(STUDY)
+        await user.post("/privacy/erasures", {"id": view.id, "keep": "on"})
+        await send(node, "ROUTER", 1, 3)
+        assert await reported(node) == []
+        await send(node, "ROUTER", 2)
+        assert await reported(node) == [(Health.DEGRADED, "ROUTER")]
