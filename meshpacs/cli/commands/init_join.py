@@ -99,7 +99,7 @@ def init(
     yield "The recovery key. Write it on paper; it is not shown again:"
     yield f"  {node.recovery_key}"
     yield from _browsing_lines(home)
-    yield from _copies_lines(home, config)
+    yield from _copies_lines(home)
     yield from _holder_lines(home)
     yield from _page_lines(config)
     yield f"Next: `{home.start_command}` starts the node. Then, in another window,"
@@ -155,7 +155,7 @@ def join(
     yield from _node_lines(home, node)
     if node.role is Role.MEMBER:
         yield from _browsing_lines(home)
-        yield from _copies_lines(home, config)
+        yield from _copies_lines(home)
         yield from _holder_lines(home)
         yield from _page_lines(config)
     elif node.role is Role.RESEARCHER:
@@ -218,9 +218,15 @@ def _page_lines(config: "Config") -> Lines:
         yield "`meshpacs user add NAME --role administrator`."
 
 
-def _copies_lines(home: Home, config: "Config") -> Lines:
+def _copies_lines(home: Home) -> Lines:
     """Say which studies are copied to other clinics, and how much is stored here for others."""
+    from meshpacs.node.core.config_file import load_config
+
+    config = load_config(home.config)
     others, most = config.copies_least - 1, config.copies_most - 1
+    if "*" not in config.copies_members:
+        most = min(most, len(config.copies_members))
+        others = min(others, most)
     if others > 0:
         told = (
             "Each study that arrives here, with the images and the patient's name, is copied to "
@@ -253,12 +259,13 @@ def _holder_lines(home: Home) -> Lines:
         yield "Any member may get these copies, and its administrator can read them."
         if names:
             yield f"The other clinics are now: {', '.join(names.values())}."
-        when = "before the first study arrives" if names else "before you invite a clinic"
-        yield f"Choose the holders {when}:"
+            yield "Choose the holders before the first study arrives:"
+        else:
+            yield "So invite your holders first, and choose them before you invite others:"
         yield "`meshpacs config set copies.members=NAME,NAME`."
     elif config.copies_least > 1 and ALL_MEMBERS not in config.copies_members:
         chosen = ", ".join(sorted(names.get(each, each) for each in config.copies_members))
-        yield f"Copies go only to: {chosen}." if chosen else "But copies.members allows no clinic."
+        yield f"Copies go only to: {chosen}." if chosen else "copies.members allows no clinic."
 
 
 @node_command()

@@ -384,9 +384,7 @@ def _with_holders(config: Config, typed: Sequence[str], clinics: Mapping[NodeId,
     try:
         return replace(config, copies_members=read_holders(typed, clinics, config.copies_least))
     except LocalFault as error:
-        again = phrase(
-            "The invite is not used up: repeat the command with the same invite and home."
-        )
+        again = phrase("Then repeat the command: the same invite still works for this home.")
         raise LocalFault(error.what, joined(error.mend, again)) from error
 
 

@@ -5,7 +5,7 @@ import pytest
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.problems import Health
 from meshpacs.web.users import UserRole
-from tests.dataset.small_files import CT, EXPLICIT, dataset
+from tests.dataset.small_files import CT, EXPLICIT, dataset, instance
 from tests.node.whole_nodes import local_mesh
 from tests.web.page.browser import Browser
 
@@ -79,3 +79,14 @@ async def test_a_study_that_is_kept_on_the_page_is_reported_only_for_erased_imag
         assert await reported(node) == []
         await send(node, "ROUTER", 2)
         assert await reported(node) == [(Health.DEGRADED, "ROUTER")]
+
+
+async def test_a_dicomweb_client_is_named_like_an_ae(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        node = await after_erasure(mesh)
+        file = instance("1.1", study=STUDY, PatientID="7", PatientName="Doe^Jane")
+        async with node.service.receive_from_client("DICOMweb client ai") as receiver:
+            await receiver.write(memoryview(file))
+            await receiver.commit()
+        (view,) = await node.service.erasure_list.erasures()
+        assert (view.returned.senders, view.returned.unchanged) == (("DICOMweb client ai",), 1)
