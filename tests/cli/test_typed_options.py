@@ -26,6 +26,7 @@ LOOKS_TYPED = re.compile(
     r"|modality|modalities)(?![a-z])"
 )
 READ_ELSEWHERE = {
+    "join holders": "by `read_holders`, once the members' names are known",
     "config set settings": "by the reader of each setting, below",
     "collection new sources": "by the node, which knows the names that have commas",
     "collection new community": "likewise",

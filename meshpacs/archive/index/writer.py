@@ -288,10 +288,14 @@ def add_to_series(tx: IndexTransaction, header: Header) -> int:
     assert series is not None
     values = study_values.values_of(header)
     if values != (row.series_precedence, row.series_values):
-        may_change = found is not None and not study_values.has_values(con, series, values)
+        may_change = (
+            found is not None
+            and values.record != pack(study_attributes(unpack(row.record)))
+            and not study_values.has_values(con, series, values)
+        )
         scope = study_values.WHOLE_SERIES if new_series else header.sop_uid
         study_values.write_values(con, series, scope, values)
-        if may_change and values.record != pack(study_attributes(unpack(row.record))):
+        if may_change:
             choose_study_attributes(tx, header.study_uid)
     return series
 

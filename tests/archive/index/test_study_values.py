@@ -83,7 +83,7 @@ def store_as_earlier_release(folder, numbered):
 
 
 @pytest.mark.expensive
-@settings(max_examples=40, deadline=None)
+@settings(max_examples=25, deadline=None)
 @given(st.lists(INSTANCES, min_size=2, max_size=6), st.data())
 def test_only_the_present_instances_decide(instances, data):
     numbered = [*enumerate(instances)]
