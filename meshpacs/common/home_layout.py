@@ -167,8 +167,8 @@ class HomeLayout:
     viewer = HomeFile("viewer/", "the full viewer, if one was added", YES, FAILS, NONE)
     next_viewer = HomeFile("viewer.*/", "a viewer that is being replaced", NO, UNREAD, NONE)
     grants = HomeFile(
-        "grants.sqlite", "the patients whom clinics have named or fetched, as digests", NO, ANEW,
-        NONE,
+        "grants.sqlite", "birth dates and digests of named or fetched patients", NO, ANEW,
+        Keeps("for 30 days; those named by others only if a study is here"),
     )  # fmt: skip
     audit_log = HomeFile("access/", "the audit log", KEPT_OFFLINE, FAILS, Keeps("IDs, as evidence"))
     pending_changes = HomeFile(

@@ -572,7 +572,7 @@ class NodeParts:
             self.list_notes.worker,
             self._statements.checker,
         )
-        yield Worker("expired_grants", self.access.grants.load, DAY_S, delay_s=DAY_S)
+        yield Worker("expired_grants", self.access.grants.clean_up, DAY_S)
         yield from (*archive_workers(context), self.note_exchange.check_worker)
         yield OlderHolders(context, self.note_exchange, self.manifest_store, self.ownership).worker
         yield last_heard.last_heard_worker(context)

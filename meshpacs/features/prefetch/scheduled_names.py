@@ -1,6 +1,7 @@
 """`ScheduledNames`: names the patients of the worklist, even while prefetch is off.
 
 A workstation then finds their priors at separate practices by any query, as it does elsewhere.
+A member that restarts forgets the patients of whom it has no study, so they are then named again.
 """
 
 import time
@@ -8,6 +9,7 @@ from math import inf
 
 import trio
 
+from meshpacs.common.ids import NodeId
 from meshpacs.common.limits import MAX_NAMED_PATIENTS
 from meshpacs.common.structs import Component
 from meshpacs.common.workers import logged
@@ -33,6 +35,7 @@ class ScheduledNames(Component):
     def __post_init__(self) -> None:
         self._due_s: dict[StudyPatient, float] = {}
         """When to name each patient again, in trio's clock."""
+        self._boots: dict[NodeId, int] = {}
 
     async def name_due(self, read_worklist: Scheduled) -> None:
         if not self._naming.is_needed:
@@ -40,6 +43,9 @@ class ScheduledNames(Component):
         is_settled = await self._decisions.settled()
         with logged("names_without_worklist"):
             await self._read_patients(read_worklist)
+        if (boots := self._finder.context.connections.boots) != self._boots:
+            self._boots = dict(boots)
+            self._due_s = dict.fromkeys(self._due_s, -inf)
         now_s = trio.current_time()
         due = [patient for patient, due_s in self._due_s.items() if is_settled and due_s <= now_s]
         for at in range(0, len(due), MAX_NAMED_PATIENTS):

@@ -142,6 +142,8 @@ class ConnectionManager:
         self.meters = meters
         self._on_bulk = on_bulk
         self.pacer = pacer
+        self.boots: dict[NodeId, int] = {}
+        """The boot number of each peer's newest link. It changes when that peer has restarted."""
         self.duplicates = DuplicateNodes(precedence.node, meters.wall)
         self.watcher: Watcher | None = None
         self.on_called: Callable[[NodeId, NodeId, bytes], None] = lambda *_: None
@@ -451,6 +453,7 @@ class ConnectionManager:
         elif link.purpose is LinkPurpose.COPIES:
             link.pace(self.pacer)
         self._count += 1
+        self.boots[link.peer] = link.boot
         self.duplicates.note_start(link.peer, link.boot)
         control = self._control.get(link.peer)
         if control is not None and control.link.boot < link.boot:

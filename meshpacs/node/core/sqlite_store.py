@@ -123,6 +123,24 @@ class SqliteStore:
         with suppress(sqlite3.Error):  # the next checkpoint does it
             await trio.to_thread.run_sync(checkpoint, limiter=self._one_thread)
 
+    async def compact(self) -> None:
+        """Rewrite the file and empty its log, so that neither has a trace of removed rows.
+
+        `secure_delete` alone misses the copies that a row has left in pages that were split.
+
+        Raises:
+            MeshError: the disk is full or failing.
+        """
+
+        def work() -> None:
+            try:
+                if not self._closed:
+                    self.connect().executescript("VACUUM; PRAGMA wal_checkpoint(TRUNCATE)")
+            except sqlite3.Error as error:
+                raise disk_fault(error, self._path) from error
+
+        await trio.to_thread.run_sync(work, limiter=self._one_thread)
+
     async def do(self, work: Callable[[sqlite3.Connection], T]) -> T:
         """Run work in a thread in one transaction, which is durable when this returns.
 

@@ -9,8 +9,12 @@ from meshpacs.node.core.context import NodeContext
 from meshpacs.node.outgoing.gate import Gate, OtherMember
 from meshpacs.node.readers.access import ReadAccess
 from meshpacs.node.readers.activity import MemberActivity
+from meshpacs.node.readers.patient_naming import AUTOMATIC_SHARE
 from meshpacs.query.naming import exact_values, named_by_keys, named_in
 from meshpacs.query.query import Query, QueryRefused, Row
+
+BIRTH_DATES_OF_ONE = 2
+"""Birth dates that a search for one patient can have, as when a linked record has a typo."""
 
 
 class QueryAnswers(Component):
@@ -30,11 +34,20 @@ class QueryAnswers(Component):
         await self._context.requests.started.wait()
         await self._catch_up()
         if self._access.lists.limits(asker) is not None and (
-            not await self._access.name(asker, named_in(query))
-            or await self._would_mislead(query, asker)
+            not await self._grant_names(query, asker) or await self._would_mislead(query, asker)
         ):
             raise QueryRefused("The query names no patient, or too many.")
         return await self._gate.left_out(OtherMember(asker))
+
+    async def _grant_names(self, query: Query, asker: NodeId) -> bool:
+        """Grant the patients whom a query names; False if they exceed the daily limit.
+
+        A worklist's names count again after each restart of this node, so they must leave a part
+        of the limit for the search for one patient.
+        """
+        named = named_in(query)
+        is_worklist = len({each.birth_date for each in named}) > BIRTH_DATES_OF_ONE
+        return await self._access.name(asker, named, AUTOMATIC_SHARE if is_worklist else 1)
 
     async def _would_mislead(self, query: Query, asker: NodeId) -> bool:
         """Whether a release without reader lists would take a limited answer for a full one."""

@@ -26,6 +26,7 @@ from meshpacs.query.naming import exact_values, is_for_upkeep
 from meshpacs.query.query import Query, Row
 
 LOOK_S = 1.0
+STOP_S = 1.0
 HOUR_S = 3600
 
 BULK_SHOWN_S = 3 * DAY_S
@@ -53,7 +54,9 @@ class MemberActivity(Component):
         self._listings: dict[NodeId, _Listing] = {}
         self._retrieved: set[tuple[NodeId, str, bool]] = set()
         """Member, study and whether it was a prefetch, until they are stored."""
-        self.worker = Worker("member_activity", self._keep_up, LOOK_S, on_stop=self._stop)
+        self.worker = Worker(
+            "member_activity", self._step, LOOK_S, on_stop=self._stop, stop_s=STOP_S
+        )
 
     def note_rows(self, member: NodeId, query: Query, rows: Iterable[Row]) -> None:
         """Note the answer to a member's query, unless that is about one known study."""
@@ -64,10 +67,16 @@ class MemberActivity(Component):
     def note_retrieval(self, member: NodeId, study_uid: str, *, prefetch: bool) -> None:
         self._retrieved.add((member, study_uid, prefetch))
 
+    async def _step(self) -> None:
+        await self._keep_up()
+        await self._access.grants.keep_up()
+
     async def _stop(self) -> None:
         with logged("member_activity_lost"):
             await self._keep_up(inf)
         await self._audit.write()
+        with logged("grants_not_stored"):
+            await self._access.grants.keep_up()
         await self._store.close()
 
     async def _keep_up(self, now_s: float | None = None) -> None:

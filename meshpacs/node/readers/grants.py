@@ -1,21 +1,24 @@
 """`Grants`: the patients whom each clinic has named, and may read for 30 days (PROTOCOL 5.12).
 
-A name that matches nobody is kept too: it counts toward the daily limit, and a study may
-still arrive. So the file has digests of the words, and no names. If it is lost, clinics name their
-patients again.
+The file has another clinic's grant by name only while it covers a study here, because a word list
+reverses the digests. Other names stay in memory, as a study may still arrive, and the file has only
+their number, for the daily limit. After a restart, clinics name those patients again.
 """
 
 import hashlib
 import sqlite3
+from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from enum import StrEnum
 from functools import partial
+from pathlib import Path
 from threading import Lock
 from typing import NamedTuple
 
 import trio
 
 from meshpacs.archive.index.reader_filter import IndexedPatient
+from meshpacs.common.disk import remove_file
 from meshpacs.common.ids import NodeId
 from meshpacs.common.structs import Component, Mutable, field
 from meshpacs.common.workers import logged
@@ -27,6 +30,9 @@ from meshpacs.query.query import NamedPatient
 
 GRANT_S = 30 * DAY_S
 
+CHECKED_AT_ONCE = 500
+"""Grants that one read compares with the index."""
+
 SCHEMA = """
 CREATE TABLE IF NOT EXISTS grants (
     reader    BLOB    NOT NULL,
@@ -37,6 +43,14 @@ CREATE TABLE IF NOT EXISTS grants (
     PRIMARY KEY (reader, birth_day, subject)
 ) WITHOUT ROWID;
 
+-- How many grants each clinic has got at one time, whether they are stored or not.
+CREATE TABLE IF NOT EXISTS counts (
+    reader BLOB    NOT NULL,
+    reason TEXT    NOT NULL,
+    at_s   INTEGER NOT NULL,
+    count  INTEGER NOT NULL
+);
+
 -- When each member has last retrieved each patient; see activity.py.
 CREATE TABLE IF NOT EXISTS retrievals (
     reader   BLOB    NOT NULL,
@@ -46,6 +60,14 @@ CREATE TABLE IF NOT EXISTS retrievals (
     PRIMARY KEY (reader, patient, prefetch)
 ) WITHOUT ROWID;
 """
+
+INSERT = "INSERT OR REPLACE INTO grants VALUES (?, ?, ?, ?, ?)"
+
+COUNT_OLD_GRANTS = """
+INSERT INTO counts SELECT reader, reason, since_s, count(*) FROM grants
+WHERE NOT EXISTS (SELECT 1 FROM counts) GROUP BY 1, 2, 3
+"""
+"""Releases before 0.6.0 stored every grant, and no counts."""
 
 
 class Reason(StrEnum):
@@ -79,6 +101,10 @@ class Subject(NamedTuple):
         return self.birth_day == patient.birth_day and is_covered(patient.name, named, key)
 
 
+GrantKey = tuple[NodeId, Subject]
+"""The reader and the subject of a grant."""
+
+
 class Grant(NamedTuple):
     reason: str
     since_s: int
@@ -103,6 +129,8 @@ class QuestionGrant(NamedTuple):
 class _OfReader(Mutable):
     """The grants of one clinic, and the index rows that they cover."""
 
+    counts: list[tuple[Grant, int]] = field(default_factory=list)
+    """The recent grants with the number of their subjects, even if a restart has lost those."""
     by_day: dict[int, dict[Subject, Grant]] = field(default_factory=dict)
     """The inner dictionaries are replaced and never changed, as threads read them."""
     rows: frozenset[int] = frozenset()
@@ -116,9 +144,12 @@ class _OfReader(Mutable):
         self.by_day[subject.birth_day] = self.by_day.get(subject.birth_day, {}) | {subject: grant}
         self.unresolved.append(subject)
 
+    def grants(self) -> Iterator[tuple[Subject, Grant]]:
+        return (each for grants in self.by_day.values() for each in grants.items())
+
 
 class Grants(Component):
-    """Keeps all grants in memory, and writes each change to the file."""
+    """Keeps all grants in memory, and in the file those that concern this clinic."""
 
     _context: NodeContext
 
@@ -133,23 +164,96 @@ class Grants(Component):
         """
         self._now_s = self._context.clock.wall_s
         self._changing = trio.Lock()
+        self._storing = trio.Lock()
+        """Held from a look at the index until the file agrees with it."""
+        self._unchecked: list[GrantKey] = []
+        """The grants that may cover a study now, and that the file may lack."""
+        _, self._transaction = self._context.archive.transactions
+        """The last transaction of the index that `_unchecked` follows."""
 
     async def load(self) -> None:
-        """Remove the expired grants from the file, and read the others. Called once a day."""
-        oldest_s = self._now_s() - GRANT_S
+        """Forget the expired grants, and add those of the file to those in memory."""
+        oldest_s, yesterday_s = self._now_s() - GRANT_S, self._now_s() - DAY_S
 
         def read(con: sqlite3.Connection) -> dict[NodeId, _OfReader]:
+            con.execute(COUNT_OLD_GRANTS)
+            con.execute("DELETE FROM counts WHERE at_s < ?", (yesterday_s,))
             con.execute("DELETE FROM grants WHERE since_s < ?", (oldest_s,))
             con.execute("DELETE FROM retrievals WHERE at_s < ?", (oldest_s,))
-            found: dict[NodeId, _OfReader] = {}
+            found = defaultdict[NodeId, _OfReader](_OfReader)
             for reader, day, text, *grant in con.execute("SELECT * FROM grants"):
-                found.setdefault(reader, _OfReader()).put(Subject(day, text), Grant(*grant))
-            return found
+                found[reader].put(Subject(day, text), Grant(*grant))
+            for reader, *grant, count in con.execute("SELECT * FROM counts"):
+                found[reader].counts.append((Grant(*grant), count))
+            for reader, known in self._readers.items():
+                found[reader].counts = [(g, n) for g, n in known.counts if g.since_s >= yesterday_s]
+                for subject, each in known.grants():
+                    if each.since_s >= oldest_s:
+                        found[reader].put(subject, each)
+            return dict(found)
 
         if self.store.exists:
             async with self._changing:
                 with logged("grants_not_read"):
                     self._readers = await self.store.do(read)
+
+    async def clean_up(self) -> None:
+        """Leave no trace on the disk of grants that have expired, or that cover no study here.
+
+        Called after each start, and once a day.
+        """
+        path = self._context.home.grants
+        for damaged in await trio.Path(path.parent).glob(f"{path.name}*.damaged"):
+            await trio.to_thread.run_sync(remove_file, Path(damaged))
+        if not self.store.exists:
+            return
+        await self.load()
+        keys = [(reader, s) for reader, known in self._readers.items() for s, _ in known.grants()]
+        keys = [*filter(self._needs_study, keys)]
+        for at in range(0, len(keys), CHECKED_AT_ONCE):
+            await self._store_if_covering(keys[at : at + CHECKED_AT_ONCE])
+        await self.store.compact()
+
+    async def keep_up(self) -> None:
+        """Store the new grants that cover a study, and those whose first study has arrived."""
+        begun, ended = self._context.archive.transactions
+        if begun != self._transaction and (others := self._readers.keys() - {self._context.node}):
+            changed = await self._context.executor.read(self.candidates, (), self._transaction)
+            days = {each.birth_day for each in changed} - {0}
+            found = ((r, each) for r in others for day in days for each in self._of_day(r, day))
+            self._unchecked = [*dict.fromkeys((*self._unchecked, *found))]
+        self._transaction = ended
+        while keys := self._unchecked[:CHECKED_AT_ONCE]:
+            await self._store_if_covering(keys)
+            del self._unchecked[: len(keys)]
+
+    def _needs_study(self, key: GrantKey) -> bool:
+        """Whether a grant is for a name from another clinic, which only a study justifies."""
+        reader, subject = key
+        return reader != self._context.node and bool(subject.birth_day)
+
+    async def _store_if_covering(self, keys: Sequence[GrantKey]) -> None:
+        """Store these grants if they cover a study here, and else remove them from the file."""
+        where = "WHERE reader = ? AND birth_day = ? AND subject = ?"
+
+        def find_covering() -> set[Subject]:
+            return {each for _, each in keys if any(map(each.covers, self.candidates([each])))}
+
+        def write(con: sqlite3.Connection) -> None:
+            for reader, subject in keys:
+                key, grant = (
+                    (reader, *subject),
+                    self._of_day(reader, subject.birth_day).get(subject),
+                )
+                stored = con.execute(f"SELECT reason, since_s FROM grants {where}", key).fetchone()  # noqa: S608
+                if grant is None or subject not in covering:
+                    con.execute(f"DELETE FROM grants {where}", key)  # noqa: S608
+                elif grant != stored:
+                    con.execute(INSERT, (*key, *grant))
+
+        async with self._storing:
+            covering = await self._context.executor.read(find_covering)
+            await self.store.do(write)
 
     async def add(
         self, reader: NodeId, subjects: Iterable[Subject], reason: Reason, most: float
@@ -161,16 +265,31 @@ class Grants(Component):
         if not (new := [each for each in {*subjects} if not self.has(reader, each, 0.5)]):
             return ()
         async with self._changing:
-            new = [each for each in new if not self.has(reader, each, 0.5)]
-            today = (one for _, one in self.of_last_day(reader) if one.reason == reason)
-            if new and len(new) + sum(1 for _ in today) > most:
+            if not (new := [each for each in new if not self.has(reader, each, 0.5)]):
+                return ()
+            known, grant = (
+                self._readers.setdefault(reader, _OfReader()),
+                Grant(reason, self._now_s()),
+            )
+            used = sum(
+                n for each, n in known.counts if each.reason == reason and self._is_recent(each)
+            )
+            if used + len(new) > most:
                 return None
-            grant = Grant(reason, self._now_s())
+            rows = [
+                (reader, *each, *grant) for each in new if not self._needs_study((reader, each))
+            ]
+
+            def write(con: sqlite3.Connection) -> None:
+                con.execute("INSERT INTO counts VALUES (?, ?, ?, ?)", (reader, *grant, len(new)))
+                con.executemany(INSERT, rows)
+
             with logged("grants_not_stored"):  # a full disk must not keep priors from a doctor
-                insert = "INSERT OR REPLACE INTO grants VALUES (?, ?, ?, ?, ?)"
-                await self.store.execute_many(insert, [(reader, *each, *grant) for each in new])
+                await self.store.do(write)
+            known.counts.append((grant, len(new)))
             for each in new:
-                self._readers.setdefault(reader, _OfReader()).put(each, grant)
+                known.put(each, grant)
+            self._unchecked += filter(self._needs_study, ((reader, each) for each in new))
             return new
 
     def set_question(
@@ -186,9 +305,11 @@ class Grants(Component):
 
     def of_last_day(self, reader: NodeId) -> Iterator[tuple[Subject, Grant]]:
         """The grants that a clinic has got within 24 hours."""
-        now_s = self._now_s()
-        for grants in self._readers[reader].by_day.values() if reader in self._readers else ():
-            yield from (each for each in grants.items() if abs(now_s - each[1].since_s) < DAY_S)
+        grants = self._readers[reader].grants() if reader in self._readers else ()
+        return ((subject, grant) for subject, grant in grants if self._is_recent(grant))
+
+    def _is_recent(self, grant: Grant) -> bool:
+        return abs(self._now_s() - grant.since_s) < DAY_S
 
     # ------------------------------------------------------------ for any thread
 
@@ -244,5 +365,5 @@ class Grants(Component):
 
 
 def digest(day: int, text: str) -> str:
-    """A digest of a text about a patient, which can be compared but not read."""
+    """A digest of a text about a patient. Whoever guesses the text can confirm it."""
     return hashlib.blake2b(f"{day} {text}".encode(errors="replace"), digest_size=8).hexdigest()
