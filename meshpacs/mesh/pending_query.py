@@ -13,7 +13,15 @@ from meshpacs.dataset.attributes import STUDY_INSTANCE_UID
 from meshpacs.query.matching import recent_keys_matcher
 from meshpacs.query.merge import Match, Progress, QueryResult, merge, needs_holdings
 from meshpacs.query.naming import exact_values
-from meshpacs.query.query import CompletenessReport, Order, Query, ReaderLimits, Row, Status
+from meshpacs.query.query import (
+    CompletenessReport,
+    Order,
+    Position,
+    Query,
+    ReaderLimits,
+    Row,
+    Status,
+)
 
 MERGE_IN_THREAD_ROWS = 200
 """Number of rows above which they are merged in a worker thread; below, a thread costs more."""
@@ -56,6 +64,8 @@ class PendingQuery(Component):
     _outdated: Callable[[], Collection[NodeId]] = tuple
     _limits: ReaderLimits | None = None
     _explain: Explain | None = None
+    _public_position: Position | None = None
+    """The position that members get. That of the query's order is only for this node's archive."""
 
     def __post_init__(self) -> None:
         self._has_recent_keys = recent_keys_matcher(self.query)
@@ -71,6 +81,13 @@ class PendingQuery(Component):
         self._last_progress: Progress | None = None
 
     # ------------------------------------------------------------ called by the driver
+
+    @property
+    def for_members(self) -> Query:
+        """The query as it leaves this node."""
+        if (order := self.query.order) is None:
+            return self.query
+        return replace(self.query, order=replace(order, after=self._public_position))
 
     def add_rows(self, holder: NodeId, rows: tuple[Row, ...]) -> None:
         has = self._has_recent_keys

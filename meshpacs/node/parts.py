@@ -73,7 +73,7 @@ from meshpacs.node.membership.relay_links import RelayLinks, RelayTimes
 from meshpacs.node.membership.retirement import Retirement, retirement_note
 from meshpacs.node.network import Network
 from meshpacs.node.outgoing.answers import QueryAnswers
-from meshpacs.node.outgoing.gate import Gate, LinkVisitor, Rules
+from meshpacs.node.outgoing.gate import Gate, Rules
 from meshpacs.node.outgoing.holder_checks import HolderChecks
 from meshpacs.node.outgoing.local_studies import LocalStudies
 from meshpacs.node.outgoing.member_source import MemberSources
@@ -267,7 +267,7 @@ class NodeParts:
         self.finder: Finder = Finder(
             context, self.fetcher.holdings, self.naming,
             lambda report: self.absences.explain(report),  # noqa: PLW0108 - set later
-            lambda: self.gate.withheld(LinkVisitor()),
+            lambda: self.recipients.secret_studies(self.erasures.is_erased),
             lambda: self.absences.expect_search(),  # noqa: PLW0108 - set later
             FormerIds(self.patient_links.survivors, self.decisions.identities.later_ids),
         )  # fmt: skip

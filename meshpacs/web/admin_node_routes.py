@@ -108,13 +108,15 @@ async def _find(node: WholeNode, send: SendEvents, body: FindBody) -> object:
     if body.whole:
         last: Json = {}
         async with node.finder.find_pages(
-            query, scope, local_only=local, budget_us=budget_us
+            query, scope, local_only=local, budget_us=budget_us, names_patient=True
         ) as pages:
             while (page := await pages.next()) is not None:
                 last = selected(page)
                 await send({"event": "matches", "matches": last["matches"]})
         return level | last | {"matches": []}
-    async with node.finder.find(query, scope, local_only=local, budget_us=budget_us) as finding:
+    async with node.finder.find(
+        query, scope, local_only=local, budget_us=budget_us, names_patient=True
+    ) as finding:
         async for progress in finding:
             await send({"event": "progress", **to_json(progress)})
         return level | selected(await finding.result())

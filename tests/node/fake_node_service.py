@@ -460,7 +460,7 @@ class FakeNodeService:
     def former_ids(self) -> FormerIds:
         return FormerIds(self.patients.decisions.survivors, lambda _: ())
 
-    async def _search(self, query: Query, *, local_only: bool = False) -> QueryResult:
+    async def _search(self, query: Query, *, local_only: bool = False, **_) -> QueryResult:
         async with self.find(query, None, local_only=local_only) as finding:
             return await finding.result()
 
@@ -480,6 +480,7 @@ class FakeNodeService:
         *,
         local_only: bool = False,
         budget_us: Micros | None = None,
+        names_patient: bool = False,
     ) -> AsyncIterator[FakePendingQuery]:
         self._remember("find", query, scope, local_only, budget_us)
         try:
@@ -497,6 +498,7 @@ class FakeNodeService:
         *,
         local_only: bool = False,
         budget_us: Micros | None = None,
+        names_patient: bool = False,
     ) -> AsyncIterator[FakeMatchPages]:
         async with self.find(query, scope, local_only=local_only, budget_us=budget_us) as pending:
             yield FakeMatchPages(pending, self.pages)

@@ -96,7 +96,11 @@ async def _search(
     # Without other members, signing a query and a report of its answers would be a third of the
     # work.
     async with node.finder.find_pages(
-        query, None, local_only=local_only or node.is_only_member, budget_us=FIND_WAIT_S * SECOND
+        query,
+        None,
+        local_only=local_only or node.is_only_member,
+        budget_us=FIND_WAIT_S * SECOND,
+        names_patient=True,
     ) as pages:
         while True:
             page: QueryResult | None = None
@@ -167,7 +171,7 @@ async def search(
 ) -> QueryResult:
     """Search the mesh, or only this archive."""
     async with association.node_service.finder.find(
-        query, None, local_only=local_only, budget_us=FIND_WAIT_S * SECOND
+        query, None, local_only=local_only, budget_us=FIND_WAIT_S * SECOND, names_patient=True
     ) as finding:
         return await finding.result()
 

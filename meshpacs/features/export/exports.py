@@ -152,8 +152,9 @@ class Exports(Component):
 
     async def _studies_of(self, patient_id: str) -> tuple[list[str], set[str]]:
         """The studies of a patient, and the clinics that may have more."""
-        person = await self._patients.person_with(parse_patient_id(patient_id))
-        found, names = await self._patients.studies(person), self._context.names()
+        person = await self._patients.person_with(parse_patient_id(patient_id), names_patient=True)
+        found = await self._patients.studies(person, names_patient=True)
+        names = self._context.names()
         asked = () if found.report is None else found.report.asked
         unheard = {names[each.node] for each in asked if each.status is not Status.ANSWERED}
         unheard.update(map(self._context.name_of, found.withholding))

@@ -72,7 +72,9 @@ class InUse(LocalFault):
 class Search(Protocol):
     """Searches the archives of all members, or only this one."""
 
-    async def __call__(self, query: Query, *, local_only: bool = False) -> QueryResult: ...
+    async def __call__(
+        self, query: Query, *, local_only: bool = False, names_patient: bool = False
+    ) -> QueryResult: ...
 
 
 def parse_patient_id(text: str, default_issuer: str = "") -> PatientId:
@@ -152,7 +154,7 @@ class Patients(Component):
 
     async def people_in(self, study_uid: str) -> list[Person]:
         """The patients of a study: normally one."""
-        query = _query((STUDY_INSTANCE_UID, (study_uid,)))
+        query = replace(_query((STUDY_INSTANCE_UID, (study_uid,))), named=())
         found = await self.search(query, local_only=True)
         return [*map(self.person, found.matches or (await self.search(query)).matches)]
 
@@ -273,16 +275,22 @@ class Patients(Component):
 
         return [*map(with_names, people)]
 
-    async def studies(self, person: Person) -> QueryResult:
-        """All studies of a person, with the report of which members answered."""
+    async def studies(self, person: Person, *, names_patient: bool = False) -> QueryResult:
+        """The studies of a person, with the report of which members answered.
+
+        `names_patient` tells all members the name, so that separate practices show theirs, too.
+        """
         query = person.narrowed(Query(Level.STUDY))
         assert query is not None
         (person,) = await self.with_all_names([person])
-        not_asked = await self.not_asked_about(study_uid_of(person.study))
-        may_name = not (not_asked and not_asked.why is Unsought.QUESTION)
-        named = await self.name(person.described) if may_name else self.granted(person.described)
+        named = await self._names_of(person) if names_patient else ()
         found = await self.search(replace(query, named=named))
         return replace(found, matches=tuple(filter(person.has, found.matches)))
+
+    async def _names_of(self, person: Person) -> tuple[NamedPatient, ...]:
+        not_asked = await self.not_asked_about(study_uid_of(person.study))
+        may_name = not (not_asked and not_asked.why is Unsought.QUESTION)
+        return await self.name(person.described) if may_name else self.granted(person.described)
 
     async def studies_with_accession(
         self, accession: str, patient_id: PatientId | None = None
@@ -347,23 +355,27 @@ class Patients(Component):
             ).format(id=patient_id)
         return views
 
-    async def person_with(self, patient_id: PatientId) -> Person:
+    async def person_with(self, patient_id: PatientId, *, names_patient: bool = False) -> Person:
         """The person with a Patient ID. An ID without issuer is this clinic's.
+
+        `names_patient` is as for `studies`.
 
         Raises:
             LocalFault: nobody has it, or several people have it.
         """
-        matches = await self._studies_with(patient_id)
+        matches = await self._studies_with(patient_id, names_patient=names_patient)
         for person in map(self.person, {patient_in(m.record): m for m in matches}.values()):
             if all(map(person.has, matches)):
                 return person
         raise LocalFault("Several patients have this Patient ID.", "Search by name.")
 
-    async def _studies_with(self, patient_id: PatientId) -> list[Match]:
+    async def _studies_with(self, patient_id: PatientId, *, names_patient: bool) -> list[Match]:
         patient_id = replace(patient_id, issuer=patient_id.issuer or self._issuer())
         ids = patient_id, *self.decisions.survivors(patient_id)
         query = _query((PATIENT_ID, tuple(each.number for each in ids)))
-        found = await self.search(query, local_only=not patient_id.issuer)
+        found = await self.search(
+            query, local_only=not patient_id.issuer, names_patient=names_patient
+        )
         by_id = ([m for m in found.matches if patient_id_in(m.record) == each] for each in ids)
         matches = next(filter(None, by_id), None)
         if not matches:

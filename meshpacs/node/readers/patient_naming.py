@@ -1,8 +1,9 @@
 """`PatientNaming`: names this clinic's patients in its queries, so that staff do nothing extra.
 
-A query names the patient whose Patient ID or study it asks for, if this clinic owns a study of that
-patient or has scheduled one. It also repeats the name by which a study was found, for holders that
-were off then. If no owner limits this clinic, no name is added to any query.
+The search of a user or an AE names the patient whose Patient ID or study it asks for, if this
+clinic owns a study of that patient or has scheduled one. Any query for another clinic's study
+repeats the name by which that was found, for holders that were off or have restarted. If no owner
+limits this clinic, no name is added to any query.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
@@ -62,7 +63,9 @@ class PatientNaming(Component):
     def unreadable(self) -> Collection[str]:
         return self._access.filter(self._context.node)
 
-    async def prepare(self, query: Query, *, for_own: bool) -> tuple[Query, ReaderLimits | None]:
+    async def prepare(
+        self, query: Query, *, names_patient: bool
+    ) -> tuple[Query, ReaderLimits | None]:
         node = self._context.node
         if (limits := self._access.lists.limits(node)) is None or not limits.named_only:
             blocked = ReaderLimits((), limits.blocked_by, is_named=False) if limits else None
@@ -72,7 +75,7 @@ class PatientNaming(Component):
             named = ()
         is_named = bool(named)
         if not named and query.named is None:
-            named, is_named = await self._implied(query, for_own=for_own)
+            named, is_named = await self._implied(query, names_patient=names_patient)
         named = tuple(dict.fromkeys(named))[:MAX_NAMED_PATIENTS]
         is_named = is_named and not all(is_abbreviated(each.name) for each in named)
         asked = replace(query, named=named or None)
@@ -114,7 +117,7 @@ class PatientNaming(Component):
                     self._found.add(study.study_uid, patient, 1, self._found.stamp())
 
     async def _implied(
-        self, query: Query, *, for_own: bool
+        self, query: Query, *, names_patient: bool
     ) -> tuple[tuple[NamedPatient, ...], bool]:
         """The patients that a query implies by UID or Patient ID, and whether that is all."""
         if uids := exact_values(query, STUDY_INSTANCE_UID):
@@ -123,8 +126,8 @@ class PatientNaming(Component):
             own, others = await self._patients_here(STUDY_INSTANCE_UID, uids)
             known = [*map(_named, others), *filter(None, [self._found.get(uids[0])])]
             again = filter(self._is_granted, () if own else known)
-            return (*again, *await self.name(own if for_own else ())), False
-        if not (for_own and (numbers := exact_values(query, PATIENT_ID))):
+            return (*again, *await self.name(own if names_patient else ())), False
+        if not (names_patient and (numbers := exact_values(query, PATIENT_ID))):
             return (), False
         own, _ = await self._patients_here(PATIENT_ID, numbers)
         own += (each for each in self.scheduled if each.number in numbers)

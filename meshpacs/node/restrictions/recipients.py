@@ -3,7 +3,7 @@
 Every feature asks this module or the gate, and none combines decisions by itself.
 """
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from enum import StrEnum
 
 from meshpacs.common.errors import LocalFault
@@ -19,7 +19,7 @@ from meshpacs.node.readers.grants import Grants
 from meshpacs.node.restrictions.confined import ConfinedStudies
 from meshpacs.node.restrictions.consents import Consents
 from meshpacs.node.restrictions.opt_outs import OptOuts
-from meshpacs.node.restrictions.patient_studies import Coverage, OwnStudiesWhere
+from meshpacs.node.restrictions.patient_studies import Coverage, OwnStudiesWhere, StudiesWhere
 from meshpacs.node.restrictions.restrictions import Restrictions
 
 
@@ -101,6 +101,16 @@ class Recipients(Component):
             return await self._context.executor.read(self.studies, *reasons)
         care = await self._restrictions.coverage()  # mostly without a thread
         return AnyOf(*filter(None, (self._studies(no, care, to) for no in reasons)))
+
+    async def secret_studies(self, is_erased: Callable[[str], bool]) -> Collection[str]:
+        """The studies whose positions in a list must not leave this clinic.
+
+        Beside the withheld ones, these are other clinics' studies of restricted patients, and those
+        that an owner has erased or restricted while the list was open.
+        """
+        withheld = await self.withheld(gate.LinkVisitor())
+        care = await self._restrictions.coverage()
+        return AnyOf(withheld, care.foreign, StudiesWhere(self._context.archive, is_erased))
 
     def why(self, to: Recipient, study_uid: str) -> No | None:
         """The first reason to withhold a study, for a message to this clinic's users."""

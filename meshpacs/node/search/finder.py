@@ -36,6 +36,7 @@ from meshpacs.node.search.sorted_page import Answer, SortedPage
 from meshpacs.query.matching import Predicate
 from meshpacs.query.merge import Match, Progress, QueryResult
 from meshpacs.query.naming import exact_values, named_in
+from meshpacs.query.order import comes_after
 from meshpacs.query.query import (
     CompletenessReport,
     Everyone,
@@ -68,10 +69,12 @@ class Naming(Protocol):
     def unreadable(self) -> Collection[str]:
         """The studies to leave out of a search of this archive."""
 
-    async def prepare(self, query: Query, *, for_own: bool) -> tuple[Query, ReaderLimits | None]:
+    async def prepare(
+        self, query: Query, *, names_patient: bool
+    ) -> tuple[Query, ReaderLimits | None]:
         """Grant the patients whom a query names; return the query to send, and its limits.
 
-        `for_own` also names this clinic's patient whose Patient ID or study the query has.
+        `names_patient` also names this clinic's patient whose Patient ID or study the query has.
         """
 
     def note_rows(self, rows: Iterable[Row]) -> None:
@@ -91,8 +94,8 @@ class Finder:
     ) -> None:
         """`holdings` asks holders which instances they have, if their answers differ.
 
-        `restricted` returns the studies whose UIDs no other member may learn. `on_search` is called
-        before each query to the mesh.
+        `restricted` returns the studies whose positions no other member may learn. `on_search` is
+        called before each query to the mesh.
         """
         self.restricted = restricted
         self.former_ids = former_ids
@@ -112,11 +115,17 @@ class Finder:
         *,
         local_only: bool = False,
         budget_us: Micros | None = None,
+        names_patient: bool = False,
+        passed: Collection[Position] = (),
     ) -> AsyncIterator["PendingQuery | LocalQuery"]:
         """Send a query to the mesh. Leaving the context cancels it at the members.
 
         The result can be iterated over for progress; its `result()` returns the merged rows.
         `scope` None is the default for the size of the mesh (PROTOCOL 4.3).
+
+        `names_patient` tells all members the name of this clinic's patient whose Patient ID or
+        study the query has. Set it only in a search for a patient or for priors.
+        `passed` are earlier positions of a sorted list; see `_public_position`.
 
         Raises (on entering):
             Unavailable: too many queries, or too many at once; the error says how long to wait.
@@ -127,7 +136,9 @@ class Finder:
             yield LocalQuery(context, query, self.holdings, await self.unreadable(query))
             return
         expected = sum(member.answers for member in context.roster.members().values())
-        pending = await self._pending_query(query, expected)
+        pending = await self._pending_query(
+            query, expected, names_patient=names_patient, passed=passed
+        )
         async with self._sent(pending, scope, budget_us):
             yield pending
 
@@ -139,34 +150,32 @@ class Finder:
         *,
         local_only: bool = False,
         budget_us: Micros | None = None,
+        names_patient: bool = False,
     ) -> AsyncIterator[MatchPages]:
         """Like `find`, but gives all matches page by page, however many there are."""
         holdings = self.holdings
         async with AsyncExitStack() as stack:
             pending = None
             if not local_only:
-                pending = await self._pending_query(query)
+                pending = await self._pending_query(query, names_patient=names_patient)
                 await stack.enter_async_context(self._sent(pending, scope, budget_us))
             unreadable = await self.unreadable(query)
-            unnamed = replace(query, named=None)
+            unnamed = replace(query, named=None, order=None)
             yield MatchPages(self.context, unnamed, pending, holdings, stack, unreadable)
 
     async def find_sorted(
         self, query: Query, order: Order, has: Predicate, *, local_only: bool, budget_us: Micros
     ) -> tuple[QueryResult, Position | None]:
-        """The next studies of a sorted list, and the position after them; None at the list's end.
+        """The next studies of a client's sorted list, and the position after them; None at its end.
 
         The result is `truncated` if the caller must ask for all matches instead: a member's release
-        cannot sort in this order, or the position would tell the members of a restricted study.
+        cannot sort in this order, or the last position that members may learn is too far back.
         """
         rounds: list[QueryResult] = []
         restricted = () if local_only else await self.restricted()
 
         async def answer(query: Query) -> Answer:
             asked = query.order or order
-            if asked.after is not None and asked.after[1] in restricted:
-                rounds.append(replace(NOTHING, truncated=True))
-                return {}, []
             # A member that cannot sort shows that by sending more than twice the count.
             query = replace(query, limit=2 * asked.count + 1)
             if local_only:
@@ -174,7 +183,7 @@ class Finder:
                 unindexed = answered[1][0].unindexed
                 rounds.append(replace(NOTHING, unindexed=unindexed))
                 return answered
-            pending = await self._pending_query(query)
+            pending = await self._pending_query(query, names_patient=True, passed=page.passed)
             async with self._sent(pending, None, budget_us):
                 rows, report = await pending.answers()
             rounds.append(replace(NOTHING, report=report.without_truncation()))
@@ -190,7 +199,7 @@ class Finder:
         result = replace(
             min(rounds, key=lambda each: (each.covered, each.complete)),
             matches=found.matches,
-            truncated=rounds[-1].truncated or Status.TRUNCATED in {e.status for e in found.missing},
+            truncated=Status.TRUNCATED in {e.status for e in found.missing},
             unresolved=sum(match.unresolved for match in found.matches),
             names=self.context.names(),
         )
@@ -224,9 +233,11 @@ class Finder:
     ) -> QueryResult | None:
         """Ask the mesh at study level, and add its report to the result of `list_here`.
 
-        None if a holder has other instances or values, or if this archive has changed since.
+        None if a holder has other instances or values, or if this archive has changed since. The
+        patient is named, because a separate practice may have a part of the study.
         """
-        pending = await self._pending_query(replace(_by_uid(study_uid), returns=returns))
+        query = replace(_by_uid(study_uid), returns=returns)
+        pending = await self._pending_query(query, names_patient=True)
         async with self._sent(pending, None, budget_us):
             rows, report = await pending.answers()
         own = [(row.studies, row.record) for row in rows.get(self.context.node, ())]
@@ -237,7 +248,7 @@ class Finder:
     async def unreadable(self, query: Query) -> Collection[str]:
         """Grant the patients whom a query names; return the studies that a local search omits."""
         if named_in(query):
-            await self._naming.prepare(query, for_own=False)
+            await self._naming.prepare(query, names_patient=False)
         return self._naming.unreadable()
 
     @asynccontextmanager
@@ -246,7 +257,7 @@ class Finder:
 
         The query repeats the patient's name, for holders that were off when it was first sent.
         """
-        pending = await self._pending_query(_by_uid(study_uid), for_own=False)
+        pending = await self._pending_query(_by_uid(study_uid))
         async with self._sent(pending, Everyone(), None):
             yield pending
 
@@ -268,10 +279,16 @@ class Finder:
             self._naming.note_rows(row for rows in pending.rows.values() for row in rows)
             self.context.seen_states.add(_differing_states(pending, self.context.node))
 
-    async def find_quickly(self, query: Query, *, local_only: bool = False) -> QueryResult:
+    async def find_quickly(
+        self, query: Query, *, local_only: bool = False, names_patient: bool = False
+    ) -> QueryResult:
         """The result of a query that waits only briefly for other members."""
         async with self.find(
-            query, None, local_only=local_only, budget_us=PATIENT_WAIT_S * SECOND
+            query,
+            None,
+            local_only=local_only,
+            budget_us=PATIENT_WAIT_S * SECOND,
+            names_patient=names_patient,
         ) as finding:
             return await finding.result()
 
@@ -289,10 +306,15 @@ class Finder:
         return await self.context.engine_driver.answering.answered(query, None, ())
 
     async def _pending_query(
-        self, query: Query, expected: int = 0, *, for_own: bool = True
+        self,
+        query: Query,
+        expected: int = 0,
+        *,
+        names_patient: bool = False,
+        passed: Collection[Position] = (),
     ) -> PendingQuery:
         context = self.context
-        query, limits = await self._naming.prepare(query, for_own=for_own)
+        query, limits = await self._naming.prepare(query, names_patient=names_patient)
         self._on_search()
         pending = PendingQuery(
             query,
@@ -302,11 +324,29 @@ class Finder:
             context.outdated_members,
             limits,
             self._explain,
+            await self._public_position(query.order, passed),
         )
         if context.node not in context.roster.members():  # a revoked node has its own studies
             rows, _ = await context.executor.search(query, self._naming.unreadable())
             pending.add_rows(context.node, rows)
         return pending
+
+    async def _public_position(
+        self, order: Order | None, passed: Collection[Position]
+    ) -> Position | None:
+        """The position after which members continue a sorted list; None for its beginning.
+
+        A position has a study's UID and sort key, such as the patient's name. That of a withheld
+        study is therefore replaced by the last public one that the list has `passed`.
+        """
+        if order is None or order.after is None:
+            return None
+        restricted = await self.restricted()
+        known = (
+            each for each in (order.after, *passed) if not comes_after(each, order.after, order)
+        )
+        last_first = sorted(known, reverse=not order.descending)
+        return next((each for each in last_first if each[1] not in restricted), None)
 
 
 class LocalQuery(Component):

@@ -3,6 +3,9 @@
 Each member returns its next studies after the previous page. If it has more, nothing is known about
 the list beyond its last study, its *horizon*. The page is made of the rows up to the earliest
 horizon. If the asker's own filter leaves too few rows, the members are asked again from there.
+
+Members never get the position of a withheld study, but an earlier one. A member whose answer then
+ends before the page begins is asked again, from as far as it has come.
 """
 
 from collections.abc import Awaitable, Callable, Container, Iterable, Mapping, Sequence
@@ -27,6 +30,9 @@ from meshpacs.query.query import (
 ROUNDS = 4
 """Maximum rounds of queries for one page. Then the page is shown, even if it is not full."""
 
+CATCH_UP_ROUNDS = 4
+"""Maximum further rounds for members whose answers end before the page. Then they are missing."""
+
 LATER_COUNT = 500
 """Fewest rows that a member is asked for from the second round on."""
 
@@ -37,6 +43,8 @@ Rows = Mapping[NodeId, tuple[Row, ...]]
 
 Answer = tuple[Rows, Sequence[MemberAnswer]]
 """The rows for one query, and the result of each member that was asked."""
+
+Ask = Callable[[Sequence[Query]], Awaitable[list[Answer]]]
 
 
 class FoundStudies(Frozen):
@@ -52,7 +60,7 @@ class FoundStudies(Frozen):
     missing: tuple[MemberAnswer, ...] = ()
     """Once the search has ended: members of which studies may be missing, with the reason.
 
-    TRUNCATED: its release cannot sort, and it has more studies than it has sent.
+    TRUNCATED: it has more studies than it has sent, and cannot sort or has not reached the page.
     """
     ended: bool = True
     limits: ReaderLimits | None = None
@@ -69,12 +77,16 @@ class SortedPage:
         has: Predicate,
         order: Order,
         restricted: Container[str] = (),
+        passed: Iterable[Position] = (),
     ) -> None:
         """The page has the matches of any of the `queries` that it also `has`.
 
-        All members can read the position after which a query continues. So a page or round ends
-        with a `restricted` study only if it has no other study.
+        Members cannot continue after a `restricted` study. So a page or round ends with one only if
+        it has no other study. `passed` are the positions at which earlier pages have ended.
         """
+        self.passed = {*passed}
+        """The positions from which `Finder` can let members continue instead."""
+        self._catch_up_rounds = CATCH_UP_ROUNDS
         self._queries, self._has = queries, has
         self._restricted = restricted
         self._order = order
@@ -83,11 +95,11 @@ class SortedPage:
         self._missing: dict[NodeId, MemberAnswer] = {}
         self._asked = 1
 
-    async def fill(self, ask: Callable[[Sequence[Query]], Awaitable[list[Answer]]]) -> None:
+    async def fill(self, ask: Ask) -> None:
         """Ask until the page is full, or nobody has more."""
         order = replace(self._order, count=min(self._order.count, MOST_COUNT))
         for _ in range(ROUNDS):
-            self._add(await ask([replace(q, order=order) for q in self._queries]), order)
+            await self._ask_round(ask, order)
             if self._horizon is None or len(self._rows) >= self._order.count:
                 break
             order = replace(order, after=self._horizon, count=max(order.count, LATER_COUNT))
@@ -98,6 +110,27 @@ class SortedPage:
             self._missing = {n: each for n, each in self._missing.items() if n not in unsorted}
             self._add(await ask(queries), self._order)
             self._horizon = self._horizon or horizon
+
+    async def _ask_round(self, ask: Ask, order: Order) -> None:
+        """Add the members' next rows after the position of `order`."""
+        self.passed.update(filter(None, [order.after]))
+        while True:
+            answers = await ask([replace(q, order=order) for q in self._queries])
+            lagging = {
+                self._end([position_of(row.record, order) for row in sent])
+                for rows, members in answers
+                for member in members
+                if member.status is Status.TRUNCATED
+                and _is_sorted_page(sent := rows.get(member.node, ()), order)
+                and not comes_after(position_of(sent[-1].record, order), order.after, order)
+            }
+            is_stuck = lagging <= self.passed and order.count == MOST_COUNT
+            if not lagging or is_stuck or not self._catch_up_rounds:
+                self._add(answers, order)
+                return
+            self._catch_up_rounds -= 1
+            self.passed |= lagging
+            order = replace(order, count=MOST_COUNT)
 
     def widen(self) -> None:
         """Put all rows on the page if no member has more, so that nobody is asked again."""
@@ -111,8 +144,10 @@ class SortedPage:
             for member in members:
                 sent, has_more = rows.get(member.node, ()), member.status is Status.TRUNCATED
                 if has_more and _is_sorted_page(sent, order):
-                    horizons.append(self._end([position_of(row.record, order) for row in sent]))
-                    member = replace(member, status=Status.ANSWERED)  # noqa: PLW2901
+                    positions = (position_of(row.record, order) for row in sent)
+                    if new := [each for each in positions if comes_after(each, order.after, order)]:
+                        horizons.append(self._end(new))
+                        member = replace(member, status=Status.ANSWERED)  # noqa: PLW2901
                 lacks = member.status is not Status.ANSWERED or member.lost or member.unindexed
                 if lacks and self._missing.setdefault(member.node, member).is_covered:
                     self._missing[member.node] = member  # a gap in any round counts

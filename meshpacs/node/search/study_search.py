@@ -1,6 +1,6 @@
 """Searches for what a user has typed: for one page of the study list, or for all matches."""
 
-from collections.abc import Awaitable, Callable, Container, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import AsyncExitStack
 
 import trio
@@ -15,6 +15,7 @@ from meshpacs.query.merge import QueryResult, reading_order
 from meshpacs.query.order import ACCESSION, NEWEST_FIRST
 from meshpacs.query.query import (
     Order,
+    Position,
     Query,
     ReaderLimits,
     Scope,
@@ -46,21 +47,25 @@ async def search_all_clinics(
     search: TypedSearch,
     show: Show,
     order: Order = NEWEST_FIRST,
-    restricted: Container[str] = (),
+    passed: Iterable[Position] = (),
 ) -> None:
     """Search all members for a page of studies. `show` gets each partial result and the final one.
+
+    `passed` are the positions at which earlier pages have ended.
 
     Raises:
         Unavailable: there are too many queries, or the node is stopping.
     """
     search = finder.former_ids.in_search(search)
-    page, limits = SortedPage(search.queries, search.has, order, restricted), list[ReaderLimits]()
+    page = SortedPage(search.queries, search.has, order, await finder.restricted(), passed)
+    limits = list[ReaderLimits]()
 
     async def ask(queries: Sequence[Query]) -> list[Answer]:
         async with AsyncExitStack() as stack:
             pending = []
             for query in queries:
-                each = await stack.enter_async_context(finder.find(query, None))
+                finding = finder.find(query, None, names_patient=True, passed=page.passed)
+                each = await stack.enter_async_context(finding)
                 assert isinstance(each, PendingQuery)
                 pending.append(each)
             ended = trio.Event()
@@ -115,7 +120,9 @@ async def find_text(
     for query in search.queries:
         if like.level is not Level.PATIENT or ACCESSION not in dict(query.keys):
             asked = replace(like, keys=query.keys, named=query.named)
-            async with finder.find(asked, scope, local_only=local_only, budget_us=budget_us) as one:
+            async with finder.find(
+                asked, scope, local_only=local_only, budget_us=budget_us, names_patient=True
+            ) as one:
                 results.append(await one.result())
     matches = {
         reading_order(match): match

@@ -30,7 +30,7 @@ def node(tmp_path):
     found = QueryResult(matches, None, truncated=False, unresolved=0)
     mesh = FakeNodeService(found=found, links_file=tmp_path / "patients.json")
 
-    async def search(query, *, local_only=False):
+    async def search(query, *, local_only=False, names_patient=False):
         matcher = Matcher(query, Rules())
         return replace(found, matches=tuple(m for m in matches if matcher.matches(m.record)))
 

@@ -36,7 +36,7 @@ def study(uid, number="4711", issuer="", holders=(NORD,), **texts):
 def patients(folder, *studies, issuer="NORD"):
     """The patients of a node that finds these studies, whatever it is asked for."""
 
-    async def search(_query, *, local_only=False):
+    async def search(_query, *, local_only=False, names_patient=False):
         del local_only
         return QueryResult(studies, None, truncated=False, unresolved=0)
 
@@ -282,7 +282,7 @@ async def test_a_study_has_one_patient(tmp_path):
 async def test_a_study_is_searched_once_for_many_requests_and_again_after_a_minute(autojump_clock):
     searches = []
 
-    async def search(query, *, local_only=False):
+    async def search(query, *, local_only=False, names_patient=False):
         searches.append((query, local_only))
         await trio.sleep(1)
         return QueryResult((study("1.1", issuer="NORD"),), None, truncated=False, unresolved=0)
@@ -300,7 +300,7 @@ async def test_a_study_is_searched_once_for_many_requests_and_again_after_a_minu
 async def test_requests_that_wait_for_one_search_fail_with_it(autojump_clock):
     searches = []
 
-    async def search(_query, *, local_only=False):
+    async def search(_query, *, local_only=False, names_patient=False):
         searches.append(local_only)
         await trio.sleep(3)
         return QueryResult((), None, truncated=False, unresolved=0)

@@ -35,7 +35,7 @@ async def receive(node, *images):
 
 
 async def search(node, *keys, level=Level.STUDY):
-    return await node.service.finder.find_quickly(parse_query(keys, level))
+    return await node.service.finder.find_quickly(parse_query(keys, level), names_patient=True)
 
 
 async def listed(node, *keys):

@@ -3,12 +3,15 @@
 import sqlite3
 from contextlib import closing
 from datetime import date
+from unittest.mock import AsyncMock
 
 import pytest
 
 from meshpacs.common.structs import replace
 from meshpacs.node.corrections.patient_corrections import typed_values
 from meshpacs.node.health.views import PeerState
+from meshpacs.node.search import sorted_page
+from meshpacs.node.search.finder import ask_everyone
 from meshpacs.node.search.study_search import find_text, search_all_clinics, search_own_archive
 from meshpacs.query.order import COLUMNS, position_of
 from meshpacs.query.query import Order, Status
@@ -16,6 +19,7 @@ from meshpacs.query.typed_search import read_search
 from tests.dataset import small_files
 from tests.mesh.fetching.fetch_nodes import instance
 from tests.node.whole_nodes import ALL_STUDIES, local_mesh, study, uids, wait_for_state
+from tests.waiting import until
 
 SEARCH = read_search("Anna Muster", (), date(2026, 12, 23))
 
@@ -148,3 +152,58 @@ async def test_the_list_follows_updates_corrections_restrictions_and_deletions(c
     pages = await _pages(nord, Order("patient", descending=False))
     listed = [match.record[0x0020_000D][0] for match in _listed(pages)]
     assert (listed[0], len(listed), {"1.4", "1.6"} & {*listed}) == ("1.2", 22, set())
+
+
+async def _restrict_own(nord, west, monkeypatch):
+    """Restrict the studies that only Nord has; return them, and the positions that West gets."""
+    for number in range(0, 24, 4):
+        await nord.service.restrictions.restrict(f"P{number}")
+    search, heard = west.context.archive.search, set()
+
+    def noting(query, *more):
+        heard.update(query.order.after or () if query.order else ())
+        return search(query, *more)
+
+    monkeypatch.setattr(west.context.archive, "search", noting)
+    return {f"1.{number}" for number in range(0, 24, 4)}, heard
+
+
+@pytest.mark.expensive
+@pytest.mark.parametrize("descending", [False, True])
+async def test_pages_after_withheld_studies_are_whole(clinics, monkeypatch, descending):
+    withheld, heard = await _restrict_own(*clinics, monkeypatch)
+    monkeypatch.setattr(sorted_page, "MOST_COUNT", 5)
+    order = Order("patient", descending, count=1)
+    pages = await _pages(clinics[0], order)
+    assert _listed(pages) == _listed(await _pages(clinics[0], replace(order, count=30)))
+    assert not any(page.missing for page in pages)
+    assert heard
+    assert not heard & withheld
+
+
+@pytest.mark.expensive
+async def test_a_member_that_does_not_reach_the_page_is_named(clinics, monkeypatch):
+    nord, west = clinics
+    await _restrict_own(nord, west, monkeypatch)
+    order = Order("date", descending=False)
+    positions = [position_of(each.record, order) for each in _listed(await _pages(nord, order))]
+    monkeypatch.setattr(sorted_page, "CATCH_UP_ROUNDS", 0)
+    for passed, missing in (((), [west.context.node]), (positions, [])):
+        show, later = AsyncMock(), replace(order, after=positions[20], count=2)
+        everybody = read_search("", (), date(2026, 12, 23))
+        await search_all_clinics(nord.service.finder, everybody, show, later, passed)
+        assert [each.node for each in show.call_args.args[0].missing] == missing
+
+
+@pytest.mark.expensive
+async def test_no_way_of_asking_sends_a_withheld_position(clinics, monkeypatch):
+    nord, west = clinics
+    _, heard = await _restrict_own(nord, west, monkeypatch)
+    query = replace(ALL_STUDIES, order=Order("date", False, ("20240110000000", "1.20")))
+    await nord.find(query)
+    rows, _ = await ask_everyone(nord.context, query)
+    assert [row.studies[0].study_uid for row in rows[nord.context.node]] == ["1.21"]
+    await west.service.restrictions.restrict("P6")
+    await until(lambda: nord.service.erasures.is_restricted("1.6"))
+    await nord.find(replace(query, order=Order("patient", False, ("muster", "1.6"))))
+    assert not heard

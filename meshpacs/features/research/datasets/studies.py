@@ -73,10 +73,16 @@ class CollectionStudies:
 
     @asynccontextmanager
     async def find_pages(
-        self, query: Query, scope: None, *, local_only: bool = True, budget_us: Micros | None = None
+        self,
+        query: Query,
+        scope: None,
+        *,
+        local_only: bool = True,
+        budget_us: Micros | None = None,
+        names_patient: bool = False,
     ) -> AsyncIterator["_Pages"]:
         """The matches that are here. A study that the query names by its UID is fetched first."""
-        del scope, local_only, budget_us
+        del scope, local_only, budget_us, names_patient
         yield _Pages(self, query, await self._prepare(query))
 
     async def find_sorted(

@@ -8,6 +8,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from meshpacs.common.errors import LocalFault, MeshError
+from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, first_text, stripped_text, tag_of
 from meshpacs.dataset.person_names import person_name
 from meshpacs.node.corrections.findings import move_findings
@@ -245,7 +246,8 @@ class PrivacyViews(Views):
         keys = ["StudyInstanceUID=" + "\\".join(dict.fromkeys(uids)), *DESCRIBED]
         matches: tuple[Match, ...] = ()
         with suppress(MeshError):
-            matches = (await self._node.finder.find_quickly(parse_query(keys, Level.STUDY))).matches
+            query = replace(parse_query(keys, Level.STUDY), named=())
+            matches = (await self._node.finder.find_quickly(query)).matches
         described = {}
         for match in matches:
             values = {keyword: first_text(match.record, tag_of(keyword)) for keyword in DESCRIBED}

@@ -40,7 +40,8 @@ class ExportViews(Views):
         """The studies of a study's patient, to choose from."""
         study = request.path_params["study"]
         person = await self._node.patients.person_of(study)
-        found, names = await self._node.patients.studies(person), self._node.names()
+        found = await self._node.patients.studies(person, names_patient=True)
+        names = self._node.names()
         records = {
             first_text(match.record, STUDY_INSTANCE_UID): readable(match.record)
             for match in (person.study, *found.matches)

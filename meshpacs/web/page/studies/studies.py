@@ -22,6 +22,7 @@ from meshpacs.features.prefetch.kept_searches import can_be_kept
 from meshpacs.features.reports.report_states import ReportStates
 from meshpacs.features.reports.views import ReportState
 from meshpacs.node.core.routes import SendEvents
+from meshpacs.node.outgoing.gate import LinkVisitor
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.search.sorted_page import FoundStudies
 from meshpacs.node.search.study_search import search_all_clinics, search_own_archive
@@ -197,7 +198,8 @@ class Studies(Views):
             states = await ReportStates.read(
                 self._node, self._node.reports.store, search.filters.report
             )
-            typed, restricted = states.narrowed(search.read()), await finder.restricted()
+            typed = states.narrowed(search.read())
+            restricted = await self._node.gate.withheld(LinkVisitor())
 
             async def show(found: FoundStudies) -> None:
                 found = await states.confirmed(found, restricted)
@@ -213,7 +215,7 @@ class Studies(Views):
             if search.filters.here:
                 await show(await search_own_archive(finder, typed, search.order))
             else:
-                await search_all_clinics(finder, typed, show, search.order, restricted)
+                await search_all_clinics(finder, typed, show, search.order, search.pages)
 
         return EventStream(work)
 
@@ -221,20 +223,20 @@ class Studies(Views):
     async def next_unread(self, request: Request) -> Response:
         """Open the unread study that follows a study in the user's last list, or else its first."""
         study, node = check_uid(request.path_params["study"]), self._node
-        search = replace(self._search(request, LAST_LIST), pages=())
+        search = self._search(request, LAST_LIST)
         unread = replace(search, filters=replace(search.filters, report=ReportState.UNREAD))
         query = Query(Level.STUDY, ((STUDY_INSTANCE_UID, (study,)),))
         here = (await node.finder.find_quickly(query, local_only=True)).matches
         for after in (*(position_of(each.record, search.order) for each in here[:1]), None):
             if uid := await self._first_unread(unread, after):
                 return redirect(request, f"/images/{quote(uid, safe='')}#report")
-        return _show(request, search)
+        return _show(request, replace(search, pages=()))
 
     async def _first_unread(self, search: Search, after: Position | None) -> str:
         """The UID of a search's first unread study after a position; empty if there is none."""
         node, found = self._node, FoundStudies((), after)
         states = await ReportStates.read(node, node.reports.store, ReportState.UNREAD)
-        typed, restricted = states.narrowed(search.read()), await node.finder.restricted()
+        typed, restricted = states.narrowed(search.read()), await node.gate.withheld(LinkVisitor())
 
         async def keep(page: FoundStudies) -> None:
             nonlocal found
@@ -245,7 +247,7 @@ class Studies(Views):
             if search.filters.here:
                 found = await search_own_archive(node.finder, typed, order)
             else:
-                await search_all_clinics(node.finder, typed, keep, order, restricted)
+                await search_all_clinics(node.finder, typed, keep, order, search.pages)
             found, _states = await states.filtered(await states.confirmed(found, restricted))
             if found.matches or not found.next:
                 break

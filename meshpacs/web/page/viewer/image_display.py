@@ -111,11 +111,12 @@ class ImageDisplay(Views):
             selects = True
         elif "patientID" in asked:
             wanted = parse_patient_id(asked["patientID"])
-            person = await self._patients.person_with(wanted)
+            person = await self._patients.person_with(wanted, names_patient=True)
             # A link with a merged Patient ID has the name from before the merge, too.
             named = (each for each in person.described if each.number == wanted.number)
             _check_patient(next(named, person.patient), asked)
-            every = (await self._patients.studies(person)).matches or (person.study,)
+            found = await self._patients.studies(person, names_patient=True)
+            every = found.matches or (person.study,)
             studies = _filtered(every, asked)
             selects = len(studies) < len(every)
         else:

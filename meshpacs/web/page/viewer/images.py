@@ -142,7 +142,9 @@ class Images(Views):
     async def _find_study(self, study: str, *, local_only: bool = False) -> QueryResult:
         keys = ((attributes.STUDY_INSTANCE_UID, (study,)),)
         query = Query(Level.STUDY, keys, tuple(sorted((*PATIENT_TAGS, INSTANCES))))
-        return await self._node.finder.find_quickly(query, local_only=local_only)
+        return await self._node.finder.find_quickly(
+            query, local_only=local_only, names_patient=True
+        )
 
     @get("/images/{study}/contents")
     async def contents(self, request: Request) -> ASGIApp:
@@ -204,7 +206,9 @@ class Images(Views):
     async def find(self, study: str, options: Mapping[str, Any]) -> QueryResult:
         """All instances of a study; `options` are those of `Finder.find_pages`."""
         query = Query(Level.IMAGE, ((attributes.STUDY_INSTANCE_UID, (study,)),), RETURNED)
-        async with self._served.finder.find_pages(query, None, **options) as pages:
+        async with self._served.finder.find_pages(
+            query, None, names_patient=True, **options
+        ) as pages:
             return await all_matches(pages.next)
 
     def _absence(self, study: str, result: QueryResult) -> Json:
