@@ -75,6 +75,34 @@ MAY_STAY = {
     ),
 }
 
+THIRD_PRACTICE_LEARNS = {
+    "the name and birth date of each patient who is named": ("* name named in a query",),
+    "the values of each search, such as a name, Patient ID, birth date or UID": (
+        "* name keys of a query",
+        "* id keys of a query",
+    ),
+    "the UID and sort key of a page's last row": ("control * position in a query",),
+    "the search, the user and the reason of an emergency access": (
+        "control * message DeclareEmergency",
+    ),
+    "the Patient ID and UIDs of a request for accesses": (
+        "control id message WantAccesses",
+        "control id file access/",
+    ),
+    "the old and new name, Patient ID and birth date of a corrected or merged study": (
+        "corrected * note correct",
+        "merged * note correct",
+    ),
+    "the Patient ID of a study that is restricted or opted out of research": (
+        "* id note restrict",
+        "* id note opt-out",
+    ),
+}
+"""What a practice learns that has no study of a patient, in the words of docs/go-live.md.
+
+These lines have no clinic.
+"""
+
 NOT_PLANTED = {
     "It only leads to the viewer, and needs a request that has not been answered yet.": (
         "GET /display/{name}",
