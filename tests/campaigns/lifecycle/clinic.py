@@ -41,7 +41,7 @@ from meshpacs.web.sharing.app import Sharing
 from meshpacs.web.tokens import TokenFile
 from meshpacs.web.users import UserFile
 from tests.campaigns.lifecycle.bucket import ClinicBucket
-from tests.campaigns.lifecycle.hosts import Host, Simulation, on
+from tests.campaigns.lifecycle.hosts import Host, Simulation, on, with_threads
 from tests.campaigns.lifecycle.images import NOTE_SERIES, Image, image_of, images_in, study_uid
 
 Json = dict[str, Any]
@@ -199,16 +199,16 @@ class Clinic:
             await self._app(scope, receive, send)
         return sent[0]["status"], b"".join(message.get("body", b"") for message in sent)
 
-    async def store(self, file: bytes) -> bool:
-        """Send a file as the C-STORE of the clinic's modality. Whether that had success."""
+    async def store(self, file: bytes, title: str = "CT1") -> bool:
+        """Send a file as the C-STORE of one of the clinic's AEs. Whether that had success."""
         path = self.folder / "sent.dcm"
         path.write_bytes(file)
         meta = read_file_meta_info(path)
         announced = meta.MediaStorageSOPClassUID, meta.MediaStorageSOPInstanceUID
         try:
-            with on(self.host):
+            with on(self.host), with_threads():
                 async with self.service.receive_instance(
-                    *map(str, announced), str(meta.TransferSyntaxUID), "CT1"
+                    *map(str, announced), str(meta.TransferSyntaxUID), title
                 ) as receiver:
                     await receiver.write(
                         memoryview(file)[144 + meta.FileMetaInformationGroupLength :]
@@ -218,6 +218,13 @@ class Clinic:
             self.say(f"{self} refuses a C-STORE: {error}")
             return False
         return True
+
+    async def stow(self, file: bytes) -> None:
+        """Send a file as a STOW-RS client."""
+        with on(self.host), with_threads():
+            async with self.service.receive_from_client("program") as receiver:
+                await receiver.write(memoryview(file))
+                await receiver.commit()
 
     # ------------------------------------------------------------ what can be seen
 

@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 from tests.campaigns.lifecycle.clinic import Clinic
+from tests.campaigns.lifecycle.hosts import with_threads
 from tests.campaigns.lifecycle.images import Image, images_in, study_uid
 from tests.campaigns.lifecycle.model import DAY_S, Receipt
 from tests.campaigns.lifecycle.rules import (
@@ -351,9 +352,8 @@ async def import_old_home(world: World, former: str) -> None:
     blobs = old.home.archive / "blobs"
     images = set().union(*(images_in(file.read_bytes()) for file in blobs.rglob("*.dcm")))
     needs(images)
-    world.simulation.has_threads = True
-    await new.command("import", blobs)
-    world.simulation.has_threads = False
+    with with_threads():
+        await new.command("import", blobs)
     model.inherit_restrictions(old, new)
     model.import_decisions(old, new)
     for image in sorted(images & world.stored(new, new.home.archive)):

@@ -26,6 +26,8 @@ from tests.campaigns.lifecycle import (  # noqa: F401 - steps
     faults,
     readers,
 )
+from tests.campaigns.lifecycle.additions.rules import check_additions
+from tests.campaigns.lifecycle.additions.steps import addition_steps
 from tests.campaigns.lifecycle.hosts import Simulation
 from tests.campaigns.lifecycle.model import DAY_S
 from tests.campaigns.lifecycle.pairs.rules import check_effects
@@ -112,6 +114,7 @@ SUBJECTS = {
         PracticeWorld, (2,), practice_steps.random_steps, lambda _: nullcontext(), check_practice
     ),
     "pairs": Subject(PairsWorld, (2,), pair_steps, lambda _: nullcontext(), check_effects),
+    "additions": Subject(World, (3,), addition_steps, lambda _: nullcontext(), check_additions),
 }
 
 
@@ -252,7 +255,8 @@ def add_options(parser: argparse.ArgumentParser) -> None:
         "--subject",
         choices=SUBJECTS,
         default="images",
-        help="`orders` has practice software; `pairs` has 192 histories of two decisions",
+        help="`orders` has practice software; `pairs` has 192 histories of two decisions, and "
+        "`additions` 120 of a result in another clinic's study",
     )
     parser.add_argument("--histories", type=int, default=300, help="each has the next seed")
     parser.add_argument("--steps", type=int, default=40, help="of each history")

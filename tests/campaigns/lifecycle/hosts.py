@@ -62,6 +62,19 @@ def on(host: Host) -> Iterator[None]:
         _host.reset(token)
 
 
+_has_threads = ContextVar("has_threads", default=False)
+
+
+@contextmanager
+def with_threads() -> Iterator[None]:
+    """Give this task's work real threads, which is slower, and lets it call the event loop."""
+    token = _has_threads.set(True)
+    try:
+        yield
+    finally:
+        _has_threads.reset(token)
+
+
 class _Listener(trio.abc.Listener[trio.SocketStream]):
     """A port of the simulated network."""
 
@@ -88,8 +101,6 @@ class Simulation(trio.abc.Instrument):
 
     def __init__(self, seed: int, start_s: float = 0.0) -> None:
         self._random, self._bytes = random.Random(seed), random.Random(seed).randbytes
-        self.has_threads = False
-        """Whether work gets a thread, which is slower, and lets it call the event loop."""
         self.used_folders: set[str] = set()
         """Names of the folders into which files were moved. An archive has 512 empty ones."""
         self._clock = trio.testing.MockClock(autojump_threshold=0)
@@ -112,7 +123,7 @@ class Simulation(trio.abc.Instrument):
             "trio.open_tcp_listeners": self._listen,
             "trio.open_tcp_stream": self._connect,
             "trio.to_thread.run_sync": self._run_in_task,
-            "trio.from_thread.run_sync": lambda work, *arguments: work(*arguments),
+            "trio.from_thread.run_sync": _run_in_loop,
             "trio.from_thread.run": lambda *call: _call_loop.get()(partial(*call)),
             "trio.from_thread.check_cancelled": lambda: None,
             "concurrent.futures.ThreadPoolExecutor.submit": _submit,
@@ -178,7 +189,7 @@ class Simulation(trio.abc.Instrument):
         await trio.lowlevel.checkpoint_if_cancelled()
         if self._random.random() < 0.25:
             await trio.lowlevel.cancel_shielded_checkpoint()
-        if self.has_threads:
+        if _has_threads.get():
             return await _run_in_turns(partial(work, *arguments))
         return copy_context().run(work, *arguments)
 
@@ -214,6 +225,14 @@ class Simulation(trio.abc.Instrument):
 
 
 _call_loop: ContextVar[Callable[[Callable[[], Awaitable[Any]]], Any]] = ContextVar("call_loop")
+
+
+def _run_in_loop(work: Callable[..., T], *arguments: object) -> T:
+    async def call() -> T:
+        return work(*arguments)
+
+    call_loop = _call_loop.get(None)
+    return work(*arguments) if call_loop is None else call_loop(call)
 
 
 async def _run_in_turns(work: Callable[[], T]) -> T:

@@ -6,7 +6,12 @@ from functools import cache
 from typing import NamedTuple
 
 from pydicom.dataset import Dataset, FileDataset, FileMetaDataset
-from pydicom.uid import CTImageStorage, ExplicitVRLittleEndian, KeyObjectSelectionDocumentStorage
+from pydicom.uid import (
+    CTImageStorage,
+    ExplicitVRLittleEndian,
+    KeyObjectSelectionDocumentStorage,
+    SecondaryCaptureImageStorage,
+)
 
 PEOPLE = {"A": ("Muster^Anna", "19700101"), "B": ("Beispiel^Bernd", "19550505")}
 
@@ -22,6 +27,7 @@ REJECTIONS = {
 
 REPORT_SERIES = 4
 ATTACHMENT_SERIES = 5
+RESULT_SERIES = 6
 NOTE_SERIES = 99
 
 _PIXELS = re.compile(rb"<image (\d+)\.(\d+)\.(\d+)>")
@@ -68,7 +74,14 @@ def images_in(data: bytes) -> set[Image]:
 
 @cache
 def image_file(image: Image, patient: str) -> bytes:
-    data = _instance(image, patient, CTImageStorage, "CT")
+    return _with_pixels(image, _instance(image, patient, CTImageStorage, "CT"))
+
+
+def capture_file(image: Image, patient: str) -> bytes:
+    return _with_pixels(image, _instance(image, patient, SecondaryCaptureImageStorage, "OT"))
+
+
+def _with_pixels(image: Image, data: FileDataset) -> bytes:
     data.Rows = data.Columns = 4
     data.BitsAllocated = data.BitsStored = 16
     data.HighBit, data.PixelRepresentation = 15, 0

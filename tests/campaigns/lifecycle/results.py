@@ -10,7 +10,12 @@ from tests.campaigns.lifecycle.world import Rule, World
 
 
 async def check_results(world: World) -> None:
-    for clinic in world.running if world.count % 3 == 0 else ():
+    if world.count % 3 == 0:
+        await send_results(world)
+
+
+async def send_results(world: World) -> None:
+    for clinic in world.running:
         clinic.service.results.connect({Channel.HL7: partial(_receive, world, clinic)}, "")
         with on(clinic.host):
             await clinic.service.results._send_all(Channel.HL7)

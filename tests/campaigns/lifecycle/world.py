@@ -48,6 +48,7 @@ class Rule(StrEnum):
     COPIED = "a study gets its copy, whoever may browse it"
     ALLOWED_HOLDERS = "copies go only to allowed holders"
     REPORTS = "a report belongs to its study's owner, and a draft ends with its study"
+    ADDITIONS = "an addition belongs to its study's owner, and gives its receiver no right"
     RESULTS = "practice software gets only results about its clinic's own, visible studies"
     RIGHT_CHART = "nothing is filed under another person or examination than staff have decided"
     RIGHT_PATIENT = "a study shows one patient everywhere: the one that staff have last confirmed"

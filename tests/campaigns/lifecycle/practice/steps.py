@@ -7,7 +7,7 @@ from random import Random
 
 from meshpacs.common.errors import MeshError
 from tests.campaigns.lifecycle import faults, steps
-from tests.campaigns.lifecycle.hosts import on
+from tests.campaigns.lifecycle.hosts import on, with_threads
 from tests.campaigns.lifecycle.images import study_uid
 from tests.campaigns.lifecycle.practice.world import CD, EXAMINATIONS, PEOPLE, Study
 from tests.campaigns.lifecycle.steps import KINDS, Step, needs
@@ -184,11 +184,8 @@ async def import_cd(world):
     needs(CD not in world.studies)
     world.studies[CD] = Study("C", set())
     (file := world.founder.folder / "cd.dcm").write_bytes(_image(CD, "C", "A1", "CD"))
-    world.simulation.has_threads = True
-    try:
+    with with_threads():
         await world.founder.command("import", file)
-    finally:
-        world.simulation.has_threads = False
 
 
 def _study(world, number):
