@@ -252,7 +252,7 @@ class Additions(Component):
         if (uid := next(due, None)) is None:
             return
         self._sought[uid], silent = now_s + SEEK_AGAIN_S, set[NodeId]()
-        if context.other_archives() and await context.executor.read(self._is_sought, uid):
+        if await context.executor.read(self._is_sought, uid):
             located = await self._services.locate(uid)
             asked = await ask_manifests(context, self._manifests, uid, located.holders, own=False)
             silent = {*located.unheard, *located.holders} - asked.keys()
@@ -261,7 +261,8 @@ class Additions(Component):
 
     def _is_sought(self, study_uid: str) -> bool:
         undecided = self._context.archive.marks(study_uid).undecided
-        return bool(undecided) and study_uid not in self._kept_inside()
+        has_members = bool(self._context.other_archives())
+        return has_members and bool(undecided) and study_uid not in self._kept_inside()
 
     def _decide(self, study_uid: str) -> bool:
         """Attribute a study's undecided series; False if its examination is still unknown."""

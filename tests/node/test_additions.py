@@ -95,7 +95,7 @@ async def test_an_addition_gives_its_receiver_no_right_and_no_patient(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         north, south = await two_clinics(mesh)
         east = await mesh.member("East", north, issuer="E")
-        await store(south, "VIEWER", capture())
+        await store(south, "VIEWER", changed(capture(), IssuerOfPatientID="S"))
         await store(south, "CT2", instance(1, study="1.2.3"))
         await south.service.restrictions.restrict("7")
         await south.service.change_settings({"readers.consent": "opt-in"})

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from meshpacs.archive.index.instance_header import unpack
+from meshpacs.archive.index.instance_header import Header, unpack
 from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.dataset.attributes import Record
@@ -84,6 +84,12 @@ def listed_origins(con: sqlite3.Connection, study_uid: str) -> tuple[NodeId, ...
     """The origins that a study belongs to according to its stored manifests, sorted."""
     rows = con.execute("SELECT origin FROM origins WHERE study_uid = ?", (study_uid,))
     return tuple(sorted({NodeId(origin) for (origin,) in rows}))
+
+
+def is_added(con: sqlite3.Connection, header: Header) -> bool:
+    """Whether any manifest marks an instance's series as an addition."""
+    query = "SELECT 1 FROM added_series WHERE study_uid = ? AND series_uid = ? AND owner NOT NULL"
+    return con.execute(query, (header.study_uid, header.series_uid)).fetchone() is not None
 
 
 class Marks(NamedTuple):

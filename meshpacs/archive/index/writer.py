@@ -22,6 +22,7 @@ from typing import NamedTuple
 
 from meshpacs.archive.files.blob_store import BlobName, BlobStore
 from meshpacs.archive.index import study_values
+from meshpacs.archive.index.added_series import is_added
 from meshpacs.archive.index.database import IndexTransaction
 from meshpacs.archive.index.instance_header import TAGS, Header, pack, unpack
 from meshpacs.archive.index.returned_instances import HAS_RETURNED, note_returned
@@ -31,7 +32,7 @@ from meshpacs.common.clock import wall_us
 from meshpacs.common.disk import remove_file, replace_file
 from meshpacs.common.ids import Micros
 from meshpacs.common.instances import Content, InstanceEntry, leaf_count
-from meshpacs.common.structs import Frozen
+from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset import attributes
 from meshpacs.dataset.attributes import Level, Record, first_text
 from meshpacs.dataset.dates import DAY_US, parse_da
@@ -345,6 +346,11 @@ def _find_study(tx: IndexTransaction, header: Header) -> _StudyRow | None:
         _joined(header.record, attributes.ISSUER_OF_PATIENT_ID),
     )  # fmt: skip
     found = _row_of_person(tx.con.execute(_SAME_STUDY, key).fetchall(), header.record)
+    issuer = attributes.ISSUER_OF_PATIENT_ID
+    if found is None and header.record.get(issuer) and is_added(tx.con, header):
+        # An addition has its study's issuer, even if its sender has filled in another.
+        record = {tag: value for tag, value in header.record.items() if tag != issuer}
+        return _find_study(tx, replace(header, record=record))
     found = found or _row_of_person(tx.con.execute(_SIMILAR_STUDY, key).fetchall(), header.record)
     if found is None:
         return None

@@ -197,7 +197,8 @@ class CopyReport(Component):
             if found is None:
                 return None
             number, origin, coordinator, root, instances, size, wanted, lacking = found
-            owner, copies = self._store.table.owner_of(origin), {}
+            table = self._store.table
+            owner, copies = table.owner_of(table.added_to(study_uid) or origin), {}
             for holder, held, until_s, *flags in con.execute(
                 f"SELECT holder, held, until_s, holder IN gone, failed, {EXCLUDED},"  # noqa: S608
                 " copies.root != ?, holder = ?, leaving FROM copies JOIN studies USING (study)"

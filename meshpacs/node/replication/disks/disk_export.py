@@ -259,7 +259,8 @@ class DiskExport(Component):
             self._leave_out(study_uid, "It must stay in this clinic.")
             return False
         manifests = await self._sources.manifests(study)
-        origin = await self._store.call(self._store.table.added_to, study_uid) or origin
+        added_to = await self._store.call(self._store.table.added_to, study_uid)
+        origin = added_to or origin
 
         def write() -> bool:
             entries = study.entries()
