@@ -14,7 +14,6 @@ from meshpacs.common.members import Role
 from meshpacs.node.core.home import Home
 
 if TYPE_CHECKING:
-    from meshpacs.node.core.config import Config
     from meshpacs.node.core.init_join import FoundedMesh, JoinedMesh
 
 COMMANDS = {
@@ -91,6 +90,8 @@ def init(
 
     config = new_config(home, name, copies, space, **config_fields(options))
     node = found(home, config, mesh_name or name, separate)
+    if node.unwritten:
+        print_lines(warning(node.unwritten, "yellow"))
     _warn_of_addresses(home)
     yield Answer(_node_json(home, node) | {"recovery_key": node.recovery_key})
     yield f"{node.name} has founded the mesh {node.mesh_name}."
@@ -101,7 +102,7 @@ def init(
     yield from _browsing_lines(home)
     yield from _copies_lines(home)
     yield from _holder_lines(home)
-    yield from _page_lines(config)
+    yield from _page_lines(home)
     yield f"Next: `{home.start_command}` starts the node. Then, in another window,"
     yield "`meshpacs invite` makes an invite for one other clinic."
 
@@ -145,6 +146,8 @@ def join(
 
     config = new_config(home, name, copies, space, **config_fields(options))
     node = trio.run(join_mesh, home, invite, config, separate, holders)
+    if node.unwritten:
+        print_lines(warning(node.unwritten, "yellow"))
     _warn_of_addresses(home)
     through = {"node": node.through.hex(), "name": node.through_name}
     yield Answer(_node_json(home, node) | {"members": node.members, "through": through})
@@ -157,11 +160,11 @@ def join(
         yield from _browsing_lines(home)
         yield from _copies_lines(home)
         yield from _holder_lines(home)
-        yield from _page_lines(config)
+        yield from _page_lines(home)
     elif node.role is Role.RESEARCHER:
         yield "As a researcher it finds no patients. It counts cohorts, and asks clinics for"
         yield "pseudonymised studies: `meshpacs count`, `meshpacs collection new`."
-        yield from _page_lines(config)
+        yield from _page_lines(home)
     yield f"Next: `{home.start_command}` starts the node."
 
 
@@ -209,7 +212,10 @@ def _browsing_lines(home: Home) -> Lines:
         yield f"To change this, edit [readers] in {home.config}."
 
 
-def _page_lines(config: "Config") -> Lines:
+def _page_lines(home: Home) -> Lines:
+    from meshpacs.node.core.config_file import load_config
+
+    config = load_config(home.config)
     if config.web_listen:
         host, port = parse_address(config.web_listen, any_port=True)
         is_plain = is_loopback(host) and port

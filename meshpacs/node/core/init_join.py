@@ -33,7 +33,7 @@ from meshpacs.mesh.transport.dialer import dial_invite
 from meshpacs.mesh.transport.join import JoinResult, request_to_join
 from meshpacs.mesh.transport.link import Link
 from meshpacs.mesh.transport.local_network import LocalNetwork
-from meshpacs.node.core.config import COPIES_LEAST, COPIES_MOST, SETTINGS, Config, shown_value
+from meshpacs.node.core.config import COPIES_LEAST, COPIES_MOST, SETTINGS, Config
 from meshpacs.node.core.config_change import change_settings, preview_settings
 from meshpacs.node.core.config_file import (
     default_toml,
@@ -61,6 +61,8 @@ SEARCH_S = 4.0
 JOIN_S = 60.0
 """Seconds that joining may take: enough for a large roster over a slow connection."""
 
+ESSENTIAL = frozenset({"name", "readers_browse", "copies_members"})
+"""Settings without which no node is created: it would not start, or would disclose studies."""
 
 ELSEWHERE = (
     "The invite has private addresses, which can be reached only from one local network. For "
@@ -217,28 +219,42 @@ def _with_browsing(config: Config, separate: bool | None) -> Config:
     return replace(config, readers_browse=() if separate else ("*",))
 
 
-def _write_config(home: Home, config: Config) -> None:
-    """Write config.toml. A prepared file keeps its comments, and gets only the changed values."""
+def _update_prepared(home: Home, config: Config) -> tuple[Config, str]:
+    """Write the changed values into a prepared config.toml, if there is one.
+
+    Returns the settings that apply, and a warning if the file is read-only and lacks some.
+
+    Raises:
+        LocalFault: the file is read-only, and contradicts a value or lacks one of `ESSENTIAL`.
+    """
     if not home.config.exists():
-        write_durably(home.config, default_toml(config).encode())
-        return
+        return config, ""
+    prepared = written_fields(home.config)
     try:
         before = load_config(home.config)
     except LocalFault:  # the new values complete the file, for example by the name
-        before = replace(Config(name=""), **written_fields(home.config))
+        before = replace(Config(name=""), **prepared)
     changed = [field for field in SETTINGS if getattr(config, field) != getattr(before, field)]
     values = {SETTINGS[field].key: getattr(config, field) for field in changed}
     try:
         if values:
             change_settings(home.config, values)
     except MeshError as error:
-        lines = (f"{key} = {toml_value(shown_value(key, value))}" for key, value in values.items())
+        lines = ", ".join(f"{key} = {toml_value(value)}" for key, value in values.items())
+        if ESSENTIAL.union(prepared).isdisjoint(changed):
+            return before, phrase(
+                "{file} cannot be written, so these settings do not apply until you add them: "
+                "{values}.",
+                file=home.config,
+                values=lines,
+            )
         remedy = phrase(
             "Make the file writable, or put these values into it, and repeat the command: "
             "{values}.",
-            values=", ".join(lines),
+            values=lines,
         )
         raise LocalFault(error.what, remedy) from error
+    return config, ""
 
 
 # ---------------------------------------------------------------- founding
@@ -255,6 +271,8 @@ class FoundedMesh(Frozen):
     """The founder's private key, to be kept on paper. It is shown once and not stored."""
     issuer: str = ""
     """The Issuer of Patient ID that was written into config.toml."""
+    unwritten: str = ""
+    """A warning about the settings that a read-only config.toml lacks; empty if there are none."""
 
 
 def found(home: Home, config: Config, mesh_name: str, separate: bool | None = None) -> FoundedMesh:
@@ -277,13 +295,13 @@ def found(home: Home, config: Config, mesh_name: str, separate: bool | None = No
         add = founder_chains.Add(identity.chain[0], Role.MEMBER.value)
         own = founder_chains.write_entry(founder, mesh, number, previous, add)
         roster.merge([own])
+        config, unwritten = _update_prepared(home, _with_issuer(home, config, identity.node))
         write_secret(home.identity_key, identity.pack())
         write_secret(home.founder_key, founder.pack())
         write_secret(home.mesh_secret, secrets.token_bytes(SECRET_BYTES))
-        config = _with_issuer(home, config, identity.node)
         _write_home(home, config, mesh, mesh_name, [("entry", genesis), ("entry", own)])
         return FoundedMesh(
-            identity.node, config.name, mesh, mesh_name, founder.paper(), config.issuer
+            identity.node, config.name, mesh, mesh_name, founder.paper(), config.issuer, unwritten
         )
 
 
@@ -293,7 +311,8 @@ def _write_home(
     """Write all files but the secrets, `mesh.json` last. Replace the files of a crashed attempt."""
     remove_file(home.roster_log, missing_ok=True)
     RosterLog(home.roster_log).append(roster)
-    _write_config(home, config)
+    if not home.config.exists():
+        write_durably(home.config, default_toml(config).encode())
     home.admin_token()
     home.write_mesh_file({"mesh": mesh.hex(), "mesh_name": mesh_name, "joined_us": str(wall_us())})
 
@@ -316,6 +335,8 @@ class JoinedMesh(Frozen):
     through_name: str
     issuer: str = ""
     """The Issuer of Patient ID that was written into config.toml."""
+    unwritten: str = ""
+    """A warning about the settings that a read-only config.toml lacks; empty if there are none."""
 
 
 async def join(
@@ -353,10 +374,13 @@ async def join(
             separate = True
         config = _with_browsing(config, separate)
         identity = _stored_or_new_identity(home)
+        # Before the admission, so that a file that cannot be written costs no invite.
+        config, unwritten = _update_prepared(home, _with_issuer(home, config, identity.node))
         joined, through = await _ask_for_admission(invite, identity, config)
         roster = joined.roster
         if holders:
             config = _with_holders(config, holders, possible_holders(roster, identity.node))
+            _update_prepared(home, config)
         everything = roster.everything()
         records: list[tuple[Kind, bytes]] = [
             *(("entry", item) for item in everything.entries),
@@ -364,7 +388,6 @@ async def join(
             *(("record", item) for item in everything.records),
         ]
         write_secret(home.mesh_secret, joined.secret)
-        config = _with_issuer(home, config, identity.node)
         _write_home(home, config, roster.mesh, roster.name, records)
         members = roster.members()
         return JoinedMesh(
@@ -377,6 +400,7 @@ async def join(
             through=through,
             through_name=members[through].name if through in members else short(through),
             issuer=config.issuer,
+            unwritten=unwritten,
         )
 
 

@@ -259,19 +259,22 @@ def test_options_precede_a_prepared_file_and_that_the_defaults(tmp_path, prepare
     assert "# ours" in home.config.read_text("utf-8")
 
 
-def test_a_prepared_file_that_cannot_be_written_is_named_with_its_missing_values(
-    tmp_path, monkeypatch
-):
+async def test_a_read_only_file_is_used_unless_it_defeats_a_choice(tmp_path, monkeypatch):
     def read_only(*_):
         raise OSError(30, "Read-only file system")
 
     monkeypatch.setattr("meshpacs.node.core.config_change.write_durably", read_only)
-    home = Home(tmp_path)
-    home.config.write_text("", encoding="utf-8")
-    with pytest.raises(LocalFault) as refused:
-        setup.found(home, setup.new_config(home, "Nord", space_gib=1), "Verbund")
-    assert not home.has_node
-    lines = refused.value.mend.partition("command: ")[2].removesuffix(".").replace(", ", "\n")
-    home.config.write_text(lines, encoding="utf-8")
-    setup.found(home, setup.new_config(home, "Nord", space_gib=1), "Verbund")
-    assert load_config(home.config).copies_least == 2
+    home = Home(tmp_path / "sued")
+    home.folder.mkdir()
+    home.config.write_text('name = "Sued"\nmesh.discover = false\n', encoding="utf-8")
+    async with local_mesh(tmp_path) as mesh:
+        nord = await mesh.founder()
+        invite = await nord.invite()
+        for name, separate, key in (("West", None, "name"), ("Sued", True, "readers.browse")):
+            with pytest.raises(LocalFault) as refused:
+                await setup.join(home, invite, setup.new_config(home, name), separate)
+            assert f"{key} = " in refused.value.mend
+        assert len(nord.context.roster.members()) == 1
+        joined = await setup.join(home, invite, setup.new_config(home, "Sued"))
+    assert "copies.least = 2" in joined.unwritten
+    assert (home.has_node, joined.issuer) == (True, "")

@@ -229,19 +229,22 @@ class Setup:
         config = init_join.new_config(home, name, copies, None, **chosen)
         # First, so that no interruption leaves a node that cannot start.
         await trio.to_thread.run_sync(ensure_certificate, home, config)
+        node: init_join.FoundedMesh | init_join.JoinedMesh
         if form.get("mesh") == "join":
             # The text may be the whole command, or a mail with it.
             text = form.get("invite", "")
             home.unconfirmed_key.unlink(missing_ok=True)  # left by an interrupted founding
             quoted = re.search(r"['\"](meshpacs:[^'\"]+)['\"]", text)
             separate = SEPARATE.get(form.get("joins_as", ""))
-            await init_join.join(home, quoted[1] if quoted else text, config, separate)
+            node = await init_join.join(home, quoted[1] if quoted else text, config, separate)
         else:
             with disk_faults(home.folder):
                 write_durably(home.unconfirmed_key, b"")
             mesh_name = form.get("mesh_name", "").strip() or name
             separate = SEPARATE.get(form.get("founds_as", ""))
-            await trio.to_thread.run_sync(init_join.found, home, config, mesh_name, separate)
+            node = await trio.to_thread.run_sync(init_join.found, home, config, mesh_name, separate)
+        if node.unwritten:
+            raise LocalFault(node.unwritten)  # the next step shows it
 
     async def _add_user(self, request: Request, form: Form) -> Response:
         """Add the first administrator, who is signed in once the node has started."""
