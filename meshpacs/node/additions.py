@@ -22,6 +22,7 @@ from meshpacs.common.limits import MAX_STUDY_INSTANCES
 from meshpacs.common.structs import Component, Frozen
 from meshpacs.common.workers import Worker
 from meshpacs.dataset.attributes import Record, stripped_text, tag_of
+from meshpacs.dataset.dates import DAY_US
 from meshpacs.mesh.fetching.fetch_services import FetchServices
 from meshpacs.mesh.fetching.manifest import AddedSeries, Owners
 from meshpacs.node.audit.audit_log import AuditLog
@@ -44,6 +45,9 @@ NEW_ACQUISITION = timedelta(days=3)
 
 SOUGHT = 1_000
 """Maximum studies whose owners are sought in the mesh."""
+
+SOUGHT_US = 3 * DAY_US
+"""How long after its last instance a study's owners are sought: they may be off for a weekend."""
 
 SEEK_S, SEEK_AGAIN_S = 5.0, 600.0
 """Seconds until members are asked about a study, and until silent ones are asked again."""
@@ -183,6 +187,7 @@ class Additions(Component):
             sender=study.sender,
             is_own_study=study.is_own,
             has_other_owner=bool(others.versions),
+            is_withdrawn=self._is_hidden(written.header.study_uid, others.versions),
             modalities=others.modalities,
             is_known=traces.is_staged or written.header.sop_uid in others.sop_uids,
             is_derived=stripped_text(record, IMAGE_TYPE) == "DERIVED",
@@ -260,9 +265,11 @@ class Additions(Component):
             self._sought.pop(uid, None)
 
     def _is_sought(self, study_uid: str) -> bool:
-        undecided = self._context.archive.marks(study_uid).undecided
-        has_members = bool(self._context.other_archives())
-        return has_members and bool(undecided) and study_uid not in self._kept_inside()
+        context = self._context
+        if not (context.other_archives() and context.archive.marks(study_uid).undecided):
+            return False
+        last_us = max((each.arrived_us for each in context.archive.arrivals(study_uid)), default=0)
+        return last_us > context.clock.wall() - SOUGHT_US and study_uid not in self._kept_inside()
 
     def _decide(self, study_uid: str) -> bool:
         """Attribute a study's undecided series; False if its examination is still unknown."""

@@ -22,6 +22,7 @@ from meshpacs.node.backup.backup import back_up
 from meshpacs.node.backup.restore import restore
 from meshpacs.node.core.home import Home
 from meshpacs.node.erasure import erased_copies, older_holders, restricted_copies
+from meshpacs.node.incoming.receiver import import_offline
 from meshpacs.node.worklist.entry_files import write_entry
 from meshpacs.query.query import Query
 from tests.mesh.fetching.fetch_nodes import CT, STUDY, instance
@@ -170,6 +171,16 @@ async def test_an_erased_own_study_that_is_stored_again_is_no_addition_to_an_att
         await erase(north)
         await store(north, "ROUTER", *IMAGES)
         assert owned(north) == {"North": 2, "South": 1}
+
+
+async def test_a_stopped_node_refuses_an_import_that_would_become_an_addition(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        _, south = await two_clinics(mesh)
+        await store(south, "AI", capture(1))
+        await south.stop()
+    (file := tmp_path / "capture").write_bytes(capture(2))
+    with import_offline(south.home, [file]) as importing:
+        assert len([*importing]) == importing.summary.refused == 1
 
 
 async def test_all_of_a_study_that_was_scheduled_here_is_own(tmp_path):

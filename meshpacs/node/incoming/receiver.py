@@ -15,14 +15,17 @@ from meshpacs.archive.file_import.importer import Handling, Importer, outcome_of
 from meshpacs.archive.file_import.other_archives import TEMPORARY as TEMPORARY  # noqa: PLC0414 - for `dicom get`
 from meshpacs.archive.file_import.other_archives import ArchiveFiles
 from meshpacs.archive.file_import.views import ImportOutcome, ImportSummary
+from meshpacs.archive.index.instance_header import Header
 from meshpacs.archive.index.writer import StoreResult
 from meshpacs.archive.writers.instance_writer import Admit, AnnouncedInstance, InstanceWriter
 from meshpacs.common.disk import DiskFull
 from meshpacs.common.errors import MeshError, Reason, Refused
+from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.sqlite_library import check_sqlite
 from meshpacs.node.core.config import MIB
 from meshpacs.node.core.config_file import load_config
 from meshpacs.node.core.home import Home
+from meshpacs.node.core.init_join import read_identity
 from meshpacs.node.incoming.views import InstanceNotStored, InstanceStored, NotStoredReason
 from meshpacs.transcoding.patient_issuer import checked_issuer
 
@@ -272,7 +275,10 @@ class OfflineImport:
     """An import without a running node. Iterating yields one outcome for each file."""
 
     def __init__(self, archive: Archive, paths: Sequence[Path], issuer: str, home: Home) -> None:
-        self._import = Importer(archive, paths, issuer=issuer, screen=self._screen)
+        self._import = Importer(
+            archive, paths, issuer=issuer, screen=self._screen, admit=self._admit
+        )
+        self._archive, self._node = archive, read_identity(home).node
         self._files = ArchiveFiles(home.folder)
         self._fix = f"Start this node, and repeat the import: `{home.start_command}`."
         self._finished = False
@@ -280,6 +286,12 @@ class OfflineImport:
     def _screen(self, path: Path) -> Handling:
         self._files.check_is_new(path, self._fix)
         return Handling()
+
+    def _admit(self, header: Header, _entry: InstanceEntry) -> None:
+        """An import is this clinic's own, but only a running node can unmark a series."""
+        if header.series_uid in self._archive.marks(header.study_uid, self._node).added:
+            what = "Its series is here as an addition to another clinic's study."
+            raise Refused(Reason.MISMATCH, what, "Start this node, and repeat the import.")
 
     @property
     def summary(self) -> ImportSummary:

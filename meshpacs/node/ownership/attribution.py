@@ -8,18 +8,15 @@ from enum import Enum, auto
 
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.structs import Frozen
-from meshpacs.query.coverage import NO_IMAGES
+from meshpacs.query.study_attributes import Source, source_of
 
-STORAGE = "1.2.840.10008.5.1.4.1.1."
+TREATMENTS = frozenset({"RTDOSE", "RTIMAGE", "RTPLAN", "RTRECORD"})
+"""Modalities of radiotherapy. Like an examination, a treatment belongs to its clinic."""
 
-CAPTURES = f"{STORAGE}7."
-"""The family of the Secondary Capture SOP classes (PS3.4 B.5)."""
-
-RESULTS = tuple(f"{STORAGE}{family}." for family in ("11", "30", "66", "67", "88", "91", "104"))
-"""Families of SOP classes that describe images: presentation states, parametric maps, segmentations
-and registrations, value maps, structured reports, annotations and documents."""
-
-RESULT_MODALITIES = NO_IMAGES | {"RTSTRUCT"}
+DEVICE_DOCUMENTS = frozenset(
+    f"1.2.840.10008.5.1.4.1.1.{end}" for end in ("88.67", "88.68", "88.76", "104.1")
+)
+"""SOP classes with which an examination may begin: dose reports and PDF (PS3.4 B.5)."""
 
 CAPTURED_MODALITIES = frozenset(
     {"BMD", "CR", "DX", "ECG", "ES", "GM", "IO", "OP", "PX", "RF", "US", "XA", "XC"}
@@ -55,6 +52,8 @@ class Arrival(Frozen, kw_only=True):
     """This clinic has ordered or performed the study, or owns images of it."""
     has_other_owner: bool
     """A manifest, restriction or erasure says that the study is another clinic's."""
+    is_withdrawn: bool
+    """Those clinics have restricted or erased the study."""
     modalities: frozenset[str]
     """The modalities of the other clinics' images; empty if none are known."""
     is_known: bool
@@ -81,9 +80,14 @@ def _from_modality(arrival: Arrival) -> Attribution:
     """A modality may send one examination to two nodes, and the other's copy may be here first."""
     if is_image(arrival.entry):
         return Attribution.OWN
-    if not arrival.modalities:  # the whole examination may be a document, as of an ECG
-        return Attribution.UNDECIDED
-    return Attribution.COPY if arrival.is_known else Attribution.ADDITION
+    if arrival.modalities:
+        return Attribution.COPY if arrival.is_known else Attribution.ADDITION
+    # No images are known, so this may be the examination, as of an ECG.
+    entry = arrival.entry
+    is_of_device = entry.sop_class in DEVICE_DOCUMENTS or entry.modality in CAPTURED_MODALITIES
+    if arrival.is_withdrawn and not (arrival.is_known or is_of_device):
+        return Attribution.ADDITION  # no manifest will come to decide it
+    return Attribution.UNDECIDED
 
 
 def _is_acquired(arrival: Arrival) -> bool:
@@ -104,8 +108,10 @@ def is_image(entry: InstanceEntry) -> bool:
     """Whether an instance is of a kind that modalities acquire, such as an image or a waveform."""
     if _is_capture(entry):
         return entry.modality in CAPTURED_MODALITIES
-    return not (f"{entry.sop_class}.".startswith(RESULTS) or entry.modality in RESULT_MODALITIES)
+    return (
+        entry.modality in TREATMENTS or source_of(entry.sop_class, entry.modality) is Source.IMAGE
+    )
 
 
 def _is_capture(entry: InstanceEntry) -> bool:
-    return f"{entry.sop_class}.".startswith(CAPTURES)
+    return source_of(entry.sop_class, entry.modality) is Source.CAPTURE

@@ -5,8 +5,9 @@ from itertools import product
 import pytest
 
 from meshpacs.common.instances import InstanceEntry
-from meshpacs.node.ownership.attribution import STORAGE, Arrival, Attribution, Sender, attribute
+from meshpacs.node.ownership.attribution import Arrival, Attribution, Sender, attribute
 
+STORAGE = "1.2.840.10008.5.1.4.1.1."
 OWN, COPY, ADDITION, UNDECIDED = Attribution
 MODALITY, WORKSTATION, SHARED = Sender
 CT, PET, CAPTURE, GRABBED = ("2", "CT"), ("128", "PT"), ("7", "CT"), ("7.4", "ES")
@@ -19,7 +20,12 @@ UNKNOWN = {"has_other_owner": False, "modalities": frozenset()}
 def attributed(kind, sender, **facts):
     """By default, a new instance for another clinic's CT."""
     entry = InstanceEntry("1", STORAGE + kind[0], "2", kind[1], "", 0, bytes(32))
-    usual = {"is_own_study": False, "has_other_owner": True, "modalities": frozenset({"CT"})}
+    usual = {
+        "is_own_study": False,
+        "is_withdrawn": False,
+        "has_other_owner": True,
+        "modalities": frozenset({"CT"}),
+    }
     return attribute(Arrival(entry=entry, sender=sender, **usual | ANY_FLAGS[0] | facts))
 
 
@@ -59,6 +65,13 @@ def test_an_image_of_a_workstation_is_own_only_if_it_may_be_an_acquisition(
 ):
     assert attributed(kind, WORKSTATION, **facts) is of_workstation
     assert attributed(kind, SHARED, **facts) is of_shared_ae
+
+
+def test_without_a_copy_a_result_follows_a_note_unless_it_may_begin_an_examination():
+    facts = {"is_withdrawn": True, "modalities": frozenset()}
+    assert attributed(CAPTURE, MODALITY, **facts) is ADDITION
+    assert attributed(("88.67", "SR"), MODALITY, **facts) is UNDECIDED
+    assert attributed(("481.1", "RTIMAGE"), MODALITY, **facts) is OWN
 
 
 def test_a_document_that_a_modality_sends_to_two_nodes_does_not_become_a_copy():
