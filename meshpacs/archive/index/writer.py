@@ -174,7 +174,8 @@ def has_size(path: Path, size: int) -> bool:
 
 
 _KNOWN = (
-    f"SELECT content, EXISTS (SELECT 1 FROM losses WHERE sop_uid = :sop_uid), {HAS_RETURNED}"  # noqa: S608
+    f"SELECT content, EXISTS (SELECT 1 FROM losses WHERE sop_uid = :sop_uid), {HAS_RETURNED},"  # noqa: S608
+    " EXISTS (SELECT 1 FROM corrections WHERE study_uid = :study_uid)"
     " FROM (SELECT 1) LEFT JOIN instances ON sop_uid = :sop_uid"
 )
 
@@ -186,7 +187,7 @@ def add_row(
     if own and header.sop_class == KEY_OBJECT_SELECTION:
         row = header.sop_uid, header.study_uid, came_from
         tx.con.execute("INSERT OR IGNORE INTO key_objects VALUES (?, ?, ?)", row)
-    held, lost, has_returned = tx.con.execute(
+    held, lost, has_returned, has_correction = tx.con.execute(
         _KNOWN, {"sop_uid": header.sop_uid, "study_uid": header.study_uid, "content": content}
     ).fetchone()
     if own and has_returned and held in (None, content):
@@ -196,7 +197,8 @@ def add_row(
             query = "SELECT 1 FROM losses JOIN contents USING (root) WHERE sop_uid = ?"
             query += " AND content = ? AND own"
             own = tx.con.execute(query, (header.sop_uid, content)).fetchone() is not None
-        _insert(tx, header, content, own=own)
+        shown = corrected_header(tx.con, header) if has_correction else header
+        _insert(tx, shown, content, own=own)
         if lost:
             # A device may have used the UID in another study, whose image is still lost.
             tx.con.execute(
@@ -248,7 +250,6 @@ def note_received(tx: IndexTransaction, sop_uid: str, at_us: Micros) -> None:
 
 
 def _insert(tx: IndexTransaction, header: Header, content: int, *, own: bool) -> None:
-    header = corrected_header(tx.con, header)
     series = add_to_series(tx, header)
     tx.con.execute(
         "INSERT INTO instances"
