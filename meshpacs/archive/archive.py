@@ -50,6 +50,7 @@ from meshpacs.archive.index.search import (
     was_received_first,
 )
 from meshpacs.archive.index.stored_corrections import stored_correction
+from meshpacs.archive.index.writer import note_received
 from meshpacs.archive.key_objects import forget_key_object, new_key_objects
 from meshpacs.archive.owner_record import OwnerRecord
 from meshpacs.archive.recovery import compare_files
@@ -495,6 +496,15 @@ class Archive:
     def undecided_studies(self, most: int, among: Iterable[str] | None = None) -> list[str]:
         with self._storage.index.reader() as con:
             return added_series.undecided_studies(con, most, among, node=self._storage.node)
+
+    def note_received(self, sop_uids: Collection[str]) -> None:
+        """Make instances that are here as copies count as received directly."""
+
+        def change(tx: IndexTransaction) -> None:
+            for sop_uid in sop_uids:
+                note_received(tx, sop_uid, wall_us())
+
+        self._storage.index.write(change)
 
     def owned_entries(self, study_uid: str, since_us: int = 0) -> tuple[InstanceEntry, ...]:
         """Like `own_entries`, but without the additions to another clinic's study."""

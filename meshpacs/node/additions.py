@@ -15,13 +15,13 @@ from meshpacs.archive.index.instance_header import Header
 from meshpacs.archive.index.writer import StoreOutcome, StoreResult, WrittenInstance
 from meshpacs.archive.writers.instance_writer import InstanceWriter
 from meshpacs.common.acting_user import acting_user
-from meshpacs.common.cache import Cache
+from meshpacs.common.cache import Cache, unchanging
 from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import MAX_STUDY_INSTANCES
 from meshpacs.common.structs import Component, Frozen
 from meshpacs.common.workers import Worker
-from meshpacs.dataset.attributes import Record, stripped_text, tag_of
+from meshpacs.dataset.attributes import PATIENT_ID, Record, stripped_text, tag_of
 from meshpacs.dataset.dates import DAY_US
 from meshpacs.mesh.fetching.fetch_services import FetchServices
 from meshpacs.mesh.fetching.manifest import AddedSeries, Owners
@@ -39,6 +39,9 @@ CACHED_S = 30.0
 """Seconds for which the facts about a study are reused for its next instances."""
 
 CACHED_STUDIES = 256
+
+EXAMINATION_S = 3600.0
+"""Seconds by which a modality's dose screen may precede its images."""
 
 NEW_ACQUISITION = timedelta(days=3)
 """The age up to which an image may be a new acquisition; less than a copy stays hidden."""
@@ -85,6 +88,8 @@ class Additions(Component):
         self._own = Cache[frozenset[str]](CACHED_STUDIES, CACHED_S, lambda: notes.withdrawals)
         """The studies that have just got an own image, each with its added series."""
         self._studies = Cache[_Study](MAX_STUDY_INSTANCES, CACHED_S, lambda: notes.table.revision)
+        self._before_images = Cache[frozenset[str]](MAX_STUDY_INSTANCES, EXAMINATION_S, unchanging)
+        """By study and modality, the copies that it has sent. They are own if its images follow."""
         self._changes = StudyChanges(self._context.executor, self._note_changed)
         self._sought: dict[str, float] = {}
         """The studies with undecided series, each with the time at which to ask the members."""
@@ -116,6 +121,10 @@ class Additions(Component):
             case Attribution.COPY if self._is_hidden(uid, study.others.versions):
                 return StoreResult(StoreOutcome.UNCHANGED, entry, uid)
             case Attribution.COPY:
+                if study.sender is Sender.MODALITY:
+                    key = uid, written.came_from
+                    sent = frozenset({entry.sop_uid, *(self._before_images.get(key) or ())})
+                    self._before_images.add(key, sent, len(sent))
                 return writer.store_as_copy()
             case Attribution.ADDITION:
                 return self._store_addition(writer, written, study.others.versions)
@@ -136,6 +145,8 @@ class Additions(Component):
         added = self._claim_examination(written) if traces.has_marks else frozenset[str]()
         result = writer.store()
         if is_image(written.entry):
+            if sent := self._before_images.get((uid, written.came_from)):
+                self._context.archive.note_received(sent)
             self._own.add(uid, added, 1, stamp)
         return result
 
@@ -203,6 +214,7 @@ class Additions(Component):
         is_own = self._ownership.is_own_study(uid, header.series_uid) or trio.from_thread.run(
             self.orders.includes, header.record
         )
+        is_own = is_own or (bool(others.versions) and self._is_misfiled(header))
         is_foreign = not is_own and bool(others.versions or traces.is_staged)
         sender = self._sender(uid, calling_ae, others, is_foreign=is_foreign)
         records = self._context.archive.copied_records(uid) if is_foreign else ()
@@ -212,6 +224,15 @@ class Additions(Component):
         weight = MAX_STUDY_INSTANCES // CACHED_STUDIES + len(others.sop_uids)
         self._studies.add(key, study, weight, stamp)
         return study
+
+    def _is_misfiled(self, header: Header) -> bool:
+        """Whether an instance has an own patient's ID, which its study here has never had."""
+        archive, number = self._context.archive, stripped_text(header.record, PATIENT_ID)
+        if not number or archive.absent_studies([header.study_uid]):
+            return False
+        studies = archive.patient_studies([number])
+        is_studys = any(each.study_uid == header.study_uid for each in studies)
+        return not is_studys and any(each.received for each in studies)
 
     def _sender(
         self, uid: str, calling_ae: str | None, others: OtherOwners, *, is_foreign: bool

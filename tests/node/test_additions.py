@@ -157,10 +157,12 @@ async def test_no_erasure_removes_an_examination_that_a_modality_has_sent_to_two
     async with local_mesh(tmp_path) as mesh:
         north, south = await two_clinics(mesh)
         await store(south, "AI", capture())
-        await store(south, "CT1", LETTER, *IMAGES)
+        await store(north, "CT1", dose := instance(1, series="7", modality="SR"))
+        await south.fetch(STUDY)
+        await store(south, "CT1", LETTER, dose, *IMAGES)
         await erase(north)
         await until(lambda: hidden(south) == 1)
-        assert (held(south), owned(south)) == (3, {"South": 3})
+        assert (held(south), owned(south)) == (4, {"South": 4})
 
 
 async def test_an_erased_own_study_that_is_stored_again_is_no_addition_to_an_attachment(tmp_path):
@@ -181,6 +183,14 @@ async def test_a_stopped_node_refuses_an_import_that_would_become_an_addition(tm
     (file := tmp_path / "capture").write_bytes(capture(2))
     with import_offline(south.home, [file]) as importing:
         assert len([*importing]) == importing.summary.refused == 1
+
+
+async def test_a_capture_of_an_own_patient_in_the_wrong_study_stays_own(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        _, south = await two_clinics(mesh)
+        for file in instance(1, study="1.2.3"), capture():
+            await store(south, "CT2", changed(file, PatientID="8", PatientName="Fremd^Otto"))
+        assert owned(south) == {"North": 2, "South": 1}
 
 
 async def test_all_of_a_study_that_was_scheduled_here_is_own(tmp_path):
@@ -297,6 +307,8 @@ async def test_an_addition_is_copied_to_the_holders_of_the_studys_owner(tmp_path
         await until(lambda: held(hub) == 3)
         assert (owned(hub), held(west)) == ({"North": 3}, 0)
         assert not await south.service.copies.studies_from([south.context.node])
+        for node in (south, north) if is_owner_on else (south,):
+            assert not any(e.excluded for e in (await node.service.copies.overview()).members)
 
 
 async def test_the_receiver_repeats_an_erasure_only_for_older_releases(tmp_path, monkeypatch):

@@ -1,5 +1,6 @@
 """Reports on replication: `CopiesView` of all studies, `Leases` of one."""
 
+import json
 import sqlite3
 from collections import Counter
 from collections.abc import Mapping
@@ -132,7 +133,24 @@ class CopyReport(Component):
                 studies.only_here += count if placed.good == 1 else 0
                 studies.foreign += count if is_foreign else 0
                 studies.popular += count if placed.wanted > table.least else 0
+        for holder in [*by.excluded]:
+            by.excluded[holder] -= self._kept_for_additions(holder)
         return studies
+
+    def _kept_for_additions(self, holder: NodeId) -> int:
+        """Count a barred member's copies that stay because it or this node has additions."""
+        table, added = self._store.table, {*self._context.archive.studies_added_by(holder)}
+        rows = self._store.connect().execute(
+            "SELECT study_uid, origin FROM studies CROSS JOIN copies USING (study)"
+            " WHERE holder = ? AND +decider = ? AND study IN (SELECT study FROM added_to UNION"
+            "  SELECT study FROM json_each(?) CROSS JOIN studies ON study_uid = value)",
+            (holder, self._context.node, json.dumps([*added])),
+        )
+        return sum(
+            uid in added or holder in (table.allowed_for(uid, origin) or [holder])
+            for uid, origin in rows.fetchall()
+            if holder not in (table.allowed(origin) or [holder])
+        )
 
     async def missing(self) -> tuple[list[str], int]:
         """Only the overview's `lost_studies` and `missing`, which is faster than all of it."""

@@ -260,12 +260,13 @@ class Filing(Component):
         return await self._node.practice_store.has_only_other_issuers(patient.issuer)
 
     async def _is_owner_unknown(self, study: OwnStudy) -> bool:
-        """Whether a study without an order has only results, or came only from shared AEs."""
+        """Whether a study without an order may be about another clinic's patient."""
         node, context = self._node, self._context
         senders = await senders_of(context, study.uid)
         is_shared = bool(senders) and all(map(node.delivery.is_shared_here, senders))
         marks = await context.executor.read(context.archive.marks, study.uid)
-        if not (is_shared or marks.undecided) or context.is_only_member:
+        others = await context.executor.read(node.ownership.others, study.uid)
+        if not (is_shared or marks.undecided or others.versions) or context.is_only_member:
             return False
         return not await node.additions.orders.includes(study.records[0])
 

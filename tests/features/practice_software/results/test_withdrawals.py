@@ -234,6 +234,14 @@ async def test_a_result_about_a_study_of_unknown_owner_waits_for_staff(
     assert (await send_first(practice), len(practice.messages)) == ([], 1)
 
 
+async def test_images_without_an_order_in_another_clinics_study_wait_for_staff(practice, tmp_path):
+    sued = await LocalMesh(tmp_path, practice.node.nursery).member("Sued", practice.node)
+    await send(sued, image(ONE, StudyDate=today()))
+    await practice.node.fetch(ONE)
+    await practice.store(ONE, 2, StudyDate=today())
+    assert (await practice.settle(), practice.messages) == (["refused"], [])
+
+
 @pytest.mark.parametrize(("issuer", "waits"), [("", True), ("ELSEWHERE", False)])
 async def test_a_new_study_is_not_sent_under_the_id_of_another_persons_study(
     practice, issuer, waits
