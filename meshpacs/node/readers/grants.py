@@ -43,7 +43,7 @@ CREATE TABLE IF NOT EXISTS grants (
     PRIMARY KEY (reader, birth_day, subject)
 ) WITHOUT ROWID;
 
--- How many grants each clinic has got at one time, whether they are stored or not.
+-- How many grants each clinic received at one time, whether they are stored or not.
 CREATE TABLE IF NOT EXISTS counts (
     reader BLOB    NOT NULL,
     reason TEXT    NOT NULL,
