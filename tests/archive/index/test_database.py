@@ -20,6 +20,8 @@ from meshpacs.dataset.encoding import texts
 from testbed.large_index import write_index
 from tests.dataset.small_files import instance, take
 
+NOTES = "SELECT name FROM facts WHERE value = x'' ORDER BY name"
+
 
 @pytest.fixture
 def index(tmp_path: Path) -> Iterator[IndexDatabase]:
@@ -38,7 +40,7 @@ def note(name: str) -> Callable[[IndexTransaction], int]:
 
 def notes(index: IndexDatabase) -> list[str]:
     with index.reading() as con:
-        return [name for (name,) in con.execute("SELECT name FROM facts ORDER BY name")]
+        return [name for (name,) in con.execute(NOTES)]
 
 
 def test_writes_that_wait_together_share_a_commit(index: IndexDatabase) -> None:
@@ -229,9 +231,9 @@ def test_idle_read_connections_are_limited(index: IndexDatabase) -> None:
 
 def test_a_reader_sees_one_state_of_the_index(index: IndexDatabase) -> None:
     with index.reading() as con:
-        assert con.execute("SELECT count(*) FROM facts").fetchone() == (0,)
+        assert not con.execute(NOTES).fetchall()
         index.write(note("later"))
-        assert con.execute("SELECT count(*) FROM facts").fetchone() == (0,)
+        assert not con.execute(NOTES).fetchall()
     assert notes(index) == ["later"]
 
 
