@@ -67,7 +67,7 @@ from meshpacs.archive.versions.active_version import (
     remove_versions,
     use_versions,
 )
-from meshpacs.archive.versions.comparison import senders
+from meshpacs.archive.versions.comparison import examining_senders, senders
 from meshpacs.archive.versions.conflicts import (
     correct_resent_studies,
     remove_redundant,
@@ -341,6 +341,7 @@ class Archive:
     modalities_since = _on_index(index_reader.modalities_since)
     arrived_by_week = _on_index(index_reader.arrived_by_week)
     senders = _on_storage(senders)
+    examining_senders = _on_storage(examining_senders)
     new_key_objects = _on_storage(new_key_objects)
     forget_key_object = _on_storage(forget_key_object)
     use_correction = _on_storage(use_correction)

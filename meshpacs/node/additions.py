@@ -121,7 +121,7 @@ class Additions(Component):
             case Attribution.COPY if self._is_hidden(uid, study.others.versions):
                 return StoreResult(StoreOutcome.UNCHANGED, entry, uid)
             case Attribution.COPY:
-                if study.sender is Sender.MODALITY:
+                if study.sender not in (Sender.WORKSTATION, Sender.SHARED):
                     key = uid, written.came_from
                     sent = frozenset({entry.sop_uid, *(self._before_images.get(key) or ())})
                     self._before_images.add(key, sent, len(sent))
@@ -201,8 +201,9 @@ class Additions(Component):
             is_withdrawn=self._is_hidden(written.header.study_uid, others.versions),
             modalities=others.modalities,
             is_known=traces.is_staged or written.header.sop_uid in others.sop_uids,
-            is_derived=stripped_text(record, IMAGE_TYPE) == "DERIVED",
-            is_new_acquisition=moment >= f"{oldest:%Y%m%d}" and moment not in study.acquisitions,
+            is_derived=_is_derived(record),
+            is_recent=moment >= f"{oldest:%Y%m%d}",
+            repeats_acquisition=len(moment) > len("YYYYMMDD") and moment in study.acquisitions,
         )
 
     def _study(self, header: Header, calling_ae: str | None, traces: Traces) -> _Study:
@@ -216,7 +217,7 @@ class Additions(Component):
         )
         is_own = is_own or (bool(others.versions) and self._is_misfiled(header))
         is_foreign = not is_own and bool(others.versions or traces.is_staged)
-        sender = self._sender(uid, calling_ae, others, is_foreign=is_foreign)
+        sender = self._sender(header, calling_ae, others, is_foreign=is_foreign)
         records = self._context.archive.copied_records(uid) if is_foreign else ()
         study = _Study(
             is_own=is_own, others=others, sender=sender, acquisitions={*map(_acquired, records)}
@@ -235,19 +236,27 @@ class Additions(Component):
         return not is_studys and any(each.received for each in studies)
 
     def _sender(
-        self, uid: str, calling_ae: str | None, others: OtherOwners, *, is_foreign: bool
+        self, header: Header, calling_ae: str | None, others: OtherOwners, *, is_foreign: bool
     ) -> Sender:
-        if calling_ae is None:
-            # An upload to the wrong clinic is erased there, and must then be stored here.
-            is_erased = self._is_hidden(uid, others.versions) and not self._ownership.restricting(
-                uid
-            )
-            has_study = not is_erased or self._audit.was_sent(uid, acting_user().name)
-        elif self._is_shared(calling_ae):
+        uid = header.study_uid
+        if calling_ae and self._is_shared(calling_ae):
             return Sender.SHARED
-        else:
-            has_study = is_foreign and self._audit.was_sent(uid, calling_ae)
-        return Sender.WORKSTATION if has_study else Sender.MODALITY
+        if not is_foreign:
+            return Sender.LIKELY_MODALITY
+        recipients = self._audit.local_recipients(uid)
+        if (calling_ae or acting_user().name) in recipients.users | recipients.aes:
+            return Sender.WORKSTATION
+        if calling_ae and calling_ae in self._context.archive.examining_senders(header.modality):
+            return Sender.MODALITY
+        is_restricted = bool(self._ownership.restricting(uid))
+        if self._is_hidden(uid, others.versions) and not is_restricted:
+            # An examination that went to the wrong clinic is erased there, and then sent here.
+            is_suspect = bool(recipients.aes) and _is_derived(header.record)
+        elif calling_ae is None or recipients.aes:
+            is_suspect = True
+        else:  # a restore may have lost the recipients, and a restriction loses no addition
+            is_suspect = is_restricted and _is_derived(header.record)
+        return Sender.LIKELY_WORKSTATION if is_suspect else Sender.LIKELY_MODALITY
 
     # ------------------------------------------------------------ results that came first
 
@@ -306,6 +315,10 @@ class Additions(Component):
         archive.note_changed([study_uid])
         self._context.revision.advance()
         return True
+
+
+def _is_derived(record: Record) -> bool:
+    return stripped_text(record, IMAGE_TYPE) == "DERIVED"
 
 
 def _acquired(record: Record) -> str:

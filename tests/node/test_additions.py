@@ -57,6 +57,9 @@ def changed(file, syntax="", **values):
     return out.getvalue()
 
 
+REFORMAT = changed(instance(1, series="6"), ImageType=["DERIVED", "SECONDARY"])
+
+
 async def store(node, title, *files):
     for file in files:
         meta = file_meta_of(file)
@@ -163,6 +166,32 @@ async def test_no_erasure_removes_an_examination_that_a_modality_has_sent_to_two
         await erase(north)
         await until(lambda: hidden(south) == 1)
         assert (held(south), owned(south)) == (4, {"South": 4})
+
+
+async def test_after_a_retrieval_only_a_known_modality_makes_images_own(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        north, south = await two_clinics(mesh)
+        await store(south, "CT1", instance(1, study="1.2.3"))
+        await store(south, "ROUTER", instance(1, study="1.2.3", series="2"))
+        south.service.audit.note(Event.OPENED, STUDY, detail="sent to the AE VIEWER")
+        await store(south, "ROUTER", *IMAGES, REFORMAT)
+        assert owned(south) == {"North": 3}
+        await north.service.restrictions.restrict("7")
+        await until(lambda: not held(south))
+        await store(south, "ROUTER", *IMAGES)
+        assert not held(south)
+        await store(south, "CT1", *IMAGES)
+        assert (held(south), owned(south)) == (2, {"North": 3, "South": 2})
+
+
+async def test_a_reformat_from_an_unknown_ae_follows_a_restriction(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        north, south = await two_clinics(mesh)
+        await north.service.restrictions.restrict("7")
+        await until(lambda: not held(south))
+        await store(south, "VIEWER", REFORMAT)
+        assert not held(south)
+        await until(lambda: held(north) == 3)
 
 
 async def test_an_erased_own_study_that_is_stored_again_is_no_addition_to_an_attachment(tmp_path):

@@ -8,6 +8,7 @@ from typing import TypeVar
 
 from meshpacs.archive.context import Storage
 from meshpacs.archive.files.blob_store import BlobName
+from meshpacs.archive.index.added_series import IS_OWNED
 from meshpacs.archive.index.instance_header import Header, scan
 from meshpacs.archive.index.stored_corrections import (
     Correction,
@@ -31,6 +32,9 @@ from meshpacs.transcoding.transfer_syntax import PIXEL_DATA
 from meshpacs.transcoding.value_digest import value_digests
 
 T = TypeVar("T")
+
+RECENT_STUDIES, RECENT_EXAMINATIONS = 20_000, 100
+"""The most rows and files that `examining_senders` reads, while a C-STORE waits."""
 
 _ONE_AT_A_TIME = Lock()
 """A data set that is compared is in memory as a whole."""
@@ -251,6 +255,26 @@ def senders(storage: Storage, study_uid: str) -> dict[str, str]:
     return {
         sop_uid: source_of(storage, BlobName(Digest(root), syntax, fetched=bool(fetched)), offset)
         for sop_uid, root, syntax, fetched, offset in rows
+    }
+
+
+def examining_senders(storage: Storage, modality: str) -> set[str]:
+    """The AE titles that have begun this clinic's latest examinations of one modality."""
+    rows = storage.index.fetch_all(
+        "SELECT root, transfer_syntax, offset"  # noqa: S608
+        " FROM (SELECT study FROM received_studies ORDER BY study DESC LIMIT ?3)"
+        " CROSS JOIN studies USING (study)"
+        " CROSS JOIN series ON series.series ="
+        "  (SELECT min(series) FROM series s WHERE s.study = studies.study)"
+        " CROSS JOIN instances ON instance ="
+        "  (SELECT min(instance) FROM instances i WHERE i.series = series.series)"
+        " CROSS JOIN contents USING (content)"
+        f" WHERE instr(modalities, ?1) AND NOT fetched AND {IS_OWNED} LIMIT ?4",
+        modality, storage.node, RECENT_STUDIES, RECENT_EXAMINATIONS,
+    )  # fmt: skip
+    return {
+        source_of(storage, BlobName(Digest(root), syntax, fetched=False), offset)
+        for root, syntax, offset in rows
     }
 
 

@@ -232,7 +232,8 @@ class _Get(_Retrieval[messages.GetRequest]):
 
     async def _perform(self, selected: RetrieveIdentifier) -> None:
         caller = _Caller(self._association, self._request.priority)
-        await self._send(selected, lambda _: nullcontext(caller))
+        with sending_to(self._association.calling_title):
+            await self._send(selected, lambda _: nullcontext(caller))
 
 
 class _Caller(Mutable):

@@ -16,7 +16,7 @@ from datetime import UTC, datetime
 from itertools import chain, groupby, islice
 from operator import eq
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 import trio
@@ -70,7 +70,7 @@ SHOWN = 10_000
 """Maximum entries that a search returns, the newest ones."""
 
 RECENT = 20_000
-"""The number of newest entries in which `was_sent` looks, while a C-STORE waits."""
+"""The number of newest entries in which `local_recipients` looks, while a C-STORE waits."""
 
 SENT_TO = "sent to the AE {title}"
 """The detail of an entry about a study that this node has sent by C-STORE."""
@@ -92,6 +92,15 @@ class _Place(Mutable):
     """The line number, starting at 1."""
     previous: str = ""
     """The digest of the line before."""
+
+
+class LocalRecipients(NamedTuple):
+    """The names of those at this clinic who have got a study."""
+
+    users: set[str]
+    """The users, API clients and AEs that have asked for it."""
+    aes: set[str]
+    """The AEs to which it was sent."""
 
 
 class AuditLog:
@@ -281,9 +290,8 @@ class AuditLog:
         await self.write()
         return await trio.to_thread.run_sync(self._search, studies, patient_id, eq)
 
-    def was_sent(self, study_uid: str, title: str) -> bool:
-        """Whether an AE has lately retrieved a study, or was sent it. For worker threads."""
-        detail = SENT_TO.format(title=title)
+    def local_recipients(self, study_uid: str) -> LocalRecipients:
+        """The users, clients and AEs here that have lately got a study. For worker threads."""
         entries = [
             (e.event.meaning, e.user.name, e.detail)
             for e in self._waiting[:]
@@ -296,10 +304,10 @@ class AuditLog:
                 if encoded in line:
                     view = access_view(_decoded(line, self._folder, dict[str, Any]))
                     entries.append((view.event, view.user, view.detail))
-        return any(
-            event in (Event.OPENED.meaning, Event.SENT.meaning)
-            and (user == title or said == detail)
-            for event, user, said in entries
+        sent_to = SENT_TO.format(title="")
+        return LocalRecipients(
+            users={user for event, user, _ in entries if event == Event.OPENED.meaning},
+            aes={e.removeprefix(sent_to) for _, _, e in entries if e.startswith(sent_to)},
         )
 
     async def listings(self, owner: NodeId) -> tuple[AccessView, ...]:

@@ -36,9 +36,13 @@ class Attribution(Enum):
 
 class Sender(Enum):
     MODALITY = auto()
-    """An AE that has not got the study from this node, so it cannot be returning it."""
+    """An AE that has begun such examinations here before, and has not got this study."""
+    LIKELY_MODALITY = auto()
+    """Any other AE, unless something suggests that it has got the study from the mesh."""
+    LIKELY_WORKSTATION = auto()
+    """A STOW-RS client, or an AE that may have got the study under another name."""
     WORKSTATION = auto()
-    """An AE that has got the study from this node, or a STOW-RS client."""
+    """An AE or client that has got the study from this node."""
     SHARED = auto()
     """An AE to which other clinics can send their studies."""
 
@@ -60,17 +64,21 @@ class Arrival(Frozen, kw_only=True):
     """The instance is here as a copy, or another clinic's manifest lists it."""
     is_derived: bool
     """Its Image Type begins with DERIVED."""
-    is_new_acquisition: bool
-    """It was acquired lately, and not at the same moment as an image of the copy."""
+    is_recent: bool
+    """It was acquired within the last days."""
+    repeats_acquisition: bool
+    """It has the date and time of acquisition of an image of the copy."""
 
 
 def attribute(arrival: Arrival) -> Attribution:
+    """Whose instance it is. The table in docs/connect-modalities.md has the same order."""
     if arrival.is_own_study:
         return Attribution.OWN
-    if arrival.sender is Sender.MODALITY:
+    if arrival.sender in (Sender.MODALITY, Sender.LIKELY_MODALITY):
         return _from_modality(arrival)
     if arrival.is_known:
-        return Attribution.COPY
+        may_be_modality = arrival.sender is Sender.LIKELY_WORKSTATION and arrival.is_recent
+        return _from_modality(arrival) if may_be_modality else Attribution.COPY
     if is_image(arrival.entry) and _is_acquired(arrival):
         return Attribution.OWN
     return Attribution.ADDITION if arrival.has_other_owner else Attribution.UNDECIDED
@@ -79,13 +87,16 @@ def attribute(arrival: Arrival) -> Attribution:
 def _from_modality(arrival: Arrival) -> Attribution:
     """A modality may send one examination to two nodes, and the other's copy may be here first."""
     if is_image(arrival.entry):
-        return Attribution.OWN
+        is_reformat = arrival.is_derived and arrival.repeats_acquisition and not arrival.is_known
+        is_added = is_reformat and arrival.sender is not Sender.MODALITY
+        return Attribution.ADDITION if is_added else Attribution.OWN
     if arrival.modalities:
         return Attribution.COPY if arrival.is_known else Attribution.ADDITION
     # No images are known, so this may be the examination, as of an ECG.
     entry = arrival.entry
     is_of_device = entry.sop_class in DEVICE_DOCUMENTS or entry.modality in CAPTURED_MODALITIES
-    if arrival.is_withdrawn and not (arrival.is_known or is_of_device):
+    may_be_examination = arrival.sender is Sender.MODALITY or arrival.is_known or is_of_device
+    if arrival.is_withdrawn and not may_be_examination:
         return Attribution.ADDITION  # no manifest will come to decide it
     return Attribution.UNDECIDED
 
@@ -98,10 +109,12 @@ def _is_acquired(arrival: Arrival) -> bool:
         return not (is_shared and is_processed)
     if arrival.modalities and arrival.entry.modality not in {*arrival.modalities, "OT"}:
         return True
+    if arrival.repeats_acquisition:
+        return False
     if is_shared:  # programs copy the Image Type of their input
-        return arrival.is_new_acquisition and not is_processed
+        return arrival.is_recent and not is_processed
     # Once the manifests are deleted, a returned original cannot be recognized by its UID.
-    return arrival.is_new_acquisition or (bool(arrival.modalities) and not is_processed)
+    return arrival.is_recent or (bool(arrival.modalities) and not is_processed)
 
 
 def is_image(entry: InstanceEntry) -> bool:

@@ -9,11 +9,11 @@ from meshpacs.node.ownership.attribution import Arrival, Attribution, Sender, at
 
 STORAGE = "1.2.840.10008.5.1.4.1.1."
 OWN, COPY, ADDITION, UNDECIDED = Attribution
-MODALITY, WORKSTATION, SHARED = Sender
+MODALITY, LIKELY_MODALITY, LIKELY_WORKSTATION, WORKSTATION, SHARED = Sender
 CT, PET, CAPTURE, GRABBED = ("2", "CT"), ("128", "PT"), ("7", "CT"), ("7.4", "ES")
 RESULTS = CAPTURE, ("88.22", "SR"), ("11.1", "PR"), ("66.4", "SEG"), ("104.1", "OT")
-FLAGS = "is_known", "is_derived", "is_new_acquisition"
-ANY_FLAGS = [dict(zip(FLAGS, each, strict=True)) for each in product((False, True), repeat=3)]
+FLAGS = "is_known", "is_derived", "is_recent", "repeats_acquisition"
+ANY_FLAGS = [dict(zip(FLAGS, each, strict=True)) for each in product((False, True), repeat=4)]
 UNKNOWN = {"has_other_owner": False, "modalities": frozenset()}
 
 
@@ -39,6 +39,19 @@ def test_an_image_of_a_modality_is_own_whatever_its_type_and_even_if_its_copy_is
         assert attributed(kind, MODALITY, **flags) is OWN
 
 
+def test_an_image_of_an_unknown_ae_is_own_unless_it_is_derived_from_the_copys_acquisition():
+    reformat = {"is_derived": True, "repeats_acquisition": True, "is_known": False}
+    for flags in ANY_FLAGS:
+        expected = ADDITION if reformat.items() <= flags.items() else OWN
+        assert attributed(CT, LIKELY_MODALITY, **flags) is expected
+
+
+def test_a_doubtful_sender_returns_old_images_but_may_have_acquired_recent_ones():
+    assert attributed(CT, LIKELY_WORKSTATION, is_known=True) is COPY
+    assert attributed(CT, LIKELY_WORKSTATION, is_known=True, is_recent=True) is OWN
+    assert attributed(CT, WORKSTATION, is_known=True, is_recent=True) is COPY
+
+
 def test_a_result_of_any_sender_is_an_addition_once_its_study_is_known():
     for kind, sender in product(RESULTS, Sender):
         assert attributed(kind, sender) is ADDITION
@@ -52,8 +65,9 @@ def test_a_result_of_any_sender_is_an_addition_once_its_study_is_known():
         (CT, {"is_known": True}, COPY, COPY),
         (CT, {"is_derived": True}, ADDITION, ADDITION),
         (CT, {}, OWN, ADDITION),
-        (CT, {"is_new_acquisition": True}, OWN, OWN),
-        (CT, {"is_new_acquisition": True, "is_derived": True}, OWN, ADDITION),
+        (CT, {"is_recent": True}, OWN, OWN),
+        (CT, {"is_recent": True, "is_derived": True}, OWN, ADDITION),
+        (CT, {"is_recent": True, "repeats_acquisition": True}, ADDITION, ADDITION),
         (PET, {"is_derived": True}, OWN, OWN),
         (CT, {"modalities": frozenset()}, ADDITION, ADDITION),
         (CT, UNKNOWN, OWN, OWN),
@@ -69,8 +83,9 @@ def test_an_image_of_a_workstation_is_own_only_if_it_may_be_an_acquisition(
 
 def test_without_a_copy_a_result_follows_a_note_unless_it_may_begin_an_examination():
     facts = {"is_withdrawn": True, "modalities": frozenset()}
-    assert attributed(CAPTURE, MODALITY, **facts) is ADDITION
-    assert attributed(("88.67", "SR"), MODALITY, **facts) is UNDECIDED
+    assert attributed(CAPTURE, LIKELY_MODALITY, **facts) is ADDITION
+    assert attributed(CAPTURE, MODALITY, **facts) is UNDECIDED
+    assert attributed(("88.67", "SR"), LIKELY_MODALITY, **facts) is UNDECIDED
     assert attributed(("481.1", "RTIMAGE"), MODALITY, **facts) is OWN
 
 
