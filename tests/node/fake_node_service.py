@@ -56,7 +56,7 @@ from meshpacs.node.worklist.performed_steps import PerformedSteps
 from meshpacs.query.delivery import DeliveryOrder, DeliveryResult, SubOperationCounts
 from meshpacs.query.merge import Progress, QueryResult
 from meshpacs.query.order import position_of
-from meshpacs.query.query import CompletenessReport, Query, Scope
+from meshpacs.query.query import CompletenessReport, Position, Query, Scope
 from tests.node.sample_views import (
     ACCESS,
     ACCESSES,
@@ -481,6 +481,7 @@ class FakeNodeService:
         local_only: bool = False,
         budget_us: Micros | None = None,
         names_patient: bool = False,
+        passed: Collection[Position] = (),
     ) -> AsyncIterator[FakePendingQuery]:
         self._remember("find", query, scope, local_only, budget_us)
         try:
