@@ -168,6 +168,7 @@ def is_stored(ways, uid):
 
 
 @pytest.mark.expensive
+@pytest.mark.timeout(300)
 @pytest.mark.parametrize(
     "way",
     [
