@@ -162,6 +162,7 @@ PIECES = (
 
 @pytest.mark.expensive
 @pytest.mark.parametrize("seed", range(2))
+@pytest.mark.timeout(300)
 async def test_any_input_is_applied_or_refused_for_a_named_field(clinic, seed):
     await clinic.add_study()
     random = Random(seed)
