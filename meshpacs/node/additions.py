@@ -34,6 +34,7 @@ from meshpacs.node.ownership.holder_manifests import ask_manifests
 from meshpacs.node.ownership.ownership import OtherOwners, Ownership
 from meshpacs.node.signed_notes.store import NoteStore
 from meshpacs.node.worklist.ordered_studies import OrderedStudies
+from meshpacs.query.study_attributes import STUDY_DATE
 
 CACHED_S = 30.0
 """Seconds for which the facts about a study are reused for its next instances."""
@@ -114,7 +115,7 @@ class Additions(Component):
         is_plain = not (any(traces) or self._is_shared(calling_ae or "") or self._has_notes(uid))
         if is_plain and is_image(entry):  # as `attribute` decides, without gathering the facts
             return self._store_own(writer, written, traces)
-        study = self._study(written.header, calling_ae, traces)
+        study = self._study(written, calling_ae, traces)
         match attribute(self._arrival(written, study, traces)):
             case Attribution.OWN:
                 return self._store_own(writer, written, traces)
@@ -192,7 +193,10 @@ class Additions(Component):
     def _arrival(self, written: WrittenInstance, study: _Study, traces: Traces) -> Arrival:
         record, others = written.header.record, study.others
         oldest = datetime.fromtimestamp(self._context.clock.wall_s(), UTC) - NEW_ACQUISITION
+        is_known = traces.is_staged or written.header.sop_uid in others.sop_uids
         moment = _acquired(record)
+        if is_known and not moment:  # a new result may have a Study Date of its own
+            moment = stripped_text(record, STUDY_DATE)
         return Arrival(
             entry=written.entry,
             sender=study.sender,
@@ -200,13 +204,14 @@ class Additions(Component):
             has_other_owner=bool(others.versions),
             is_withdrawn=self._is_hidden(written.header.study_uid, others.versions),
             modalities=others.modalities,
-            is_known=traces.is_staged or written.header.sop_uid in others.sop_uids,
+            is_known=is_known,
             is_derived=_is_derived(record),
             is_recent=moment >= f"{oldest:%Y%m%d}",
             repeats_acquisition=len(moment) > len("YYYYMMDD") and moment in study.acquisitions,
         )
 
-    def _study(self, header: Header, calling_ae: str | None, traces: Traces) -> _Study:
+    def _study(self, written: WrittenInstance, calling_ae: str | None, traces: Traces) -> _Study:
+        header = written.header
         uid, stamp = header.study_uid, self._studies.stamp()
         key = uid, header.series_uid, calling_ae, traces
         if (study := self._studies.get(key)) is not None:
@@ -217,7 +222,7 @@ class Additions(Component):
         )
         is_own = is_own or (bool(others.versions) and self._is_misfiled(header))
         is_foreign = not is_own and bool(others.versions or traces.is_staged)
-        sender = self._sender(header, calling_ae, others, is_foreign=is_foreign)
+        sender = self._sender(written, calling_ae, others, is_foreign=is_foreign)
         records = self._context.archive.copied_records(uid) if is_foreign else ()
         study = _Study(
             is_own=is_own, others=others, sender=sender, acquisitions={*map(_acquired, records)}
@@ -236,9 +241,14 @@ class Additions(Component):
         return not is_studys and any(each.received for each in studies)
 
     def _sender(
-        self, header: Header, calling_ae: str | None, others: OtherOwners, *, is_foreign: bool
+        self,
+        written: WrittenInstance,
+        calling_ae: str | None,
+        others: OtherOwners,
+        *,
+        is_foreign: bool,
     ) -> Sender:
-        uid = header.study_uid
+        header, uid = written.header, written.header.study_uid
         if calling_ae and self._is_shared(calling_ae):
             return Sender.SHARED
         if not is_foreign:
@@ -246,17 +256,25 @@ class Additions(Component):
         recipients = self._audit.local_recipients(uid)
         if (calling_ae or acting_user().name) in recipients.users | recipients.aes:
             return Sender.WORKSTATION
-        if calling_ae and calling_ae in self._context.archive.examining_senders(header.modality):
-            return Sender.MODALITY
         is_restricted = bool(self._ownership.restricting(uid))
+        if calling_ae and is_restricted and not is_image(written.entry):
+            return Sender.LIKELY_MODALITY  # its earlier studies may have been results, too
+        if calling_ae and self._has_examined(calling_ae, header.modality):
+            return Sender.MODALITY
         if self._is_hidden(uid, others.versions) and not is_restricted:
             # An examination that went to the wrong clinic is erased there, and then sent here.
-            is_suspect = bool(recipients.aes) and _is_derived(header.record)
+            is_new = header.sop_uid not in others.sop_uids
+            is_suspect = bool(recipients.aes) and is_new and _is_derived(header.record)
         elif calling_ae is None or recipients.aes:
             is_suspect = True
         else:  # a restore may have lost the recipients, and a restriction loses no addition
             is_suspect = is_restricted and _is_derived(header.record)
         return Sender.LIKELY_WORKSTATION if is_suspect else Sender.LIKELY_MODALITY
+
+    def _has_examined(self, title: str, modality: str) -> bool:
+        """Whether an AE has lately begun an examination here. A rare kind counts for longer."""
+        senders = self._context.archive.examining_senders
+        return title in senders(modality) or title in senders()
 
     # ------------------------------------------------------------ results that came first
 

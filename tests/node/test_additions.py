@@ -3,6 +3,7 @@
 import io
 import sqlite3
 from contextlib import closing
+from time import strftime
 
 import pydicom
 import pytest
@@ -182,6 +183,29 @@ async def test_after_a_retrieval_only_a_known_modality_makes_images_own(tmp_path
         assert not held(south)
         await store(south, "CT1", *IMAGES)
         assert (held(south), owned(south)) == (2, {"North": 3, "South": 2})
+
+
+@pytest.mark.parametrize("is_new_device", [False, True])
+async def test_an_examination_is_own_although_a_workstation_got_its_copy(tmp_path, is_new_device):
+    async with local_mesh(tmp_path) as mesh:
+        north, south = await two_clinics(mesh)
+        date = strftime("%Y%m%d") if is_new_device else "20200101"
+        await store(north, "SCOPE", image := changed(capture(), Modality="ES", StudyDate=date))
+        await south.fetch(STUDY)
+        south.service.audit.note(Event.OPENED, STUDY, detail="sent to the AE VIEWER")
+        if not is_new_device:
+            await store(south, "SCOPE", instance(1, study="1.2.3"))
+        await store(south, "SCOPE", image)
+        assert owned(south) == {"North": 3, "South": 1}
+
+
+async def test_returning_an_erased_study_does_not_make_an_ae_a_modality(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        north = await mesh.founder()
+        await store(north, "CT1", *IMAGES, instance(1, study="1.2.3"))
+        await erase(north)
+        await store(north, "ROUTER", *IMAGES)
+        assert north.context.archive.examining_senders() == {"CT1"}
 
 
 async def test_a_reformat_from_an_unknown_ae_follows_a_restriction(tmp_path):

@@ -258,8 +258,11 @@ def senders(storage: Storage, study_uid: str) -> dict[str, str]:
     }
 
 
-def examining_senders(storage: Storage, modality: str) -> set[str]:
-    """The AE titles that have begun this clinic's latest examinations of one modality."""
+def examining_senders(storage: Storage, modality: str = "") -> set[str]:
+    """The AE titles that have begun this clinic's latest examinations, of one modality or any.
+
+    Studies with two patients and erased ones that were sent again are no evidence of that.
+    """
     rows = storage.index.fetch_all(
         "SELECT root, transfer_syntax, offset"  # noqa: S608
         " FROM (SELECT study FROM received_studies ORDER BY study DESC LIMIT ?3)"
@@ -269,7 +272,9 @@ def examining_senders(storage: Storage, modality: str) -> set[str]:
         " CROSS JOIN instances ON instance ="
         "  (SELECT min(instance) FROM instances i WHERE i.series = series.series)"
         " CROSS JOIN contents USING (content)"
-        f" WHERE instr(modalities, ?1) AND NOT fetched AND {IS_OWNED} LIMIT ?4",
+        f" WHERE instr(modalities, ?1) AND NOT fetched AND {IS_OWNED}"
+        " AND sop_uid NOT IN (SELECT sop_uid FROM returned_instances)"
+        " AND (SELECT count(*) FROM studies t WHERE t.study_uid = studies.study_uid) = 1 LIMIT ?4",
         modality, storage.node, RECENT_STUDIES, RECENT_EXAMINATIONS,
     )  # fmt: skip
     return {

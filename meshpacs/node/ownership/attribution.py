@@ -36,7 +36,7 @@ class Attribution(Enum):
 
 class Sender(Enum):
     MODALITY = auto()
-    """An AE that has begun such examinations here before, and has not got this study."""
+    """An AE that has begun examinations here before, and has not got this study."""
     LIKELY_MODALITY = auto()
     """Any other AE, unless something suggests that it has got the study from the mesh."""
     LIKELY_WORKSTATION = auto()
@@ -78,7 +78,9 @@ def attribute(arrival: Arrival) -> Attribution:
         return _from_modality(arrival)
     if arrival.is_known:
         may_be_modality = arrival.sender is Sender.LIKELY_WORKSTATION and arrival.is_recent
-        return _from_modality(arrival) if may_be_modality else Attribution.COPY
+        if may_be_modality and not arrival.is_withdrawn:
+            return _from_modality(arrival)
+        return Attribution.COPY
     if is_image(arrival.entry) and _is_acquired(arrival):
         return Attribution.OWN
     return Attribution.ADDITION if arrival.has_other_owner else Attribution.UNDECIDED

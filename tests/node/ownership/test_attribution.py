@@ -50,6 +50,8 @@ def test_a_doubtful_sender_returns_old_images_but_may_have_acquired_recent_ones(
     assert attributed(CT, LIKELY_WORKSTATION, is_known=True) is COPY
     assert attributed(CT, LIKELY_WORKSTATION, is_known=True, is_recent=True) is OWN
     assert attributed(CT, WORKSTATION, is_known=True, is_recent=True) is COPY
+    restricted = {"is_known": True, "is_recent": True, "is_withdrawn": True}
+    assert attributed(CT, LIKELY_WORKSTATION, **restricted) is COPY
 
 
 def test_a_result_of_any_sender_is_an_addition_once_its_study_is_known():
