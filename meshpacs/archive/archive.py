@@ -76,7 +76,11 @@ from meshpacs.archive.versions.conflicts import (
     use_correction,
 )
 from meshpacs.archive.versions.corrected_version import correct_patient
-from meshpacs.archive.versions.reindexing import count_unfilled, fill_new_attributes
+from meshpacs.archive.versions.reindexing import (
+    count_unfilled,
+    fill_new_attributes,
+    reindex_additions,
+)
 from meshpacs.archive.versions.split_studies import SplitStudies
 from meshpacs.archive.writers import instance_writer, restoring
 from meshpacs.archive.writers.instance_writer import commit_together
@@ -230,6 +234,7 @@ class Archive:
             if archive.owners is not None:
                 if report.is_new_index:
                     archive.owners.restore()
+                    archive.reindex_additions()
                 archive.owners.follow()
             if report.index_rebuilt:
                 archive.text.remove()
@@ -340,6 +345,7 @@ class Archive:
     counts = _on_index(index_reader.counts)
     modalities_since = _on_index(index_reader.modalities_since)
     arrived_by_week = _on_index(index_reader.arrived_by_week)
+    reindex_additions = _on_storage(reindex_additions)
     senders = _on_storage(senders)
     examining_senders = _on_storage(examining_senders)
     new_key_objects = _on_storage(new_key_objects)

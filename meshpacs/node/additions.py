@@ -328,6 +328,7 @@ class Additions(Component):
             self._manifests.mark(study_uid, own=undecided)
         elif (others := self._ownership.others(study_uid)).modalities:
             self._manifests.mark(study_uid, [AddedSeries(e, others.versions) for e in undecided])
+            archive.reindex_additions(study_uid)
         else:
             return False
         archive.note_changed([study_uid])

@@ -296,13 +296,12 @@ async def test_a_result_at_a_node_without_a_copy_follows_the_owner_once_that_is_
     async with local_mesh(tmp_path) as mesh:
         north, south = await two_clinics(mesh, with_copy=False)
         await north.stop()
-        await store(south, "VIEWER", capture())
+        await store(south, "VIEWER", changed(capture(), IssuerOfPatientID="S"))
         assert owned(south) == {"South": 1}
         await south.stop()
         await north.start()
         await south.start()
-        await until(lambda: owned(south) == {"North": 3})
-        assert shown(south) == {"N"}
+        await until(lambda: (owned(south), shown(south)) == ({"North": 3}, {"N"}))
         await erase(north)
         await until(lambda: not held(south))
 
@@ -312,7 +311,7 @@ async def test_the_mark_is_kept_without_any_other_clinic(tmp_path, event):
     async with local_mesh(tmp_path) as mesh:
         north, south = await two_clinics(mesh)
         await north.stop()
-        await store(south, "AI", capture())
+        await store(south, "AI", changed(capture(), IssuerOfPatientID="S"))
         await south.stop()
         index = south.home.archive / "index.sqlite"
         if event == "rebuild":

@@ -14,6 +14,7 @@ Each patient attribute comes from the first instance that has it, the series att
 series' first instance. The study attributes come from its images (`query/study_attributes.py`).
 """
 
+import sqlite3
 from contextlib import suppress
 from enum import StrEnum
 from functools import lru_cache, partial
@@ -266,7 +267,7 @@ def add_to_series(tx: IndexTransaction, header: Header) -> int:
     The series, study and patient are added if they are missing.
     """
     found = _find_study(tx, header)
-    row = found or _StudyRow(_add_study(tx, header))
+    row = found or _StudyRow(_add_study(tx, _without_added_issuer(tx.con, header)))
     study, series = row.study, row.series
     con, new_series = tx.con, series is None
     if new_series:
@@ -347,11 +348,8 @@ def _find_study(tx: IndexTransaction, header: Header) -> _StudyRow | None:
         _joined(header.record, attributes.ISSUER_OF_PATIENT_ID),
     )  # fmt: skip
     found = _row_of_person(tx.con.execute(_SAME_STUDY, key).fetchall(), header.record)
-    issuer = attributes.ISSUER_OF_PATIENT_ID
-    if found is None and header.record.get(issuer) and is_added(tx.con, header):
-        # An addition has its study's issuer, even if its sender has filled in another.
-        record = {tag: value for tag, value in header.record.items() if tag != issuer}
-        return _find_study(tx, replace(header, record=record))
+    if found is None and (bare := _without_added_issuer(tx.con, header)) is not header:
+        return _find_study(tx, bare)
     found = found or _row_of_person(tx.con.execute(_SIMILAR_STUDY, key).fetchall(), header.record)
     if found is None:
         return None
@@ -360,6 +358,14 @@ def _find_study(tx: IndexTransaction, header: Header) -> _StudyRow | None:
         added = {tag: header.record[tag] for tag in sorted(lacking)}
         complete_study(tx, found.study, header.study_uid, found.record, added)
     return found
+
+
+def _without_added_issuer(con: sqlite3.Connection, header: Header) -> Header:
+    """An addition's header without its sender's issuer, as it has its study's; others unchanged."""
+    issuer = attributes.ISSUER_OF_PATIENT_ID
+    if not (header.record.get(issuer) and is_added(con, header)):
+        return header
+    return replace(header, record={tag: v for tag, v in header.record.items() if tag != issuer})
 
 
 _STUDY = (

@@ -5,6 +5,7 @@ It also adds attributes to the studies that an earlier release has indexed witho
 
 import sqlite3
 from collections.abc import Callable, Collection, Iterable, Mapping
+from contextlib import suppress
 from typing import TypeVar
 
 from meshpacs.archive.context import Storage
@@ -13,6 +14,7 @@ from meshpacs.archive.index.database import IndexTransaction
 from meshpacs.archive.index.instance_header import Header, header_of, pack, scan, unpack
 from meshpacs.archive.index.stored_corrections import corrected_header
 from meshpacs.archive.index.writer import add_to_series, complete_study, remove_unused_patient
+from meshpacs.common.disk import BucketUnavailable
 from meshpacs.common.errors import Refused
 from meshpacs.common.ids import Digest
 from meshpacs.dataset.attributes import SINCE_0_3, TIMEZONE_OFFSET, Level
@@ -47,6 +49,21 @@ def reindex_study(
         return result
 
     return storage.index.write(work)
+
+
+def reindex_additions(storage: Storage, study_uid: str = "") -> None:
+    """Index studies anew that may have the issuer of an addition whose mark came after it.
+
+    With `study_uid`, only that study is looked at.
+    """
+    for uid in storage.index.column(
+        "SELECT DISTINCT study_uid FROM added_series CROSS JOIN studies USING (study_uid)"
+        " CROSS JOIN patients USING (patient)"
+        " WHERE ? IN ('', study_uid) AND owner IS NOT NULL AND key_issuer > ''",
+        study_uid,
+    ):
+        with suppress(BucketUnavailable):  # which must not prevent a start
+            reindex_study(storage, uid, lambda _tx, _headers: None)
 
 
 def read_headers(storage: Storage, study_uid: str) -> Headers:
