@@ -2,6 +2,7 @@
 
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, closing, contextmanager
+from functools import cache
 from pathlib import Path
 from typing import BinaryIO, Self
 
@@ -278,7 +279,8 @@ class OfflineImport:
         self._import = Importer(
             archive, paths, issuer=issuer, screen=self._screen, admit=self._admit
         )
-        self._archive, self._node = archive, read_identity(home).node
+        self._archive = archive
+        self._node = cache(lambda: read_identity(home).node)
         self._files = ArchiveFiles(home.folder)
         self._fix = f"Start this node, and repeat the import: `{home.start_command}`."
         self._finished = False
@@ -289,7 +291,9 @@ class OfflineImport:
 
     def _admit(self, header: Header, _entry: InstanceEntry) -> None:
         """An import is this clinic's own, but only a running node can unmark a series."""
-        if header.series_uid in self._archive.marks(header.study_uid, self._node).added:
+        if not self._archive.listed_origins(header.study_uid):  # a new study needs no key
+            return
+        if header.series_uid in self._archive.marks(header.study_uid, self._node()).added:
             what = "Its series is here as an addition to another clinic's study."
             raise Refused(Reason.MISMATCH, what, "Start this node, and repeat the import.")
 
