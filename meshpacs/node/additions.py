@@ -16,6 +16,7 @@ from meshpacs.archive.index.writer import StoreOutcome, StoreResult, WrittenInst
 from meshpacs.archive.writers.instance_writer import InstanceWriter
 from meshpacs.common.acting_user import acting_user
 from meshpacs.common.cache import Cache, unchanging
+from meshpacs.common.errors import Reason, Refused
 from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import MAX_STUDY_INSTANCES
@@ -29,7 +30,15 @@ from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.study_changes import LOOK_S, Changed, StudyChanges
 from meshpacs.node.erasure.erased_copies import ErasedCopies
-from meshpacs.node.ownership.attribution import Arrival, Attribution, Sender, attribute, is_image
+from meshpacs.node.ownership.attribution import (
+    Arrival,
+    Attribution,
+    Sender,
+    SenderSigns,
+    attribute,
+    is_image,
+    sender_of,
+)
 from meshpacs.node.ownership.holder_manifests import ask_manifests
 from meshpacs.node.ownership.ownership import OtherOwners, Ownership
 from meshpacs.node.signed_notes.store import NoteStore
@@ -129,6 +138,12 @@ class Additions(Component):
                 return writer.store_as_copy()
             case Attribution.ADDITION:
                 return self._store_addition(writer, written, study.others.versions)
+            case Attribution.DOUBTFUL:
+                raise Refused(
+                    Reason.MISMATCH,
+                    "Another clinic has restricted this study.",
+                    "If its images were acquired at this clinic, import them.",
+                )
             case Attribution.UNDECIDED:
                 if not any(entry.series_uid in some for some in context.archive.marks(uid)):
                     self._manifests.mark(uid, [AddedSeries(entry.series_uid, ())])
@@ -254,22 +269,19 @@ class Additions(Component):
         if not is_foreign:
             return Sender.LIKELY_MODALITY
         recipients = self._audit.local_recipients(uid)
-        if (calling_ae or acting_user().name) in recipients.users | recipients.aes:
-            return Sender.WORKSTATION
         is_restricted = bool(self._ownership.restricting(uid))
-        if calling_ae and is_restricted and not is_image(written.entry):
-            return Sender.LIKELY_MODALITY  # its earlier studies may have been results, too
-        if calling_ae and self._has_examined(calling_ae, header.modality):
-            return Sender.MODALITY
-        if self._is_hidden(uid, others.versions) and not is_restricted:
-            # An examination that went to the wrong clinic is erased there, and then sent here.
-            is_new = header.sop_uid not in others.sop_uids
-            is_suspect = bool(recipients.aes) and is_new and _is_derived(header.record)
-        elif calling_ae is None or recipients.aes:
-            is_suspect = True
-        else:  # a restore may have lost the recipients, and a restriction loses no addition
-            is_suspect = is_restricted and _is_derived(header.record)
-        return Sender.LIKELY_WORKSTATION if is_suspect else Sender.LIKELY_MODALITY
+        signs = SenderSigns(
+            is_ae=calling_ae is not None,
+            has_got_study=(calling_ae or acting_user().name) in recipients.users | recipients.aes,
+            has_examined=bool(calling_ae and self._has_examined(calling_ae, header.modality)),
+            any_ae_got_study=bool(recipients.aes),
+            is_restricted=is_restricted,
+            is_erased=self._is_hidden(uid, others.versions) and not is_restricted,
+            sends_image=is_image(written.entry),
+            sends_derived=_is_derived(header.record),
+            sends_new=header.sop_uid not in others.sop_uids,
+        )
+        return sender_of(signs)
 
     def _has_examined(self, title: str, modality: str) -> bool:
         """Whether an AE has lately begun an examination here. A rare kind counts for longer."""

@@ -307,8 +307,9 @@ class NodeParts:
             context, exchange, self.manifest_store, ownership, gate, services.correct
         )
         self._erased = ErasedCopies(
-            context, exchange, services, self.fetcher, ownership, self._hidden, gate
-        )
+            context, exchange, services, self.fetcher, ownership, self._hidden, gate,
+            lambda: self.recipients.kept_inside(),  # noqa: PLW0108 - it is created later
+        )  # fmt: skip
         self.holds = LegalHolds(context, exchange, audit)
         self._retention = Retention(context, ownership)
         traces = PatientTraces(

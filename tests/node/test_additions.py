@@ -12,6 +12,7 @@ import trio
 from meshpacs.common.acting_user import ActingUser
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.instances import InstanceReference
+from meshpacs.common.problems import Health
 from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID, PATIENT_NAME, Level, first_text
 from meshpacs.dataset.part10 import file_meta_of
 from meshpacs.dataset.uids import IMPLICIT_LITTLE
@@ -23,7 +24,9 @@ from meshpacs.node.backup.backup import back_up
 from meshpacs.node.backup.restore import restore
 from meshpacs.node.core.home import Home
 from meshpacs.node.erasure import erased_copies, older_holders, restricted_copies
+from meshpacs.node.erasure.findings import erasure_findings
 from meshpacs.node.incoming.receiver import import_offline
+from meshpacs.node.incoming.views import InstanceNotStored
 from meshpacs.node.worklist.entry_files import write_entry
 from meshpacs.query.query import Query
 from tests.mesh.fetching.fetch_nodes import CT, STUDY, instance
@@ -197,6 +200,53 @@ async def test_an_examination_is_own_although_a_workstation_got_its_copy(tmp_pat
             await store(south, "SCOPE", instance(1, study="1.2.3"))
         await store(south, "SCOPE", image)
         assert owned(south) == {"North": 3, "South": 1}
+
+
+async def test_a_restricted_image_that_may_have_been_acquired_here_is_refused(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        north, south = await two_clinics(mesh)
+        await store(north, "CT1", image := changed(instance(3), AcquisitionDate=strftime("%Y%m%d")))
+        await south.fetch(STUDY)
+        south.service.audit.note(Event.OPENED, STUDY, detail="sent to the AE VIEWER")
+        await north.service.restrictions.restrict("7")
+        await until(lambda: not held(south))
+        with pytest.raises(InstanceNotStored, match="restricted"):
+            await store(south, "NEW_CT", image)
+        assert not held(south)
+        await south.take_in(tmp_path / "image", {"1": image})
+        assert owned(south) == {"North": 3, "South": 1}
+
+
+@pytest.mark.parametrize("with_copy", [True, False])
+@pytest.mark.parametrize("is_erased", [True, False])
+async def test_both_clinics_hear_of_own_images_in_a_withdrawn_study(tmp_path, with_copy, is_erased):
+    async def levels(node):
+        view = await node.service.health.report()
+        return [e.level for e in (*view.troubles, *view.notes) if "its own part" in e.what]
+
+    def is_reported():
+        notes = north.service.stores.notes.table.notes
+        withdrawals = north.service.erasure_list.withdrawals()
+        receipts = (notes.receipt(each, south.context.node) for each in withdrawals)
+        return any(each and each.note.reason == "own-part" for each in receipts)
+
+    async with local_mesh(tmp_path) as mesh:
+        north, south = await two_clinics(mesh, with_copy=with_copy)
+        await (erase(north) if is_erased else north.service.restrictions.restrict("7"))
+        await until(lambda: not held(south))
+        await store(south, "CT2", instance(1, series="6"))
+        await until(is_reported)
+        assert (await levels(north), await levels(south)) == ([Health.FINE], [Health.DEGRADED])
+        for node in north, south:
+            (view,) = await node.service.erasure_list.erasures()
+            assert view.study_uid == STUDY
+            assert "that South has received" in " ".join(erasure_findings(view, ""))
+        if not is_erased:
+            (view,) = await north.service.restrictions.all()
+            assert (view.other_owners, view.hidden) == (("South",), ())
+        await (erase(south) if is_erased else south.service.restrictions.restrict("7"))
+        await until(lambda: not is_reported())
+        assert await levels(north) == await levels(south) == []
 
 
 async def test_returning_an_erased_study_does_not_make_an_ae_a_modality(tmp_path):

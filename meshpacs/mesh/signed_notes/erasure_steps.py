@@ -40,6 +40,9 @@ clock, the week in which an erasure can be stopped may not be over."""
 ADDITIONS = "additions"
 """The reason in a `hidden` receipt for a copy with additions, which its owner may not know of."""
 
+OWN_PART = "own-part"
+"""The reason in the receipt of a node that still shows own instances of the study."""
+
 UNCONFIRMED_HOURS = 40
 """Hours that a node must run before it deletes hidden instances by an unconfirmed clock.
 
@@ -122,12 +125,15 @@ def due_receipts(
     postponed: Collection[Digest],
     hidden: Mapping[Digest, int],
     with_additions: Collection[Digest] = (),
+    with_own_part: Collection[Digest] = (),
 ) -> list[DueReceipt]:
     """The receipts that a node has yet to sign for its copies of erased studies.
 
     `postponed` are the studies that could not be hidden yet. `hidden` has the hidden studies, each
     with its number of instances. A node that never had a copy signs nothing. For the restricted
     studies `with_additions`, each new number is signed, so that their owners fetch these.
+    `with_own_part` are the erasures despite which the node shows own instances of their studies.
+    It says so even if it never had a copy.
     """
     due = []
     for erasure in chain.from_iterable(map(notes.all, WITHDRAWALS)):
@@ -138,14 +144,16 @@ def due_receipts(
             act = Act.POSTPONED
         elif study in hidden:
             act, number = Act.HIDDEN, hidden[study]
-        elif last is not None:
+        elif last is not None or erasure.digest in with_own_part:
             act = Act.DELETED
         else:
             continue
-        signed = last is not None and last.note.act == act
         reason = ADDITIONS if act is Act.HIDDEN and study in with_additions else ""
+        if erasure.digest in with_own_part:
+            reason = OWN_PART
+        signed = last is not None and (last.note.act, last.note.reason) == (act, reason)
         if last is not None and reason:
-            signed = (last.note.reason, last.note.number) == (reason, number)
+            signed = signed and last.note.number == number
         if not signed and notes.hides(erasure):
             due.append(DueReceipt(erasure, act, number, reason))
     return due

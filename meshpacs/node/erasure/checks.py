@@ -55,6 +55,7 @@ def erasure_problems(
             "The release at {names} is too old to erase its copies of expired studies.",
             "Ask that clinic to update. The node then erases them by itself.",
         ).format(names=", ".join(sorted(older)))
+    yield from _shown_parts(erasures, own, now_us)
     times: dict[tuple[NodeId, str, ReceiptState], list[Micros]] = {}
     for erasure in erasures:
         for receipt in erasure.receipts if erasure.state == "applies" else ():
@@ -80,6 +81,30 @@ def erasure_problems(
                 studies=counted(len(since), "study", "studies"),
                 day=day_of(min(since)),
             )
+
+
+def _shown_parts(erasures: Sequence[ErasureView], own: NodeId, now_us: Micros) -> Iterator[Problem]:
+    """Report clinics that share own instances of a study which another clinic has withdrawn.
+
+    Each clinic decides on its own instances, so this warns only there, and only for a week.
+    """
+    times: dict[tuple[NodeId, str], list[Micros]] = {}
+    for erasure in erasures:
+        for receipt in erasure.receipts if erasure.state == "applies" else ():
+            if receipt.shows_own_part:
+                times.setdefault((receipt.node, receipt.name), []).append(receipt.at_us)
+    for (node, name), since in times.items():
+        is_new = now_us - max(since) < STOPPABLE_S * SECOND
+        yield Problem(
+            Health.DEGRADED if node == own and is_new else Health.FINE,
+            "{which} still shares its own part of {studies} that the patient has had restricted "
+            "or erased elsewhere.",
+            "`meshpacs erase --list` names the studies. The clinic that has received these "
+            "instances can restrict the patient, or erase them.",
+        ).format(
+            which=phrase("This node") if node == own else name,
+            studies=counted(len(since), "study", "studies"),
+        )
 
 
 def returned_studies(erasures: Sequence[ErasureView]) -> Iterator[Problem]:

@@ -4,7 +4,7 @@ Erased instances are hidden at once and deleted after seven days. The node signs
 """
 
 import re
-from collections.abc import Collection
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from itertools import chain
 
@@ -38,6 +38,7 @@ from meshpacs.node.audit.audit_log import patient_of
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.study_changes import LOOK_S, Changed, StudyChanges
 from meshpacs.node.core.study_events import RemovedStudy
+from meshpacs.node.erasure.reasons import EraseReason
 from meshpacs.node.erasure.restricted_copies import RestrictedCopies
 from meshpacs.node.outgoing.gate import Gate
 from meshpacs.node.ownership.holder_manifests import ask_manifests
@@ -66,6 +67,7 @@ class ErasedCopies(Component):
     _ownership: Ownership
     _hidden_copies: RestrictedCopies
     _gate: Gate
+    _kept_inside: Callable[[], Collection[str]]
 
     def __post_init__(self) -> None:
         self._store = self._exchange.store
@@ -88,7 +90,7 @@ class ErasedCopies(Component):
         self._gate.pending.append(self._wait_hidden)
 
     def apply_soon(self) -> None:
-        """Have the notes applied again, as an instance was added to the hidden ones."""
+        """Have the notes applied again, as an erased or restricted study has got an instance."""
         self._applier.wake()
 
     async def _apply_after_pause(self) -> None:
@@ -121,6 +123,8 @@ class ErasedCopies(Component):
         has_parts = any(map(self._has_erased_parts, study_uids))
         if has_parts or await self._context.executor.read(shows_erased):
             await self.apply()
+        elif any(self._patients_wishes(digest(uid)) for uid in study_uids):
+            self.apply_soon()  # a receipt must report own instances
 
     async def _wait_hidden(self, study_uid: str) -> None:
         if self._changes.are_pending and self._has_erased_parts(study_uid):
@@ -143,7 +147,8 @@ class ErasedCopies(Component):
     async def _apply(self) -> None:
         try:
             async with self._applying:
-                postponed = await self._hide_erased()
+                erased = await self._context.executor.read(self._find_erased)
+                postponed = await self._hide_erased(erased)
                 hidden = await self._context.executor.read(self._hidden_in_turn)
                 table = self._store.table
                 uids = await self._store.call(table.study_uids, hidden) if hidden else {}
@@ -151,7 +156,7 @@ class ErasedCopies(Component):
                     with logged("erasures_not_applied"):
                         await self._finish(study, uids.get(study, ""))
                 await self._context.executor.write(self._delete_damaged_databases)
-                await self._sign_receipts(postponed)
+                await self._sign_receipts(erased, postponed)
         except trio.Cancelled:  # the link that brought the notes has closed
             self._applier.wake()
             raise
@@ -188,10 +193,10 @@ class ErasedCopies(Component):
         named = ((uid, digest(uid)) for uid in uids)
         return {uid: study for uid, study in named if notes.erasures(study)}
 
-    async def _hide_erased(self) -> list[Digest]:
+    async def _hide_erased(self, erased: Mapping[str, Digest]) -> list[Digest]:
         """Hide erased instances; return the studies for which this must be tried again."""
         postponed = []
-        for study_uid, study in (await self._context.executor.read(self._find_erased)).items():
+        for study_uid, study in erased.items():
             done = False
             with logged("erasures_not_applied"):
                 done = await self._hide_study(study_uid, study)
@@ -440,13 +445,37 @@ class ErasedCopies(Component):
             lambda: {study for study, uid in uids.items() if self._ownership.additions(uid)}
         )
 
-    async def _sign_receipts(self, postponed: Collection[Digest]) -> None:
+    def _patients_wishes(self, study: Digest) -> list[Digest]:
+        """The other clinics' notes that restrict a study, or erase it at its patient's request."""
+        return [
+            each.digest
+            for each in self._store.table.notes.erasures(study)
+            if each.note.act == Act.RESTRICT or each.note.reason == EraseReason.REQUESTED
+            if not (parts_of(each.note) or self._ownership.is_ours(origin_of(each.note)))
+        ]
+
+    def _unmet_wishes(self, erased: Mapping[str, Digest]) -> set[Digest]:
+        """The `_patients_wishes` despite which this clinic shares own instances of their studies.
+
+        Runs in a worker thread.
+        """
+        wishes = {uid: self._patients_wishes(study) for uid, study in erased.items()}
+        owned = [uid for uid in wishes if wishes[uid] and self._ownership.owns(uid)]
+        kept_inside = self._kept_inside() if owned else ()
+        return {each for uid in owned if uid not in kept_inside for each in wishes[uid]}
+
+    async def _sign_receipts(
+        self, erased: Mapping[str, Digest], postponed: Collection[Digest]
+    ) -> None:
         """Sign receipts for the copies here, and send them to the erasing members."""
         node = self._context.node
         table, read = self._store.table, self._context.executor.read
         hidden = await read(self._hidden)
         added = await self._restricted_with_additions(hidden)
-        due = await read(erasure_steps.due_receipts, table.notes, node, postponed, hidden, added)
+        unmet = await read(self._unmet_wishes, erased)
+        due = await read(
+            erasure_steps.due_receipts, table.notes, node, postponed, hidden, added, unmet
+        )
         for each in due:
             last = self._store.table.notes.receipt(each.erasure, node)
             after_s = 0 if last is None else last.note.at_s

@@ -12,7 +12,7 @@ from meshpacs.common.ids import SECOND, Digest, NodeId
 from meshpacs.common.limits import MAX_LISTED_ERASURES
 from meshpacs.common.structs import Component, replace
 from meshpacs.mesh.signed_notes import batches
-from meshpacs.mesh.signed_notes.erasure_steps import delete_s
+from meshpacs.mesh.signed_notes.erasure_steps import OWN_PART, delete_s
 from meshpacs.mesh.signed_notes.study_notes import (
     ERASURES,
     ERASURES_AN_HOUR,
@@ -145,6 +145,7 @@ class ErasureList(Component):
             return (
                 is_own(erasure)
                 or (receipt is not None and receipt.note.act == Act.POSTPONED)
+                or (receipt is not None and receipt.note.reason == OWN_PART)
                 or table.notes.state(erasure) is ErasureState.WAITING
             )
 

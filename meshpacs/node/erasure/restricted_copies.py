@@ -24,7 +24,7 @@ from meshpacs.mesh.fetching.manifest import Manifest, StudyManifests, shares
 from meshpacs.mesh.fetching.manifest_store import ManifestStore
 from meshpacs.mesh.protocol.codec import pack, unpack
 from meshpacs.mesh.protocol.messages import ConfirmHeld, Held, HiddenPart, ReadHidden
-from meshpacs.mesh.signed_notes.erasure_steps import ADDITIONS
+from meshpacs.mesh.signed_notes.erasure_steps import ADDITIONS, OWN_PART
 from meshpacs.mesh.signed_notes.study_notes import Act, SignedNote
 from meshpacs.mesh.transport.link import Link
 from meshpacs.node.core.context import NodeContext
@@ -239,7 +239,9 @@ class RestrictedCopies(Component):
     def _receipts_with_additions(self, study: Digest, holder: NodeId) -> set[Digest]:
         notes = self._store.table.notes
         receipts = (notes.receipt(each, holder) for each in notes.restrictions(study))
-        return {each.digest for each in receipts if each and each.note.reason == ADDITIONS}
+        return {
+            each.digest for each in receipts if each and each.note.reason in (ADDITIONS, OWN_PART)
+        }
 
     async def _get_from_owners(self, study_uid: str) -> None:
         """For a study that a user opens, fetch this clinic's part from owners that withhold it."""

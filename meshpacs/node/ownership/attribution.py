@@ -32,6 +32,11 @@ class Attribution(Enum):
     """A new instance that belongs to the owners of its study."""
     UNDECIDED = auto()
     """A result whose examination is unknown. It is this clinic's until that is found elsewhere."""
+    DOUBTFUL = auto()
+    """Another clinic's restricted image, which may also have been acquired here.
+
+    Keeping it could undo the restriction, and dropping it could lose an examination.
+    """
 
 
 class Sender(Enum):
@@ -45,6 +50,41 @@ class Sender(Enum):
     """An AE or client that has got the study from this node."""
     SHARED = auto()
     """An AE to which other clinics can send their studies."""
+
+
+class SenderSigns(Frozen, kw_only=True):
+    """The facts about the sender of a series in another clinic's study."""
+
+    is_ae: bool
+    """False for a STOW-RS client."""
+    has_got_study: bool
+    has_examined: bool
+    """It has lately begun an examination here."""
+    any_ae_got_study: bool
+    is_restricted: bool
+    is_erased: bool
+    sends_image: bool
+    sends_derived: bool
+    sends_new: bool
+    """No other clinic's manifest lists the instance."""
+
+
+def sender_of(signs: SenderSigns) -> Sender:
+    """The kind of a sender that is not shared. docs/connect-modalities.md lists these rules."""
+    if signs.has_got_study:
+        return Sender.WORKSTATION
+    if signs.is_ae and signs.is_restricted and not signs.sends_image:
+        return Sender.LIKELY_MODALITY  # its earlier studies may have been results, too
+    if signs.has_examined:
+        return Sender.MODALITY
+    if signs.is_erased:
+        # An examination that went to the wrong clinic is erased there, and then sent here.
+        is_suspect = signs.any_ae_got_study and signs.sends_new and signs.sends_derived
+    elif not signs.is_ae or signs.any_ae_got_study:
+        is_suspect = True
+    else:  # a restore may have lost the recipients, and a restriction loses no addition
+        is_suspect = signs.is_restricted and signs.sends_derived
+    return Sender.LIKELY_WORKSTATION if is_suspect else Sender.LIKELY_MODALITY
 
 
 class Arrival(Frozen, kw_only=True):
@@ -80,6 +120,8 @@ def attribute(arrival: Arrival) -> Attribution:
         may_be_modality = arrival.sender is Sender.LIKELY_WORKSTATION and arrival.is_recent
         if may_be_modality and not arrival.is_withdrawn:
             return _from_modality(arrival)
+        if may_be_modality and is_image(arrival.entry):
+            return Attribution.DOUBTFUL
         return Attribution.COPY
     if is_image(arrival.entry) and _is_acquired(arrival):
         return Attribution.OWN

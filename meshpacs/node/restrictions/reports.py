@@ -144,7 +144,9 @@ class RestrictionReports(Component):
             for receipt in note.receipts:
                 if receipt.node != self._context.node:
                     states.setdefault(receipt.name, set()).add(receipt.state)
-        owners = (*view.other_owners, *view.restricting_owners)
+        showing = {each.name for note in notes for each in note.receipts if each.shows_own_part}
+        showing.update(view.other_owners)
+        owners = (*showing, *view.restricting_owners)
         hidden, waiting, unsupporting = [], [], []
         for name, found in sorted(states.items()):
             if ReceiptState.UNSUPPORTED in found:
@@ -155,6 +157,7 @@ class RestrictionReports(Component):
                 hidden.append(name)
         return replace(
             view,
+            other_owners=tuple(sorted(showing)),
             hidden=tuple(hidden),
             laboratories=Laboratories.union(each.laboratories for each in notes),
             deleted=tuple(name for name in hidden if ReceiptState.HIDDEN not in states[name]),

@@ -3,6 +3,7 @@
 from functools import cache
 
 from meshpacs.common.ids import SECOND, NodeId
+from meshpacs.mesh.signed_notes.erasure_steps import OWN_PART
 from meshpacs.mesh.signed_notes.study_notes import Act, SignedNote
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.signed_notes.exchange import NoteExchange
@@ -26,7 +27,12 @@ class Receipts:
         table, name = self._exchange.store.table, self._name_of(node)
         if (receipt := table.notes.receipt(erasure, node)) is not None:
             note = receipt.note
-            return ReceiptView(node, name, ReceiptState(note.act), note.number, note.at_s * SECOND)
+            has_own = note.reason == OWN_PART
+            restrictions = table.notes.restrictions(erasure.note.about) if has_own else ()
+            shows = has_own and all(each.note.by != node for each in restrictions)
+            had_no_copy = has_own and note.act == Act.DELETED and not note.number
+            state = ReceiptState.HEARD if had_no_copy else ReceiptState(note.act)
+            return ReceiptView(node, name, state, note.number, note.at_s * SECOND, shows)
         if (
             node in self._exchange.unsupporting
             or (erasure.note.act == Act.WITHDRAW and node in self._outdated)

@@ -144,3 +144,5 @@ class ReceiptView(Frozen):
     state: ReceiptState
     instances: int = 0
     at_us: Micros = 0
+    shows_own_part: bool = False
+    """Whether the member owns instances of the study itself, and still shares them."""

@@ -93,6 +93,16 @@ def test_a_receipt_is_due_whenever_the_last_one_is_not_true_any_more(
     assert due_receipts(table.notes, SOUTH, postponed, hidden) == []
 
 
+def test_a_receipt_says_whether_its_signer_still_shows_own_instances():
+    table = new_book()
+    table.add([ERASE], NOW)
+    (due,) = due_receipts(table.notes, SOUTH, (), {}, (), [ERASE.digest])
+    assert (due.act, due.number, due.reason) == (Act.DELETED, 0, "own-part")
+    table.add([note(SOUTH, due.act, ERASE.digest, NOW, reason=due.reason)], NOW)
+    assert due_receipts(table.notes, SOUTH, (), {}, (), [ERASE.digest]) == []
+    assert [each.reason for each in due_receipts(table.notes, SOUTH, (), {})] == [""]
+
+
 def test_notes_are_needed_since_a_node_was_last_cut_off():
     assert notes_needed_since(NOW, []) == NOW - NOTES_VALID_S
     assert notes_needed_since(NOW, [NOW - 60, NOW - 9]) == NOW - 60

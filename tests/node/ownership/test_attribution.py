@@ -8,7 +8,7 @@ from meshpacs.common.instances import InstanceEntry
 from meshpacs.node.ownership.attribution import Arrival, Attribution, Sender, attribute
 
 STORAGE = "1.2.840.10008.5.1.4.1.1."
-OWN, COPY, ADDITION, UNDECIDED = Attribution
+OWN, COPY, ADDITION, UNDECIDED, DOUBTFUL = Attribution
 MODALITY, LIKELY_MODALITY, LIKELY_WORKSTATION, WORKSTATION, SHARED = Sender
 CT, PET, CAPTURE, GRABBED = ("2", "CT"), ("128", "PT"), ("7", "CT"), ("7.4", "ES")
 RESULTS = CAPTURE, ("88.22", "SR"), ("11.1", "PR"), ("66.4", "SEG"), ("104.1", "OT")
@@ -51,7 +51,8 @@ def test_a_doubtful_sender_returns_old_images_but_may_have_acquired_recent_ones(
     assert attributed(CT, LIKELY_WORKSTATION, is_known=True, is_recent=True) is OWN
     assert attributed(CT, WORKSTATION, is_known=True, is_recent=True) is COPY
     restricted = {"is_known": True, "is_recent": True, "is_withdrawn": True}
-    assert attributed(CT, LIKELY_WORKSTATION, **restricted) is COPY
+    assert attributed(CT, LIKELY_WORKSTATION, **restricted) is DOUBTFUL
+    assert attributed(CT, WORKSTATION, **restricted) is COPY
 
 
 def test_a_result_of_any_sender_is_an_addition_once_its_study_is_known():

@@ -60,7 +60,7 @@ BUGS: dict[str, tuple[Any, str, str, str, str, str, int]] = {
     "a deletion is not reported": (
         erasure_steps,
         "due_receipts",
-        "elif last is not None:",
+        "elif last is not None or erasure.digest in with_own_part:",
         "elif False:",
         "ReceiptsAreTrue",
         "crash",
