@@ -79,7 +79,9 @@ from meshpacs.archive.versions.corrected_version import correct_patient
 from meshpacs.archive.versions.reindexing import (
     count_unfilled,
     fill_new_attributes,
+    late_marked_studies,
     reindex_additions,
+    reindex_all_additions,
 )
 from meshpacs.archive.versions.split_studies import SplitStudies
 from meshpacs.archive.writers import instance_writer, restoring
@@ -234,7 +236,7 @@ class Archive:
             if archive.owners is not None:
                 if report.is_new_index:
                     archive.owners.restore()
-                    archive.reindex_additions()
+                    reindex_all_additions(storage)
                 archive.owners.follow()
             if report.index_rebuilt:
                 archive.text.remove()
@@ -345,6 +347,7 @@ class Archive:
     counts = _on_index(index_reader.counts)
     modalities_since = _on_index(index_reader.modalities_since)
     arrived_by_week = _on_index(index_reader.arrived_by_week)
+    late_marked_studies = _on_storage(late_marked_studies)
     reindex_additions = _on_storage(reindex_additions)
     senders = _on_storage(senders)
     examining_senders = _on_storage(examining_senders)

@@ -72,6 +72,7 @@ EXPECTED = (
     Expected("retrievals that are counted later", "worker_failed", '"member_activity"'),
     Expected("the same at a stop", "member_activity_lost"),
     Expected("owners that are recorded later", "worker_failed", '"owner_record"'),
+    Expected("issuers that are corrected later", "worker_failed", '"addition_issuers"'),
     Expected("images that are checked later", "worker_failed", '"image_checks"'),
     Expected("a start that a full disk refuses", text="The disk that holds"),
     Expected("a start that a full disk refuses", text="Make room on it"),

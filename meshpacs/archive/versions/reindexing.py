@@ -5,7 +5,6 @@ It also adds attributes to the studies that an earlier release has indexed witho
 
 import sqlite3
 from collections.abc import Callable, Collection, Iterable, Mapping
-from contextlib import suppress
 from typing import TypeVar
 
 from meshpacs.archive.context import Storage
@@ -27,6 +26,11 @@ FILLED_AT_ONCE = 50
 
 Headers = dict[int, Header]
 """The headers of instances, by content."""
+
+_ADDED_WITH_ISSUER = (
+    "SELECT DISTINCT study_uid FROM added_series CROSS JOIN studies USING (study_uid)"
+    " CROSS JOIN patients USING (patient) WHERE owner IS NOT NULL AND key_issuer > ''"
+)
 
 
 def reindex_study(
@@ -51,19 +55,34 @@ def reindex_study(
     return storage.index.write(work)
 
 
-def reindex_additions(storage: Storage, study_uid: str = "") -> None:
-    """Index studies anew that may have the issuer of an addition whose mark came after it.
+def reindex_all_additions(storage: Storage) -> None:
+    """Run `reindex_additions` for a rebuilt index, which gets its marks after its instances."""
+    storage.index.execute(f"INSERT INTO late_marks {_ADDED_WITH_ISSUER}")
+    for uid in late_marked_studies(storage):
+        reindex_additions(storage, uid)
 
-    With `study_uid`, only that study is looked at.
+
+def late_marked_studies(storage: Storage) -> list[str]:
+    """The studies that are waiting for `reindex_additions`."""
+    return storage.index.column("SELECT DISTINCT study_uid FROM late_marks")
+
+
+def reindex_additions(storage: Storage, study_uid: str) -> bool:
+    """Index a study anew if it may have the issuer of an addition whose mark came after it.
+
+    Returns whether it was indexed. While S3 is down, it stays among the `late_marked_studies`.
     """
-    for uid in storage.index.column(
-        "SELECT DISTINCT study_uid FROM added_series CROSS JOIN studies USING (study_uid)"
-        " CROSS JOIN patients USING (patient)"
-        " WHERE ? IN ('', study_uid) AND owner IS NOT NULL AND key_issuer > ''",
-        study_uid,
-    ):
-        with suppress(BucketUnavailable):  # which must not prevent a start
-            reindex_study(storage, uid, lambda _tx, _headers: None)
+    affected = f"{_ADDED_WITH_ISSUER} AND study_uid = ?1"
+    done = "DELETE FROM late_marks WHERE study_uid = ?1"
+    if not storage.index.fetch_one(affected, study_uid):
+        # The condition is repeated, as another mark may have come meanwhile.
+        storage.index.execute(f"{done} AND NOT EXISTS ({affected})", study_uid)
+        return False
+    try:
+        reindex_study(storage, study_uid, lambda tx, _: tx.con.execute(done, (study_uid,)).close())
+    except BucketUnavailable:  # which must not prevent a start
+        return False
+    return True
 
 
 def read_headers(storage: Storage, study_uid: str) -> Headers:

@@ -24,6 +24,9 @@ UPGRADE_S = 24 * 3600.0
 RECORD_S = 60.0
 """Seconds until the record of owners catches up with a change that it has missed."""
 
+LATE_MARKS_S = 30.0
+"""Seconds between checks for studies that may still have the issuer of an addition."""
+
 
 def archive_workers(context: NodeContext) -> tuple[Worker, ...]:
     """The workers that check the archive and complete its index and its record, after a start.
@@ -36,6 +39,7 @@ def archive_workers(context: NodeContext) -> tuple[Worker, ...]:
         Worker("index_upgrade", partial(_fill_index, context), UPGRADE_S),
         Worker("name_index", partial(_index_terms, context), TERMS_S),
         Worker("owner_record", partial(_record_owners, context.executor), RECORD_S),
+        Worker("addition_issuers", partial(_reindex_additions, context), LATE_MARKS_S),
     )
 
 
@@ -73,6 +77,14 @@ async def _index_terms(context: NodeContext) -> None:
         await context.wait_for_others(BUSY_S)
         if not await executor.write(archive.index_terms):
             return
+
+
+async def _reindex_additions(context: NodeContext) -> None:
+    """Index studies anew whose marks came late: from a member, or while S3 was down."""
+    executor, archive = context.executor, context.archive
+    for uid in await executor.read(archive.late_marked_studies):
+        if await executor.write(archive.reindex_additions, uid):
+            context.revision.advance()
 
 
 async def _record_owners(executor: ArchiveExecutor) -> None:
