@@ -12,7 +12,6 @@ import signal
 import socket
 import ssl
 import sys
-import threading
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
 from functools import partial
@@ -28,6 +27,7 @@ from meshpacs.common.ids import SECOND, NodeId
 from meshpacs.common.limits import FINISH_COPIES_S
 from meshpacs.common.logger import log
 from meshpacs.common.problems import Problem
+from meshpacs.common.stop_limit import StopLimit
 from meshpacs.common.structs import Frozen, Mutable, field
 from meshpacs.common.workers import Worker
 from meshpacs.dicom import tls_key_store
@@ -296,12 +296,12 @@ def _dicom_server(node: WholeNode, parts: _DicomParts, watchers: trio.Nursery) -
     )
 
 
-async def _wait_for_stop(node: WholeNode) -> threading.Timer:
-    """Wait until the node is to stop, and return the timer that limits the stop."""
+async def _wait_for_stop(node: WholeNode) -> StopLimit:
+    """Wait until the node is to stop, and return the time limit of the stop."""
     await node.stopping.wait()
     log.info("stopping")
     notify_systemd("RELOADING=1" if node.restarting else "STOPPING=1")
-    return _exit_after(RESTART_STOP_S if node.restarting else STOP_S + FINISH_COPIES_S)
+    return StopLimit(RESTART_STOP_S if node.restarting else STOP_S + FINISH_COPIES_S)
 
 
 def _page_address(node: WholeNode, web: str) -> str:
@@ -480,23 +480,6 @@ async def _reload(node: WholeNode) -> None:
         log.warning("config_kept_out", what=view.refused, mend=view.mend)
     else:
         log.info("config_in_force", waits_for_restart=list(view.waits_for_restart))
-
-
-def _exit_after(seconds: float) -> threading.Timer:
-    """End the process if the clean shutdown exceeds its time limit.
-
-    A worker thread may wait for a failing disk, which must not prevent a restart of the service.
-    This uses a thread, since the event loop itself may be blocked.
-    """
-
-    def end() -> None:
-        sys.stderr.flush()
-        os._exit(1)
-
-    timer = threading.Timer(seconds, end)
-    timer.daemon = True
-    timer.start()
-    return timer
 
 
 # ---------------------------------------------------------------- systemd

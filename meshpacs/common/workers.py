@@ -49,7 +49,7 @@ RECOVERED_S = 120.0
 """Seconds after which a retry that is still running counts as a success. Some steps never end."""
 
 STOP_S = 0.4
-"""Seconds for `on_stop`, by default; includes `CLOSE_S` of `node/core/sqlite_store.py`."""
+"""Seconds for `on_stop`, by default."""
 
 
 class Bug(MeshError):

@@ -38,7 +38,7 @@ ARCHIVE_CLOSE_S = 2.5
 """Seconds to close the archive: `CLOSE_S` of `archive/executor.py` and an SQLite checkpoint."""
 
 STORE_CLOSE_S = 0.4
-"""Seconds to close each SQLite file beside the archive; includes its own `CLOSE_S`."""
+"""Seconds to close each SQLite file beside the archive, unless a transaction is running."""
 
 Node = TypeVar("Node", bound=NodeService)
 Store = TypeVar("Store", bound=SqliteStore | DecisionTable)

@@ -172,6 +172,12 @@ def _request_stop(client: Client) -> Json:
 def _wait_for_end(home: Home, pid: int | None) -> None:
     deadline = time.monotonic() + STOP_S
     while (running := home.running()) is not None and running.get("pid") == pid:
+        # A clean stop removes `running.json` before it unlocks the home.
+        if home.is_unlocked() and home.running() == running:
+            raise Unavailable(
+                f"Process {pid} has ended without a clean stop.",
+                "Its log may say why. The next start checks the archive.",
+            )
         if time.monotonic() > deadline:
             raise Unavailable(
                 f"Process {pid} has not stopped within {STOP_S:.0f} s.",

@@ -218,6 +218,16 @@ class Home(HomeLayout):
                     disk.remove_file(self.running_file, missing_ok=True)
                 disk.unlock_file(file.fileno())
 
+    def is_unlocked(self) -> bool:
+        """Whether the last process that locked this home has let go or died; False if unknown."""
+        try:
+            with self.lock_path.open("r+b") as file:
+                disk.lock_file(file.fileno())
+                disk.unlock_file(file.fileno())
+        except OSError:
+            return False
+        return True
+
     def _in_use(self) -> LocalFault:
         running = self.running()
         user = (

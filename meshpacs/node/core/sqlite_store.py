@@ -23,9 +23,6 @@ P = ParamSpec("P")
 T = TypeVar("T")
 Store = TypeVar("Store", bound="SqliteStore")
 
-CLOSE_S = 0.2
-"""Seconds that a write may take until the file is closed."""
-
 
 class SqliteStore:
     """A file that its first use opens or creates. Its methods are for trio tasks."""
@@ -67,13 +64,15 @@ class SqliteStore:
         return self._connection
 
     async def close(self) -> None:
-        """Wait up to `CLOSE_S` for a running write, then close. Call it shielded."""
+        """Wait for the running transaction, even if cancelled, then close. Later ones are refused.
+
+        Python crashes if a connection is closed while another thread runs a statement on it.
+        """
         self._closed = True
-        with trio.move_on_after(CLOSE_S):
-            async with self._one_thread:  # later transactions see `_closed`
-                pass
-        if self._connection is not None:
-            await trio.to_thread.run_sync(self._disconnect)
+        with trio.CancelScope(shield=True):
+            async with self._one_thread:
+                if self._connection is not None:
+                    await trio.to_thread.run_sync(self._disconnect)
 
     def _disconnect(self) -> None:
         self.connect().close()

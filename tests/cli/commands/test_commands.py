@@ -13,6 +13,7 @@ from click.testing import _NamedTextIOWrapper
 
 from meshpacs.cli.commands import conflicts, copies, peers, status
 from meshpacs.cli.output import print_lines
+from meshpacs.common.disk import lock_file
 from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.common.ids import QueryId
 from meshpacs.common.members import Member, Role
@@ -518,9 +519,18 @@ def test_down_reports_a_node_that_does_not_stop(
     node: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("meshpacs.cli.commands.up_down.STOP_S", -1.0)
-    fault = node.run("down").exception
+    with node.home.lock_path.open("a+b") as file:
+        lock_file(file.fileno())
+        fault = node.run("down").exception
     assert isinstance(fault, Unavailable)
     assert "has not stopped within" in fault.what
+
+
+def test_down_reports_a_node_that_has_died_while_stopping(node: Served) -> None:
+    node.home.lock_path.touch()  # like `running.json`, it is left behind
+    fault = node.run("down").exception
+    assert isinstance(fault, Unavailable)
+    assert "has ended without a clean stop" in fault.what
 
 
 def test_commands_say_that_no_node_exists_or_is_running(
