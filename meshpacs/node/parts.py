@@ -368,6 +368,7 @@ class NodeParts:
         rules = StudyRules(
             owns=ownership.looks_after,
             added_to=ownership.added_to,
+            owners_left=ownership.parts,
             owner_of=ownership.owner_of,
             is_held=self.holds.is_held,
             is_erased=self.erasures.is_erased,

@@ -225,6 +225,12 @@ class CoordinatorLeases(LeaseRows):
             # The owner of a study knows its holders, unless it has lost its records.
             named = others if is_new or study.origin != self._node else ()
             self._add_holders(number, named)
+            if study.origin != self._node:
+                self._con.execute(
+                    "INSERT OR REPLACE INTO further_origins SELECT study, ?2, ?3 FROM studies"
+                    " WHERE study = ?1 AND origin != ?3",
+                    (number, holder, study.origin),
+                )
             self._save_copy(number, holder, study, until_s)
             touched[number] = None
         if group is not None:

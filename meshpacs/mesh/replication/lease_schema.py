@@ -62,6 +62,17 @@ CREATE TRIGGER IF NOT EXISTS forget_added AFTER DELETE ON studies BEGIN
     DELETE FROM added_to WHERE study = OLD.study;
 END;
 
+-- Other origins under which holders list a study. Their manifests may never come here.
+CREATE TABLE IF NOT EXISTS further_origins (
+    study  INTEGER NOT NULL,
+    holder BLOB    NOT NULL,
+    origin BLOB    NOT NULL,
+    PRIMARY KEY (study, holder)
+) WITHOUT ROWID;
+CREATE TRIGGER IF NOT EXISTS forget_origins AFTER DELETE ON studies BEGIN
+    DELETE FROM further_origins WHERE study = OLD.study;
+END;
+
 -- Own studies whose copy here was deleted or lost. They are remembered even if nobody holds them.
 CREATE TABLE IF NOT EXISTS absent (study INTEGER PRIMARY KEY);
 

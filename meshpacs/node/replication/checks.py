@@ -90,7 +90,7 @@ def unchosen_holders(config: Config, copies: CopiesView) -> Iterator[Problem]:
         "Any member, even a future one, may get copies of this practice's studies, and its "
         "administrator can read them."
     )
-    holders = sorted(member.name for member in copies.members if member.holds)
+    holders = sorted(member.name for member in copies.members if member.holds > member.additions)
     yield Problem(
         Health.FINE,
         joined(what, *naming("Studies are now kept at {names}.", holders)),
@@ -339,6 +339,7 @@ async def older_holders(context: NodeContext, store: CopyStore | None) -> list[P
         return found
     select = (
         f"SELECT count(*) FROM studies WHERE {owned_by(context.node)}"  # noqa: S608
+        " AND study NOT IN (SELECT study FROM added_to)"
         " AND (study IN (SELECT study FROM copies WHERE holder = ?1)"
         " OR study_uid IN (SELECT study_uid FROM cached_at WHERE clinic = ?1))"
     )

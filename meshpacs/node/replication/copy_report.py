@@ -12,11 +12,12 @@ from meshpacs.common.limits import MAX_COPY_BYTES
 from meshpacs.common.structs import Component, Frozen, Mutable, field
 from meshpacs.mesh.protocol.messages import Space
 from meshpacs.mesh.replication.extra_copies import room_for_extra
-from meshpacs.mesh.replication.lease_schema import EXCLUDED, RESTRICTED, owned_by
+from meshpacs.mesh.replication.lease_schema import EXCLUDED, RESTRICTED, listed, owned_by
 from meshpacs.mesh.replication.lease_table import LEASE_S
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.replication.copy_store import CopyStore
 from meshpacs.node.replication.hourly_contacts import HourlyContacts
+from meshpacs.node.replication.study_rules import StudyRules
 from meshpacs.node.replication.views import CopiesView, CopyMemberView
 from meshpacs.node.study_state.views import CopyState, CopyView, Leases
 
@@ -38,6 +39,7 @@ class _ByMember(Frozen):
     """Numbers of studies for each member, as in `CopyMemberView`."""
 
     holds: Counter[NodeId] = field(default_factory=Counter)
+    additions: Counter[NodeId] = field(default_factory=Counter)
     unproved: Counter[NodeId] = field(default_factory=Counter)
     excluded: Counter[NodeId] = field(default_factory=Counter)
     held_for_it: Counter[NodeId] = field(default_factory=Counter)
@@ -57,6 +59,7 @@ class CopyReport(Component):
     _context: NodeContext
     _store: CopyStore
     _contacts: HourlyContacts
+    _rules: StudyRules
 
     async def overview(self, speed: float, space: Space) -> CopiesView:
         """All copies. `speed`: bytes per second that were copied lately; 0 if unknown."""
@@ -134,20 +137,47 @@ class CopyReport(Component):
                 studies.foreign += count if is_foreign else 0
                 studies.popular += count if placed.wanted > table.least else 0
         for holder in [*by.excluded]:
-            by.excluded[holder] -= self._kept_for_additions(holder)
+            by.excluded[holder] -= self._rightly_kept(holder)
+        self._count_additions(studies, by)
         return studies
 
-    def _kept_for_additions(self, holder: NodeId) -> int:
-        """Count a barred member's copies that stay because it or this node has additions."""
-        table, added = self._store.table, {*self._context.archive.studies_added_by(holder)}
-        rows = self._store.connect().execute(
+    def _count_additions(self, studies: _Studies, by: _ByMember) -> None:
+        """Count the studies that are listed under this node only because of its additions."""
+        con, added = self._store.connect(), "added_to CROSS JOIN studies USING (study)"
+        shared = f"SELECT count(*) FROM {added} WHERE wanted != ?"  # noqa: S608
+        studies.foreign += con.execute(shared, (RESTRICTED,)).fetchone()[0]
+        holders = con.execute("SELECT holder FROM added_to CROSS JOIN copies USING (study)")
+        by.additions.update(holder for (holder,) in holders)
+
+    def _rightly_kept(self, holder: NodeId) -> int:
+        """Count the copies of a barred member to which the bar does not apply.
+
+        It owns part of the study or has added to it, or the study's true owner allows it.
+        """
+        table, archive, rules = self._store.table, self._context.archive, self._rules
+        origins = [each for each in self._context.names() if holder in (each, rules.owner_of(each))]
+        signed = {uid for origin in origins for uid in archive.studies_from(origin)}
+        added = {uid for origin in origins for uid in archive.studies_added_by(origin)}
+        con = self._store.connect()
+        further = con.execute(
+            "SELECT study_uid FROM further_origins AS f CROSS JOIN studies USING (study)"  # noqa: S608
+            f" WHERE f.origin IN {listed(origins)}"
+        )
+        named = {uid for (uid,) in further}
+        rows = con.execute(
             "SELECT study_uid, origin FROM studies CROSS JOIN copies USING (study)"
             " WHERE holder = ? AND +decider = ? AND study IN (SELECT study FROM added_to UNION"
             "  SELECT study FROM json_each(?) CROSS JOIN studies ON study_uid = value)",
-            (holder, self._context.node, json.dumps([*added])),
+            (holder, self._context.node, json.dumps([*signed, *added, *named])),
         )
+
+        def owns(uid: str) -> bool:
+            if uid in signed:  # a manifest outlasts its erasure
+                return not rules.is_erased(uid) or holder in rules.owners_left(uid)
+            return uid in named
+
         return sum(
-            uid in added or holder in (table.allowed_for(uid, origin) or [holder])
+            uid in added or owns(uid) or holder in (table.allowed_for(uid, origin) or [holder])
             for uid, origin in rows.fetchall()
             if holder not in (table.allowed(origin) or [holder])
         )
@@ -190,6 +220,7 @@ class CopyReport(Component):
             offered_bytes=space.offered_bytes,
             used_bytes=space.used_bytes,
             holds=by.holds[node],
+            additions=by.additions[node],
             held_for_it=by.held_for_it[node],
             unproved=by.unproved[node],
             online=node in contacts.spaces,

@@ -56,9 +56,6 @@ from meshpacs.node.replication.usage_reports import PendingUses, UsageReports
 from meshpacs.node.replication.views import CopiesView, DiskExportView, DiskImportView, DiskProgress
 from meshpacs.node.study_state.views import Leases
 
-CLOSE_S = 0.4
-"""Seconds to close the store when the node stops; includes `CLOSE_S` of `sqlite_store.py`."""
-
 PROGRESS_S = 0.25
 """Seconds between two reports of progress."""
 
@@ -218,8 +215,7 @@ class Replicator:
                 nursery.cancel_scope.cancel()
         finally:
             self._parts, self.lost = None, {}
-            with trio.move_on_after(CLOSE_S, shield=True):
-                await store.close()
+            await store.close()
 
     def _workers_of(self, parts: ReplicationParts) -> tuple[Worker, ...]:
         times, store, ready = self._times, parts.store, parts.contacts.ready.wait
@@ -277,7 +273,7 @@ class Replicator:
             on_change=offers.worker.wake,
         )
         offers.contacts = moves.contacts = contacts
-        report = CopyReport(context, store, contacts)
+        report = CopyReport(context, store, contacts, self._rules)
         cache = FetchedCache(
             context, store, self._fetcher, links, contacts, watcher, self._rules, self._is_needed
         )

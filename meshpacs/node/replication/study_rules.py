@@ -14,6 +14,8 @@ class StudyRules(Frozen, kw_only=True):
     """Whether this clinic owns instances of a study, wherever their bytes are, or has additions."""
     added_to: Callable[[str], NodeId | None]
     """The origin of a study to which this clinic has only received additions."""
+    owners_left: Callable[[str], Collection[NodeId]]
+    """The owners that have not erased their part of a study. It reads all manifests."""
     owner_of: Callable[[NodeId], NodeId]
     """The member that owns an origin's studies now. For any thread."""
     is_held: Callable[[str], bool]

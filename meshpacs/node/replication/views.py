@@ -41,6 +41,8 @@ class CopyMemberView(Frozen):
     """Whether the member's release ignores the `copies.members` of other clinics."""
     unreachable: bool = False
     """Whether this node's last dial to the member failed. `online` can be an hour old."""
+    additions: int = 0
+    """Studies among `holds` that are other clinics', and to which this clinic has only added."""
 
 
 class CacheView(Frozen):

@@ -47,6 +47,7 @@ class CopyingNode(FetchNode):
         self.rules = StudyRules(
             owns=lambda uid: self.node in map(self.rules.owner_of, self.origins(uid)),
             owner_of=lambda origin: nodes.successors.get(origin, origin),
+            owners_left=lambda uid: [*map(self.rules.owner_of, self.origins(uid))],
             added_to=lambda _: None,
             is_held=lambda _: False,
             is_erased=lambda _: False,

@@ -150,7 +150,7 @@ def other_clinic(
     if member is not None and member.takes_part:
         free = max(0, member.offered_bytes - member.used_bytes)
         facts += [
-            (texts("mesh.holds_ours"), texts.number(member.holds)),
+            (texts("mesh.holds_ours"), texts.number(member.holds - member.additions)),
             (texts("mesh.held_here"), texts.number(member.held_for_it)),
         ]
         if member.online:
