@@ -66,7 +66,7 @@ def peers(moved: tuple[str, str] | None, *, watch: bool, everyone: bool, home: H
 
 
 def peer_lines(entries: list[Json]) -> Lines:
-    """Yield a line for each member, then their problems and the remedies."""
+    """Yield a line for each member, then their usual hours, their problems and the remedies."""
     if not entries:
         yield "No other clinic yet. Make an invite for one with `meshpacs invite`."
         return
@@ -88,7 +88,20 @@ def peer_lines(entries: list[Json]) -> Lines:
             "–" if offset_us is None else f"{offset_us / 1e6:+z.1f} s",
         )
     yield listing
+    yield from _usual_hours(entries)
     yield from _findings(entries)
+
+
+def _usual_hours(entries: list[Json]) -> Lines:
+    """Yield the hours by which absences are judged. A node before 0.6.0 reports none."""
+    if not any(peer.get("usual_hours") for peer in entries):
+        return
+    listing = Table("Clinic", "Usual hours (learned; local time)", "Expected back")
+    for peer in entries:
+        hours, back_us = "\n".join(peer["usual_hours"]), peer["expected_back_us"]
+        listing.add_row(peer["name"], hours or "not learned", clock(back_us) if back_us else "–")
+    yield ""
+    yield listing
 
 
 def _findings(entries: list[Json]) -> Lines:
@@ -127,8 +140,10 @@ def overlay_lines(view: Json) -> Lines:
     yield listing
     components = view["components"]
     members, links = plural(sum(map(len, components)), "member"), plural(len(view["links"]), "link")
-    yield f"{members} with {links}, in {plural(len(components), 'connected component')}."
-    if len(components) > 1:
+    if len(components) == 1:
+        yield f"{members} with {links}."
+    else:
+        yield f"{members} with {links}, in {len(components)} connected components."
         for number, nodes in enumerate(components, 1):
             yield "  " + texts["component"].format(n=number, names=listed(nodes))
     if view["split"]:

@@ -11,7 +11,7 @@ from meshpacs.archive.disk_monitor import DiskMonitor, DiskState
 from meshpacs.archive.index.reader import Counts
 from meshpacs.archive.scrub_cursor import RereadProgress
 from meshpacs.common.errors import MeshError
-from meshpacs.common.ids import Micros, NodeId, short
+from meshpacs.common.ids import SECOND, Micros, NodeId, short
 from meshpacs.common.members import Member, Role
 from meshpacs.common.phrases import phrase
 from meshpacs.common.problems import Health, Problem
@@ -29,6 +29,7 @@ from meshpacs.node.health.member_monitor import MemberMonitor
 from meshpacs.node.health.mesh_findings import compared, mesh_problems
 from meshpacs.node.health.overlay import overlay_of
 from meshpacs.node.health.path_monitor import PathMonitor
+from meshpacs.node.health.usual_hours import hours_in_words
 from meshpacs.node.health.verdicts import ABSENT, Observation, judge
 from meshpacs.node.health.views import (
     ArchiveView,
@@ -45,6 +46,7 @@ from meshpacs.node.health.views import (
 )
 from meshpacs.node.membership.membership import Membership
 from meshpacs.node.membership.relay_links import RelayLinks
+from meshpacs.node.replication.absences import LATEST_S, expected_back_s
 from meshpacs.node.storage_commitment import GIVEN_UP, CommitmentStore, CommitmentsView
 
 SURVEY_S = 30.0
@@ -161,9 +163,14 @@ class StatusReporter(Component):
         relays = tuple(names[relay] for relay in member.relays if relay in names)
         third = (names[seen.third],) if seen.third in names and seen.third != context.node else ()
         blockage, twice = self._paths.blocked.get(node), connections.duplicates.found.get(node)
+        absent_hours, back_us, last_on_s = self._absent_hours(node), 0, wall_s
+        if state is PeerState.UNREACHABLE:
+            back_us = expected_back_s(context, member, absent_hours) * SECOND
+            last_on_s = seen.since_us // SECOND or wall_s
+        published_for_s = min(max(last_on_s, away_until_s), LATEST_S)
         verdict, finding = judge(
             member, seen, context.clock.wall(), error=(error, remedy), relays=relays or third,
-            absent_hours=self._absent_hours(node), suspended=suspended,
+            absent_hours=absent_hours, back_us=back_us, suspended=suspended,
             is_shut_out=context.node in context.roster.state.revoked,
             blockage=blockage, twice_at=twice.hosts if twice else None,
         )  # fmt: skip
@@ -199,6 +206,8 @@ class StatusReporter(Component):
             expected=away_until_s <= wall_s and is_usual(hours, wall_s // HOUR_S),
             relays=relays,
             failed_transfers=self._paths.failed_transfers[node],
+            usual_hours=hours_in_words(hours, published_for_s // HOUR_S) if member.hours else (),
+            expected_back_us=back_us if verdict in (Verdict.CLOSED, Verdict.AWAY) else 0,
         )
 
     # ------------------------------------------------------------ this node

@@ -87,6 +87,7 @@ def judge(
     error: tuple[str, str] = ("", ""),
     relays: tuple[str, ...] = (),
     absent_hours: int = 0,
+    back_us: Micros = 0,
     suspended: bool = False,
     is_shut_out: bool = False,
     blockage: Blockage | None = None,
@@ -96,7 +97,8 @@ def judge(
 
     `error` is the last error of a link, with its remedy. `absent_hours` is the length of the
     absence as replication counts it. `is_shut_out` says that this node is revoked. `relays` may
-    name a third member. `twice_at` are the hosts of a home that runs twice.
+    name a third member. `twice_at` are the hosts of a home that runs twice. `back_us` is when an
+    absent member is expected back, or 0.
     """
     is_absent, away_until_us = seen.condition in ABSENT, member.away_until_s * SECOND
     if suspended:
@@ -126,7 +128,7 @@ def judge(
         return verdict, Problem(Health.DEGRADED, what, "Ask the founder of the mesh.").format(
             name=member.name
         )
-    problem = _finding(verdict, member, seen, now_us, ", ".join(relays))
+    problem = _finding(verdict, member, seen, now_us, ", ".join(relays), back_us=back_us)
     if verdict in (Verdict.SILENT, Verdict.SUSPENDED):
         problem = _extended(problem, *error)
     if verdict in (Verdict.SILENT, Verdict.STOPPED) and absent_hours >= MARGIN_HOURS:
@@ -203,6 +205,12 @@ def _unstable(name: str, seen: Observation, now_us: Micros) -> Problem:
     ).format(name=name, n=DROPOUTS, time=time_of(seen.unstable_us, now_us))
 
 
+def _expected_return(back_us: Micros, now_us: Micros) -> str:
+    if back_us:
+        return phrase("It is expected back by {time}.", time=time_of(back_us, now_us))
+    return phrase("A clinic may open late or close early by up to {n} hours.", n=MARGIN_HOURS)
+
+
 def _extended(problem: Problem, what: str, mend: str) -> Problem:
     return Problem(problem.level, joined(problem.what, what), joined(problem.mend, mend))
 
@@ -232,7 +240,13 @@ _UNWELL = {
 
 
 def _finding(
-    verdict: Verdict, member: Member, seen: Observation, now_us: Micros, relays: str
+    verdict: Verdict,
+    member: Member,
+    seen: Observation,
+    now_us: Micros,
+    relays: str,
+    *,
+    back_us: Micros,
 ) -> Problem:
     name, offset_us = member.name, seen.offset_us or 0
     time = time_of(seen.since_us, now_us) if seen.since_us else phrase("an unknown time")
@@ -247,7 +261,7 @@ def _finding(
         Verdict.CLOSED: lambda: Problem(
             Health.FINE,
             "{name} has been closed as usual since {time}.",
-            "It is expected again in its usual hours.",
+            _expected_return(back_us, now_us),
         ).format(name=name, time=time),
         Verdict.AWAY: lambda: Problem(
             Health.FINE,

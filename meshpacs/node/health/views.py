@@ -111,6 +111,10 @@ class PeerView(VerdictView):
     """Names of the members that relay calls to this member, because nobody can dial it."""
     failed_transfers: int = 0
     """Fetches and copies from the member that have stalled or broken off since the start."""
+    usual_hours: tuple[str, ...] = ()
+    """The hours that the member has learned, in this host's local time; empty if it has none."""
+    expected_back_us: Micros = 0
+    """When a member that is closed or away should return; 0 for others, or if that is not known."""
 
 
 class OverlayMemberView(Frozen):

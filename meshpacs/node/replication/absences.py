@@ -243,17 +243,8 @@ class Absences(Component):
         return phrase("{names} and {name}", names=", ".join(first), name=last) if first else last
 
     def _back_s(self, node: NodeId) -> int:
-        """When an absent member is expected back; 0 if that is not known."""
-        now_s = self._context.clock.wall_s()
-        if (member := self._context.roster.members().get(node)) is None:
-            return 0
-        if member.away_until_s > now_s:
-            return min(member.away_until_s, LATEST_S)
-        attendance, stated = self._attendance(member), statement_of(self._context, node)
-        if attendance.absent_hours > LATE_HOURS:
-            return 0
-        has_stopped = stated is not None and stated.stopped
-        return (return_hour(attendance, now_s // HOUR_S, has_stopped=has_stopped) or 0) * HOUR_S
+        member = self._context.roster.members().get(node)
+        return expected_back_s(self._context, member, self._absent_hours(node)) if member else 0
 
     def _time(self, at_s: int) -> str:
         """A time; only the day if it is midnight, as the end of an announced absence is."""
@@ -263,8 +254,7 @@ class Absences(Component):
         )
 
     def _attendance(self, member: Member) -> Attendance:
-        hours = unpack_hours(member.hours) if member.hours else ALWAYS
-        return Attendance(hours, member.away_until_s // HOUR_S, self._absent_hours(member.node))
+        return _attendance(member, self._absent_hours(member.node))
 
     # ------------------------------------------------------------ the forecast
 
@@ -303,6 +293,23 @@ class Absences(Component):
             )  # fmt: skip
             kind = ProminentNote if percent >= LARGE_PERCENT else Problem
             yield kind(Health.FINE, what, remedy)
+
+
+def expected_back_s(context: NodeContext, member: Member, absent_hours: int) -> int:
+    """When an absent member is expected back; 0 if that is not known."""
+    now_s = context.clock.wall_s()
+    if member.away_until_s > now_s:
+        return min(member.away_until_s, LATEST_S)
+    if absent_hours > LATE_HOURS:
+        return 0
+    attendance, stated = _attendance(member, absent_hours), statement_of(context, member.node)
+    has_stopped = stated is not None and stated.stopped
+    return (return_hour(attendance, now_s // HOUR_S, has_stopped=has_stopped) or 0) * HOUR_S
+
+
+def _attendance(member: Member, absent_hours: int) -> Attendance:
+    hours = unpack_hours(member.hours) if member.hours else ALWAYS
+    return Attendance(hours, member.away_until_s // HOUR_S, absent_hours)
 
 
 def _percent(share: float) -> int:

@@ -7,6 +7,7 @@ import pytest
 import trio
 
 from meshpacs.archive.archive import Archive
+from meshpacs.cli import wording
 from meshpacs.cli.commands.peers import peer_lines
 from meshpacs.common.disk import DiskFull, DiskReadOnly
 from meshpacs.common.ids import SECOND
@@ -44,6 +45,12 @@ async def _assert_all_agree(browser, verdict, level):
     assert peer.finding.mend or verdict is Verdict.ONLINE
     words = texts_in("en")(f"verdicts.{verdict}")
     assert words in next(peer_lines([to_json(peer)])).fitted(120).plain
+    assert bool(peer.expected_back_us) == (verdict in (Verdict.CLOSED, Verdict.AWAY))
+    if verdict is Verdict.CLOSED:
+        hours = [*peer_lines([to_json(peer)])][2].fitted(120).plain
+        assert peer.usual_hours[0] in hours
+        assert wording.clock(peer.expected_back_us) in hours
+        assert peer.finding.mend.startswith("It is expected back by ")
     of_status = Health.DEGRADED if verdict is Verdict.CLOSED else level
     for view, its in ((await node.status.report(), of_status), (await node.health.report(), level)):
         assert (view.level, [each.verdict for each in view.members]) == (its, [verdict])
