@@ -26,6 +26,7 @@ from meshpacs.common.errors import LocalFault, MeshError, only_fault
 from meshpacs.common.ids import SECOND, NodeId
 from meshpacs.common.limits import FINISH_COPIES_S
 from meshpacs.common.logger import log
+from meshpacs.common.problem_kinds import ProblemKind
 from meshpacs.common.problems import Problem
 from meshpacs.common.stop_limit import StopLimit
 from meshpacs.common.structs import Frozen, Mutable, field
@@ -266,13 +267,10 @@ def _dicom_server(node: WholeNode, parts: _DicomParts, watchers: trio.Nursery) -
     home, config = node.context.home, node.context.config
     worklist = Worklist.of(home, config.config)
     node.additions.orders.in_worklist_folder = partial(scheduled_studies, worklist)
-    node.context.checks.add(
-        Report.BOTH,
-        partial(_key_problems, home, config),
-        parts.registry.problems,
-        worklist.problems,
-        in_thread=True,
-    )
+    add_check = partial(node.context.checks.add, Report.BOTH, in_thread=True)
+    add_check(partial(_key_problems, home, config), kind=ProblemKind.CERTIFICATE)
+    add_check(parts.registry.problems, kind=ProblemKind.CONFIG)
+    add_check(worklist.problems, kind=ProblemKind.WORKLIST)
     access = AccessControl(
         lambda: config.config.ae_titles,
         parts.registry,
@@ -313,7 +311,8 @@ def _page_address(node: WholeNode, web: str) -> str:
 def _web_callers(node: WholeNode, sessions: Sessions) -> Callers:
     home, config = node.context.home, node.context.config
     tokens, users = TokenFile(home.tokens_file), UserFile(home.users_file)
-    node.context.checks.add(Report.HEALTH, tokens.problems, users.problems)
+    node.context.checks.add(Report.HEALTH, tokens.problems)
+    node.context.checks.add(Report.HEALTH, users.problems, kind=ProblemKind.RESTORE)
     callers = Callers(tokens, users, node.node, lambda: config.config, node.audit)
     callers.sessions = sessions
     return callers
@@ -469,6 +468,8 @@ def _process_workers(node: WholeNode) -> tuple[Worker, ...]:
         mount_worker(node.context, node.restart),
         node.notifier.worker,
         node.history.worker,
+        node.health_sharing.worker,
+        node.clinics.worker,
     )
 
 

@@ -346,6 +346,7 @@ class Archive:
     instance_counts = _on_index(index_reader.instance_counts)
     counts = _on_index(index_reader.counts)
     modalities_since = _on_index(index_reader.modalities_since)
+    last_received_us = _on_index(index_reader.last_received_us)
     arrived_by_week = _on_index(index_reader.arrived_by_week)
     late_marked_studies = _on_storage(late_marked_studies)
     reindex_additions = _on_storage(reindex_additions)

@@ -283,6 +283,12 @@ class HomeLayout:
 
     # ------------------------------------------------------------ operation
     history = HomeFile("history.json", "recent figures and outages of members", YES, ANEW, NONE)
+    clinics_health = HomeFile(
+        "clinics-health.json", "other clinics' last health reports", NO, ANEW, NONE
+    )
+    health_readers = HomeFile(
+        "health-readers.json", "members that get this clinic's health reports", YES, ANEW, NONE
+    )
     notified = HomeFile("notified.json", "problems that were sent as alerts", YES, ANEW, NONE)
     backups = HomeFile("backups.json", "folders and times of backups", NO, ANEW, NONE)
     encrypted_backups = HomeFile(

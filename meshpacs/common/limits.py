@@ -51,6 +51,9 @@ MAX_OUTBOX_BYTES = 16 * MIB
 
 MAX_INVITE_CHARACTERS = 300
 MAX_MEMBERS = 10_000
+MAX_PROBLEM_CODES = 256
+"""Problems in one health report. The clinic's own come first, so they always fit."""
+
 MAX_MONITORED_MEMBERS = 100
 """The largest mesh in which a node checks non-neighbours by itself.
 

@@ -13,6 +13,7 @@ from meshpacs.archive.disk_monitor import DiskMonitor
 from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import short
 from meshpacs.common.logger import log
+from meshpacs.common.problem_kinds import ProblemKind
 from meshpacs.common.structs import replace
 from meshpacs.common.workers import Worker
 from meshpacs.compression.compressor import Codecs
@@ -55,8 +56,10 @@ from meshpacs.node.erasure.older_holders import OlderHolders
 from meshpacs.node.erasure.patient_traces import PatientTraces
 from meshpacs.node.erasure.restricted_copies import RestrictedCopies
 from meshpacs.node.erasure.retention import Retention
+from meshpacs.node.health.clinics_health import ClinicsHealth
 from meshpacs.node.health.disks import databases_on_share
 from meshpacs.node.health.health_reporter import HealthReporter
+from meshpacs.node.health.health_sharing import HealthSharing
 from meshpacs.node.health.history import MeshHistory
 from meshpacs.node.health.member_monitor import MemberMonitor
 from meshpacs.node.health.notifier import Notifier
@@ -409,6 +412,10 @@ class NodeParts:
             self.paths, self.copies.absent_hours,
         )  # fmt: skip
         self.health = HealthReporter(context, self.status, self.copies, self.erasures)
+        self.health_sharing = HealthSharing(context, self.health, self.monitor)
+        self.clinics = ClinicsHealth(
+            context, self.status, self.health, self.health_sharing, self.monitor
+        )
         self.history = MeshHistory(context, self.status, self.copies, self.monitor.outages)
         self.query_path = QueryPath(context)
         self.notifier = Notifier(
@@ -522,31 +529,43 @@ class NodeParts:
 
     def _add_checks(self) -> None:
         context = self.context
-        add = context.checks.add
+        both = partial(context.checks.add, Report.BOTH)
+        health = partial(context.checks.add, Report.HEALTH)
 
         def of_context(*checks: Callable[[NodeContext], Any]) -> Iterator[Check]:
             return (partial(check, context) for check in checks)
 
-        add(Report.BOTH, self.rejections.problems, self.s3.problems, in_thread=True)
-        add(Report.BOTH, self.image_repair.problems, in_thread=True)
-        add(Report.BOTH, *of_context(missing_issuer))
-        add(Report.STATUS, self.copies.problems)
-        add(
-            Report.HEALTH, self.backup_schedule.problems, self.notifier.problems,
-            self.activity.problems, self.set_back.problems, self.absences.forecast,
-            lambda: older_holders(context, self.copies.store),
+        both(self.rejections.problems, kind=ProblemKind.DECISIONS, in_thread=True)
+        both(self.s3.problems, kind=ProblemKind.S3, in_thread=True)
+        both(self.image_repair.problems, kind=ProblemKind.DAMAGED_IMAGE, in_thread=True)
+        both(*of_context(missing_issuer), kind=ProblemKind.CONFIG)
+        context.checks.add(Report.STATUS, self.copies.problems)
+        health(self.backup_schedule.problems, kind=ProblemKind.BACKUP_FAILED)
+        health(self.notifier.problems, kind=ProblemKind.ALERTS)
+        health(self.activity.problems, kind=ProblemKind.ACCESS)
+        health(self.set_back.problems, kind=ProblemKind.RESTORE)
+        health(self.absences.forecast)
+        health(lambda: older_holders(context, self.copies.store), kind=ProblemKind.OLD_HOLDER)
+        health(
             lambda: context.workers.problems(only_bugs=self._disk_monitor.is_failing),
+            kind=ProblemKind.WORKER,
+        )
+        health(
             *of_context(unknown_members, retirement_note, shared_issuer, former_issuer),
-            *of_context(damaged_images, backup_age, missing_decisions, replaced_archive),
-        )  # fmt: skip
-        add(Report.HEALTH, *of_context(unsent_entries, databases_on_share), in_thread=True)
-        add(Report.HEALTH, *of_context(two_patients), in_thread=True)
+            kind=ProblemKind.CONFIG,
+        )
+        health(*of_context(damaged_images), kind=ProblemKind.DAMAGED_IMAGE)
+        health(*of_context(backup_age), kind=ProblemKind.BACKUP)
+        health(*of_context(missing_decisions, replaced_archive), kind=ProblemKind.RESTORE)
+        health(*of_context(unsent_entries), kind=ProblemKind.SYSLOG, in_thread=True)
+        health(*of_context(databases_on_share, two_patients), in_thread=True)
         # These take long in a large archive, and their alerts must not be left out.
-        add(Report.HEALTH, self.emergencies.problems, self.handovers.problems, limit_s=inf)
+        health(self.emergencies.problems, kind=ProblemKind.ACCESS, limit_s=inf)
+        health(self.handovers.problems, kind=ProblemKind.HANDOVER, limit_s=inf)
         without_backup = partial(only_copies, context, self.ownership, self.recipients)
-        add(Report.HEALTH, self.consents.problems, without_backup, limit_s=inf)
-        add(Report.RISKS, without_backup)
-        add(Report.HEALTH, self.opt_outs.problems)
+        health(self.consents.problems, without_backup, kind=ProblemKind.NO_BACKUP, limit_s=inf)
+        context.checks.add(Report.RISKS, without_backup)
+        health(self.opt_outs.problems, kind=ProblemKind.DECISIONS)
 
     def _workers(self) -> Iterator[Worker]:
         """The workers that start once the node serves members."""
@@ -573,6 +592,7 @@ class NodeParts:
             self.consents.worker,
             self.list_notes.worker,
             self._statements.checker,
+            self.health_sharing.assessor,
         )
         yield Worker("expired_grants", self.access.grants.clean_up, DAY_S)
         yield from (*archive_workers(context), self.note_exchange.check_worker)

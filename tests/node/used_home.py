@@ -115,6 +115,8 @@ async def _use_parts_of_the_daemon(node):
     await service.prefetch._save()
     await service.kept_searches.keep("", [f"StudyInstanceUID={STUDY}.9"])
     await service.notifier._write_sent()
+    for file in (service.clinics._file, service.health_sharing._file):
+        file.write(file.now)
     service.activity.note_retrieval(bytes(32), STUDY, prefetch=False)
     await service.activity.worker.catch_up()
     await service.results.outbox.add(Channel.HL7, "1.2", "", 0)

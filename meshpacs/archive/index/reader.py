@@ -393,6 +393,23 @@ def arrived_by_week(con: sqlite3.Connection, now_us: Micros, weeks: int) -> tupl
     return tuple(arrived.get(week, 0) for week in range(weeks))
 
 
+def last_received_us(con: sqlite3.Connection, newest: int = 5000) -> Micros:
+    """When an instance was last received directly; 0 for never.
+
+    Only the `newest` instances and the last received study are read, because a hub has millions of
+    copies and may have no instance of its own.
+    """
+    (arrived_us,) = con.execute(
+        "SELECT max(coalesce((SELECT arrived_us FROM instances WHERE own"
+        "  AND instance > (SELECT max(instance) FROM instances) - ?"
+        "  ORDER BY instance DESC LIMIT 1), 0),"
+        " coalesce((SELECT max(arrived_us) FROM series CROSS JOIN instances USING (series)"
+        "  WHERE own AND study = (SELECT max(study) FROM received_studies)), 0))",
+        (newest,),
+    ).fetchone()
+    return Micros(arrived_us)
+
+
 def _arrived_us(con: sqlite3.Connection, row: int) -> Micros:
     """The arrival time of the first instance at or after this row."""
     (arrived_us,) = con.execute(

@@ -4,6 +4,7 @@ from collections.abc import Callable
 
 import trio
 
+from meshpacs.common.problem_kinds import ProblemKind
 from meshpacs.dicom.ae_registry import AeRegistry
 from meshpacs.dicom.tls_key_store import TlsCredentials
 from meshpacs.features.migration.ae_source import AeSource
@@ -22,7 +23,12 @@ def set_up(node: NodeService) -> Migration:
     node.store_hook = migration
     checks = node.context.checks
     checks.add(Report.STATUS, migration.problems_of_status, before=node.copies.problems)
-    checks.add(Report.HEALTH, migration.problems, before=node.backup_schedule.problems)
+    checks.add(
+        Report.HEALTH,
+        migration.problems,
+        kind=ProblemKind.MIGRATION,
+        before=node.backup_schedule.problems,
+    )
     return migration
 
 

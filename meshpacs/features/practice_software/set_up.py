@@ -5,6 +5,7 @@ from functools import partial
 
 import trio
 
+from meshpacs.common.problem_kinds import ProblemKind
 from meshpacs.common.structs import Component
 from meshpacs.dicom.tls_key_store import TlsCredentials
 from meshpacs.features.migration.migration import Migration
@@ -45,7 +46,9 @@ class PracticeSoftware(Component):
         task_status: trio.TaskStatus[dict[str, list[str]]] = trio.TASK_STATUS_IGNORED,
     ) -> None:
         """Run an `Hl7Server` until `stop` is set, and let `health` report refused messages."""
-        self._node.context.checks.add(Report.HEALTH, partial(waiting.problems, self._node))
+        self._node.context.checks.add(
+            Report.HEALTH, partial(waiting.problems, self._node), kind=ProblemKind.ORDERS
+        )
         server = Hl7Server(self._node, self._reports, self.hl7_senders, credentials, trim)
         await server.serve(stop, task_status=task_status)
 
@@ -75,6 +78,8 @@ def set_up(node: NodeService, reports: Reports, migration: Migration) -> Practic
     node.decisions.follow(filing.reconcile, Home.results)
     node.decisions.sent_results = outbox.count_filed
     node.add_workers(watcher.worker, proposals.worker)
-    context.checks.add(Report.HEALTH, results.problems, before=node.rejections.problems)
+    context.checks.add(
+        Report.HEALTH, results.problems, kind=ProblemKind.RESULTS, before=node.rejections.problems
+    )
     gdt = GdtFolder(node, outbox)
     return PracticeSoftware(node, reports, results, watcher, gdt, RecentCallers())

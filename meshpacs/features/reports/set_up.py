@@ -1,5 +1,6 @@
 """Adds reports to a node."""
 
+from meshpacs.common.problem_kinds import ProblemKind
 from meshpacs.features.attachments.attachments import Attachments
 from meshpacs.features.reports.archived import ArchivedReports
 from meshpacs.features.reports.reports import Reports
@@ -19,7 +20,9 @@ def set_up(node: NodeService, attachments: Attachments) -> Reports:
     )  # fmt: skip
     node.decisions.follow(submissions.reconcile, Home.reports)
     node.add_workers(submissions.worker)
-    context.checks.add(Report.HEALTH, submissions.problems, before=node.opt_outs.problems)
+    context.checks.add(
+        Report.HEALTH, submissions.problems, kind=ProblemKind.REPORTS, before=node.opt_outs.problems
+    )
     return Reports(
         node.finder,
         submissions,

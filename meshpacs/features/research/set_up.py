@@ -1,5 +1,6 @@
 """Adds reviews, collections, data sets and teaching cases to a node."""
 
+from meshpacs.common.problem_kinds import ProblemKind
 from meshpacs.features.research.collections.cohorts import Cohorts
 from meshpacs.features.research.collections.collection_archive import Shared
 from meshpacs.features.research.collections.collections import Collections
@@ -36,6 +37,11 @@ def _set_up_collections(node: NodeService, reviews: Reviews) -> Collections:
     node.erasure_list.released = collections.sent
     node.decisions.follow(collections.look_again)
     node.add_task(collections.run)
-    context.checks.add(Report.HEALTH, collections.problems, before=node.notifier.problems)
-    context.checks.add(Report.HEALTH, collections.sent.problems)
+    context.checks.add(
+        Report.HEALTH,
+        collections.problems,
+        kind=ProblemKind.COLLECTION,
+        before=node.notifier.problems,
+    )
+    context.checks.add(Report.HEALTH, collections.sent.problems, kind=ProblemKind.COLLECTION)
     return collections

@@ -234,6 +234,50 @@ class OwnCondition(Message, tag=178):
     """Whether the neighbour named in `AskCondition.ping` has just answered."""
 
 
+class AskHealth(Message, tag=59):
+    """Asks a member for its `HealthReport`; the only request on its bulk link (PROTOCOL 2.9)."""
+
+    founder: bytes = b""
+    """The public key of the founder whose key the sender has."""
+    signature: bytes = b""
+    """That key's signature over the sender's id."""
+
+
+class ProblemCode(Frozen):
+    """A `ProblemKind` with its `Health`. Both are integers, since newer releases may have more."""
+
+    kind: int
+    level: int
+    about: NodeId | None = None
+    """The other member at which the sender sees the problem."""
+
+
+class ClinicHealth(Frozen):
+    """A clinic's health in codes and numbers. It must never have a field for text."""
+
+    problems: tuple[ProblemCode, ...]
+    free_bytes: int | None = None
+    full_days: int | None = None
+    """Days until the disk is full; None if the archive does not grow."""
+    backup_s: int = 0
+    only_here: int | None = None
+    """Studies without a copy; None if replication is off."""
+    last_image_s: int = 0
+
+
+class HealthReport(Message, tag=60):
+    """Answers `AskHealth`, or tells of a change as the only request on its bulk link."""
+
+    is_shared: bool
+    health: ClinicHealth | None = None
+    """None if it is not shared with the receiver, or not assessed yet."""
+    age_s: int = 0
+
+
+class HealthNoted(Message, tag=192):
+    """Acknowledges a `HealthReport` that was not asked for."""
+
+
 class AskEcho(Message, tag=53):
     """Asks on a bulk link for an `Echo`, to test the path with packets of a given size (2.8)."""
 

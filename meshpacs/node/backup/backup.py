@@ -596,6 +596,13 @@ def paper_problem(folder: str) -> Problem:
     ).format(folder=folder)
 
 
+def last_good_backup_us(home: Home, now_us: int) -> int:
+    """When the newest backup that counts was made; 0 for never."""
+    unsafe = {*without_paper(home)}
+    times = (at_us for folder, at_us in backups_made(home).items() if folder not in unsafe)
+    return max((at_us for at_us in times if at_us < now_us + CLOCK_ERROR_US), default=0)
+
+
 def backup_age(context: NodeContext) -> Iterator[Problem]:
     """Report the age of the newest usable backup, if there is one: its timer may have stopped."""
     home, config = context.home, context.config.config

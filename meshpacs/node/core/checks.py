@@ -10,6 +10,7 @@ import trio
 from meshpacs.common import workers
 from meshpacs.common.ids import Micros
 from meshpacs.common.phrases import joined, phrase
+from meshpacs.common.problem_kinds import ProblemKind, ProblemKinds
 from meshpacs.common.problems import Health, Problem
 
 CHECK_S = 2.0
@@ -33,6 +34,7 @@ class _Entry(NamedTuple):
     report: Report
     in_thread: bool
     limit_s: float
+    kind: ProblemKind
 
 
 class HealthChecks:
@@ -47,21 +49,23 @@ class HealthChecks:
         self,
         report: Report,
         *checks: Check,
+        kind: ProblemKind = ProblemKind.OTHER,
         in_thread: bool = False,
         limit_s: float = CHECK_S,
         before: Check | None = None,
     ) -> None:
         """Add checks, synchronous or asynchronous.
 
-        Set `in_thread` for synchronous ones that read files.
+        Set `in_thread` for synchronous ones that read files. Other clinics see their problems as
+        `kind`.
 
         Their problems are listed last, or before those of the check `before`.
         """
         listed = [entry.check for entry in self._entries]
         at = len(listed) if before is None else listed.index(before)
-        self._entries[at:at] = (_Entry(check, report, in_thread, limit_s) for check in checks)
+        self._entries[at:at] = (_Entry(check, report, in_thread, limit_s, kind) for check in checks)
 
-    async def run(self, report: Report) -> list[Problem]:
+    async def run(self, report: Report, kinds: ProblemKinds | None = None) -> list[Problem]:
         """Run the checks of a report concurrently; return their problems in the list's order.
 
         A check that meets a failing or hanging disk reports nothing, as the report already has the
@@ -72,10 +76,10 @@ class HealthChecks:
             for entry in self._entries:
                 if report in entry.report:
                     found.append([])
-                    nursery.start_soon(self._run_check, entry, found[-1])
+                    nursery.start_soon(self._run_check, entry, found[-1], kinds or ProblemKinds())
         return [problem for problems in found for problem in problems]
 
-    async def _run_check(self, entry: _Entry, found: list[Problem]) -> None:
+    async def _run_check(self, entry: _Entry, found: list[Problem], kinds: ProblemKinds) -> None:
         def call() -> list[Problem] | Awaitable[Iterable[Problem]]:
             result = entry.check()
             return result if isinstance(result, Awaitable) else [*result]
@@ -87,10 +91,12 @@ class HealthChecks:
                 else:
                     result = call()
                 found += result if isinstance(result, list) else await result
+                kinds.mark(entry.kind, found)
         except Exception as error:  # noqa: BLE001 - the other checks must still be reported
             if isinstance(bug := workers.fault_of(error), workers.Bug):
                 what = "A health check has failed. {cause}"
                 found.append(Problem(Health.DEGRADED, what, bug.mend).format(cause=bug.what))
+                kinds.mark(ProblemKind.CHECKS, found)
                 if bug.what not in self._logged:
                     self._logged.add(bug.what)
                     workers.log_fault("health_checks", bug)

@@ -75,6 +75,8 @@ class Setting(Frozen):
     """The lowest and the highest number. The default is allowed in any case."""
     kind: Kind | None = None
     """The kind of value that the text, or each text of the list, must be."""
+    only_if_set: bool = False
+    """A new file leaves out the default, so that the previous release can still read it."""
 
     @property
     def table(self) -> str:
@@ -423,6 +425,12 @@ class Config(Frozen):
         "next start.",
         kind="time",
     )] = "01:30"
+    health_share: Annotated[tuple[str, ...], Setting(
+        "health.share", '["founders", "Clinic South"]',
+        'Members that may see the health of this clinic (`meshpacs health --all`): "founders", "*" '
+        'for all, or names or ids. "auto" is the founders if readers.browse has "*", and otherwise '
+        "nobody.", kind="members", only_if_set=True,
+    )] = ("auto",)
     notify_mail: Annotated[tuple[str, ...], Setting(
         "notify.mail", '["technician@example.org"]',
         "Who gets an alert when a problem has lasted ten minutes. `meshpacs notify` sends a test.",

@@ -19,6 +19,7 @@ from meshpacs.common.text_files import in_toml_terms, parse_toml, read_text
 from meshpacs.node.core.config import (
     COPIES_LEAST,
     COPIES_MOST,
+    DEFAULTS,
     SETTINGS,
     Config,
     Setting,
@@ -227,6 +228,8 @@ def default_toml(config: Config) -> str:
     ]
     table = ""
     for field, setting in SETTINGS.items():
+        if setting.only_if_set and getattr(config, field) == getattr(DEFAULTS, field):
+            continue
         if setting.table != table:
             table = setting.table
             lines += ["", f"[{table}]"]

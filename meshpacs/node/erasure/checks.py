@@ -3,6 +3,7 @@ from collections.abc import Collection, Iterator, Sequence
 
 from meshpacs.common.ids import SECOND, Micros, NodeId
 from meshpacs.common.phrases import counted, phrase
+from meshpacs.common.problem_kinds import ProblemKind, ProblemKinds
 from meshpacs.common.problems import Health, Problem
 from meshpacs.dataset.dates import DAY_US
 from meshpacs.mesh.signed_notes.study_notes import STOPPABLE_S
@@ -19,6 +20,7 @@ def erasure_problems(
     now_us: Micros,
     *,
     is_founder: bool,
+    kinds: ProblemKinds,
 ) -> Iterator[Problem]:
     if waiting := sum(erasure.studies for erasure in erasures if erasure.state == "waiting"):
         yield Problem(
@@ -50,11 +52,12 @@ def erasure_problems(
         if receipt.state is ReceiptState.UNSUPPORTED
     }
     if older:
-        yield Problem(
+        problem = Problem(
             Health.DEGRADED,
             "The release at {names} is too old to erase its copies of expired studies.",
             "Ask that clinic to update. The node then erases them by itself.",
         ).format(names=", ".join(sorted(older)))
+        yield from kinds.mark(ProblemKind.OLD_HOLDER, [problem])
     yield from _shown_parts(erasures, own, now_us)
     times: dict[tuple[NodeId, str, ReceiptState], list[Micros]] = {}
     for erasure in erasures:
@@ -71,7 +74,7 @@ def erasure_problems(
         most_us, what, remedy = UNFINISHED[state]
         overdue = now_us - min(since) > most_us
         if overdue or state is not ReceiptState.HIDDEN:  # being hidden during the week is normal
-            yield Problem(
+            problem = Problem(
                 Health.DEGRADED if overdue and node not in away else Health.FINE,
                 "{which} {what}: {studies}, since {day}.",
                 remedy,
@@ -81,6 +84,9 @@ def erasure_problems(
                 studies=counted(len(since), "study", "studies"),
                 day=day_of(min(since)),
             )
+            if node != own:
+                kinds.mark(ProblemKind.HOLDER, [problem], about=node)
+            yield problem
 
 
 def _shown_parts(erasures: Sequence[ErasureView], own: NodeId, now_us: Micros) -> Iterator[Problem]:

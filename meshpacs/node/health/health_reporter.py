@@ -14,9 +14,13 @@ import trio
 from meshpacs.archive.disk_monitor import DiskState
 from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import SECOND, Micros
+from meshpacs.common.limits import MAX_PROBLEM_CODES
 from meshpacs.common.members import Role, version_number
+from meshpacs.common.problem_kinds import ProblemKind, ProblemKinds
 from meshpacs.common.problems import Health, Problem
-from meshpacs.common.structs import Component
+from meshpacs.common.structs import Component, Frozen
+from meshpacs.mesh.protocol.messages import ClinicHealth, ProblemCode
+from meshpacs.node.backup.backup import last_good_backup_us
 from meshpacs.node.core.checks import CHECK_S, day_of
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.erasure.checks import erasure_problems, returned_studies
@@ -49,6 +53,15 @@ FULL_DAYS = 30
 """A disk is reported this many days before it is expected to be full."""
 
 
+class Assessment(Frozen):
+    """The result of a report: its problems, and the codes and numbers for other clinics."""
+
+    at_s: float
+    """When the report ended, in trio's clock."""
+    troubles: tuple[Problem, ...]
+    health: ClinicHealth
+
+
 class HealthReporter(Component):
     """Collects the facts from which `assess` judges the node's health."""
 
@@ -60,13 +73,17 @@ class HealthReporter(Component):
     def __post_init__(self) -> None:
         self._arrived_by_week: Sequence[int] = (0,) * GROWTH_WEEKS
         self._growth_read_s = -math.inf
+        self._backup_us = self._received_us = 0
+        self.latest: Assessment | None = None
+        """The last report, whoever has asked for it."""
 
     async def report(self) -> HealthView:
         """The report of `meshpacs health`. Errors are part of it."""
-        status = await self._status.report(for_health=True)
+        kinds = ProblemKinds()
+        status = await self._status.report(for_health=True, kinds=kinds)
         if status.archive.disk is not DiskState.STUCK:
             with trio.move_on_after(CHECK_S), suppress(MeshError):  # `status` reports errors
-                await self._context.executor.read(self._read_growth)
+                await self._context.executor.read(self._read_figures)
         peers, copies = await self._status.peers(), await self._copies.overview()
         erasures: Sequence[ErasureView] = ()
         returned: Sequence[ErasureView] = ()
@@ -78,10 +95,29 @@ class HealthReporter(Component):
         s3 = self._context.archive.s3
         grows = not (s3.is_on and self._context.config.config.s3 and s3.files.is_key_saved())
         growth = self._arrived_by_week if grows else (0,)
-        further = [*returned_studies(returned)]
+        further = kinds.mark(ProblemKind.DECISIONS, returned_studies(returned))
         if status.role is Role.MEMBER:
             further += unchosen_holders(self._context.config.config, copies)
-        return assess(status, peers, copies, growth, now_us, erasures, further=further)
+        view = assess(status, peers, copies, growth, now_us, erasures, further=further, kinds=kinds)
+        archive, only_here = status.archive, copies.only_here if copies.on else None
+        is_measured = archive.disk_free_bytes > 0 or archive.disk is DiskState.FULL
+        days = _days_left(archive, copies.held_bytes, median(growth) / 7)
+        health = ClinicHealth(
+            problems=_codes(view.troubles, kinds),
+            free_bytes=archive.disk_free_bytes if is_measured else None,
+            full_days=round(days) if is_measured and days < math.inf else None,
+            backup_s=self._backup_us // SECOND,
+            only_here=only_here if status.role is Role.MEMBER else 0,
+            last_image_s=self._received_us // (60 * SECOND) * 60,
+        )
+        self.latest = Assessment(trio.current_time(), view.troubles, health)
+        return view
+
+    def _read_figures(self) -> None:
+        context = self._context
+        self._backup_us = last_good_backup_us(context.home, context.clock.wall())
+        self._received_us = context.archive.last_received_us()
+        self._read_growth()
 
     def _read_growth(self) -> None:
         """Read the archive's growth once a day. A thread that times out still stores its result."""
@@ -89,6 +125,13 @@ class HealthReporter(Component):
             now_us = self._context.clock.wall()
             self._arrived_by_week = self._context.archive.arrived_by_week(now_us, GROWTH_WEEKS)
             self._growth_read_s = time.monotonic()
+
+
+def _codes(troubles: Sequence[Problem], kinds: ProblemKinds) -> tuple[ProblemCode, ...]:
+    """One code for each kind and member, with its worst level; the clinic's own come first."""
+    levels = {kinds.of(each): each.level for each in sorted(troubles, key=lambda p: p.level)}
+    subjects = sorted(levels, key=lambda each: (each.about or b"", each.kind))[:MAX_PROBLEM_CODES]
+    return tuple(ProblemCode(each.kind, levels[each], each.about) for each in subjects)
 
 
 def assess(
@@ -100,25 +143,31 @@ def assess(
     erasures: Sequence[ErasureView] = (),
     *,
     further: Sequence[Problem] = (),
+    kinds: ProblemKinds | None = None,
 ) -> HealthView:
     """Judge a node. `further` are other problems that concern only a member of a mesh."""
+    kinds = kinds or ProblemKinds()
     configured_us = now_us - status.config.in_force_since_us
     settled = min(status.uptime_us, configured_us) > SETTLED_US
     absent = {peer.node for peer in peers if peer.state is PeerState.UNREACHABLE}
     away = {peer.node for peer in peers if peer.away_until_us}
-    of_copies = copy_problems(copies, absent, now_us, alone=not peers, settled=settled)
+    of_copies = copy_problems(copies, absent, now_us, alone=not peers, settled=settled, kinds=kinds)
+    of_erasures = erasure_problems(
+        erasures, status.node, away, now_us, is_founder=status.founder, kinds=kinds
+    )
+    of_growth = _growth_problems(status.archive, copies.held_bytes, median(arrived_by_week) / 7)
     has_copies = status.role is Role.MEMBER
     of_mesh = [
-        *(of_copies if has_copies else ()),
+        *kinds.mark(ProblemKind.COPIES, of_copies if has_copies else ()),
         *_member_notes(copies, peers),
-        *erasure_problems(erasures, status.node, away, now_us, is_founder=status.founder),
+        *kinds.mark(ProblemKind.DECISIONS, of_erasures),
         *further,
         *_version_problems(status.version, peers),
     ]
     found = [
         *status.troubles,
         *(() if status.node in status.roster.revoked else of_mesh),
-        *_growth_problems(status.archive, copies.held_bytes, median(arrived_by_week) / 7),
+        *kinds.mark(ProblemKind.DISK_FILLING, of_growth),
     ]
     found.sort(key=lambda problem: -problem.level)
     return HealthView(
@@ -172,18 +221,24 @@ def _version_problems(own: str, peers: Sequence[PeerView]) -> Iterator[Problem]:
 # ---------------------------------------------------------------- disk
 
 
-def _growth_problems(
-    archive: ArchiveView, copies_bytes: int, bytes_a_day: float
-) -> Iterator[Problem]:
-    """Warn in time before the clinic's own images would be refused.
+def _days_left(archive: ArchiveView, copies_bytes: int, bytes_a_day: float) -> float:
+    """Days until the clinic's own images would be refused.
 
     Copies for others are removed when this clinic's own images need their space.
     """
     left = max(0, archive.disk_free_bytes - archive.disk_keep_free_bytes + copies_bytes)
-    if archive.disk is DiskState.FINE and left < FULL_DAYS * bytes_a_day:
+    return left / bytes_a_day if bytes_a_day else math.inf
+
+
+def _growth_problems(
+    archive: ArchiveView, copies_bytes: int, bytes_a_day: float
+) -> Iterator[Problem]:
+    """Warn in time before the disk is full."""
+    days = _days_left(archive, copies_bytes, bytes_a_day)
+    if archive.disk is DiskState.FINE and days < FULL_DAYS:
         yield Problem(
             Health.DEGRADED,
             "The disk will be full in about {n:.0f} days: this clinic stores {m:.1f} GB a week. "
             "Then its images are refused.",
             "Move the home to a larger disk, or free some space with `meshpacs delete STUDY_UID`.",
-        ).format(n=left / bytes_a_day, m=7 * bytes_a_day / 1000000000.0)
+        ).format(n=days, m=7 * bytes_a_day / 1000000000.0)

@@ -4,11 +4,13 @@ If all others show one symptom, the cause is here. They keep their verdicts, but
 so reports and alerts name the cause once.
 """
 
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from statistics import median
 
 from meshpacs.common.ids import SECOND, NodeId
 from meshpacs.common.phrases import phrase
+from meshpacs.common.problem_kinds import ProblemKind, ProblemKinds
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import replace
 from meshpacs.node.core.checks import time_of
@@ -23,35 +25,54 @@ LEAST = 2
 """The members that must agree. With only one, the cause may be at either end."""
 
 
-def mesh_problems(context: NodeContext, split: Groups, own: MemberOutages) -> Iterator[Problem]:
+def mesh_problems(
+    context: NodeContext, split: Groups, own: MemberOutages, kinds: ProblemKinds
+) -> Iterator[Problem]:
     """Report homes that run twice, a split, and this node's own dropouts."""
     names, now_us = context.names(), context.clock.wall()
     for node, duplicate in context.connections.duplicates.found.items():
         if node == context.node:
             where = ", ".join(duplicate.hosts)
-            yield Problem(
+            problem = Problem(
                 Health.DEGRADED,
                 "This home runs twice: a copy of it is in use{where}. Other clinics find the "
                 "images of only one.",
                 "Stop one of the two, import its folder `archive/blobs` at the other one, and "
                 "restart that.",
             ).format(where=where and phrase(" at {where}", where=where))
+            yield from kinds.mark(ProblemKind.RUNS_TWICE, [problem])
         elif node in context.roster.members():  # even while its verdict is an absence
-            yield verdicts.runs_twice(names[node], duplicate.hosts)
+            problem = verdicts.runs_twice(names[node], duplicate.hosts)
+            yield from kinds.mark(ProblemKind.MEMBER, [problem], about=node)
     if split:
-        yield Problem(
+        problem = Problem(
             Health.DEGRADED,
             "The mesh is split into groups without a link between them: {groups}.",
             "It reconnects by itself. If that takes more than two minutes, check the firewalls "
             "between the groups.",
         ).format(groups=" | ".join(", ".join(sorted(names[n] for n in each)) for each in split))
+        yield from kinds.mark(ProblemKind.SPLIT, [problem])
     if since_us := own.unstable_since(now_us):
-        yield Problem(
+        problem = Problem(
             Health.DEGRADED,
             "This node's internet connection keeps dropping out: all other clinics have gone "
             "silent at least {n} times since {time}.",
             "Check this host's network and the router, or ask the internet provider.",
         ).format(n=DROPOUTS, time=time_of(since_us, now_us))
+        yield from kinds.mark(ProblemKind.CONNECTION, [problem])
+
+
+def member_problems(peers: Sequence[PeerView], kinds: ProblemKinds) -> Iterator[Problem]:
+    """Report the verdicts that need attention. A finding that members share has its cause here."""
+    unwell = [peer for peer in peers if peer.finding.level is not Health.FINE]
+    sharing = Counter(peer.finding for peer in unwell)
+    for peer in unwell:
+        if sharing[peer.finding] < LEAST:
+            yield from kinds.mark(ProblemKind.MEMBER, [peer.finding], about=peer.node)
+        elif peer.verdict is Verdict.WRONG_CLOCK:
+            yield from kinds.mark(ProblemKind.CLOCK, [peer.finding])
+        else:
+            yield from kinds.mark(ProblemKind.CONNECTION, [peer.finding])
 
 
 def compared(

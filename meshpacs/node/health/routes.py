@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from meshpacs.common.ids import NodeId
 from meshpacs.node.core.routes import Routes
 from meshpacs.node.core.view_json import Json, Names, member_json, to_json
+from meshpacs.node.health.clinics_health import ClinicsHealth
 from meshpacs.node.health.health_reporter import HealthReporter
 from meshpacs.node.health.history import MeshHistory
 from meshpacs.node.health.notifier import Notifier
@@ -16,6 +17,8 @@ from meshpacs.node.health.views import QueryTraceView
 ROUTES = Routes()
 ROUTES.call("GET /v1/status", "status", StatusReporter.report)
 ROUTES.call("GET /v1/health", "health", HealthReporter.report)
+ROUTES.call("GET /v1/health/all", "clinics", ClinicsHealth.ask)
+ROUTES.call("GET /v1/health/known", "clinics", ClinicsHealth.last_known)
 ROUTES.call("GET /v1/peers/history", "history", MeshHistory.view)
 ROUTES.call("GET /v1/counters", "status", StatusReporter.counters, "counters")
 ROUTES.call("POST /v1/trails/test", "query_path", QueryPath.test)
@@ -28,8 +31,8 @@ async def _peers(status: StatusReporter) -> object:
 
 
 @ROUTES.add("GET /v1/peers/all")
-async def _overlay(status: StatusReporter) -> object:
-    return await status.overlay()
+async def _overlay(status: StatusReporter, clinics: ClinicsHealth) -> object:
+    return to_json(await status.overlay()) | {"health": await clinics.ask()}
 
 
 @ROUTES.add("GET /v1/trails")

@@ -14,6 +14,7 @@ from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import SECOND, Micros, NodeId, short
 from meshpacs.common.members import Member, Role
 from meshpacs.common.phrases import phrase
+from meshpacs.common.problem_kinds import ProblemKind, ProblemKinds
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Component, replace
 from meshpacs.mesh.protocol.effects import Effect
@@ -26,7 +27,7 @@ from meshpacs.node.core.checks import CHECK_S, Report
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.own_addresses import only_loopback, reach
 from meshpacs.node.health.member_monitor import MemberMonitor
-from meshpacs.node.health.mesh_findings import compared, mesh_problems
+from meshpacs.node.health.mesh_findings import compared, member_problems, mesh_problems
 from meshpacs.node.health.overlay import overlay_of
 from meshpacs.node.health.path_monitor import PathMonitor
 from meshpacs.node.health.usual_hours import hours_in_words
@@ -60,6 +61,8 @@ ARCHIVE_S = 12.0
 
 SHOWN_LOSSES = 10
 """Maximum studies with lost instances that `status` names."""
+
+KIND_OF_DISK = {DiskState.LOW: ProblemKind.DISK_FILLING, DiskState.FULL: ProblemKind.DISK_FULL}
 
 
 class StatusReporter(Component):
@@ -118,11 +121,11 @@ class StatusReporter(Component):
         is_shut_out = context.node in state.revoked
         return tuple(views if is_shut_out else compared(views, seen, self._paths.blocked))
 
-    async def mesh_problems(self) -> tuple[Problem, ...]:
+    async def mesh_problems(self, kinds: ProblemKinds | None = None) -> tuple[Problem, ...]:
         """The problems of the mesh that no verdict on another member shows."""
         split = self._paths.split(await self._monitor.observe())
         own = self._monitor.outages.of(self._context.node)
-        return tuple(mesh_problems(self._context, split, own))
+        return tuple(mesh_problems(self._context, split, own, kinds or ProblemKinds()))
 
     async def overlay(self, valid_s: float = 0, wait_s: float = SURVEY_S) -> OverlayView:
         """Ask all members for their neighbours, unless the answers are younger than `valid_s`.
@@ -212,24 +215,26 @@ class StatusReporter(Component):
 
     # ------------------------------------------------------------ this node
 
-    async def report(self, *, for_health: bool = False) -> StatusView:
+    async def report(
+        self, *, for_health: bool = False, kinds: ProblemKinds | None = None
+    ) -> StatusView:
         """Everything that `meshpacs status` shows. Errors are part of the report.
 
         `health` judges missing studies itself. It needs no counts of the archive, which take a
-        while with millions of instances.
+        while with millions of instances. `kinds` collects the kinds of the problems.
         """
-        context = self._context
+        context, kinds = self._context, kinds or ProblemKinds()
         peers = await self.peers()
-        archive, archive_problems = await self._archive(only_losses=for_health)
+        archive, archive_problems = await self._archive(kinds, only_losses=for_health)
         commitments, commitment_problems = await self._commitments()
         own = context.roster.members().get(context.node)
-        problems = [*archive_problems, *commitment_problems]
+        problems = [*archive_problems, *kinds.mark(ProblemKind.COMMITMENT, commitment_problems)]
         # Several members can have one finding.
-        problems += dict.fromkeys((*self._problems(peers), *await self.mesh_problems()))
+        problems += dict.fromkeys((*self._problems(peers, kinds), *await self.mesh_problems(kinds)))
         if not for_health:  # scripts rely on exit code 1 for any absence that was not announced
             closed = (peer.finding for peer in peers if peer.verdict is Verdict.CLOSED)
             problems += (Problem(Health.DEGRADED, each.what, each.mend) for each in closed)
-        problems += await context.checks.run(Report.HEALTH if for_health else Report.STATUS)
+        problems += await context.checks.run(Report.HEALTH if for_health else Report.STATUS, kinds)
         problems.sort(key=lambda problem: -problem.level)
         founder = context.stored_identity.founder
         return StatusView(
@@ -292,11 +297,14 @@ class StatusReporter(Component):
             ),
         )
 
-    async def _archive(self, *, only_losses: bool) -> tuple[ArchiveView, list[Problem]]:
+    async def _archive(
+        self, kinds: ProblemKinds, *, only_losses: bool
+    ) -> tuple[ArchiveView, list[Problem]]:
         archive, torn = self._context.archive, self._context.stored_identity.torn
         until_s = trio.current_time() + ARCHIVE_S
         disk = await self._disk_monitor.check()
         problems = [disk.problem] if disk.problem is not None else []
+        kinds.mark(KIND_OF_DISK.get(disk.state, ProblemKind.DISK), problems)
         counts, check = Counts(0, 0, 0, 0, 0, 0, 0), RereadProgress(0)
         try:
             with trio.move_on_at(until_s) as scope:
@@ -315,8 +323,9 @@ class StatusReporter(Component):
         except MeshError as error:
             if disk.state is not DiskState.MISSING:  # that is the reason
                 problems.append(Problem(Health.BROKEN, error.what, error.mend))
+        kinds.mark(ProblemKind.DISK, problems)
         if counts.losses:
-            problems.append(await self._losses(counts.losses))
+            problems += kinds.mark(ProblemKind.LOST_STUDY, [await self._losses(counts.losses)])
         return ArchiveView(
             patients=counts.patients,
             studies=counts.studies,
@@ -395,7 +404,7 @@ class StatusReporter(Component):
             )
         return view, problems
 
-    def _problems(self, peers: tuple[PeerView, ...]) -> Iterator[Problem]:
+    def _problems(self, peers: tuple[PeerView, ...], kinds: ProblemKinds) -> Iterator[Problem]:
         context = self._context
         why = context.roster.exclusion_reason(context.node)
         if why:
@@ -408,7 +417,14 @@ class StatusReporter(Component):
             yield Problem(
                 Health.BROKEN, context.roster_store.problem.what, context.roster_store.problem.mend
             )
-        config = context.config.view
+        yield from kinds.mark(ProblemKind.CONFIG, self._config_problems())
+        yield from kinds.mark(ProblemKind.ROSTER, self._roster_problems())
+        yield from kinds.mark(ProblemKind.CONNECTION, self._reach_problems(peers))
+        if context.node not in context.roster.state.revoked:
+            yield from member_problems(peers, kinds)
+
+    def _config_problems(self) -> Iterator[Problem]:
+        config = self._context.config.view
         if config.refused:
             yield Problem(
                 Health.DEGRADED, "A change of the configuration was refused: {refused}", config.mend
@@ -419,11 +435,13 @@ class StatusReporter(Component):
                 "The node could not start with the changed settings: {reverted}",
                 "It is running with the previous ones. Change them again, and restart it.",
             ).format(reverted=config.reverted)
+
+    def _roster_problems(self) -> Iterator[Problem]:
         for fork in self._roster().forks:
             yield Problem(
                 Health.DEGRADED, fork, "That founder's key is used in two places, or stolen."
             )
-        duplicates = context.duplicate_names()
+        duplicates = self._context.duplicate_names()
         if duplicates:
             listed = ", ".join(f"{name} ({short(node)})" for node, name in duplicates.items())
             yield Problem(
@@ -431,9 +449,6 @@ class StatusReporter(Component):
                 "Members have the same name: {listed}.",
                 "If one pretends to be another, revoke it; otherwise let one choose another name.",
             ).format(listed=listed)
-        yield from self._reach_problems(peers)
-        if context.node not in context.roster.state.revoked:
-            yield from (peer.finding for peer in peers if peer.finding.level is not Health.FINE)
 
     def _reach_problems(self, peers: tuple[PeerView, ...]) -> Iterator[Problem]:
         """Report that other members cannot connect to this node, as soon as that is certain."""

@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterator, Sequence
 from meshpacs.common.ids import SECOND, Micros, NodeId
 from meshpacs.common.limits import GIB
 from meshpacs.common.phrases import counted, joined, naming, phrase
+from meshpacs.common.problem_kinds import ProblemKind, ProblemKinds
 from meshpacs.common.problems import Health, Problem, ProminentNote
 from meshpacs.mesh.replication.lease_schema import owned_by
 from meshpacs.node.core.checks import day_of
@@ -26,15 +27,23 @@ SHOWN = 10
 
 
 def copy_problems(
-    copies: CopiesView, absent: Collection[NodeId], now_us: Micros, *, alone: bool, settled: bool
+    copies: CopiesView,
+    absent: Collection[NodeId],
+    now_us: Micros,
+    *,
+    alone: bool,
+    settled: bool,
+    kinds: ProblemKinds,
 ) -> Iterator[Problem]:
     """Report problems with the copies.
 
     `absent` are the members that cannot be reached; `alone` says that there is no other member.
     """
     risks = [*missing_studies(copies.lost_studies, copies.lost, copies.missing, copies.incomplete)]
+    kinds.mark(ProblemKind.LOST_STUDY, risks)
     for member in copies.members:
-        risks += _holder_problems(member, now_us, is_absent=member.node in absent)
+        of_holder = _holder_problems(member, now_us, is_absent=member.node in absent)
+        risks += kinds.mark(ProblemKind.HOLDER, of_holder, about=member.node)
     yield from risks
     overdue = any(member.holds and member.absent_hours for member in copies.members)
     if copies.least < 2:

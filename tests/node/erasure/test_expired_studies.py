@@ -5,6 +5,7 @@ import shutil
 import pytest
 
 from meshpacs.common.members import Member
+from meshpacs.common.problem_kinds import ProblemKinds
 from meshpacs.common.structs import replace
 from meshpacs.mesh.signed_notes.study_notes import Act
 from meshpacs.node.erasure import erased_copies, erasure_list, expired_studies
@@ -47,7 +48,9 @@ async def receipts(node, study_uid):
 
 async def problems(node):
     erasures, context = await node.service.erasure_list.open_erasures(), node.context
-    found = erasure_problems(erasures, context.node, (), context.clock.wall(), is_founder=True)
+    found = erasure_problems(
+        erasures, context.node, (), context.clock.wall(), is_founder=True, kinds=ProblemKinds()
+    )
     return " ".join(each.what for each in found)
 
 

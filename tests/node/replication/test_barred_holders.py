@@ -2,6 +2,7 @@
 
 import pytest
 
+from meshpacs.common.problem_kinds import ProblemKinds
 from meshpacs.node.additions import Additions
 from meshpacs.node.replication.checks import copy_problems
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
@@ -61,5 +62,5 @@ async def test_a_study_is_not_counted_as_own_because_of_an_addition(tmp_path):
         view = await south.service.copies.overview()
         assert (view.studies, view.foreign) == (1, 1)
         assert await counts(south, "additions") == {"Hub": 1, "North": 1}
-        problems = copy_problems(view, (), 0, alone=False, settled=False)
+        problems = copy_problems(view, (), 0, alone=False, settled=False, kinds=ProblemKinds())
         assert not [e for e in problems if "this clinic's" in e.what or "bars" in e.what]

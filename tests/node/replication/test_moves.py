@@ -7,6 +7,7 @@ import pytest
 import trio
 
 from meshpacs.common.limits import GIB
+from meshpacs.common.problem_kinds import ProblemKinds
 from meshpacs.mesh.replication.presence import ALWAYS
 from meshpacs.node.replication import copy_maker, leased_copy_eviction
 from meshpacs.node.replication.checks import copy_problems
@@ -39,7 +40,9 @@ def leased_years(node):
 
 async def reach_note(node):
     view = await node.copying.overview()
-    notes = copy_problems(view, (), NOW * 1_000_000, alone=False, settled=True)
+    notes = copy_problems(
+        view, (), NOW * 1_000_000, alone=False, settled=True, kinds=ProblemKinds()
+    )
     (note,) = [each for each in notes if "always-on" in each.what]
     return note
 

@@ -12,6 +12,7 @@ import trio
 from meshpacs.common import limits
 from meshpacs.common.disk import remove_file
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.problem_kinds import ProblemKind
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Component, Frozen
 from meshpacs.common.workers import Worker
@@ -57,7 +58,7 @@ class GdtFolder(Component):
         self.worker = Worker(
             "gdt_folder", self._look, LOOK_S, retry_s=(LOOK_S, 5.0), own_event="gdt_folder_failed"
         )
-        self._node.context.checks.add(Report.HEALTH, self._problems)
+        self._node.context.checks.add(Report.HEALTH, self._problems, kind=ProblemKind.ORDERS)
 
     def _problems(self) -> list[Problem]:
         fault = self.worker.fault

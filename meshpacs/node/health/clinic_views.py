@@ -1,0 +1,74 @@
+"""The result of `meshpacs health --all`."""
+
+from enum import StrEnum
+
+from meshpacs.common.ids import Micros, NodeId
+from meshpacs.common.problems import Health, Problem
+from meshpacs.common.structs import Frozen
+
+
+class ReportState(StrEnum):
+    """Whether a clinic's present health is known, or why it is not."""
+
+    CURRENT = "current"
+    OFF = "off"
+    """The clinic is closed, away or shut down."""
+    SILENT = "silent"
+    REFUSED = "refused"
+    OLDER = "older"
+    """The clinic's release sends no health reports."""
+    PENDING = "pending"
+    """The clinic has not been asked yet, or has not finished its first assessment."""
+
+
+class KindView(Frozen):
+    """A kind of problem that a clinic has."""
+
+    kind: str
+    """A `ProblemKind` in lower case, or `code_N` for one of a newer release."""
+    label: str
+    """The kind in a few words, for users."""
+    level: Health
+
+
+class ClinicView(Frozen, kw_only=True):
+    """One clinic's health. The fields from `last_level` on are those of its last report."""
+
+    node: NodeId
+    name: str
+    version: str
+    state: ReportState
+    summary: str
+    """The level in words, or why it is unknown."""
+    level: Health | None = None
+    """None, for unknown, unless the state is `CURRENT`."""
+    last_level: Health | None = None
+    """None if there is no report."""
+    reported_us: Micros = 0
+    kinds: tuple[KindView, ...] = ()
+    """The clinic's own problems, the worst first; not those that it sees at other clinics."""
+    disk_free_bytes: int | None = None
+    disk_full_us: Micros = 0
+    """When the disk is expected to be full; 0 if it is not filling."""
+    backup_us: Micros = 0
+    """When the last good backup was made; 0 for never."""
+    only_there: int | None = None
+    """Studies without a copy at another clinic; None if replication is off there."""
+    last_image_us: Micros = 0
+
+
+class ClinicsView(Frozen, kw_only=True):
+    """The health of all clinics."""
+
+    level: Health
+    """The worst level of all known problems."""
+    complete: bool
+    """Whether each clinic has a current report, or is off and has left one."""
+    clinics: tuple[ClinicView, ...]
+    """This clinic, then the others by name."""
+    own_troubles: tuple[Problem, ...]
+    """The problems of this node's own `health`."""
+    troubles: tuple[Problem, ...]
+    """The further problems that other clinics report, one for each clinic and kind."""
+    notes: tuple[Problem, ...]
+    """Why clinics are unknown, with remedies."""
