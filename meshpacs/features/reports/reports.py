@@ -1,6 +1,7 @@
 """`Reports`: lists, drafts, signs and receives the reports of a study."""
 
-from collections.abc import Collection, Sequence
+from collections.abc import AsyncIterator, Collection, Sequence
+from contextlib import asynccontextmanager, suppress
 from hashlib import sha256
 from itertools import zip_longest
 
@@ -8,7 +9,7 @@ import trio
 
 from meshpacs.common.acting_user import acting_user
 from meshpacs.common.clock import wall_us
-from meshpacs.common.errors import LocalFault, Unavailable
+from meshpacs.common.errors import LocalFault, MeshError, Unavailable
 from meshpacs.common.ids import SECOND, NodeId
 from meshpacs.common.structs import Component, replace
 from meshpacs.dataset.attributes import (
@@ -49,12 +50,13 @@ from meshpacs.node.outgoing.gate import Gate, LocalUser, Withheld
 from meshpacs.node.outgoing.retrievals import Retrievals
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.patients.patients import check_one_patient
+from meshpacs.node.readers.patient_naming import PatientNaming, without_names
 from meshpacs.node.search.finder import PATIENT_WAIT_S, Finder
 from meshpacs.node.search.match_pages import all_matches
 from meshpacs.query.coverage import NO_IMAGES, NOT_READ, NOTES, REPORT_MODALITIES, coverage_of
 from meshpacs.query.delivery import is_uid
 from meshpacs.query.merge import Match
-from meshpacs.query.query import Query
+from meshpacs.query.query import Query, Status
 
 DELIVERY_S = 3.0
 """Seconds that a signer waits for the study's owner. Delivery then goes on in the background."""
@@ -69,6 +71,7 @@ class Reports(Component):
     _attachments: Attachments
     _audit: AuditLog
     _decisions: NodeDecisions
+    _naming: PatientNaming
 
     def __post_init__(self) -> None:
         self._context = self._finder.context
@@ -156,7 +159,7 @@ class Reports(Component):
         key_views = tuple(view for _, view in shown) if any(key_views) else ()
         check_size(text, key_images, key_views)
         uid = uid_from(ascii((context.node, study_uid, key, signer, text, key_images, *key_views)))
-        async with self._signing:
+        async with self._signing, self._unnamed(study_uid):
             earlier = {each.uid: each for each in await self.of_study(study_uid)}
             if uid in earlier:
                 return earlier[uid]
@@ -201,6 +204,34 @@ class Reports(Component):
                 await self.store.sign(report, acting_user().name, origin)
         self._audit.note(Event.IMPORTED, study_uid, detail=SIGNED)
         return await (self._archived.get(study_uid, uid) if is_ours else self._submitted(report))
+
+    @asynccontextmanager
+    async def _unnamed(self, study_uid: str) -> AsyncIterator[None]:
+        """Keep the patient's name out of the queries for a signature.
+
+        Only if an owner has missed the search that named her is the name repeated, once. That
+        owner would otherwise hide its newer images and reports, and refuse this one.
+        """
+        query = Query(Level.STUDY, ((STUDY_INSTANCE_UID, (study_uid,)),))
+        if self._naming.is_needed and is_uid(study_uid) and await self._lacks_grant(study_uid):
+            await self._finder.find_quickly(query)
+        with without_names():
+            yield
+
+    async def _lacks_grant(self, study_uid: str) -> bool:
+        """Whether nobody shows a study without a name, or an owner answers without showing it."""
+        if study_uid in await self._finder.restricted():
+            return False
+        query = Query(Level.STUDY, ((STUDY_INSTANCE_UID, (study_uid,)),), named=())
+        found = await self._finder.find_quickly(query)
+        if not (holders := {node for each in found.matches for node in each.holders}):
+            return True
+        with without_names(), suppress(MeshError):  # signing reports the error
+            await self._attachments.learn_owners(study_uid)
+        origins = await self._context.executor.read(self._ownership.origins, study_uid)
+        others = {*map(self._ownership.owner_of, origins)} - holders
+        asked = found.report.asked if found.report else ()
+        return any(each.node in others and each.status is Status.ANSWERED for each in asked)
 
     async def _unchanged(self, study_uid: str, digest: str) -> Sequence[Match]:
         """A study's instances. Raises `LocalFault` unless they are those of the digest."""

@@ -32,4 +32,5 @@ def set_up(node: NodeService, attachments: Attachments) -> Reports:
         attachments,
         node.audit,
         node.decisions,
+        node.naming,
     )

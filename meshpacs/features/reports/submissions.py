@@ -35,6 +35,7 @@ from meshpacs.node.outgoing.gate import Gate, OtherMember, Withheld
 from meshpacs.node.outgoing.retrievals import Retrievals
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.readers.access import ReadAccess
+from meshpacs.node.readers.patient_naming import without_names
 from meshpacs.node.signed_notes.exchange import NoteExchange
 from meshpacs.query.coverage import is_coverage
 from meshpacs.query.delivery import is_uid
@@ -137,7 +138,7 @@ class Submissions(Component):
 
     async def _fetch(self, report: ReportView) -> None:
         """Fetch the stored report, so that it can be read here while its owner is off."""
-        with trio.move_on_after(ANSWER_S), suppress(MeshError):
+        with trio.move_on_after(ANSWER_S), suppress(MeshError), without_names():
             wanted = frozenset({report.uid})
             async with self._retrievals.retrieve(report.study_uid, instances=wanted) as instances:
                 async for _ in instances:

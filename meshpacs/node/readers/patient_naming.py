@@ -2,12 +2,13 @@
 
 The search of a user or an AE names the patient whose Patient ID or study it asks for, if this
 clinic owns a study of that patient or has scheduled one. Any query for another clinic's study
-repeats the name by which that was found, for holders that were off or have restarted. If no owner
-limits this clinic, no name is added to any query.
+repeats the name by which that was found, for holders that were off or have restarted, except
+within `without_names`. If no owner limits this clinic, no name is added to any query.
 """
 
-from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 
 from meshpacs.archive.index.reader_filter import IndexedPatient
 from meshpacs.common.cache import Cache
@@ -39,6 +40,18 @@ from meshpacs.query.query import NamedPatient, Query, ReaderLimits, Row
 
 AUTOMATIC_SHARE = 0.8
 """The share of the daily limit that automatic naming may use. The rest is for typed names."""
+
+_adds_names: ContextVar[bool] = ContextVar("adds_names", default=True)
+
+
+@contextmanager
+def without_names() -> Iterator[None]:
+    """Add no name to the queries of the current task, or of the retrievals that it starts."""
+    token = _adds_names.set(False)
+    try:
+        yield
+    finally:
+        _adds_names.reset(token)
 
 
 class PatientNaming(Component):
@@ -74,7 +87,7 @@ class PatientNaming(Component):
         if not await self._access.name(node, named):
             named = ()
         is_named = bool(named)
-        if not named and query.named is None:
+        if not named and query.named is None and _adds_names.get():
             named, is_named = await self._implied(query, names_patient=names_patient)
         named = tuple(dict.fromkeys(named))[:MAX_NAMED_PATIENTS]
         is_named = is_named and not all(is_abbreviated(each.name) for each in named)

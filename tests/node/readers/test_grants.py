@@ -20,6 +20,7 @@ from tests.node.readers.practices import (
     ANNA,
     OTTO,
     STUDY,
+    Practices,
     image,
     listed,
     practices,
@@ -215,3 +216,39 @@ async def test_each_search_for_a_patient_names_her_and_no_form_does(three, tmp_p
             names.clear()
             await way(argument)
             assert names, argument
+
+
+@pytest.mark.parametrize("has_copy", [False, True])
+@pytest.mark.parametrize("owner", ["on", "off for the signature", "off for the search"])
+async def test_signing_repeats_a_name_only_if_the_owner_has_missed_it(
+    three, monkeypatch, owner, has_copy
+):
+    west, sued, names = three.west, three.sued, []
+    await west.service.reports.sign(STUDY, "Normal.", signer="Eva")
+
+    async def start_owner():
+        await start_holder(Practices(west=three.nord, nord=west, sued=sued))
+
+    if owner == "off for the search":
+        await west.stop()
+    await search(sued, *ANNA)
+    if has_copy:
+        await sued.fetch(STUDY)
+    if owner == "off for the search":
+        await start_owner()
+    elif owner == "off for the signature":
+        await west.stop()
+    send = sued.context.engine_driver.ask
+
+    async def noting(pending, *more):
+        names.extend(pending.for_members.named or ())
+        await send(pending, *more)
+
+    monkeypatch.setattr(sued.context.engine_driver, "ask", noting)
+    report = await sued.service.reports.sign(STUDY, "A cyst.", signer="Dora")
+    if not west.running:
+        await start_owner()
+    await sued.service.reports.submissions.worker.catch_up()
+    for node in (west, sued):
+        assert report.uid in {each.uid for each in await node.service.reports.stored(STUDY)}
+    assert len(names) == (1 if owner == "off for the search" else 0)
