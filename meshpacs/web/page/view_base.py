@@ -275,6 +275,19 @@ def caller_of(request: Request) -> Caller:
     return caller
 
 
+class Unsearched(Frozen):
+    """Why studies may have been skipped on the way to the next unread one, as sentences."""
+
+    reasons: tuple[str, ...]
+
+
+def unsearched_in(request: Request) -> tuple[str, ...]:
+    """The reasons of the `Unsearched` that the address names, if the session has it."""
+    session = caller_of(request).session
+    kept = session.kept(request.query_params.get("unsearched", "")) if session else None
+    return kept.reasons if isinstance(kept, Unsearched) else ()
+
+
 def session_of(caller: Caller) -> Session:
     """The session of a user.
 

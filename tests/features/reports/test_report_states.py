@@ -9,6 +9,7 @@ import pytest
 
 from meshpacs.features.reports.versions import Lineage
 from meshpacs.features.reports.views import DraftView, ReportStatus, ReportView
+from meshpacs.node.search import sorted_page
 from tests.dataset.small_files import instance
 from tests.dicom.scp.test_mpps import today
 from tests.features.reports.test_reports import PDF
@@ -164,3 +165,36 @@ async def test_the_next_study_is_the_following_unread_one_of_the_last_list(two, 
         await nord.service.reports.sign(signed, "Normal", signer="Eva")
         address = (await person.get(f"/images/{signed}/next")).headers["location"]
         assert address.startswith(f"/images/{following}#" if following else "/studies?")
+
+
+async def after_signing(node, person, study):
+    """The path that *Sign and next* opens, and the reasons why it may have skipped studies."""
+    await node.service.reports.sign(study, "Normal", signer="Eva")
+    address = (await person.get(f"/images/{study}/next")).headers["location"].partition("#")[0]
+    page = (await person.get(address)).body.decode()
+    return address.partition("?")[0], "".join(re.findall("been skipped.</b> <span>(.*?)<", page))
+
+
+async def test_the_view_after_signing_names_a_silent_member(two, tmp_path):
+    (nord, sued), person = two, await browser(two[0].service, tmp_path / "web")
+    await nord.take_in(tmp_path / "more", {"1": image(1, study="1.2")})
+    await sued.take_in(tmp_path / "other", {"1": image(1, study="1.3")})
+    await sued.stop()
+    for signed, following in ("1.1", "/images/1.2"), ("1.2", "/studies"):
+        path, reasons = await after_signing(nord, person, signed)
+        assert (path, "Sued" in reasons) == (following, True)
+
+
+async def test_a_member_that_lags_behind_a_withheld_study_catches_up_or_is_named(
+    two, tmp_path, monkeypatch
+):
+    (nord, sued), person = two, await browser(two[0].service, tmp_path / "web")
+    await nord.take_in(tmp_path / "own", {"1": file("1.3", "99", ANNA, today())})
+    await nord.service.restrictions.restrict("99")
+    others = {uid: file(uid, "S1", ANNA, today()) for uid in ("1.2", "1.4", "1.5", "1.6")}
+    await sued.take_in(tmp_path / "other", others)
+    monkeypatch.setattr(sorted_page, "MOST_COUNT", 2)
+    assert await after_signing(nord, person, "1.3") == ("/images/1.2", "")
+    monkeypatch.setattr(sorted_page, "CATCH_UP_ROUNDS", 0)
+    _, reasons = await after_signing(nord, person, "1.3")
+    assert reasons.startswith("Sued has sent only some")

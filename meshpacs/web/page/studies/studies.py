@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from functools import cached_property
 from typing import Any
-from urllib.parse import quote
+from urllib.parse import quote, urlencode
 
 import msgspec
 import trio
@@ -42,6 +42,7 @@ from meshpacs.web.page.studies.study_filters import (
 from meshpacs.web.page.study_rows import study_row
 from meshpacs.web.page.texts import Texts
 from meshpacs.web.page.view_base import (
+    Unsearched,
     Views,
     caller_of,
     get,
@@ -50,6 +51,7 @@ from meshpacs.web.page.view_base import (
     redirect,
     session_of,
     texts_of,
+    unsearched_in,
 )
 from meshpacs.web.page.viewer.images import check_uid
 from meshpacs.web.users import UserRole
@@ -176,6 +178,7 @@ class Studies(Views):
             modalities=([X_RAY, *usual], sorted(others)),
             columns=COLUMNS,
             fault=fault,
+            unsearched=unsearched_in(request),
             kept_filters=await self._kept_filters(request),
             kept_searches=node.kept_searches.views(caller.name),
             can_keep=search.filters != Filters(),
@@ -221,19 +224,40 @@ class Studies(Views):
 
     @get("/images/{study}/next")
     async def next_unread(self, request: Request) -> Response:
-        """Open the unread study that follows a study in the user's last list, or else its first."""
+        """Open the unread study that follows a study in the user's last list, or else its first.
+
+        The view that follows names the members whose studies may have been skipped.
+        """
         study, node = check_uid(request.path_params["study"]), self._node
         search = self._search(request, LAST_LIST)
         unread = replace(search, filters=replace(search.filters, report=ReportState.UNREAD))
         query = Query(Level.STUDY, ((STUDY_INSTANCE_UID, (study,)),))
         here = (await node.finder.find_quickly(query, local_only=True)).matches
+        uid, missing = "", dict[NodeId, MemberAnswer]()
         for after in (*(position_of(each.record, search.order) for each in here[:1]), None):
-            if uid := await self._first_unread(unread, after):
-                return redirect(request, f"/images/{quote(uid, safe='')}#report")
-        return _show(request, replace(search, pages=()))
+            uid, gaps = await self._first_unread(unread, after)
+            missing |= {each.node: each for each in gaps}
+            if uid:
+                break
+        kept: dict[str, object] = {} if uid else {"search": replace(search, pages=())}
+        if missing:
+            reasons = (_reason(texts_of(request), each, node.names()) for each in missing.values())
+            kept["unsearched"] = Unsearched(tuple(reasons))
+        names = {key: session_of(caller_of(request)).keep(value) for key, value in kept.items()}
+        suffix = f"?{urlencode(names)}" if names else ""
+        if uid:
+            return redirect(request, f"/images/{quote(uid, safe='')}{suffix}#report")
+        return redirect(request, f"/studies{suffix}")
 
-    async def _first_unread(self, search: Search, after: Position | None) -> str:
-        """The UID of a search's first unread study after a position; empty if there is none."""
+    async def _first_unread(
+        self, search: Search, after: Position | None
+    ) -> tuple[str, list[MemberAnswer]]:
+        """The UID of a search's first unread study after a position; empty if there is none.
+
+        Also returns the members of which studies may be missing on any page up to there.
+        """
+        missing: list[MemberAnswer] = []
+        passed = [*search.pages]
         node, found = self._node, FoundStudies((), after)
         states = await ReportStates.read(node, node.reports.store, ReportState.UNREAD)
         typed, restricted = states.narrowed(search.read()), await node.gate.withheld(LinkVisitor())
@@ -247,11 +271,13 @@ class Studies(Views):
             if search.filters.here:
                 found = await search_own_archive(node.finder, typed, order)
             else:
-                await search_all_clinics(node.finder, typed, keep, order, search.pages)
+                await search_all_clinics(node.finder, typed, keep, order, passed)
+            missing += found.missing
             found, _states = await states.filtered(await states.confirmed(found, restricted))
             if found.matches or not found.next:
                 break
-        return study_uid_of(found.matches[0]) if found.matches else ""
+            passed.append(found.next)
+        return (study_uid_of(found.matches[0]) if found.matches else ""), missing
 
     async def _kept_filters(self, request: Request) -> dict[str, Filters]:
         file = self._node.context.home.filters_file

@@ -35,7 +35,15 @@ from meshpacs.query.query import Query
 from meshpacs.web.admin_json import EventStream
 from meshpacs.web.page.study_rows import issuer_name
 from meshpacs.web.page.texts import Texts
-from meshpacs.web.page.view_base import HEADERS, PageWriter, Views, get, post, texts_of
+from meshpacs.web.page.view_base import (
+    HEADERS,
+    PageWriter,
+    Views,
+    get,
+    post,
+    texts_of,
+    unsearched_in,
+)
 from meshpacs.web.page.viewer.annotations import MOST_STATES, STATE_CLASSES, read_states
 from meshpacs.web.page.viewer.early_listing import EarlyListings
 from meshpacs.web.page.viewer.stacks import SOP_CLASS, Kind, Stack, arrange, main_stack, text
@@ -93,6 +101,7 @@ class Images(Views):
             studies=studies,
             revision=self._node.revision.now(),
             has_question=self._node.questions.has_about(studies[0]),
+            unsearched=unsearched_in(request),
         )
 
     @post("/images/{study}/prepare")
