@@ -17,7 +17,7 @@ from typing import BinaryIO
 
 from meshpacs.archive.erased_instances import FETCHED, OWN
 from meshpacs.archive.files.blob_store import BlobName, BlobStore
-from meshpacs.archive.index.reader import losses, not_done
+from meshpacs.archive.index.reader import find_content, losses, not_done
 from meshpacs.archive.s3.bucket import Bucket, object_id
 from meshpacs.archive.s3.encryption import BucketKey
 from meshpacs.archive.s3.home_files import S3HomeFiles
@@ -401,7 +401,17 @@ class _Backup(Component):
     ) -> dict[BlobName, MeshError]:
         """Copy the images that the backup lacks; returns those that cannot be read, and why."""
         unreadable: dict[BlobName, MeshError] = {}
-        new = {n: path for n, path in hidden.items() if not self._target.has_hidden(n, path)}
+
+        def is_only_hidden(name: BlobName) -> bool:
+            """An image that was sent again has another file, whose size the index expects."""
+            found = find_content(index, name.root, name.transfer_syntax)
+            return found is None or found.name != name or is_in_bucket(index, name)
+
+        new = {
+            n: path
+            for n, path in hidden.items()
+            if is_only_hidden(n) and not self._target.has_hidden(n, path)
+        }
 
         def wanted() -> Iterator[BlobName]:
             for name in lacking(self._images, index):
