@@ -25,8 +25,9 @@ from meshpacs.archive.files.blob_store import COPY_BYTES, BlobName
 from meshpacs.archive.index.database import IndexTransaction
 from meshpacs.archive.index.instance_header import header_of, unpack
 from meshpacs.archive.index.reader import is_uploaded
-from meshpacs.archive.index.returned_instances import Returned, returned_studies
+from meshpacs.archive.index.returned_instances import Returned, recover_returned, returned_studies
 from meshpacs.archive.index.writer import add_row, choose_study_attributes
+from meshpacs.archive.versions.comparison import senders
 from meshpacs.archive.writers.instance_writer import InstanceWriter
 from meshpacs.common import disk
 from meshpacs.common.clock import wall_us
@@ -130,8 +131,12 @@ class ErasedInstances:
         Instances received afterwards are new, whatever the clock says, and even if the archive
         still has them because another member lists them. Call this before the erasure is signed. If
         the index may be older than the erasure, call it later and pass the time of the erasure as
-        `at_us`.
+        `at_us`. The instances that have arrived since then count as returned.
         """
+        with self._storage.index.reading() as con:
+            if at_us is not None and knows_erasure(con, study_uid, version):
+                return
+        sent_by = {} if at_us is None else senders(self._storage, study_uid)
 
         def note(tx: IndexTransaction) -> None:
             con, now = tx.con, wall_us()
@@ -155,11 +160,9 @@ class ErasedInstances:
                 f" AND sop_uid IN (SELECT sop_uid FROM instances {of_study})",
                 (study_uid, now),
             )
+            recover_returned(con, sent_by)
 
-        with self._storage.index.reading() as con:
-            is_known = knows_erasure(con, study_uid, version)
-        if at_us is None or not is_known:
-            self._storage.index.write(note)
+        self._storage.index.write(note)
 
     def returned(self) -> dict[str, list[Returned]]:
         """The instances that were received again, by study. Any thread may call this."""

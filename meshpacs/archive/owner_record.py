@@ -6,6 +6,7 @@ A rebuilt index gets them back from here, as the files of the images do not have
 |---|---|
 | `manifests` | those of the visible studies; `hidden/` has those of erased ones |
 | `receipts` | instances whose folder, `blobs/` or `fetched/`, is wrong about their receipt here |
+| `returned_instances` | all: who has sent an erased instance again, and whether it is kept |
 
 Triggers note which rows change, and these are copied as soon as the index has them durably. A new
 instance changes none. A comparison after each start copies what a crash, a restore or an older
@@ -43,6 +44,9 @@ CREATE TABLE IF NOT EXISTS receipts (
     erased,  -- received before this node has erased the study; here for another owner
     PRIMARY KEY (sop_uid, root)
 ) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS returned_instances (
+    sop_uid PRIMARY KEY, study_uid, came_from, at_us, is_unchanged, is_kept
+) WITHOUT ROWID;
 COMMIT;
 """
 
@@ -79,6 +83,10 @@ TABLES = {
         ),
         "instances", 2_000,
     ),
+    "returned_instances": _Table(
+        "sop_uid", "at_us, is_kept", "SELECT * FROM returned_instances",
+        "returned_instances", 2_000,
+    ),
 }  # fmt: skip
 
 _IS_HERE = "{row}.study_uid IN (SELECT study_uid FROM studies)"
@@ -94,6 +102,10 @@ TRIGGERS = (
     *((f"INSERT ON {table}", "receipts", _HAS_RECEIPT) for table in VERSIONS),
     *((f"DELETE ON {table}", "receipts", _HAS_RECEIPT) for table in VERSIONS),
     *((f"UPDATE OF own, content, arrived_us ON {table}", "receipts", "1") for table in VERSIONS),
+    *(
+        (f"{act} ON returned_instances", "returned_instances", "1")
+        for act in ("INSERT", "UPDATE", "DELETE")
+    ),
 )
 """Changes of the index, the table of the record that they affect, and on which condition."""
 
@@ -148,6 +160,11 @@ class OwnerRecord:
                     " AND content IN (SELECT content FROM contents WHERE root = ?2)",
                     self._rows("SELECT * FROM receipts"),
                 )
+            tx.con.executemany(
+                "INSERT OR REPLACE INTO returned_instances"
+                " SELECT ?1, ?2, ?3, ?4, ?5, ?6 FROM instances WHERE sop_uid = ?1",
+                self._rows("SELECT * FROM returned_instances"),
+            )
             for study_uid, *manifest in self._rows("SELECT * FROM manifests"):
                 # With its manifest, a study that was lost would count as deleted by a user.
                 query = "SELECT 1 FROM studies WHERE study_uid = ?"
@@ -248,5 +265,6 @@ def _copy_rows(index: sqlite3.Connection, record: sqlite3.Connection, name: str,
     table = TABLES[name]
     rows = index.execute(f"SELECT * FROM ({table.source}) WHERE {table.key} = ?", (key,)).fetchall()  # noqa: S608
     before = record.execute(f"DELETE FROM {name} WHERE {table.key} = ?", (key,)).rowcount  # noqa: S608
-    record.executemany(f"INSERT OR REPLACE INTO {name} VALUES (?, ?, ?, ?)", rows)  # noqa: S608
+    for row in rows:
+        record.execute(f"INSERT OR REPLACE INTO {name} VALUES ({','.join('?' * len(row))})", row)  # noqa: S608
     return len(rows) < before

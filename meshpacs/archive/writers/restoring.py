@@ -13,6 +13,7 @@ from meshpacs.archive.context import Storage
 from meshpacs.archive.files.blob_store import COPY_BYTES, BlobName, RemoteBlob
 from meshpacs.archive.index.database import IndexTransaction
 from meshpacs.archive.index.reader import find_content, image_of
+from meshpacs.archive.index.returned_instances import recover_returned
 from meshpacs.archive.index.writer import StoreOutcome, add_content, add_row
 from meshpacs.archive.unreadable import ContentKey
 from meshpacs.archive.versions.reindexing import reindex_study
@@ -38,6 +39,7 @@ class SavedInstance(Frozen):
     number: int = 0
     """The content's row. Of two versions the newer has the higher one."""
     came_from: str = ""
+    """The sender of an inactive version, or of an instance that has returned after an erasure."""
 
 
 class SavedCorrection(NamedTuple):
@@ -174,6 +176,8 @@ def _add(
             f"UPDATE {table} SET arrived_us = ? WHERE sop_uid = ? AND content = ?",  # noqa: S608
             (saved.arrived_us, header.sop_uid, content),
         )
+        if outcome is StoreOutcome.STORED and saved.active and saved.came_from:
+            recover_returned(tx.con, {header.sop_uid: saved.came_from})
         if saved.settled and outcome is StoreOutcome.CONFLICT:
             tx.con.execute(
                 "INSERT OR IGNORE INTO settled VALUES (?, ?, 0)", (header.sop_uid, saved.name.root)

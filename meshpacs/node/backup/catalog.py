@@ -247,16 +247,25 @@ class Catalog(Component):
         if self.index is None:
             return
         rows = self.index.execute(
-            "SELECT root, transfer_syntax, fetched, sop_uid, own, arrived_us, 1, 0, content, ''"
+            "SELECT root, transfer_syntax, fetched, sop_uid, own, arrived_us, 1, 0, content"
             " FROM studies JOIN series USING (study) JOIN instances USING (series)"
             " JOIN contents USING (content) WHERE study_uid = ?",
             (uid,),
         )
         erasure = self.decisions.erasure(uid, self.decisions.node)
-        for instance in (*map(_instance, rows), *self._inactive[0].get(uid, ())):
+        active = (_instance((*row, self._returned_by.get(row[3], ""))) for row in rows)
+        for instance in (*active, *self._inactive[0].get(uid, ())):
             # An instance older than the erasure is here only because it was not hidden yet.
             is_newer = instance.arrived_us >= erasure.at_s * SECOND
             yield SavedImage(instance, erasure.version if is_newer else 0)
+
+    @cached_property
+    def _returned_by(self) -> dict[str, str]:
+        """The senders of the instances that have returned after an erasure, by SOP Instance UID."""
+        query = "SELECT 1 FROM sqlite_master WHERE name = 'returned_instances'"
+        if self.index is None or not self.index.execute(query).fetchone():  # up to release 0.5.0
+            return {}
+        return dict(self.index.execute("SELECT sop_uid, came_from FROM returned_instances"))
 
     @cached_property
     def _inactive(self) -> tuple[dict[str, list[SavedInstance]], dict[Key, str]]:

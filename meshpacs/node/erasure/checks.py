@@ -121,7 +121,8 @@ def returned_studies(erasures: Sequence[ErasureView]) -> Iterator[Problem]:
     unwanted, corrected = Counter[str](), Counter[str]()
     for erasure in erasures:
         if (returned := erasure.returned) and not returned.kept:
-            is_expected = erasure.reason in CORRECTABLE and not returned.unchanged
+            is_changed = not (returned.unchanged or returned.uncompared)
+            is_expected = erasure.reason in CORRECTABLE and is_changed
             (corrected if is_expected else unwanted).update(returned.senders)
     remedy = phrase(
         "`meshpacs erase --list` names them. Erase each again, or accept it with `meshpacs erase "

@@ -116,7 +116,10 @@ class ErasedCopies(Component):
         erasures, digest = self._store.table.notes.erasures, self._store.digest
 
         def shows_erased() -> bool:
-            return any(erasures(digest(uid)) and self._shows_unlisted(uid) for uid in study_uids)
+            erased = [uid for uid in study_uids if erasures(digest(uid))]
+            for uid in erased:
+                self._note_own_erasure(uid)
+            return any(map(self._shows_unlisted, erased))
 
         if not study_uids or not self._store.table.count((*WITHDRAWALS, Act.BATCH)):
             return
@@ -270,9 +273,7 @@ class ErasedCopies(Component):
         for stage, staged_uid, opened_us in archive.hidden.stages():
             if staged_uid == study_uid and opened_us < erased_us:
                 archive.discard(stage)
-        own = self._store.table.notes.erased(digest, self._context.node) or Erasure()
-        if own.version:  # the index may be older than the erasure
-            archive.hidden.note_erasure(study_uid, own.version, own.at_s * SECOND)
+        own = self._note_own_erasure(study_uid)
         kept = {(entry.sop_uid, entry.root) for entry in (*self._listed(study_uid), *spared)}
         whole = any(not parts_of(each.note) for each in erasures)
         parts = Erasure(parts=frozenset(part for each in erasures for part in parts_of(each.note)))
@@ -297,6 +298,14 @@ class ErasedCopies(Component):
         if added := added - {sop_uid for sop_uid, _ in kept}:  # and their other versions
             count += archive.hidden.hide(study_uid, name, lambda sop_uid, _: sop_uid in added)
         return patient, count
+
+    def _note_own_erasure(self, study_uid: str) -> Erasure:
+        """Return this node's erasure of a study, and note it in a restored or rebuilt index."""
+        digest = self._store.digest(study_uid)
+        own = self._store.table.notes.erased(digest, self._context.node) or Erasure()
+        if own.version:
+            self._context.archive.hidden.note_erasure(study_uid, own.version, own.at_s * SECOND)
+        return own
 
     def _listed(self, study_uid: str) -> list[InstanceEntry]:
         """The instances that valid manifests list. Runs in a worker thread."""

@@ -10,6 +10,7 @@ from meshpacs.archive.index.returned_instances import Returned
 from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import SECOND, Digest, NodeId
 from meshpacs.common.limits import MAX_LISTED_ERASURES
+from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Component, replace
 from meshpacs.mesh.signed_notes import batches
 from meshpacs.mesh.signed_notes.erasure_steps import OWN_PART, delete_s
@@ -224,9 +225,10 @@ def _returned_view(groups: Collection[Returned]) -> ReturnedView:
     return ReturnedView(
         instances=sum(each.instances for each in groups),
         unchanged=sum(each.instances for each in groups if each.is_unchanged),
-        senders=tuple(sorted({each.sender for each in groups})),
+        senders=tuple(sorted({each.sender or phrase("an unknown sender") for each in groups})),
         at_us=max(each.last_us for each in groups),
         kept=any(each.is_kept for each in groups) and not is_reopened,
+        uncompared=sum(each.instances for each in groups if each.is_uncompared),
     )
 
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from meshpacs.common.phrases import counted, naming, phrase
+from meshpacs.common.phrases import counted, joined, naming, phrase
 from meshpacs.node.core.view_json import member_json
 from meshpacs.node.erasure.views import EraseView, ErasureView, Laboratories, TracesView
 
@@ -44,9 +44,9 @@ def erasure_findings(view: ErasureView, day: str) -> Iterator[str]:
         yield phrase(
             "The study is visible again: since the erasure, {names} has sent {instances} "
             "({n} unchanged).",
-            names=", ".join(returned.senders),
+            names=joined(*returned.senders, by=", "),
             instances=counted(returned.instances, "instance", "instances"),
-            n=returned.unchanged,
+            n=phrase("an unknown number") if returned.uncompared else returned.unchanged,
         )
         if returned.kept:
             yield phrase("This clinic has decided to keep it.")

@@ -88,6 +88,8 @@ class ReturnedView(Frozen):
     """When the last one arrived."""
     kept: bool
     """Whether a user has decided that they stay."""
+    uncompared: int = 0
+    """The number of instances of which it is no longer known whether they are unchanged."""
 
 
 class ErasureView(Frozen):

@@ -6,7 +6,9 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.common.problems import Health
 from meshpacs.web.users import UserRole
 from tests.dataset.small_files import CT, EXPLICIT, dataset, instance
+from tests.node.backup.test_backup import lose_and_restore, replace_archive_disk, save
 from tests.node.whole_nodes import local_mesh
+from tests.waiting import until
 from tests.web.page.browser import Browser
 
 pytestmark = pytest.mark.expensive
@@ -90,3 +92,65 @@ async def test_a_dicomweb_client_is_named_like_an_ae(tmp_path):
             await receiver.commit()
         (view,) = await node.service.erasure_list.erasures()
         assert (view.returned.senders, view.returned.unchanged) == (("DICOMweb client ai",), 1)
+
+
+async def start_without(node, *patterns):
+    await node.stop()
+    for pattern in patterns:
+        for file in [*node.home.folder.rglob(pattern)]:
+            file.unlink()
+    await node.start()
+
+
+async def test_a_rebuilt_index_keeps_the_finding_and_the_decision(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        node = await after_erasure(mesh)
+        await send(node, "ROUTER", 1, 3)
+        for expected in ([(Health.DEGRADED, "ROUTER")], []):
+            (before,) = await node.service.erasure_list.erasures()
+            await start_without(node, "index.sqlite*")
+            (after,) = await node.service.erasure_list.erasures()
+            assert (after.returned, await reported(node)) == (before.returned, expected)
+            await node.service.erasures.keep(STUDY)
+
+
+@pytest.mark.parametrize("lost", ["machine", "disk", "images"])
+async def test_a_restored_study_is_still_reported(tmp_path, lost):
+    async with local_mesh(tmp_path) as mesh:
+        node, backup = await after_erasure(mesh), tmp_path / "backup"
+        await send(node, "ROUTER", 1, 2)
+        await save(node, backup)
+        if lost == "machine":
+            await lose_and_restore(node, backup)
+        elif lost == "disk":
+            await replace_archive_disk(node)
+        else:
+            await start_without(node)
+            await until(lambda: not node.context.archive.hidden.names())  # or they would repair it
+            await start_without(node, "blobs/*/*.dcm")
+        if lost != "machine":
+            await node.service.backups.restore(backup)
+        assert len(node.context.archive.own_entries(STUDY)) == 2
+        assert await reported(node) == [(Health.DEGRADED, "ROUTER")]
+
+
+async def test_a_study_that_returns_after_a_rebuild_is_reported(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        node = await after_erasure(mesh)
+        await start_without(node, "index.sqlite*")
+        await send(node, "ROUTER", 1)
+        await until(node.context.archive.hidden.returned)
+        assert await reported(node) == [(Health.DEGRADED, "ROUTER")]
+
+
+async def test_a_sender_of_which_no_record_is_left_is_called_unknown(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        node = await after_erasure(mesh)
+        await node.take_in(tmp_path / "in", {"1": instance("1.1", study=STUDY, PatientID="7")})
+        await start_without(node, "index.sqlite*", "owners.sqlite*")
+        await until(node.context.archive.hidden.returned)
+        user = Browser(node.service, tmp_path / "web", UserRole.ADMINISTRATOR)
+        await user.sign_in()
+        said = b"an unknown sender has sent 1 instance (an unknown number unchanged)"
+        assert said in (await user.get("/settings/privacy")).body
+        assert [level for level, _ in await reported(node)] == [Health.DEGRADED]
