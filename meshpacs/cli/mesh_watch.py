@@ -1,8 +1,8 @@
-"""`meshpacs peers --watch`: the members, their history and the last events, until Ctrl-C."""
+"""`meshpacs peers --watch` and `health --all --watch`: reports that are renewed until Ctrl-C."""
 
 import json
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 
 import click
@@ -10,6 +10,8 @@ from rich.live import Live
 from rich.text import Text
 
 from meshpacs.cli.client import Client
+from meshpacs.cli.clinic_health import clinics_table, other_problem_lines, own_problem_lines
+from meshpacs.cli.command_hints import typable
 from meshpacs.cli.output import Json, console, is_for_script, text
 from meshpacs.cli.tables import Table
 from meshpacs.cli.wording import clock, count_studies, size, verdict_words
@@ -17,30 +19,64 @@ from meshpacs.web.page.texts import texts_in
 
 REFRESH_S = 2.0
 
+HEALTH_REFRESH_S = 15.0
+"""Longer, because each reading asks all members."""
+
 EVENTS = 8
 
 BLOCKS = "▁▂▃▄▅▆▇█"
 
 
 def watch_mesh(client: Client) -> None:
-    """Show the mesh until Ctrl-C.
+    """Show the members, their history and the last events."""
 
-    On a terminal the report is redrawn in place. Otherwise it is printed again when a member's
-    state changes or an event occurs. With `--json`, every reading is printed.
+    def news_of(reading: Json) -> object:
+        return [peer["verdict"] for peer in reading["peers"]], reading["events"][:1]
+
+    _watch(_readings(client), report, news_of)
+
+
+def watch_health(client: Client) -> None:
+    """Show the health of all clinics."""
+
+    def readings() -> Iterator[Json]:
+        while True:
+            yield client.get("/v1/health/all")
+            time.sleep(HEALTH_REFRESH_S)
+
+    def draw(view: Json, width: int) -> Text:
+        lines = *own_problem_lines(view), *other_problem_lines(view)
+        problems = (text(typable(line.text), line.style) for line in lines)
+        return text("\n").join((clinics_table(view).fitted(width), *problems))
+
+    def news_of(view: Json) -> object:
+        states = [(clinic["state"], clinic["kinds"]) for clinic in view["clinics"]]
+        return states, view["own_troubles"], view["troubles"]
+
+    _watch(readings(), draw, news_of)
+
+
+def _watch(
+    readings: Iterator[Json], draw: Callable[[Json, int], Text], news_of: Callable[[Json], object]
+) -> None:
+    """Show readings until Ctrl-C.
+
+    On a terminal the report is redrawn in place. Otherwise it is printed again when `news_of`
+    changes. With `--json`, every reading is printed.
     """
     out, as_json = console(), is_for_script()
     with suppress(KeyboardInterrupt):
         if out.is_terminal and not as_json:
             with Live(console=out, auto_refresh=False) as live:
-                for reading in _readings(client):
-                    live.update(report(reading, out.width), refresh=True)
+                for reading in readings:
+                    live.update(draw(reading, out.width), refresh=True)
         shown = None
-        for reading in _readings(client):
-            news = [peer["verdict"] for peer in reading["peers"]], reading["events"][:1]
+        for reading in readings:
+            news = news_of(reading)
             if as_json:
                 click.echo(json.dumps(reading, ensure_ascii=False))
             elif news != shown:
-                out.print(report(reading, out.width), end="\n\n", soft_wrap=True)
+                out.print(draw(reading, out.width), end="\n\n", soft_wrap=True)
             shown = news
 
 

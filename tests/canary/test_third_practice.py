@@ -17,7 +17,7 @@ import pytest
 from meshpacs.common.structs import replace
 from meshpacs.mesh.protocol.answers import AskBody
 from meshpacs.mesh.protocol.codec import decode, pack, unpack
-from meshpacs.mesh.protocol.messages import Ask, Recall
+from meshpacs.mesh.protocol.messages import Ask, HealthReport, Recall
 from meshpacs.mesh.signed_notes.study_notes import notes_key, stored_note, unseal
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.init_join import read_stored_identity
@@ -133,6 +133,10 @@ def decide_without_a_search(north):
     turn_page(north, UNSOUGHT)
 
 
+def health_states(clinic):
+    return [each["state"] for each in clinic.get("/v1/health/all")["clinics"][1:]]
+
+
 @pytest.mark.slow
 @pytest.mark.live
 @pytest.mark.timeout(600)
@@ -141,6 +145,7 @@ def test_an_uninvolved_practice_learns_only_the_exceptions(tmp_path):
     with two_clinics(tmp_path) as (north, south, receiver), ending([west]):
         west.create("join", north.post("/v1/invite", local=True)["text"], receiver=receiver)
         west.up()
+        north.say("config", "set", "health.share=West")
         for clinic, holder in ((north, south), (south, north), (west, north)):
             clinic.say("config", "set", "readers.browse=[]", f"copies.members={holder.name}")
             clinic.post("/v1/config/reload")
@@ -148,8 +153,13 @@ def test_an_uninvolved_practice_learns_only_the_exceptions(tmp_path):
         treat_and_decide(north, south)
         decide_without_a_search(north)
         wait_until(lambda: "requested" in str(west.get(f"/v1/erasures?study_uid={UNSOUGHT.study}")))
+        north.get("/v1/health")
+        wait_until(lambda: health_states(west) == ["current", "refused"])
         west.kill()  # which leaves the logs of its databases
     found = finds([*places.files(west), *west.decrypted(), *west.notes()])
+    reports = {decode(data) for place, data in west.decrypted() if place == "message HealthReport"}
+    assert any(each.health and each.health.problems for each in reports)
+    assert {each for each in reports if not each.is_shared} == {HealthReport(is_shared=False)}
     assert "control digest file grants.sqlite" in finds(places.files(north))
     assert not {each for each in found if each.startswith("unsought name")}
     assert not {each for each in found if not is_listed(each, THIRD_PRACTICE_LEARNS)}

@@ -3,6 +3,7 @@
 import click
 
 from meshpacs.cli.client import FIND_S, Client
+from meshpacs.cli.clinic_health import clinics_lines
 from meshpacs.cli.commands.status import EXIT_CODES, problem_lines
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.node.core.home import Home
@@ -17,13 +18,34 @@ COMMANDS = {
 
 @node_command()
 @click.option("--acknowledge", is_flag=True, help="Stop reporting that the node was set back.")
-def health(*, acknowledge: bool, home: Home) -> Output:
+@click.option(
+    "--all",
+    "everyone",
+    is_flag=True,
+    help="Show the health of all clinics. Also exits with 1 if one is unknown.",
+)
+@click.option("--watch", is_flag=True, help="With --all: keep showing it, until Ctrl-C.")
+def health(*, acknowledge: bool, everyone: bool, watch: bool, home: Home) -> Output:
     """Show problems that put studies at risk, with remedies.
 
     Studies that exist only once, absent clinics, disk, clocks, certificates, and the problems of
     `status`. A clinic that is closed as usual is not reported. Exits with 0 if all is fine, 1 if
     something needs attention, 2 if the node is broken or not running.
     """
+    if watch and not everyone:
+        raise click.UsageError("Give --watch together with --all.")
+    if acknowledge and everyone:
+        raise click.UsageError("Give --acknowledge without --all: it applies only to this node.")
+    if watch:
+        from meshpacs.cli.mesh_watch import watch_health
+
+        watch_health(Client(home))
+        click.get_current_context().exit()  # it has printed many documents, not one answer
+    if everyone:
+        view = Client(home).get("/v1/health/all")
+        yield Answer(view, incomplete=not view["complete"], code=EXIT_CODES[view["level"]])
+        yield from clinics_lines(view)
+        return
     if acknowledge:
         Client(home).post("/v1/health/acknowledge", {})
     view = Client(home).get("/v1/health")

@@ -3,6 +3,7 @@
 import click
 
 from meshpacs.cli.client import Client
+from meshpacs.cli.clinic_health import clinics_lines
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.output import Json, Line, Lines, text
 from meshpacs.cli.tables import Table
@@ -29,7 +30,7 @@ COMMANDS = {"Mesh": {"peers": "List the other clinics, and whether they can be r
     "--all",
     "everyone",
     is_flag=True,
-    help="Check every member now, and show who is linked with whom.",
+    help="Check every member now, and show its links and its health.",
 )
 def peers(moved: tuple[str, str] | None, *, watch: bool, everyone: bool, home: Home) -> Output:
     """List the other clinics, whether they can be reached, and what is wrong.
@@ -63,6 +64,11 @@ def peers(moved: tuple[str, str] | None, *, watch: bool, everyone: bool, home: H
         if all(problem != peer["finding"] for peer in entries):
             yield Line(problem["what"], "yellow")
             yield f"  {problem['mend']}"
+    if entries and (health := document.get("health")):
+        shown = [*troubles, *(peer["finding"] for peer in entries)]
+        further = [problem for problem in health["own_troubles"] if problem not in shown]
+        yield ""
+        yield from clinics_lines(health | {"own_troubles": further})
 
 
 def peer_lines(entries: list[Json]) -> Lines:

@@ -81,20 +81,34 @@ def clinics_view(
     troubles = [problem for clinic in others for problem in _own_problems(clinic, now_us)]
     troubles += _shared_problems(own, others)
     troubles.sort(key=lambda problem: -problem.level)
-    findings = [each.seen.finding for each in others if each.seen]  # newer than the assessment
-    here = {p.identity: p for p in (*own_troubles, *findings) if p.level is not Health.FINE}
-    levels = [problem.level for problem in (*here.values(), *troubles)]
+    here = _problems_here(own, own_troubles, others)
     return ClinicsView(
-        level=max(levels + [row.last_level or Health.FINE for row in rows]),
+        level=max(
+            [each.level for each in (*here, *troubles)]
+            + [r.last_level or Health.FINE for r in rows]
+        ),
         complete=all(
             each.known and each.state in (ReportState.CURRENT, ReportState.OFF)
             for each in (own, *others)
         ),
         clinics=rows,
-        own_troubles=tuple(here.values()),
+        own_troubles=here,
         troubles=tuple(troubles),
         notes=tuple(_notes(own, others)),
     )
+
+
+def _problems_here(
+    own: Clinic, assessed: Sequence[Problem], others: Sequence[Clinic]
+) -> tuple[Problem, ...]:
+    """The problems of this node's last assessment, and those that it cannot have yet."""
+    listed = {problem.identity for problem in assessed}
+    findings = dict.fromkeys(each.seen.finding for each in others if each.seen)
+    newer = [p for p in findings if p.level is not Health.FINE and p.identity not in listed]
+    if Subject(ProblemKind.CHECKS) in own.levels():
+        words = kind_words(ProblemKind.CHECKS)
+        newer.append(Problem(Health.DEGRADED, words.what, words.remedy))
+    return (*assessed, *newer)
 
 
 def _row(clinic: Clinic) -> ClinicView:

@@ -99,7 +99,8 @@ class HealthReporter(Component):
         if status.role is Role.MEMBER:
             further += unchosen_holders(self._context.config.config, copies)
         view = assess(status, peers, copies, growth, now_us, erasures, further=further, kinds=kinds)
-        archive, only_here = status.archive, copies.only_here if copies.on else None
+        archive = status.archive
+        only_here = copies.only_here + copies.restricted if copies.on else None
         is_measured = archive.disk_free_bytes > 0 or archive.disk is DiskState.FULL
         days = _days_left(archive, copies.held_bytes, median(growth) / 7)
         health = ClinicHealth(

@@ -52,6 +52,7 @@ class _Studies(Mutable):
     only_here: int = 0
     foreign: int = 0
     popular: int = 0
+    restricted: int = 0
     held: int = 0
 
 
@@ -105,6 +106,7 @@ class CopyReport(Component):
             late=late,
             foreign=studies.foreign,
             popular=studies.popular,
+            restricted=studies.restricted,
             lost=len(lost),
             lost_studies=tuple(lost),
             missing=missing,
@@ -136,6 +138,8 @@ class CopyReport(Component):
                 studies.only_here += count if placed.good == 1 else 0
                 studies.foreign += count if is_foreign else 0
                 studies.popular += count if placed.wanted > table.least else 0
+            else:
+                studies.restricted += count
         for holder in [*by.excluded]:
             by.excluded[holder] -= self._rightly_kept(holder)
         self._count_additions(studies, by)

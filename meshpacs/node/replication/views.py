@@ -119,6 +119,8 @@ class CopiesView(Frozen):
     cache: CacheView = CacheView()
     always_on: AlwaysOnView | None = None
     """None unless some members close, and others are always on and have answered."""
+    restricted: int = 0
+    """Own studies that other clinics may not keep. No other number includes them."""
 
 
 class PopularStudyView(Frozen, kw_only=True):

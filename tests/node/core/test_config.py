@@ -134,6 +134,7 @@ def test_every_key_of_the_file_takes_effect():
         reports_letterhead=("Clinic North", "1 Main Street"),
         retention_years=10,
         retention_birthday=28,
+        health_share=("founders",),
         notify_mail=("technician@example.org",),
         notify_smtp="smtps://mail.example.org",
         notify_from="meshpacs@example.org",

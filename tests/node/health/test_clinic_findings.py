@@ -1,0 +1,101 @@
+"""Health reports become one problem for each cause, and a table that fits a terminal."""
+
+import time
+from typing import get_args, get_type_hints
+
+import pytest
+
+from meshpacs.cli.clinic_health import clinics_table, other_problem_lines
+from meshpacs.common.ids import NodeId
+from meshpacs.common.problem_kinds import ProblemKind
+from meshpacs.common.problems import Health, Problem
+from meshpacs.common.structs import replace
+from meshpacs.mesh.protocol.codec import LARGEST_INT
+from meshpacs.mesh.protocol.messages import ClinicHealth, HealthReport, ProblemCode
+from meshpacs.node.core.view_json import to_json
+from meshpacs.node.health.clinic_findings import Clinic, KnownHealth, clinics_view
+from meshpacs.node.health.clinic_views import ReportState
+from meshpacs.node.health.kind_words import WORDS
+from meshpacs.node.health.views import Verdict, VerdictView
+from meshpacs.web.page.advice import advice_text
+
+NOW_US = 1_800_000_000_000_000
+
+
+def clinic(number, *codes, state=ReportState.CURRENT, verdict=Verdict.ONLINE, **figures):
+    node, name = bytes([number]) * 32, f"Clinic {number}"
+    finding = Problem(Health(verdict is not Verdict.ONLINE), f"{name} is {verdict}.")
+    known = KnownHealth(node, NOW_US, ClinicHealth(codes, **figures))
+    return Clinic(node, name, "0.6.0", state, known, VerdictView(node, name, verdict, 0, finding))
+
+
+def view_of(*others):
+    return clinics_view(clinic(0), (), others, NOW_US)
+
+
+def test_a_report_has_no_field_that_could_carry_a_text():
+    def leaves(kind):
+        if hasattr(kind, "__struct_fields__"):
+            parts = [get_type_hints(kind)[name] for name in kind.__struct_fields__]
+        else:
+            parts = get_args(kind)
+        return set().union(*map(leaves, parts)) or {kind}
+
+    assert leaves(HealthReport) == {bool, int, NodeId, type(None), ...}
+
+
+def test_each_kind_has_words_and_its_own_identity_even_one_of_a_newer_release():
+    assert WORDS.keys() == {*ProblemKind}
+    codes = [ProblemCode(kind, 1) for kind in (*ProblemKind, 900, 901)]
+    troubles = view_of(clinic(1, *codes)).troubles
+    assert len({each.identity for each in troubles}) == len(codes)
+    assert all(advice_text("de", each.mend).startswith("Bei Clinic 1: ") for each in troubles)
+    assert all(advice_text("de", each.what) != each.what for each in troubles)
+
+
+@pytest.mark.parametrize(
+    "code", [ProblemCode(ProblemKind.MEMBER, 1, clinic(1).node), ProblemCode(ProblemKind.SPLIT, 1)]
+)
+def test_what_many_clinics_see_elsewhere_is_one_problem(code):
+    many = view_of(clinic(1), *(clinic(number, code) for number in range(2, 20)))
+    (one,) = view_of(clinic(1), clinic(7, code)).troubles
+    assert [each.identity for each in many.troubles] == [one.identity]
+    assert {row.level for row in many.clinics} == {Health.FINE}
+    assert clinics_view(clinic(0, code), (), [clinic(2, code)], NOW_US).troubles == ()
+
+
+def test_a_problem_that_the_verdict_has_is_not_repeated():
+    view = view_of(clinic(1, ProblemCode(ProblemKind.DISK_FULL, 2), verdict=Verdict.DISK_FULL))
+    assert (view.level, len(view.own_troubles), view.troubles) == (Health.BROKEN, 1, ())
+
+
+@pytest.mark.parametrize("state", [each for each in ReportState if each is not ReportState.CURRENT])
+def test_a_clinic_without_a_report_is_unknown(state):
+    view = view_of(replace(clinic(1, state=state), known=None))
+    assert not view.complete
+    assert "Clinic 1  unknown" in clinics_table(to_json(view)).fitted(100).plain
+
+
+def test_a_clinic_that_is_off_shows_its_last_report_with_its_age(monkeypatch):
+    monkeypatch.setattr(time, "time", lambda: NOW_US / 1e6 + 3 * 3600)
+    view = view_of(clinic(1, state=ReportState.OFF))
+    assert view.complete
+    assert "3 h ago: fine" in clinics_table(to_json(view)).fitted(100).plain
+
+
+def test_the_largest_numbers_can_be_shown():
+    figures = dict.fromkeys(ClinicHealth.__struct_fields__[1:], LARGEST_INT)
+    view = view_of(clinic(1, ProblemCode(LARGEST_INT, LARGEST_INT), **figures))
+    assert "broken" in clinics_table(to_json(view)).fitted(100).plain
+
+
+def test_twenty_clinics_and_all_remedies_fit_100_columns():
+    figures = {"free_bytes": 99 * 10**9, "full_days": 400, "only_here": 10**6}
+    others = (
+        clinic(n + 1, ProblemCode(n, 1), ProblemCode(n + 19, 1), **figures) for n in range(19)
+    )
+    view = to_json(view_of(*others))
+    lines = clinics_table(view).fitted(100).plain.splitlines()
+    lines += (line.text for line in other_problem_lines(view))
+    assert max(map(len, lines)) <= 100
+    assert "`" not in "".join(lines)
