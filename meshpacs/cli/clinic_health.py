@@ -22,7 +22,9 @@ def clinics_lines(view: Json) -> Lines:
 def clinics_table(view: Json) -> Table:
     """A row for each clinic. One without a current report shows its last one, with its age."""
     figures = "Free", "Full on", "Backup", "Only there", "Last image"
-    table = Table("Clinic", "Health", "Problems", "Version", *figures, right=figures)
+    table = Table(
+        "Clinic", "Health", "Problems", "Version", *figures, right=figures, max_width=COLUMNS
+    )
     for clinic in view["clinics"]:
         level, problems = clinic["level"], ", ".join(kind["label"] for kind in clinic["kinds"])
         is_off = clinic["state"] == "off"

@@ -20,10 +20,13 @@ GAP = 2
 class Table:
     """Rows of text under headings."""
 
-    def __init__(self, *headings: str, right: Collection[str] = ()) -> None:
+    def __init__(
+        self, *headings: str, right: Collection[str] = (), max_width: int | None = None
+    ) -> None:
         """If all headings are empty, none is shown. The `right` columns are right-aligned."""
         self._headings = [text(heading, "bold") for heading in headings]
         self._right = {headings.index(heading) for heading in right}
+        self._max_width = max_width
         self._rows: list[list[Text]] = []
 
     def __len__(self) -> int:
@@ -41,7 +44,7 @@ class Table:
 
     def fitted(self, width: int) -> "Text":
         """Return the table for a terminal that is `width` columns wide."""
-        lines = list(self._lines(width))
+        lines = list(self._lines(min(width, self._max_width or width)))
         for line in lines:
             line.rstrip()
         return text("\n").join(lines)

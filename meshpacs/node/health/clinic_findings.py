@@ -10,7 +10,13 @@ from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.dates import DAY_US
 from meshpacs.mesh.protocol.messages import ClinicHealth
 from meshpacs.node.core.checks import time_of
-from meshpacs.node.health.clinic_views import ClinicsView, ClinicView, KindView, ReportState
+from meshpacs.node.health.clinic_views import (
+    ClinicProblem,
+    ClinicsView,
+    ClinicView,
+    KindView,
+    ReportState,
+)
 from meshpacs.node.health.kind_words import kind_name, kind_words
 from meshpacs.node.health.views import Verdict, VerdictView
 
@@ -143,7 +149,7 @@ def _row(clinic: Clinic) -> ClinicView:
     )
 
 
-def _own_problems(clinic: Clinic, now_us: Micros) -> Iterator[Problem]:
+def _own_problems(clinic: Clinic, now_us: Micros) -> Iterator[ClinicProblem]:
     """Report a clinic's own problems, except the one that the verdict on it has."""
     in_verdict, age = clinic.seen and KIND_OF_VERDICT.get(clinic.seen.verdict), ""
     if clinic.known and clinic.state is not ReportState.CURRENT:
@@ -153,7 +159,7 @@ def _own_problems(clinic: Clinic, now_us: Micros) -> Iterator[Problem]:
             yield _problem(level, subject.kind, name=clinic.name, detail=age, fix_at=clinic.name)
 
 
-def _shared_problems(own: Clinic, others: Sequence[Clinic]) -> Iterator[Problem]:
+def _shared_problems(own: Clinic, others: Sequence[Clinic]) -> Iterator[ClinicProblem]:
     """Report each problem with a third clinic or the mesh once, unless this node sees it, too."""
     names, seen_here = {each.node: each.name for each in (own, *others)}, own.levels()
     unwell = {c.node for c in others if c.seen and c.seen.finding.level is not Health.FINE}
@@ -173,12 +179,12 @@ def _shared_problems(own: Clinic, others: Sequence[Clinic]) -> Iterator[Problem]
         yield _problem(Health.DEGRADED, kind, name=name, detail=detail, fix_at=by[0])
 
 
-def _problem(level: Health, kind: int, *, name: str, detail: str, fix_at: str) -> Problem:
+def _problem(level: Health, kind: int, *, name: str, detail: str, fix_at: str) -> ClinicProblem:
     """A problem whose identity depends only on its kind and on the `name` of its clinic."""
     words = kind_words(kind)
     what = phrase("{name}: {what}", name=name, what=words.what) if name else words.what
     remedy = phrase("At {names}: {remedy}", names=fix_at, remedy=words.remedy)
-    return Problem(level, joined(what, detail), remedy)
+    return ClinicProblem(level, joined(what, detail), remedy, clinic=name, kind=kind_name(kind))
 
 
 def _notes(own: Clinic, others: Sequence[Clinic]) -> Iterator[Problem]:

@@ -31,6 +31,15 @@ class KindView(Frozen):
     level: Health
 
 
+class ClinicProblem(Problem):
+    """A problem that other clinics report."""
+
+    clinic: str = ""
+    """The name of the clinic that has it; empty for the whole mesh."""
+    kind: str = ""
+    """As in `KindView`."""
+
+
 class ClinicView(Frozen, kw_only=True):
     """One clinic's health. The fields from `last_level` on are those of its last report."""
 
@@ -68,7 +77,7 @@ class ClinicsView(Frozen, kw_only=True):
     """This clinic, then the others by name."""
     own_troubles: tuple[Problem, ...]
     """The problems of this node's own `health`."""
-    troubles: tuple[Problem, ...]
+    troubles: tuple[ClinicProblem, ...]
     """The further problems that other clinics report, one for each clinic and kind."""
     notes: tuple[Problem, ...]
     """Why clinics are unknown, with remedies."""

@@ -10,7 +10,6 @@ from meshpacs import __version__
 from meshpacs.common.ids import SECOND, NodeId
 from meshpacs.common.json_file import JsonFile
 from meshpacs.common.limits import MAX_PROBLEM_CODES
-from meshpacs.common.problems import Problem
 from meshpacs.common.structs import Component, replace
 from meshpacs.common.workers import Worker, logged
 from meshpacs.mesh.protocol.messages import AskHealth, HealthNoted, HealthReport
@@ -72,13 +71,6 @@ class ClinicsHealth(Component):
     async def last_known(self) -> ClinicsView:
         """The health of all clinics by their last reports. No member is asked."""
         return await self._view(await self._sharing.own_report(), ())
-
-    async def problems(self) -> tuple[Problem, ...]:
-        """The last known problems of other clinics that this node's own `health` does not have.
-
-        A clinic's problem lasts while the clinic is off.
-        """
-        return (await self.last_known()).troubles
 
     async def _view(self, report: HealthReport, silent: Collection[NodeId]) -> ClinicsView:
         context, latest, others = self._context, self._health.latest, []

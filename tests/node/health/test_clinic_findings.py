@@ -1,10 +1,13 @@
 """Health reports become one problem for each cause, and a table that fits a terminal."""
 
+import json
 import time
 from typing import get_args, get_type_hints
+from unittest.mock import Mock
 
 import pytest
 
+from meshpacs.cli.client import Client
 from meshpacs.cli.clinic_health import clinics_table, other_problem_lines
 from meshpacs.common.ids import NodeId
 from meshpacs.common.problem_kinds import ProblemKind
@@ -18,6 +21,7 @@ from meshpacs.node.health.clinic_views import ReportState
 from meshpacs.node.health.kind_words import WORDS
 from meshpacs.node.health.views import Verdict, VerdictView
 from meshpacs.web.page.advice import advice_text
+from tests.cli.served_node import create_home, run
 
 NOW_US = 1_800_000_000_000_000
 
@@ -95,7 +99,30 @@ def test_twenty_clinics_and_all_remedies_fit_100_columns():
         clinic(n + 1, ProblemCode(n, 1), ProblemCode(n + 19, 1), **figures) for n in range(19)
     )
     view = to_json(view_of(*others))
-    lines = clinics_table(view).fitted(100).plain.splitlines()
+    lines = clinics_table(view).fitted(160).plain.splitlines()
     lines += (line.text for line in other_problem_lines(view))
     assert max(map(len, lines)) <= 100
     assert "`" not in "".join(lines)
+
+
+@pytest.mark.parametrize(
+    ("other", "code"),
+    [
+        (clinic(1), 0),
+        (clinic(1, state=ReportState.OFF), 0),
+        (clinic(1, state=ReportState.SILENT), 1),
+        (clinic(1, ProblemCode(1, 1)), 1),
+        (clinic(1, ProblemCode(1, 2)), 2),
+    ],
+)
+def test_the_exit_code_is_the_worst_level_and_never_0_for_an_unknown_clinic(
+    other, code, tmp_path, monkeypatch
+):
+    view, home = to_json(view_of(other)), create_home(tmp_path)
+    monkeypatch.setattr(Client, "__init__", Mock(return_value=None))
+    monkeypatch.setattr(Client, "get", Mock(side_effect=[view, view, KeyboardInterrupt]))
+    monkeypatch.setattr("meshpacs.cli.mesh_watch.HEALTH_REFRESH_S", 0)
+    command = "--home", str(home.folder), "health", "--all"
+    result = run(*command, "--json")
+    assert (result.return_value, json.loads(result.stdout)) == (code, view)
+    assert "Clinic 1" in run(*command, "--watch").stdout

@@ -124,7 +124,10 @@ async def test_changes_and_a_withdrawal_arrive_unasked_even_after_a_restart(pair
 async def test_a_last_report_outlasts_restarts_but_not_a_revocation(pair):
     north, south = pair
     south.context.checks.add(Report.HEALTH, lambda: [FAULT])
-    before, (problem,) = await asked(north, south), await north.service.clinics.problems()
+    before, (problem,) = (
+        await asked(north, south),
+        (await north.service.clinics.last_known()).troubles,
+    )
     await north.service.clinics._step()
     await south.stop()
     await north.stop()
@@ -136,7 +139,7 @@ async def test_a_last_report_outlasts_restarts_but_not_a_revocation(pair):
     assert [each.identity for each in view.troubles] == [problem.identity]
     await north.service.membership.revoke("South")
     await north.service.clinics._step()
-    assert await north.service.clinics.problems() == ()
+    assert (await north.service.clinics.last_known()).troubles == ()
     assert north.home.clinics_health.read_text() == "[]\n"
 
 
