@@ -425,3 +425,43 @@ async def test_the_receiver_repeats_an_erasure_only_for_older_releases(tmp_path,
         assert len(parts_of(repeated.note)) == len(await north.service.erasure_list.erasures()) == 1
         await north.service.erasures.stop(STUDY)
         await until(lambda: notes.table.notes.ends(repeated) and held(south) == 3)
+
+
+@pytest.mark.parametrize("is_erased", [True, False])
+async def test_a_holder_follows_the_owner_although_it_got_a_result_while_undecided(
+    tmp_path, monkeypatch, is_erased
+):
+    async with local_mesh(tmp_path) as mesh:
+        hub = await mesh.founder("Hub", **COPYING)
+        north, south = [
+            await mesh.member(name, hub, **COPYING, copies_members=("Hub",))
+            for name in ("North", "South")
+        ]
+        await store(north, "CT1", *IMAGES)
+        await until(lambda: held(hub) == 2)
+        with monkeypatch.context() as undecided:
+            undecided.setattr(additions.Additions, "_decide", lambda *_: False)
+            await store(south, "VIEWER", capture())
+            await until(lambda: held(hub) == 3)
+            await south.stop()
+        await south.start()
+        await until(lambda: owned(south) == {"North": 3})
+        await (erase(north) if is_erased else north.service.restrictions.restrict("7"))
+        await until(lambda: held(south) == held(hub) == 0)
+        await until(lambda: held(north) == (0 if is_erased else 3))
+
+
+async def test_a_holder_does_not_delete_a_result_that_may_be_an_absent_clinics_examination(
+    tmp_path, monkeypatch
+):
+    monkeypatch.setattr(additions.Additions, "_decide", lambda *_: False)
+    async with local_mesh(tmp_path) as mesh:
+        north, south = await two_clinics(mesh, with_copy=False)
+        await store(south, "ECG", LETTER)
+        await north.fetch(STUDY)
+        await south.stop()
+        await erase(north)
+        await until(lambda: hidden(north) == 3)
+        await mesh.member("East", north)
+        await pass_a_week(north, monkeypatch)
+        assert (held(north), hidden(north)) == (0, 1)

@@ -38,7 +38,7 @@ DELETE_OFFSET_S = 24 * 3600
 clock, the week in which an erasure can be stopped may not be over."""
 
 ADDITIONS = "additions"
-"""The reason in a `hidden` receipt for a copy with additions, which its owner may not know of."""
+"""The reason in the receipt for a copy with additions, which its owner may not know of."""
 
 OWN_PART = "own-part"
 """The reason in the receipt of a node that still shows own instances of the study."""
@@ -130,8 +130,8 @@ def due_receipts(
     """The receipts that a node has yet to sign for its copies of erased studies.
 
     `postponed` are the studies that could not be hidden yet. `hidden` has the hidden studies, each
-    with its number of instances. A node that never had a copy signs nothing. For the restricted
-    studies `with_additions`, each new number is signed, so that their owners fetch these.
+    with its number of instances. A node that never had a copy signs nothing. For the studies
+    `with_additions`, each new number is signed, so that an owner that restricts them fetches these.
     `with_own_part` are the erasures despite which the node shows own instances of their studies.
     It says so even if it never had a copy.
     """
@@ -149,6 +149,8 @@ def due_receipts(
         else:
             continue
         reason = ADDITIONS if act is Act.HIDDEN and study in with_additions else ""
+        if act is Act.DELETED and last is not None and last.note.reason == ADDITIONS:
+            reason = ADDITIONS  # for holders that have missed the last receipt
         if erasure.digest in with_own_part:
             reason = OWN_PART
         signed = last is not None and (last.note.act, last.note.reason) == (act, reason)

@@ -38,8 +38,12 @@ from meshpacs.node.audit.audit_log import patient_of
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.study_changes import LOOK_S, Changed, StudyChanges
 from meshpacs.node.core.study_events import RemovedStudy
-from meshpacs.node.erasure.reasons import EraseReason
 from meshpacs.node.erasure.restricted_copies import RestrictedCopies
+from meshpacs.node.erasure.undecided_copies import (
+    WithdrawnResults,
+    is_patients_wish,
+    withdrawn_results,
+)
 from meshpacs.node.outgoing.gate import Gate
 from meshpacs.node.ownership.holder_manifests import ask_manifests
 from meshpacs.node.ownership.ownership import Ownership
@@ -310,7 +314,19 @@ class ErasedCopies(Component):
     def _listed(self, study_uid: str) -> list[InstanceEntry]:
         """The instances that valid manifests list. Runs in a worker thread."""
         manifests = self._services.manifest_store.kept(study_uid)
-        return [entry for manifest in manifests for entry in manifest.entries]
+        confirmed, presumed = self._withdrawn_results(study_uid)
+        withdrawn = confirmed | presumed
+        return [
+            entry
+            for manifest in manifests
+            for entry in manifest.entries
+            if entry not in withdrawn or self._ownership.is_ours(manifest.origin)
+        ]
+
+    def _withdrawn_results(self, study_uid: str) -> WithdrawnResults:
+        stored = self._services.manifest_store.stored(study_uid)
+        others = (each for each in stored if not self._ownership.is_ours(each.origin))
+        return withdrawn_results(self._store.table.notes, self._store.digest(study_uid), others)
 
     async def _finish(self, study: Digest, study_uid: str) -> None:
         """Restore a study's hidden instances if their erasure was stopped; delete them when due.
@@ -360,7 +376,8 @@ class ErasedCopies(Component):
             def delete() -> int:
                 with hidden.adding:  # an addition may have come while the owners were asked
                     new = hidden.files(name).keys() - examined.keys()
-                    return self._delete(study, study_uid, spared | new)
+                    presumed = {each.root for each in self._withdrawn_results(study_uid).presumed}
+                    return self._delete(study, study_uid, spared | new | presumed)
 
             is_held = self._store.table.notes.holds(study)  # a legal hold may have arrived
             if not is_held and (count := await self._context.executor.write(delete)):
@@ -444,12 +461,15 @@ class ErasedCopies(Component):
                 ):
                     remove_file(path)
 
-    async def _restricted_with_additions(self, hidden: Collection[Digest]) -> set[Digest]:
+    async def _with_additions(self, hidden: Collection[Digest]) -> set[Digest]:
+        """Those of the hidden studies that have additions. Batches have no such receipts."""
         table = self._store.table
-        restricted = {each.note.about for each in table.notes.all(Act.RESTRICT)} & {*hidden}
-        if not restricted:
+        single = {
+            each.note.about for act in (Act.RESTRICT, Act.ERASE) for each in table.notes.all(act)
+        }
+        if not (studies := single.intersection(hidden)):
             return set()
-        uids = await self._store.call(table.study_uids, restricted)
+        uids = await self._store.call(table.study_uids, studies)
         return await self._context.executor.read(
             lambda: {study for study, uid in uids.items() if self._ownership.additions(uid)}
         )
@@ -459,8 +479,7 @@ class ErasedCopies(Component):
         return [
             each.digest
             for each in self._store.table.notes.erasures(study)
-            if each.note.act == Act.RESTRICT or each.note.reason == EraseReason.REQUESTED
-            if not (parts_of(each.note) or self._ownership.is_ours(origin_of(each.note)))
+            if is_patients_wish(each) and not self._ownership.is_ours(origin_of(each.note))
         ]
 
     def _unmet_wishes(self, erased: Mapping[str, Digest]) -> set[Digest]:
@@ -480,7 +499,7 @@ class ErasedCopies(Component):
         node = self._context.node
         table, read = self._store.table, self._context.executor.read
         hidden = await read(self._hidden)
-        added = await self._restricted_with_additions(hidden)
+        added = await self._with_additions(hidden)
         unmet = await read(self._unmet_wishes, erased)
         due = await read(
             erasure_steps.due_receipts, table.notes, node, postponed, hidden, added, unmet

@@ -103,6 +103,13 @@ def test_a_receipt_says_whether_its_signer_still_shows_own_instances():
     assert [each.reason for each in due_receipts(table.notes, SOUTH, (), {})] == [""]
 
 
+def test_a_receipt_still_reports_additions_after_their_deletion():
+    table = new_book()
+    table.add([ERASE, note(SOUTH, Act.HIDDEN, ERASE.digest, NOW, reason="additions")], NOW)
+    (due,) = due_receipts(table.notes, SOUTH, (), {})
+    assert (due.act, due.reason) == (Act.DELETED, "additions")
+
+
 def test_notes_are_needed_since_a_node_was_last_cut_off():
     assert notes_needed_since(NOW, []) == NOW - NOTES_VALID_S
     assert notes_needed_since(NOW, [NOW - 60, NOW - 9]) == NOW - 60
