@@ -56,7 +56,7 @@ from meshpacs.web.admin_api import admin_app
 from meshpacs.web.app import web_app
 from meshpacs.web.callers import Callers
 from meshpacs.web.dicomweb.migration_source import WebSource
-from meshpacs.web.listeners import needs_tls, page_addresses
+from meshpacs.web.listeners import ensure_certificate, needs_tls, page_addresses
 from meshpacs.web.removed_credentials import keep_removed
 from meshpacs.web.server import StopRequests, serve_http
 from meshpacs.web.sessions import Sessions
@@ -167,6 +167,9 @@ async def _serve_once(
     ):
         await watchers.start(_obey_signals, node)
         await node.history.load()
+        # Not in `init`, after which `dicom tls init` must still be able to choose the names.
+        if needs_tls(config.config.web_listen) and not home.dicom_tls.exists():
+            await trio.to_thread.run_sync(ensure_certificate, home, config.config)
         parts = await _start_dicom_parts(node, watchers)
         credentials = parts.credentials
         await keep_removed(node)

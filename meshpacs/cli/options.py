@@ -21,6 +21,10 @@ FOLDER = click.Path(path_type=Path, file_okay=False)
 
 yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 
+if_missing_option = click.option(
+    "--if-missing", is_flag=True, help="If it already exists, change nothing and exit with 0."
+)
+
 
 class CommandWithOthers(click.Command):
     """A command that delegates to another command if the first argument is that one's name."""

@@ -16,7 +16,7 @@ class Role(StrEnum):
     MEMBER = "member"
     """Queries, answers, stores and forwards."""
     CUSTODIAN = "custodian"
-    """Like a relay. Reserved for storing encrypted copies."""
+    """An old name for `RELAY`."""
     RELAY = "relay"
     """Connects members that cannot dial each other, and gets no queries."""
     RESEARCHER = "researcher"

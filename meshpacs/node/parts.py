@@ -99,7 +99,7 @@ from meshpacs.node.repair.manifest_recovery import manifest_worker
 from meshpacs.node.repair.own_studies import OwnStudies
 from meshpacs.node.repair.scrubbing import Scrubbing, damaged_images
 from meshpacs.node.replication.absences import Absences
-from meshpacs.node.replication.checks import older_holders, unknown_members
+from meshpacs.node.replication.checks import holders_without_archive, older_holders, unknown_members
 from meshpacs.node.replication.clean_stop import CleanStop
 from meshpacs.node.replication.intervals import Intervals
 from meshpacs.node.replication.replicator import Replicator
@@ -551,6 +551,7 @@ class NodeParts:
             kind=ProblemKind.WORKER,
         )
         health(
+            *of_context(holders_without_archive),
             *of_context(unknown_members, retirement_note, shared_issuer, former_issuer),
             kind=ProblemKind.CONFIG,
         )

@@ -1,5 +1,6 @@
 """Serves the views of `meshpacs setup` on loopback, until the home has a node and a user."""
 
+import socket
 from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
@@ -9,9 +10,10 @@ import trio
 from meshpacs.common.addresses import parse_address
 from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.config import DICOM_LISTEN, HTTP_LISTEN, MESH_LISTEN, WEB_LISTEN
-from meshpacs.node.core.config_file import load_config
 from meshpacs.node.core.home import Home
+from meshpacs.node.core.init_join import prepared_settings
 from meshpacs.web.listeners import THIS_HOST
+from meshpacs.web.page.setup.clinic_form import prepared_addresses
 from meshpacs.web.page.setup.setup import KEY_S, Setup
 from meshpacs.web.page.setup.setup_ports import reserved_port
 from meshpacs.web.server import serve_http
@@ -26,23 +28,31 @@ async def serve_setup(home: Home, show: Callable[[str], None]) -> tuple[Sessions
     `show` gets the address with the key.
 
     Raises:
-        LocalFault: the time is over, or the page's port is in use.
+        LocalFault: the time is over, the page's port is in use, or config.toml has an error.
     """
+    prepared = prepared_settings(home)
+    web = prepared.get("web_listen", WEB_LISTEN)
+    if home.has_node and not web:
+        raise LocalFault(
+            "The web page of this node is switched off.",
+            "`meshpacs config set web.listen={listen}` switches it on.",
+        ).format(listen=WEB_LISTEN)
+
+    def reserve(server: str) -> socket.socket:
+        others = DEFAULTS.keys() - {server}
+        avoided = {port for other in others for _, port in prepared_addresses(prepared, other)}
+        return reserved_port(parse_address(DEFAULTS[server])[1], avoided)
+
     with ExitStack() as stack:
         # They stay in use until the node starts, so that another set-up on this host takes others.
         reserved = {
-            server: stack.enter_context(reserved_port(parse_address(address)[1]))
-            for server, address in DEFAULTS.items()
+            server: stack.enter_context(reserve(server))
+            for server in DEFAULTS
             if server == "web" or not home.has_node
         }
         ports: dict[str, int] = {server: sock.getsockname()[1] for server, sock in reserved.items()}
         reserved["web"].close()
-        if home.has_node and (web := load_config(home.config).web_listen) != WEB_LISTEN:
-            if not web:
-                raise LocalFault(
-                    "The web page of this node is switched off.",
-                    "`meshpacs config set web.listen={listen}` switches it on.",
-                ).format(listen=WEB_LISTEN)
+        if web and web != WEB_LISTEN:
             ports["web"] = parse_address(web, any_port=True)[1] or ports["web"]
         setup = Setup(home, ports)
         async with trio.open_nursery() as nursery:

@@ -125,6 +125,11 @@ def read_users(file: Path) -> tuple[User, ...]:
     return _stored(file).read().users
 
 
+def find_user(file: Path, name: str) -> User | None:
+    """The user with this name, if there is one."""
+    return _find(list(read_users(file)), name)
+
+
 def known_user(file: Path, name: str) -> User:
     """The user with this name. Raises `LocalFault` if there is none."""
     return _known(list(read_users(file)), name)

@@ -204,6 +204,23 @@ def create_mesh(namespaces: Namespaces, tmp_path: Path) -> tuple[Path, Path]:
     return nord, sued
 
 
+def test_the_first_start_makes_a_certificate_for_a_page_that_other_hosts_reach(
+    namespaces: Namespaces, tmp_path: Path
+) -> None:
+    nord, web = tmp_path / "nord", f"{CLINICS['nord']}:8117"
+    namespaces.meshpacs("nord", nord, "init", "--name", "Nord", "--web-listen", web)
+    assert not (nord / "dicom-tls").exists(), "`dicom tls init` may still choose the names"
+    client = (
+        "import socket, ssl, sys; _, host, authority = sys.argv; "
+        "ssl.create_default_context(cafile=authority)"
+        ".wrap_socket(socket.create_connection((host, 8117)), server_hostname=host)"
+    )
+    authority = str(nord / "dicom-tls" / "page-authority.pem")
+    with up(namespaces, "nord", nord):
+        done = namespaces.run("sued", sys.executable, "-c", client, CLINICS["nord"], authority)
+    assert done.returncode == 0, done.stderr
+
+
 def test_an_ae_that_only_another_member_reaches_receives_a_c_move(
     namespaces: Namespaces, tmp_path: Path
 ) -> None:

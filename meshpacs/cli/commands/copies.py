@@ -86,7 +86,8 @@ def copies(study: str | None, *, popular: bool, home: Home) -> Output:
 def overview_lines(view: Json) -> Lines:
     """Yield totals, and a line for each other clinic."""
     if not view["on"]:
-        yield "This node neither gives nor takes copies. `meshpacs status` says how to change that."
+        yield "This node neither gives nor takes copies."
+        yield "If its role is member, `meshpacs status` says how to change that."
         return
     least, most = view["least"], view["most"]
     more = f", and up to {most} if many use it" if most > least else ""

@@ -1,14 +1,23 @@
 """`meshpacs init` and `meshpacs join`: create a node."""
 
+from collections.abc import Mapping
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from meshpacs.cli.node_command import Answer, Output, node_command
-from meshpacs.cli.options import Command, add_options, address_options, config_fields
+from meshpacs.cli.options import (
+    Command,
+    add_options,
+    address_options,
+    config_fields,
+    if_missing_option,
+)
 from meshpacs.cli.output import Json, Lines, print_lines, warning
 from meshpacs.cli.wording import plural, size
 from meshpacs.common.addresses import is_loopback, parse_address
+from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import GIB
 from meshpacs.common.members import Role
 from meshpacs.node.core.home import Home
@@ -25,7 +34,9 @@ COMMANDS = {
 }
 
 
-name_option = click.option("--name", required=True, help="The clinic's name, which others see.")
+name_option = click.option(
+    "--name", help="The clinic's name, which others see. Required unless config.toml has it."
+)
 
 issuer_option = click.option(
     "--issuer",
@@ -70,9 +81,20 @@ def copies_options(command: Command) -> Command:
 @issuer_option
 @separate_option
 @copies_options
+@click.option(
+    "--recovery-key-to",
+    "key_file",
+    type=click.Path(path_type=Path, dir_okay=False, readable=False),
+    metavar="FILE",
+    help="Write the recovery key to this new, private file, and do not print it.",
+)
+@if_missing_option
 @address_options
 def init(
-    name: str,
+    *,
+    key_file: Path | None,
+    if_missing: bool,
+    name: str | None,
     mesh_name: str | None,
     copies: int | None,
     space: int | None,
@@ -86,19 +108,29 @@ def init(
 
     Prints the recovery key once: write it on paper. The settings are saved in config.toml.
     """
+    from meshpacs.node.core.config_file import written_fields
     from meshpacs.node.core.init_join import found, new_config
 
+    if if_missing and home.has_node:
+        yield from _existing_node(home)
+        return
+    prepared = written_fields(home.config)
     config = new_config(home, name, copies, space, **config_fields(options))
-    node = found(home, config, mesh_name or name, separate)
+    node = found(home, config, mesh_name or config.name, separate, key_file)
     if node.unwritten:
         print_lines(warning(node.unwritten, "yellow"))
+    _warn_of_replaced_values(home, prepared)
     _warn_of_addresses(home)
-    yield Answer(_node_json(home, node) | {"recovery_key": node.recovery_key})
+    key = {"recovery_key_file": str(key_file)} if key_file else {"recovery_key": node.recovery_key}
+    yield Answer(_node_json(home, created=True) | key)
     yield f"{node.name} has founded the mesh {node.mesh_name}."
     yield f"  mesh  {node.mesh.hex()[:8]}"
     yield from _node_lines(home, node)
-    yield "The recovery key. Write it on paper; it is not shown again:"
-    yield f"  {node.recovery_key}"
+    if key_file:
+        yield f"The recovery key is in {key_file}. Write it on paper, then delete the file."
+    else:
+        yield "The recovery key. Write it on paper; it is not shown again:"
+        yield f"  {node.recovery_key}"
     yield from _browsing_lines(home)
     yield from _copies_lines(home)
     yield from _holder_lines(home)
@@ -120,12 +152,14 @@ def init(
     help="The clinics that may keep copies of this one's studies, by name or id. Their "
     "administrators can read the copies. Default: '*', all members, including future ones.",
 )
+@if_missing_option
 @address_options
 def join(
     invite: str,
     *,
     holders: tuple[str, ...],
-    name: str,
+    if_missing: bool,
+    name: str | None,
     copies: int | None,
     space: int | None,
     separate: bool | None,
@@ -141,16 +175,23 @@ def join(
     """
     import trio
 
+    from meshpacs.node.core.config_file import written_fields
     from meshpacs.node.core.init_join import join as join_mesh
     from meshpacs.node.core.init_join import new_config
 
+    if if_missing and home.has_node:
+        _refuse_other_mesh(home, invite)
+        yield from _existing_node(home)
+        return
+    prepared = written_fields(home.config)
     config = new_config(home, name, copies, space, **config_fields(options))
     node = trio.run(join_mesh, home, invite, config, separate, holders)
     if node.unwritten:
         print_lines(warning(node.unwritten, "yellow"))
+    _warn_of_replaced_values(home, prepared)
     _warn_of_addresses(home)
     through = {"node": node.through.hex(), "name": node.through_name}
-    yield Answer(_node_json(home, node) | {"members": node.members, "through": through})
+    yield Answer(_node_json(home, created=True) | {"members": node.members, "through": through})
     yield (
         f"{node.name} has joined the mesh {node.mesh_name}, which has {node.members} members. "
         f"{node.through_name} admitted it."
@@ -165,7 +206,45 @@ def join(
         yield "As a researcher it finds no patients. It counts cohorts, and asks clinics for"
         yield "pseudonymised studies: `meshpacs count`, `meshpacs collection new`."
         yield from _page_lines(home)
+    elif node.role in (Role.RELAY, Role.CUSTODIAN):
+        yield f"As a {node.role} it only relays connections between clinics, and stores no studies."
+        yield "A hub, which stores copies, needs an invite with the role member."
     yield f"Next: `{home.start_command}` starts the node."
+
+
+def _existing_node(home: Home) -> Output:
+    node = _node_json(home, created=False)
+    yield Answer(node)
+    yield (
+        f"{home.folder} already has the node {node['name']} of the mesh {node['mesh_name']}. "
+        "Nothing has changed."
+    )
+
+
+def _refuse_other_mesh(home: Home, invite_text: str) -> None:
+    """Raise `LocalFault` if the invite is for another mesh than that of the home's node."""
+    from meshpacs.mesh.membership.invite import BadInvite, read_invite
+
+    try:
+        invite = read_invite(invite_text)
+    except BadInvite:  # a script need not keep an invite that it has used
+        return
+    if invite.mesh.hex() != home.facts()["mesh"]:
+        raise LocalFault(
+            f"The node in {home.folder} belongs to another mesh than this invite.",
+            "Choose another folder with --home.",
+        )
+
+
+def _warn_of_replaced_values(home: Home, prepared: Mapping[str, object]) -> None:
+    """Name the `prepared` values of config.toml that an option or the invite has replaced."""
+    from meshpacs.node.core.config import SETTINGS
+    from meshpacs.node.core.config_file import written_fields
+
+    written = written_fields(home.config)
+    if keys := [SETTINGS[field].key for field in prepared if written[field] != prepared[field]]:
+        told = f"The command's arguments have changed {', '.join(keys)} in {home.config}."
+        print_lines(warning(told, "yellow"))
 
 
 def _warn_of_addresses(home: Home) -> None:
@@ -178,19 +257,22 @@ def _warn_of_addresses(home: Home) -> None:
         print_lines(warning(f"  Free each address, or choose another in {home.config}."))
 
 
-def _node_json(home: Home, node: "FoundedMesh | JoinedMesh") -> Json:
+def _node_json(home: Home, *, created: bool) -> Json:
+    """Describe a node as its files do. It may be running."""
     from meshpacs.node.core.config_file import load_config
-    from meshpacs.node.core.init_join import is_separate_practice
+    from meshpacs.node.core.init_join import is_separate_practice, read_identity
 
+    config, facts = load_config(home.config), home.facts()
     return {
+        "created": created,
         "home": str(home.folder),
-        "node": node.node.hex(),
-        "name": node.name,
-        "mesh": node.mesh.hex(),
-        "mesh_name": node.mesh_name,
-        "issuer": node.issuer,
+        "node": read_identity(home).node.hex(),
+        "name": config.name,
+        "mesh": facts["mesh"],
+        "mesh_name": facts.get("mesh_name", ""),
+        "issuer": config.issuer,
         "separate_practices": is_separate_practice(home),
-        "holders": load_config(home.config).copies_members,
+        "holders": config.copies_members,
     }
 
 

@@ -28,7 +28,8 @@ COMMANDS = {
     type=click.Choice(["member", "custodian", "relay", "researcher", "observer"]),
     default="member",
     show_default=True,
-    help="A clinic is a member. docs/protocol.md, 1.3, explains the others.",
+    help="A clinic or a hub is a member. A relay connects clinics, and stores nothing; custodian "
+    "is an old name for it. docs/protocol.md, 1.3, explains the others.",
 )
 @click.option(
     "--expires",

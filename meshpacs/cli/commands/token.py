@@ -3,6 +3,8 @@
 import click
 
 from meshpacs.cli.node_command import Answer, Output, home_command
+from meshpacs.cli.options import if_missing_option
+from meshpacs.cli.output import warning
 from meshpacs.cli.tables import Table
 from meshpacs.cli.wording import day
 from meshpacs.node.core.home import Home
@@ -25,17 +27,24 @@ def token() -> None:
     help="viewer: search and retrieve. staff: also store. metrics: only /metrics.",
 )
 @click.option("--days", type=int, help="Let it expire after this many days. Default: never.")
-def add(name: str, role: str, days: int | None, home: Home) -> Output:
+@if_missing_option
+def add(name: str, role: str, days: int | None, *, if_missing: bool, home: Home) -> Output:
     """Make a token for the API client NAME and print it, alone on standard output.
 
         meshpacs token add ohif
 
     Only its digest is stored, so it is shown only once.
     """
-    from meshpacs.web.tokens import TokenRole, add_token
+    from meshpacs.web.tokens import TokenRole, add_token, read_tokens
 
+    known = next((each for each in read_tokens(home.tokens_file) if each.name == name), None)
+    if if_missing and known:
+        which = "an expired token" if known.has_expired else "a token"
+        yield warning(f"{name} already has {which}, as {known.role}. Nothing has changed.")
+        yield Answer({"name": name, "role": known.role, "created": False})
+        return
     text = add_token(home.tokens_file, name, TokenRole(role), days)
-    yield Answer({"name": name, "role": role, "token": text})
+    yield Answer({"name": name, "role": role, "token": text, "created": True})
     yield text
 
 

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING
 import click
 
 from meshpacs.cli.node_command import Answer, Output, home_command
+from meshpacs.cli.options import if_missing_option
 from meshpacs.cli.output import ask_secret
 from meshpacs.cli.tables import Table
 from meshpacs.cli.wording import day
@@ -34,10 +35,11 @@ def _factor_state(home: Home, of: "User") -> str:
         return of.factor_state(of_all=False)
 
 
-def _result(home: Home, of: "User") -> Output:
+def _result(home: Home, of: "User", **further_keys: object) -> Output:
     state = _factor_state(home, of)
     yield Answer(
         {"name": of.name, "role": of.role, "second_factor": state, "signs_as": of.signs_as}
+        | further_keys
     )
     yield f"{of.name} can sign in as {of.role}{FACTOR[state]}."
     if of.may_report:
@@ -60,18 +62,23 @@ def user() -> None:
     "and share. administrator: also correct patients and manage users, modalities and the mesh.",
 )
 @click.option("--second-factor", is_flag=True, help="Require a code from an authenticator app.")
-def add(name: str, role: str, *, second_factor: bool, home: Home) -> Output:
+@if_missing_option
+def add(name: str, role: str, *, second_factor: bool, if_missing: bool, home: Home) -> Output:
     """Add the user NAME, and ask for a password.
 
         meshpacs user add reception --role staff
 
     In scripts the password is read from standard input.
     """
-    from meshpacs.web.users import UserRole, add_user
+    from meshpacs.web.users import UserRole, add_user, find_user
 
+    if if_missing and (known := find_user(home.users_file, name)):
+        yield f"The user {known.name} already exists. Nothing has changed."
+        yield from _result(home, known, created=False)
+        return
     password = ask_secret("Password", twice=True)
     added = add_user(home.users_file, name, UserRole(role), password, second_factor=second_factor)
-    yield from _result(home, added)
+    yield from _result(home, added, created=True)
 
 
 @home_command(user, "list")

@@ -121,8 +121,8 @@ class Config(Frozen):
     )] = HTTP_LISTEN
     web_listen: Annotated[str, Setting(
         "web.listen", '"0.0.0.0:8117"',
-        "The address of the web page and DICOMweb. Other hosts need TLS (`meshpacs dicom tls "
-        'init`). If the default port is in use, the node takes another. "" turns both off.',
+        "The address of the web page and DICOMweb. Other hosts need TLS, for which the node makes "
+        'a certificate. If the default port is in use, it takes another. "" turns both off.',
         restart=True, kind="listen",
     )] = WEB_LISTEN
     web_public_url: Annotated[str, Setting(

@@ -3,12 +3,14 @@
 Both hold the home's lock and write `mesh.json` last, so they can be repeated after a crash.
 """
 
+import os
 import re
 import secrets
 import shutil
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 import trio
@@ -151,7 +153,11 @@ def replace_keys(home: Home) -> None:
 
 
 def new_config(
-    home: Home, name: str, copies: int | None = None, space_gib: int | None = None, **fields: Any
+    home: Home,
+    name: str | None,
+    copies: int | None = None,
+    space_gib: int | None = None,
+    **fields: Any,
 ) -> Config:
     """The settings of a new node: the given ones, then those of a prepared config.toml.
 
@@ -163,7 +169,11 @@ def new_config(
     prepared = written_fields(home.config)
     defaults = {"trust_host": False, "copies_least": COPIES_LEAST, **default_space(home)}
     values: dict[str, Any] = {field: v for field, v in defaults.items() if field not in prepared}
-    values |= {"name": name, **fields}
+    values |= fields
+    if name is not None:
+        values["name"] = name
+    elif "name" not in prepared:
+        raise LocalFault("The clinic has no name.", "Give it one with --name.")
     if space_gib is not None:
         values["copies_space_gib"] = space_gib
     if copies is not None:
@@ -174,6 +184,17 @@ def new_config(
     if home.config.exists():
         return preview_settings(home.config, {SETTINGS[f].key: v for f, v in values.items()})
     return parse_config(default_toml(Config(**values)), "the command line")
+
+
+def prepared_settings(home: Home) -> dict[str, Any]:
+    """The checked values that config.toml sets, by field of `Config`. It need not have a name yet.
+
+    Raises:
+        LocalFault: the file has an error.
+    """
+    written = written_fields(home.config)
+    config = new_config(home, None if "name" in written else "unnamed")
+    return {field: getattr(config, field) for field in written}
 
 
 def default_space(home: Home) -> dict[str, int]:
@@ -217,6 +238,13 @@ def _with_browsing(config: Config, separate: bool | None) -> Config:
     if separate is None or separate is ("*" not in config.readers_browse):
         return config
     return replace(config, readers_browse=() if separate else ("*",))
+
+
+def _for_role(home: Home, config: Config, role: Role) -> Config:
+    """The settings without space for copies if the role stores none. A prepared value stays."""
+    if role is Role.MEMBER:
+        return config
+    return replace(config, copies_space_gib=written_fields(home.config).get("copies_space_gib", 0))
 
 
 def _update_prepared(home: Home, config: Config) -> tuple[Config, str]:
@@ -275,19 +303,27 @@ class FoundedMesh(Frozen):
     """A warning about the settings that a read-only config.toml lacks; empty if there are none."""
 
 
-def found(home: Home, config: Config, mesh_name: str, separate: bool | None = None) -> FoundedMesh:
+def found(
+    home: Home,
+    config: Config,
+    mesh_name: str,
+    separate: bool | None = None,
+    key_file: Path | None = None,
+) -> FoundedMesh:
     """Create a node, and a new mesh with the node as its founder.
 
-    `separate` sets the node up as a separate practice.
+    `separate` sets the node up as a separate practice. `key_file` gets the recovery key before the
+    node exists, so that no interruption leaves a mesh without it.
 
     Raises:
-        LocalFault: the home is in use or has a node, or a name cannot be used.
+        LocalFault: the home is in use or has a node, a name cannot be used, or `key_file` exists
+            or cannot be written.
     """
     home.require_no_node()  # before the lock too: a running node holds it, and is the reason
     with home.lock():
         home.require_no_node()
         config = _with_browsing(config, separate)
-        identity, founder = Identity.create(), FounderKey.create()
+        identity, founder = Identity.create(), _founder_key(home, key_file)
         mesh, genesis = founder_chains.found(founder, mesh_name, secrets.token_bytes(32))
         roster = Roster(mesh)
         roster.merge([genesis])
@@ -298,11 +334,42 @@ def found(home: Home, config: Config, mesh_name: str, separate: bool | None = No
         config, unwritten = _update_prepared(home, _with_issuer(home, config, identity.node))
         write_secret(home.identity_key, identity.pack())
         write_secret(home.founder_key, founder.pack())
+        if key_file is not None and not os.path.lexists(key_file):
+            _write_recovery_key(home, founder, key_file)
         write_secret(home.mesh_secret, secrets.token_bytes(SECRET_BYTES))
         _write_home(home, config, mesh, mesh_name, [("entry", genesis), ("entry", own)])
         return FoundedMesh(
             identity.node, config.name, mesh, mesh_name, founder.paper(), config.issuer, unwritten
         )
+
+
+def _founder_key(home: Home, key_file: Path | None) -> FounderKey:
+    """A new founder key, or the one that an interrupted attempt has written to `key_file`.
+
+    Raises:
+        LocalFault: `key_file` has anything else, which may be another mesh's only recovery key.
+    """
+    if key_file is None or not os.path.lexists(key_file):
+        return FounderKey.create()
+    if home.founder_key.exists() and key_file.is_file():
+        earlier = FounderKey.unpack(read_secret(home.founder_key))
+        if read_secret(key_file).strip() == earlier.paper().encode():
+            return earlier
+    raise LocalFault(
+        "{file} exists, and may have the recovery key of another mesh.",
+        "Choose another file. If {folder} should already have a node, mount its disk.",
+    ).format(file=key_file, folder=home.folder)
+
+
+def _write_recovery_key(home: Home, founder: FounderKey, key_file: Path) -> None:
+    try:
+        write_secret(key_file, f"{founder.paper()}\n".encode())
+    except OSError as error:
+        remove_file(home.founder_key)  # the home may join a mesh instead
+        raise LocalFault(
+            "The recovery key cannot be written to {file}: {cause}.",
+            "Choose a file in a folder that the node's user can write to.",
+        ).format(file=key_file, cause=phrase(error.strerror or str(error))) from error
 
 
 def _write_home(
@@ -372,7 +439,7 @@ async def join(
         home.require_no_node()
         if separate is None and invite.separate_practices:
             separate = True
-        config = _with_browsing(config, separate)
+        config = _for_role(home, _with_browsing(config, separate), invite.role)
         identity = _stored_or_new_identity(home)
         # Before the admission, so that a file that cannot be written costs no invite.
         config, unwritten = _update_prepared(home, _with_issuer(home, config, identity.node))

@@ -341,6 +341,18 @@ def unknown_members(context: NodeContext) -> Iterator[Problem]:
                 ).format(which=key, entry=entry)
 
 
+def holders_without_archive(context: NodeContext) -> Iterator[Problem]:
+    """Report the members in `copies.members` whose role stores no studies."""
+    entries = context.config.config.copies_members
+    for node, member in context.roster.members().items():
+        if not member.answers and node != context.node and context.is_listed(node, entries):
+            yield Problem(
+                Health.DEGRADED,
+                "copies.members names {name}, whose role {role} cannot store copies.",
+                "Choose a clinic or a hub instead. A hub must join with the role member.",
+            ).format(name=context.name_of(node), role=member.role.value)
+
+
 async def older_holders(context: NodeContext, store: CopyStore | None) -> list[Problem]:
     """Report the members that have studies of this clinic, and ignore its lists of readers."""
     members, found = context.roster.members(), list[Problem]()

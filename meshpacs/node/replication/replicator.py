@@ -295,9 +295,10 @@ class Replicator:
         )  # fmt: skip
 
     async def overview(self) -> CopiesView:
-        """All copies, as this node knows them."""
+        """All copies, as this node knows them. A role without an archive has none."""
         parts = self._parts
-        if parts is not None:
+        own = self._context.roster.members().get(self._context.node)
+        if parts is not None and (own is None or own.answers):
             arriving = await self._catch_up(parts)
             space = await parts.maker.space()
             view = await parts.report.overview(parts.offers.speed(), space)

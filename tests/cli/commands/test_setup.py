@@ -9,6 +9,7 @@ import pytest
 from meshpacs.common.errors import LocalFault, only_fault
 from meshpacs.node.core.home import Home
 from meshpacs.web.setup_server import serve_setup
+from testbed.nodes import free_ports
 
 
 async def test_a_setup_that_nobody_opens_ends_after_fifteen_minutes(tmp_path, monkeypatch):
@@ -19,6 +20,15 @@ async def test_a_setup_that_nobody_opens_ends_after_fifteen_minutes(tmp_path, mo
     assert isinstance(fault := only_fault(ended.value), LocalFault)
     assert "15 minutes" in fault.what
     assert shown[0].startswith("http://127.0.0.1:")
+
+
+async def test_the_setup_is_served_at_the_prepared_port_of_the_page(tmp_path, monkeypatch):
+    monkeypatch.setattr("meshpacs.web.page.setup.setup.KEY_S", 0.0)
+    address, shown = f"127.0.0.1:{free_ports(1)[0]}", []
+    Home(tmp_path).config.write_text(f'web.listen = "{address}"', encoding="utf-8")
+    with pytest.raises(ExceptionGroup):
+        await serve_setup(Home(tmp_path), shown.append)
+    assert shown[0].startswith(f"http://{address}/")
 
 
 @pytest.mark.expensive

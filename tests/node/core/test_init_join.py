@@ -278,3 +278,28 @@ async def test_a_read_only_file_is_used_unless_it_defeats_a_choice(tmp_path, mon
         joined = await setup.join(home, invite, setup.new_config(home, "Sued"))
     assert "copies.least = 2" in joined.unwritten
     assert (home.has_node, joined.issuer) == (True, "")
+
+
+def test_an_interrupted_founding_is_repeated_with_the_key_in_its_file(tmp_path):
+    home, file = Home(tmp_path / "home"), tmp_path / "key"
+    config = setup.new_config(home, "Nord")
+    first = setup.found(home, config, "Verbund", key_file=file).recovery_key
+    home.mesh_file.unlink()
+    setup.found(home, config, "Verbund", key_file=file)
+    assert file.read_text("utf-8").strip() == first == read_stored_identity(home).founder.paper()
+
+
+@pytest.mark.parametrize("role", [Role.CUSTODIAN, Role.RELAY, Role.MEMBER])
+async def test_only_a_member_gets_space_and_can_be_named_as_a_holder(tmp_path, role):
+    async with local_mesh(tmp_path) as mesh:
+        nord, hub = await mesh.founder(copies_members=("Hub",)), mesh.new_node("Hub")
+        config = replace(hub.config, copies_least=2, copies_space_gib=9)
+        invite = nord.service.membership.invite(role=role, local=True).text
+        await setup.join(hub.home, invite, config)
+        copies = await (await hub.start()).copies.overview()
+        problems = [each.what for each in (await nord.service.health.report()).troubles]
+    stores = role is Role.MEMBER
+    assert copies.on is stores
+    assert load_config(hub.home.config).copies_space_gib == (9 if stores else 0)
+    warning = f"copies.members names Hub, whose role {role} cannot store copies."
+    assert (warning in problems) is not stores

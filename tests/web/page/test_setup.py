@@ -39,6 +39,10 @@ def home(tmp_path):
     return Home(tmp_path / "home")
 
 
+def shown_ticks(page):
+    return dict.fromkeys(re.findall(r'name="(\w+)" type="checkbox" checked', page), "on")
+
+
 async def opened(home):
     technician = Technician(home)
     assert (await technician.get(technician.address)).status == 303
@@ -85,12 +89,45 @@ async def test_only_the_servers_that_are_ticked_listen_beyond_loopback(home, mon
     monkeypatch.setattr(x509_certificates, "KEY_BITS", 2048)
     home.config.write_text('name = "Old"\n[mesh]\nlisten = ["0.0.0.0:7117"]\n', encoding="utf-8")
     technician = await opened(home)
-    assert not re.search(r'name="open_\w+" type="checkbox" checked', await technician.shown())
+    assert shown_ticks(await technician.shown()) == {"open_mesh": "on", "copies": "on"}
     await technician.post("/setup", CLINIC | {"open_web": "on"})
     config = load_config(home.config)
     assert (config.name, config.web_listen) == ("<i>Süd", "0.0.0.0:8118")
-    assert config.mesh_listen + config.dicom_listen == ("127.0.0.1:7119", "127.0.0.1:11113")
+    assert config.mesh_listen + config.dicom_listen == ("127.0.0.1:7117", "127.0.0.1:11113")
     assert read_credentials(home) is not None
+
+
+async def test_no_server_is_ticked_without_prepared_settings(home):
+    assert shown_ticks(await (await opened(home)).shown()) == {"copies": "on"}
+
+
+@pytest.mark.parametrize("least", [0, 1, 3])
+async def test_the_form_as_it_is_shown_keeps_every_prepared_line(home, least):
+    lines = [
+        'name = "West"  # ours',
+        'mesh.listen = ["0.0.0.0:9001", "[::]:9001"]',
+        'http.listen = "127.0.0.1:9002"',
+        'web.listen = "127.0.0.1:9003"',
+        "dicom.listen = []",
+        'readers.browse = ["Hub"]',
+        "prefetch.enabled = true",
+        f"copies.least = {least}",
+    ]
+    home.config.write_text("\n".join(lines), encoding="utf-8")
+    technician = await opened(home)
+    page = await technician.shown()
+    assert 'value="West"' in page
+    assert "9001" in page
+    radios = dict(re.findall(r'name="(\w+)" type="radio" value="(\w+)" checked', page))
+    await technician.post("/setup", {"step": "1", "name": "West"} | radios | shown_ticks(page))
+    assert home.has_node
+    assert set(lines) <= set(home.config.read_text("utf-8").splitlines())
+
+
+async def test_settings_without_a_web_page_make_no_node(home):
+    home.config.write_text('web.listen = ""', encoding="utf-8")
+    assert b"switch the web page off" in (await (await opened(home)).post("/setup", CLINIC)).body
+    assert not home.has_node
 
 
 async def test_an_invite_is_pasted_also_with_its_command(home, tmp_path):

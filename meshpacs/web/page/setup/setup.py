@@ -26,7 +26,7 @@ from meshpacs.common.ids import NodeId
 from meshpacs.common.limits import GIB
 from meshpacs.common.members import Role
 from meshpacs.node.core import init_join
-from meshpacs.node.core.config import COPIES_LEAST, Value
+from meshpacs.node.core.config import Value
 from meshpacs.node.core.config_change import change_settings
 from meshpacs.node.core.config_file import load_config
 from meshpacs.node.core.holder_choice import holder_ids, needs_choice, possible_holders
@@ -34,6 +34,7 @@ from meshpacs.node.core.home import Home
 from meshpacs.web.admin_authentication import ON_TOKEN
 from meshpacs.web.callers import cookie_name, is_from_other_site
 from meshpacs.web.listeners import EVERY_NETWORK, THIS_HOST, ensure_certificate, page_addresses
+from meshpacs.web.page.setup.clinic_form import ClinicForm
 from meshpacs.web.page.setup.setup_ports import taken_ports
 from meshpacs.web.page.setup.setup_restore import RESTORE_PATH, SetupRestore
 from meshpacs.web.page.sign_in import choose_language
@@ -83,6 +84,7 @@ class Setup:
         self.restore = SetupRestore(home)
         self._home = home
         self._ports = ports
+        self._clinic = ClinicForm(init_join.prepared_settings(home), ports)
         self._clock = clock
         self._until_s = clock() + KEY_S
         self._cookie = f"meshpacs-setup-{ports['web']}"
@@ -147,9 +149,9 @@ class Setup:
         template = "setup_user.html"
         if step is Step.CLINIC:
             template = "setup_clinic.html"
-            space = init_join.default_space(home)["copies_space_gib"] * GIB
-            values |= {"ports": self._ports, "space": space, "home": home.folder}
-            values["fields"] = form or {"mesh": "found", "founds_as": "one", "copies": "on"}
+            space = {**init_join.default_space(home), **self._clinic.prepared}["copies_space_gib"]
+            values |= {"port": self._clinic.port, "space": space * GIB, "home": home.folder}
+            values["fields"] = form or self._clinic.initial_fields()
         elif step is Step.RECOVERY_KEY:
             template = "setup_recovery_key.html"
             founder = init_join.read_stored_identity(home).founder
@@ -208,25 +210,17 @@ class Setup:
         return redirect(request, "/setup")
 
     async def _create_node(self, form: Form) -> None:
-        """Found or join a mesh, as `init` or `join` does.
-
-        Only the servers that the user has ticked listen beyond this host.
-        """
-
-        def listen(server: str) -> str:
-            host = EVERY_NETWORK if f"open_{server}" in form else THIS_HOST
-            return f"{host}:{self._ports[server]}"
-
-        home, name = self._home, form.get("name", "").strip()
-        copies = COPIES_LEAST if "copies" in form else 0
-        chosen: dict[str, Value] = {
-            "web_listen": listen("web"),
-            "dicom_listen": (listen("dicom"),),
-            "mesh_listen": (listen("mesh"),),
-            "http_listen": f"{THIS_HOST}:{self._ports['http']}",
-            "prefetch_enabled": "prefetch" in form,
-        }
-        config = init_join.new_config(home, name, copies, None, **chosen)
+        """Found or join a mesh, as `init` or `join` does."""
+        home, name, clinic = self._home, form.get("name", "").strip(), self._clinic
+        config = init_join.new_config(
+            home, name, clinic.copies(form), None, **clinic.settings(form)
+        )
+        if not config.web_listen:
+            raise LocalFault(
+                "The prepared settings switch the web page off, which the set-up needs.",
+                "Remove web.listen from {file} and start again, or use `meshpacs init` or "
+                "`meshpacs join`.",
+            ).format(file=home.config)
         # First, so that no interruption leaves a node that cannot start.
         await trio.to_thread.run_sync(ensure_certificate, home, config)
         node: init_join.FoundedMesh | init_join.JoinedMesh

@@ -16,11 +16,12 @@ LISTENING = "mesh_listen", "http_listen", "dicom_listen", "dicom_tls_listen"
 """The settings without whose ports a node does not start."""
 
 
-def reserved_port(first: int) -> socket.socket:
-    """A socket that listens on the first free port."""
+def reserved_port(first: int, avoided: Collection[int] = ()) -> socket.socket:
+    """A socket that listens on the first free port that is not `avoided`."""
     for port in range(first, min(first + PORTS_TRIED, 2**16)):
-        with suppress(OSError):
-            return socket.create_server((THIS_HOST, port))
+        if port not in avoided:
+            with suppress(OSError):
+                return socket.create_server((THIS_HOST, port))
     return socket.create_server((THIS_HOST, 0))
 
 

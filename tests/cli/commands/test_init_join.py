@@ -1,0 +1,137 @@
+"""A script can set up a node, and run again: the examples of docs/unattended.md."""
+
+import os
+import re
+import shutil
+import stat
+import subprocess
+import sys
+from contextlib import contextmanager
+from pathlib import Path
+
+import pydicom
+import pytest
+import trio
+
+from meshpacs.node.core.home import Home
+from meshpacs.node.core.init_join import read_stored_identity
+from testbed.nodes import NodeProcess, ending, free_ports
+from tests.cli.installed_program import ANYWHERE, meshpacs
+from tests.waiting import until
+
+PAGE = (Path(__file__).parents[3] / "docs" / "unattended.md").read_text(encoding="utf-8")
+EXAMPLES = dict(re.findall(r"^```(\w+)\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL))
+PASSWORD = "harbour violet ladder seven"
+CT = Path(pydicom.__file__).parent / "data" / "test_files" / "CT_small.dcm"
+INIT = ("init", "--name", "North", *ANYWHERE)
+
+
+def prepared(folder):
+    """A clinic with the page's files, for free ports on loopback."""
+    folder.mkdir()
+    mesh, dicom, http, web = (f"127.0.0.1:{port}" for port in free_ports(4))
+    config = re.sub(r"[\w.]+:7117", mesh, EXAMPLES["toml"]).replace("0.0.0.0:11112", dicom)
+    config = config.replace("[mesh]", "[mesh]\ndiscover = false\nmap_port = false")
+    config += f'[http]\nlisten = "{http}"\n[web]\nlisten = "{web}"\n'
+    files = {
+        "config.toml": config.replace("South", folder.name),
+        "start.sh": EXAMPLES["sh"],
+        "client.py": EXAMPLES["python"].replace("127.0.0.1:8117", web),
+        "password": PASSWORD,
+    }
+    for name, text in files.items():
+        (folder / name).write_text(text, encoding="utf-8")
+    return NodeProcess(folder.name, folder / "home", log_file=folder / "log")
+
+
+@contextmanager
+def started(node, *arguments):
+    path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
+    environment = os.environ | {"PATH": path, "MESHPACS_HOME": str(node.home), "NOTIFY_SOCKET": ""}
+    line = ["sh", node.home.parent / "start.sh", *arguments]
+    with ending([node]), node.log.open("w") as log:
+        node.process = subprocess.Popen(line, stdout=log, stderr=log, env=environment)
+
+        def is_ready():
+            output = node.log.read_text("utf-8")
+            assert node.process.poll() is None, output
+            return "\nready " in output
+
+        trio.run(until, is_ready)
+        yield
+
+
+@pytest.mark.expensive
+@pytest.mark.live
+@pytest.mark.timeout(300)
+@pytest.mark.skipif(sys.platform == "win32", reason="modes are Unix's")
+def test_the_start_script_run_twice_gives_one_node_with_copies(tmp_path, monkeypatch):
+    north, south = prepared(tmp_path / "North"), prepared(tmp_path / "South")
+    monkeypatch.chdir(south.home.parent)
+    with started(north, "founder"):
+        Path("invite").write_text(meshpacs(north.home, "invite", "--local").out, encoding="utf-8")
+        with started(south):
+            pass
+    names = ("identity.key", "config.toml", "scripts.token", "users.json")
+    files = [node.home / name for node in (north, south) for name in names]
+    before = [file.read_bytes() for file in files]
+    logs = north.log.read_text("utf-8") + south.log.read_text("utf-8")
+    assert PASSWORD not in logs
+    for secret in (north.home / "recovery-key.txt", south.home / "scripts.token"):
+        assert secret.read_text("utf-8").strip() not in logs
+        assert stat.S_IMODE(secret.stat().st_mode) == 0o600
+
+    image = pydicom.dcmread(CT)
+    image.PatientID = "4711"
+    image.save_as("image.dcm")
+    Path("password").write_bytes(b"")
+    with started(north, "founder"), started(south):
+        assert [file.read_bytes() for file in files] == before
+        assert [peer["name"] for peer in north.client().get("/v1/peers")["peers"]] == ["South"]
+        shutil.copy(south.home / "scripts.token", ".")
+        subprocess.run([sys.executable, "client.py"], check=True, timeout=60)
+        assert pydicom.dcmread(f"{image.SOPInstanceUID}.dcm").PixelData == image.PixelData
+        trio.run(until, lambda: north.client().get("/v1/copies")["held"] == 1)
+
+        other = tmp_path / "other"
+        meshpacs(other, *INIT)
+        refused = meshpacs(other, "join", Path("invite").read_text("utf-8"), "--if-missing")
+        assert (refused.code, "another mesh" in refused.err) == (2, True)
+
+
+def test_an_existing_node_is_reported_as_it_is(tmp_path):
+    first = meshpacs(tmp_path, *INIT, "--if-missing", "--json").json
+    assert first.pop("recovery_key")
+    assert first["created"]
+    for command in (["init"], ["join", ""]):
+        again = meshpacs(tmp_path, *command, "--name", "Other", "--if-missing", "--json")
+        assert (again.code, again.json) == (0, first | {"created": False})
+
+
+def test_an_existing_token_keeps_its_role(tmp_path):
+    meshpacs(tmp_path, *INIT)
+    meshpacs(tmp_path, "token", "add", "ris")
+    again = meshpacs(tmp_path, "token", "add", "ris", "--role", "staff", "--if-missing", "--json")
+    assert again.json == {"name": "ris", "role": "viewer", "created": False}
+
+
+def test_a_mesh_is_founded_only_once_its_recovery_key_is_in_a_new_file(tmp_path):
+    home, taken, new = Home(tmp_path / "home"), tmp_path / "taken", tmp_path / "new"
+    taken.write_bytes(b"another key")
+    for file in (tmp_path / "absent" / "key", taken):
+        assert meshpacs(home.folder, *INIT, "--recovery-key-to", str(file)).code == 2
+        assert not home.has_node
+        assert not home.founder_key.exists()
+    assert taken.read_bytes() == b"another key"
+    done = meshpacs(home.folder, *INIT, "--recovery-key-to", str(new), "--json")
+    key = read_stored_identity(home).founder.paper()
+    assert new.read_text("utf-8") == f"{key}\n"
+    assert key not in done.out + done.err
+
+
+def test_the_name_may_be_prepared_and_a_replaced_value_is_named(tmp_path):
+    assert "--name" in meshpacs(tmp_path, "init", *ANYWHERE).err
+    Home(tmp_path).config.write_text('name = "West"\ncopies.least = 3\n', encoding="utf-8")
+    done = meshpacs(tmp_path, "init", *ANYWHERE)
+    assert "West has founded the mesh West." in done.out
+    assert "have changed copies.least in" in done.err
