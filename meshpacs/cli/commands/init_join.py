@@ -231,7 +231,7 @@ def _refuse_other_mesh(home: Home, invite_text: str) -> None:
         return
     if invite.mesh.hex() != home.facts()["mesh"]:
         raise LocalFault(
-            f"The node in {home.folder} belongs to another mesh than this invite.",
+            f"This invite is for another mesh, but {home.folder} already has a node.",
             "Choose another folder with --home.",
         )
 
@@ -283,7 +283,7 @@ def _node_lines(home: Home, node: "FoundedMesh | JoinedMesh") -> Lines:
 
 
 def _browsing_lines(home: Home) -> Lines:
-    from meshpacs.node.core.init_join import is_separate_practice
+    from meshpacs.node.core.init_join import is_separate_practice, needs_health_choice
 
     if (separate := is_separate_practice(home)) is not None:
         yield (
@@ -292,6 +292,9 @@ def _browsing_lines(home: Home) -> Lines:
             else "One organisation: every member may list and read all studies of this clinic."
         )
         yield f"To change this, edit [readers] in {home.config}."
+    if needs_health_choice(home):
+        yield "No other clinic sees this node's health. If a founder's technician looks after it:"
+        yield "`meshpacs config set health.share=founders`."
 
 
 def _page_lines(home: Home) -> Lines:

@@ -35,7 +35,7 @@ from meshpacs.mesh.transport.dialer import dial_invite
 from meshpacs.mesh.transport.join import JoinResult, request_to_join
 from meshpacs.mesh.transport.link import Link
 from meshpacs.mesh.transport.local_network import LocalNetwork
-from meshpacs.node.core.config import COPIES_LEAST, COPIES_MOST, SETTINGS, Config
+from meshpacs.node.core.config import COPIES_LEAST, COPIES_MOST, DEFAULTS, SETTINGS, Config
 from meshpacs.node.core.config_change import change_settings, preview_settings
 from meshpacs.node.core.config_file import (
     default_toml,
@@ -231,6 +231,13 @@ def is_separate_practice(home: Home) -> bool | None:
     with suppress(LocalFault):
         return "*" not in load_config(home.config).readers_browse
     return None
+
+
+def needs_health_choice(home: Home) -> bool:
+    """Whether this is a separate practice that has not said who may see its health."""
+    if not is_separate_practice(home):
+        return False
+    return load_config(home.config).health_share == DEFAULTS.health_share
 
 
 def _with_browsing(config: Config, separate: bool | None) -> Config:

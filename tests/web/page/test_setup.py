@@ -8,7 +8,7 @@ import pytest
 from meshpacs.dicom import x509_certificates
 from meshpacs.dicom.tls_key_store import read_credentials
 from meshpacs.node.core.config_change import change_settings
-from meshpacs.node.core.config_file import load_config
+from meshpacs.node.core.config_file import load_config, written_fields
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.init_join import read_stored_identity
 from meshpacs.web.page.setup.setup import KEY_S, Setup, Step, next_step
@@ -244,3 +244,26 @@ async def test_a_separate_founder_keeps_copies_on_and_is_told_when_to_choose(hom
     await technician.post("/setup", {"step": "2", "written": "on"})
     assert ("invite your holder first" in await technician.shown()) == (kind == "separate")
     assert load_config(home.config).copies_members == ("*",)
+
+
+@pytest.mark.parametrize(
+    ("kind", "prepared", "answer", "is_asked", "written"),
+    [
+        ("separate", "", {}, True, None),
+        ("separate", "", {"health": "nobody"}, True, None),
+        ("separate", "", {"health": "founders"}, True, ["founders"]),
+        ("separate", 'health.share = ["Hub"]', {"health": "founders"}, False, ["Hub"]),
+        ("one", "", {}, False, None),
+    ],
+)
+async def test_a_separate_practice_is_asked_who_may_see_its_health(
+    home, *, kind, prepared, answer, is_asked, written
+):
+    home.config.write_text(prepared, encoding="utf-8")
+    technician = await opened(home)
+    await technician.post("/setup", CLINIC | {"founds_as": kind})
+    await technician.post("/setup", {"step": "2", "written": "on"})
+    assert ('value="nobody" checked' in await technician.shown()) is is_asked
+    await technician.post("/setup", USER | answer)
+    assert next_step(home) is Step.DONE
+    assert written_fields(home.config).get("health_share") == written

@@ -31,6 +31,7 @@ from meshpacs.node.core.config_change import change_settings
 from meshpacs.node.core.config_file import load_config
 from meshpacs.node.core.holder_choice import holder_ids, needs_choice, possible_holders
 from meshpacs.node.core.home import Home
+from meshpacs.node.health.health_sharing import FOUNDERS
 from meshpacs.web.admin_authentication import ON_TOKEN
 from meshpacs.web.callers import cookie_name, is_from_other_site
 from meshpacs.web.listeners import EVERY_NETWORK, THIS_HOST, ensure_certificate, page_addresses
@@ -161,6 +162,8 @@ class Setup:
             values["ports_error"] = _ports_error(self._taken_ports()[0])
             values["separate"] = init_join.is_separate_practice(home)
             values["holders"] = self._holders_to_choose()
+            values["asks_health"] = init_join.needs_health_choice(home)
+            values["fields"] = form or {"health": "nobody"}
         return HTMLResponse(render(request, template, **values), 400 if error else 200, HEADERS)
 
     def _holders_to_choose(self) -> dict[NodeId, str] | None:
@@ -251,6 +254,8 @@ class Setup:
         if form.get("holders") == "chosen" and (clinics := self._holders_to_choose()):
             ticked = [node for node in clinics if node.hex() in form]
             changes["copies.members"] = holder_ids(ticked, load_config(home.config).copies_least)
+        if form.get("health") == FOUNDERS and init_join.needs_health_choice(home):
+            changes["health.share"] = (FOUNDERS,)
         if changes:
             await trio.to_thread.run_sync(change_settings, home.config, changes)
         user = await trio.to_thread.run_sync(
