@@ -419,7 +419,10 @@ class NodeParts:
         self.history = MeshHistory(context, self.status, self.copies, self.monitor.outages)
         self.query_path = QueryPath(context)
         self.notifier = Notifier(
-            lambda: context.config.config, self.health.report, context.home.notified
+            lambda: context.config.config,
+            self.health.report,
+            context.home.notified,
+            self.clinics.last_known,
         )
 
     def _create_services(self, context: NodeContext) -> None:

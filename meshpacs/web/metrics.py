@@ -7,7 +7,9 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.types import Receive, Scope, Send
 
+from meshpacs.common.ids import SECOND
 from meshpacs.features.whole_node import WholeNode
+from meshpacs.node.health.clinic_views import ClinicsView, ClinicView
 from meshpacs.node.health.views import CounterView, HealthView, PeerState, PeerView, StatusView
 from meshpacs.node.replication.views import CopiesView, PopularStudyView
 from meshpacs.web.callers import Callers
@@ -16,6 +18,20 @@ from meshpacs.web.error_responses import ErrorHandler
 PATH = "/metrics"
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
+
+UNKNOWN = 3
+"""The health of a clinic without a current report. Like a problem, it is above 0."""
+
+CLINIC_FIGURES = {
+    "health": "0: fine, 1: something needs attention, 2: broken, 3: off or unknown",
+    "last_health": "The health in its last report",
+    "reported_seconds": "Unix time of its last report",
+    "disk_free_bytes": "Free space on its archive's disk",
+    "disk_full_seconds": "Unix time at which that disk will be full",
+    "backup_seconds": "Unix time of its last good backup; 0 for never",
+    "studies_only_there": "Studies without a copy elsewhere; +Inf without replication",
+    "last_image_seconds": "Unix time of its last received image; 0 for never",
+}
 
 _ESCAPES = str.maketrans({"\\": r"\\", "\n": r"\n", '"': r"\""})
 
@@ -74,7 +90,8 @@ class MetricsApp:
             await node.copies.popular.of_node(),
         )
         searches = _searches(node.absences.searches)
-        text = "".join(line for metric in (*metrics, searches) for line in metric.lines)
+        clinics = _clinics(await node.clinics.last_known())
+        text = "".join(line for metric in (*metrics, searches, *clinics) for line in metric.lines)
         return Response(text, media_type=CONTENT_TYPE)
 
 
@@ -160,6 +177,45 @@ def _members(peers: Iterable[PeerView]) -> Iterator[Gauge]:
             offset.add_metric((peer.name,), peer.clock_offset_us / 1e6)
         failed.add_metric((peer.name,), peer.failed_transfers)
     yield from (up, verdict, since, round_trip, offset, failed)
+
+
+def _clinics(view: ClinicsView) -> Iterator[Gauge]:
+    """The table and the problems of `health --all`, from the last reports."""
+    prefix, name = "meshpacs_clinic", ("name",)
+    info = Gauge(f"{prefix}_info", "Each clinic", labels=(*name, "version", "state", "problems"))
+    gauges = {
+        key: Gauge(f"{prefix}_{key}", what, labels=name) for key, what in CLINIC_FIGURES.items()
+    }
+    for clinic in view.clinics:
+        problems = ", ".join(each.label for each in clinic.kinds)
+        info.add_metric((clinic.name, clinic.version, clinic.state, problems), 1)
+        for key, value in _figures(clinic).items():
+            if value is not None:
+                gauges[key].add_metric((clinic.name,), value)
+    troubles = Gauge(
+        f"{prefix}_trouble",
+        "A problem that other clinics report, and its remedy",
+        labels=(*name, "kind", "what", "mend"),
+    )
+    for each in view.troubles:
+        troubles.add_metric((each.clinic, each.kind, each.what, each.mend), each.level)
+    yield from (info, *gauges.values(), troubles)
+
+
+def _figures(clinic: ClinicView) -> dict[str, float | None]:
+    """A clinic's `CLINIC_FIGURES`. Unknown ones are None or missing."""
+    if clinic.last_level is None:
+        return {"health": UNKNOWN}
+    return {
+        "health": UNKNOWN if clinic.level is None else clinic.level,
+        "last_health": clinic.last_level,
+        "reported_seconds": clinic.reported_us // SECOND,
+        "disk_free_bytes": clinic.disk_free_bytes,
+        "disk_full_seconds": clinic.disk_full_us // SECOND or None,
+        "backup_seconds": clinic.backup_us // SECOND,
+        "studies_only_there": inf if clinic.only_there is None else clinic.only_there,
+        "last_image_seconds": clinic.last_image_us // SECOND,
+    }
 
 
 def _popular(studies: Sequence[PopularStudyView]) -> Iterator[Gauge]:

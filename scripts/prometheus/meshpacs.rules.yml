@@ -8,6 +8,13 @@ groups:
         annotations:
           description: '{{ range printf "meshpacs_trouble{instance=%q,trouble=%q}" $labels.instance $labels.trouble
             | query }}{{ .Labels.what }} {{ .Labels.mend }}{{ end }}'
+      # The problems of other clinics, unless Prometheus reads their own nodes.
+      - alert: MeshpacsClinicTrouble
+        expr: max by (name, kind) (meshpacs_clinic_trouble) unless on (name) meshpacs_info
+        for: 10m
+        annotations:
+          description: '{{ with printf "meshpacs_clinic_trouble{name=%q,kind=%q}" $labels.name $labels.kind
+            | query }}{{ . | first | label "what" }} {{ . | first | label "mend" }}{{ end }}'
       - alert: MeshpacsDown
         expr: up{job="meshpacs"} == 0
         for: 10m

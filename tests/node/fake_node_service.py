@@ -34,6 +34,7 @@ from meshpacs.node.erasure.expired_studies import ExpiredStudies
 from meshpacs.node.erasure.legal_holds import LegalHolds
 from meshpacs.node.erasure.local_deletion import LocalDeletion
 from meshpacs.node.erasure.views import ErasedPatient, EraseView, ExpiredErasure
+from meshpacs.node.health.clinics_health import ClinicsHealth
 from meshpacs.node.health.health_reporter import HealthReporter
 from meshpacs.node.health.overlay import overlay_of
 from meshpacs.node.health.status_reporter import StatusReporter
@@ -57,6 +58,7 @@ from meshpacs.query.delivery import DeliveryOrder, DeliveryResult, SubOperationC
 from meshpacs.query.merge import Progress, QueryResult
 from meshpacs.query.order import position_of
 from meshpacs.query.query import CompletenessReport, Position, Query, Scope
+from tests.node.health.sample_clinics import with_south
 from tests.node.sample_views import (
     ACCESS,
     ACCESSES,
@@ -386,6 +388,7 @@ class FakeNodeService:
             trails=lambda start: tuple(t for t in TRAILS if t.query_id.hex().startswith(start)),
         )  # fmt: skip
         self.health = part(HealthReporter, report=HEALTH)
+        self.clinics = part(ClinicsHealth, ask=with_south(), last_known=with_south())
         self.membership = part(
             Membership,
             invite=lambda role, *_: replace(INVITE, role=role),

@@ -4,15 +4,19 @@ import json
 import re
 from pathlib import Path
 
+import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from meshpacs.common.phrases import phrase
+from meshpacs.common.problem_kinds import ProblemKind
 from meshpacs.common.problems import Health, Problem
+from meshpacs.node.health.clinic_views import ReportState
 from meshpacs.node.health.views import HealthView
 from meshpacs.web.app import web_app
-from meshpacs.web.metrics import collect
+from meshpacs.web.metrics import _clinics, collect
 from meshpacs.web.tokens import TokenRole
 from tests.node.fake_node_service import FakeNodeService
+from tests.node.health.sample_clinics import REPORTED_S, with_south
 from tests.web.asgi_client import ask
 from tests.web.known_callers import callers_with_token
 
@@ -62,3 +66,19 @@ async def test_an_alert_stays_while_the_numbers_in_its_text_change():
         assert sample.labels["what"] == what
         names.add(sample.labels["trouble"])
     assert names == {f"{peers[0].name} has been absent for … hours"}
+
+
+@pytest.mark.parametrize(
+    ("state", "expected"),
+    [
+        (ReportState.CURRENT, [1, 1, 1, REPORTED_S, 0]),
+        (ReportState.OFF, [3, 1, 1, REPORTED_S, 0]),
+        (ReportState.REFUSED, [3, None, None, None, None]),
+    ],
+)
+def test_a_clinic_without_a_current_report_is_unknown_and_keeps_its_last_one(state, expected):
+    metrics = _clinics(with_south(ProblemKind.BACKUP_FAILED, state=state))
+    families = text_string_to_metric_families("".join("".join(each.lines) for each in metrics))
+    south = {s.name: s.value for f in families for s in f.samples if s.labels["name"] == "South"}
+    names = "health", "last_health", "trouble", "reported_seconds", "backup_seconds"
+    assert [south.get(f"meshpacs_clinic_{name}") for name in names] == expected

@@ -455,6 +455,11 @@ class Config(Frozen):
         "notify.ca", '"/etc/ssl/clinic-ca.pem"',
         "The absolute path of further certificates to trust for the mail server and the webhook.",
     )] = ""
+    notify_all_clinics: Annotated[bool, Setting(
+        "notify.all_clinics", "true",
+        "Also send alerts for the problems of all clinics that share their health with this one.",
+        only_if_set=True,
+    )] = False
     research_count_for: Annotated[tuple[str, ...], Setting(
         "research.count_for", '["Imaging Lab"]',
         "Researchers and clinics that may count this clinic's patients (`meshpacs count`): \"*\" "

@@ -185,7 +185,8 @@ def _body(config: Config, new: Sequence[Problem], over: Sequence[Problem]) -> tu
     form = webhook_format(config)
     text = "\n".join([_subject(config, new, over), *_lines(new, over, " ")])
     if (most := TEXT_BYTES.get(form)) and len(text.encode()) > most:
-        rest = "…\n`meshpacs health` lists all problems."
+        command = "health --all" if config.notify_all_clinics else "health"
+        rest = f"…\n`meshpacs {command}` lists all problems."
         text = text.encode()[: most - len(rest.encode())].decode(errors="ignore") + rest
     if form == "ntfy":
         return text.encode(), "text/plain; charset=utf-8"

@@ -11,9 +11,12 @@ from meshpacs.common.ids import SECOND
 from meshpacs.common.json_file import JsonFile
 from meshpacs.common.logger import log
 from meshpacs.common.problems import Health, Problem
+from meshpacs.common.structs import asdict
 from meshpacs.common.workers import Worker, logged
 from meshpacs.node.core.config import Config
 from meshpacs.node.health.channels import PartlyDelivered, post_webhook, send_mail
+from meshpacs.node.health.clinic_alerts import is_resolved, may_begin
+from meshpacs.node.health.clinic_views import ClinicProblem, ClinicsView
 from meshpacs.node.health.health_reporter import SETTLED_US
 from meshpacs.node.health.views import HealthView
 
@@ -32,8 +35,8 @@ Alert = tuple[tuple[Problem, ...], tuple[Problem, ...]]
 """New problems, and those that are over."""
 
 
-class SentProblem(Problem):
-    """A problem in the file of sent alerts."""
+class SentProblem(ClinicProblem):
+    """A problem in the file of sent alerts. Those of this node's own `health` have no `kind`."""
 
     key: str = ""
     """The problem's identity.
@@ -42,17 +45,28 @@ class SentProblem(Problem):
     as nothing else tells whether it is over.
     """
 
+    def problem(self) -> Problem:
+        """The problem as it was sent."""
+        if self.kind:
+            return ClinicProblem(self.level, self.what, self.mend, self.clinic, self.kind)
+        return Problem(self.level, self.what, self.mend)
+
 
 class Notifier:
-    """Watches the problems that `health` reports."""
+    """Watches the problems that `health` reports, and optionally those of `health --all`."""
 
     def __init__(
-        self, config: Callable[[], Config], health: Callable[[], Awaitable[HealthView]], file: Path
+        self,
+        config: Callable[[], Config],
+        health: Callable[[], Awaitable[HealthView]],
+        file: Path,
+        clinics: Callable[[], Awaitable[ClinicsView]],
     ) -> None:
         """`file` keeps the sent problems over restarts."""
         self._file = JsonFile(file, tuple[SentProblem, ...])
         self._config = config
         self._health = health
+        self._clinics = clinics
         self._since_s: dict[str, float] = {}
         """The time since which each problem has been present without a break."""
         self._sent: dict[str, tuple[Problem, float]] | None = None
@@ -84,12 +98,15 @@ class Notifier:
             Unavailable: the mail server or webhook has refused.
         """
         problems = {problem.identity: problem for problem in (await self._health()).troubles}
+        clinics = await self._clinics() if self._config().notify_all_clinics else None
+        if clinics is not None:
+            problems |= {problem.identity: problem for problem in clinics.troubles}
         if self._sent is None:
             # `health` reports some problems late, so their absence proves nothing yet.
             seen_s = now_s + SETTLED_US / SECOND
             keys = {problem.in_first_wording: key for key, problem in problems.items()}
             self._sent = {
-                key: (Problem(old.level, old.what, old.mend), seen_s)
+                key: (old.problem(), seen_s)
                 for old in self._file.read()
                 if (key := old.key or keys.get(old.what))
             }
@@ -100,13 +117,15 @@ class Notifier:
             key: problem
             for key, problem in problems.items()
             if key not in self._sent and now_s - self._since_s[key] >= SETTLE_S
+            if may_begin(problem, clinics)
         }
         over = {
             key: problem
             for key, (problem, seen_s) in self._sent.items()
             if key not in problems and now_s - seen_s >= SETTLE_S
         }
-        await self._deliver(tuple(new.values()), tuple(over.values()))
+        resolved = (problem for problem in over.values() if is_resolved(problem, clinics))
+        await self._deliver(tuple(new.values()), tuple(resolved))
         if new or over:
             self._sent |= {key: (problem, now_s) for key, problem in new.items()}
             for key in over:
@@ -148,7 +167,7 @@ class Notifier:
     async def _write_sent(self) -> None:
         """Write the sent problems. Errors are only logged: the disk may be the problem."""
         sent = [
-            SentProblem(problem.level, problem.what, problem.mend, key)
+            SentProblem(**asdict(problem), key=key)
             for key, (problem, _) in (self._sent or {}).items()
         ]
         with logged("notifications_not_written"):

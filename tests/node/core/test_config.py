@@ -140,6 +140,7 @@ def test_every_key_of_the_file_takes_effect():
         notify_from="meshpacs@example.org",
         notify_webhook="https://chat.example.org/x",
         notify_format="ntfy",
+        notify_all_clinics=True,
         notify_ca="/etc/ssl/clinic-ca.pem",
         images="/mnt/images",
         s3="s3://north",
@@ -213,7 +214,7 @@ def test_every_field_has_a_setting():
 def test_the_written_file_contains_every_key_and_says_which_need_a_restart():
     text = default_toml(Config("Nord"))
     for setting in SETTINGS.values():
-        assert f"\n{setting.name} = " in text, setting.key
+        assert f"\n{setting.name} = " in text or setting.only_if_set, setting.key
     restarts = text.replace("\n# ", " ").count("Takes effect at the next start.")
     assert restarts == sum(setting.restart for setting in SETTINGS.values())
 

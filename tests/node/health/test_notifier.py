@@ -7,14 +7,17 @@ import pytest
 
 from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.common.phrases import counted, joined, phrase
+from meshpacs.common.problem_kinds import ProblemKind
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import replace
 from meshpacs.node.core.config import Config
 from meshpacs.node.core.config_file import parse_config
 from meshpacs.node.health import notifier as notifications
+from meshpacs.node.health.clinic_views import ReportState
 from meshpacs.node.health.notifier import SETTLE_S, Notifier
 from meshpacs.node.health.views import HealthView
 from meshpacs.node.replication.checks import _owed
+from tests.node.health.sample_clinics import with_south
 from tests.node.sample_views import COPIES
 
 CONFIG = Config("Nord", notify_mail=("eva@example.org",), notify_webhook="http://127.0.0.1/x")
@@ -27,12 +30,22 @@ class Sink:
         self.sent = []
         self.file = folder / "notified.json"
         self.troubles = []
+        self.config, self.view = CONFIG, with_south(ProblemKind.WORKER)
         monkeypatch.setattr(notifications, "send_mail", self.take)
         monkeypatch.setattr(notifications, "post_webhook", lambda *_: None)
         self.restart()
 
     def restart(self):
-        self.notifier = Notifier(lambda: CONFIG, self.health, self.file)
+        self.notifier = Notifier(lambda: self.config, self.health, self.file, self.clinics)
+
+    async def clinics(self):
+        return self.view
+
+    async def run_two_hours(self, view):
+        self.view = view
+        self.restart()
+        for minute in range(120):
+            await self.look(minute)
 
     async def health(self):
         return HealthView(Health.FINE, "Nord", tuple(self.troubles), ())
@@ -203,7 +216,7 @@ async def test_a_refused_recipient_is_reported_and_the_others_get_one_mail(monke
     for minute in range(15):
         await sink.look(minute, "The disk is full.")
     assert (mail.call_count, len([*sink.notifier.problems()])) == (1, 1)
-    monkeypatch.setitem(globals(), "CONFIG", replace(CONFIG, notify_mail=("ida@example.org",)))
+    sink.config = replace(CONFIG, notify_mail=("ida@example.org",))
     assert not [*sink.notifier.problems()]
 
 
@@ -248,3 +261,33 @@ async def test_an_alert_is_not_sent_again_after_its_text_was_reworded(monkeypatc
     for minute in range(120):
         await sink.look(minute, phrase("{clinic} joined on {day}.", clinic="Süd", day="Monday"))
     assert sink.sent == []
+
+
+@pytest.fixture
+def technician(monkeypatch, tmp_path):
+    sink = Sink(monkeypatch, tmp_path)
+    sink.config = replace(CONFIG, notify_all_clinics=True)
+    return sink
+
+
+async def test_another_clinics_problem_has_one_alert_over_nights_and_restarts(technician):
+    for state in ReportState.CURRENT, ReportState.OFF, ReportState.PENDING, ReportState.CURRENT:
+        await technician.run_two_hours(with_south(ProblemKind.LOST_STUDY, state=state))
+    (problem,) = technician.view.troubles
+    assert technician.sent == [([problem.what], [])]
+    await technician.run_two_hours(with_south())
+    assert technician.sent[1:] == [([], [problem.what])]
+
+
+@pytest.mark.parametrize("is_watching", [True, False])
+async def test_a_problem_that_goes_out_of_sight_is_not_called_resolved(technician, is_watching):
+    await technician.run_two_hours(with_south(ProblemKind.LOST_STUDY))
+    technician.config = replace(CONFIG, notify_all_clinics=is_watching)
+    await technician.run_two_hours(with_south(state=ReportState.REFUSED))
+    assert [over for _, over in technician.sent] == [[]]
+
+
+async def test_a_closed_clinics_fault_has_no_second_alert_after_its_verdict(technician):
+    view = with_south(ProblemKind.DISK_FULL, ProblemKind.LOST_STUDY, state=ReportState.OFF)
+    await technician.run_two_hours(view)
+    assert technician.sent == [([e.what for e in view.troubles if e.kind == "lost_study"], [])]

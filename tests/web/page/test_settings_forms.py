@@ -153,6 +153,12 @@ async def test_the_mail_password_is_never_shown_nor_sent_to_another_server(brows
     assert b"ecret" not in (await browser.get("/settings/audit")).body
 
 
+async def test_alerts_for_all_clinics_stay_on_when_the_form_is_saved_again(browser):
+    await save(browser, "mail", {"all_clinics": "on"})
+    await save(browser, "mail", {})
+    assert b'"all_clinics" type="checkbox" checked' in (await browser.get("/settings/mail")).body
+
+
 async def test_a_webhook_is_tested_in_the_chosen_format_which_then_stays(browser, monkeypatch):
     sent = []
     monkeypatch.setattr(notifier, "post_webhook", lambda c, *_: sent.append(c.notify_format))

@@ -341,6 +341,7 @@ class MailForm(Form):
             "server": server.hostname or "",
             "port": str(server.port or ""),
             "user": unquote(server.username or ""),
+            **({"all_clinics": "on"} if config.notify_all_clinics else {}),
         }
 
     def values(self, fields: Fields, config: Config) -> dict[str, Value]:
@@ -359,6 +360,7 @@ class MailForm(Form):
             **super().values(fields, config),
             "notify.smtp": f"{fields.get('scheme')}://{login}{place}" if server else NOTIFY_SMTP,
             "notify.webhook": "" if "no_webhook" in fields else webhook,
+            "notify.all_clinics": "all_clinics" in fields,
         }
 
     def facts(self) -> Mapping[str, object]:
