@@ -4,8 +4,7 @@ import re
 import time
 from collections.abc import Iterator
 
-from meshpacs.cli.commands.status import LEVEL_COLOURS
-from meshpacs.cli.output import Json, Line, Lines, text
+from meshpacs.cli.output import LEVEL_COLOURS, Json, Line, Lines, text
 from meshpacs.cli.tables import Table
 from meshpacs.cli.wording import size
 
