@@ -85,7 +85,22 @@ class Texts(Frozen):
         then = datetime.fromtimestamp(unix_us / 1e6, UTC).astimezone()
         time = then.strftime("%H:%M")
         today = datetime.now(UTC).astimezone().date()
-        return time if then.date() == today else f"{self.day(then.strftime('%Y%m%d'))}, {time}"
+        return time if then.date() == today else f"{self.day_of(unix_us)}, {time}"
+
+    def day_of(self, unix_us: int) -> str:
+        """The day of a time by this host's clock."""
+        return self.day(datetime.fromtimestamp(unix_us / 1e6, UTC).astimezone().strftime("%Y%m%d"))
+
+    def age(self, unix_us: int, *, now_us: int) -> str:
+        """How long ago a time was, in minutes, hours or days; 0 is `never`."""
+        if not unix_us:
+            return self("layout.never")
+        minutes = (now_us - unix_us) // 60_000_000
+        if minutes >= 48 * 60:
+            return self("mesh.days_ago", n=minutes // (24 * 60))
+        if minutes >= 60:
+            return self("mesh.hours_ago", n=minutes // 60)
+        return self("mesh.minutes_ago", n=minutes) if minutes > 0 else self("mesh.just_now")
 
     def day(self, date: str) -> str:
         """Format a DICOM date (YYYYMMDD, or with separators). Any other text is left unchanged."""

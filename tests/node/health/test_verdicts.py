@@ -51,6 +51,9 @@ async def _assert_all_agree(browser, verdict, level):
         assert peer.usual_hours[0] in hours
         assert wording.clock(peer.expected_back_us) in hours
         assert peer.finding.mend.startswith("It is expected back by ")
+        page = (await browser.get("/mesh")).body.decode()
+        assert peer.finding.mend in page
+        assert peer.usual_hours[0] in page
     of_status = Health.DEGRADED if verdict is Verdict.CLOSED else level
     for view, its in ((await node.status.report(), of_status), (await node.health.report(), level)):
         assert (view.level, [each.verdict for each in view.members]) == (its, [verdict])

@@ -30,7 +30,7 @@ async def browser(tmp_path):
 
 async def test_the_mesh_is_shown_in_words_and_an_invite_as_text_and_picture(browser):
     shown = (await browser.get("/mesh")).body.decode()
-    assert "Needs attention" in shown
+    assert "This is the only clinic of its mesh" in shown
     assert shown.count("<h3>") == 1
     assert (await browser.get("/mesh/troubles")).json["troubles"] == shown.count('class="dot slow"')
     invite = await browser.post("/mesh/invite", {"role": "member", "expires": "day"})

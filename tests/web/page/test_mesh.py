@@ -1,12 +1,22 @@
-"""The drawing of the mesh has each link once, and names stay text."""
+"""The view "Mesh" claims only what is known, draws each link once, and keeps names as text."""
+
+import re
 
 import pytest
 
+from meshpacs.common.problem_kinds import ProblemKind
+from meshpacs.common.problems import Health, Problem
+from meshpacs.common.structs import replace
+from meshpacs.node.core.checks import Report
+from meshpacs.node.health.clinic_views import ClinicsView
 from meshpacs.node.health.history_views import HopView, QueryPathView
+from meshpacs.node.health.views import Verdict
 from meshpacs.query.query import Status
 from meshpacs.web.page.mesh.mesh_drawing import MOST_DRAWN, Clinic, draw
+from meshpacs.web.page.mesh.mesh_summary import summary
 from meshpacs.web.page.texts import languages, texts_in
 from meshpacs.web.users import UserRole
+from tests.node.health.monitored_nodes import has_verdict
 from tests.node.health.test_overlay import overlay
 from tests.node.whole_nodes import local_mesh
 from tests.web.page.browser import Browser
@@ -67,3 +77,62 @@ async def test_each_role_sends_a_test_query_and_only_administrators_can_remove(t
             assert "&lt;i&gt;Sued&amp;" in page
             assert "<i>Sued" not in page
         assert ("/mesh/revoke?node=" in shown) == (role is UserRole.ADMINISTRATOR)
+
+
+@pytest.mark.parametrize(
+    ("states", "complete", "problems", "words"),
+    [
+        ("own", True, 0, "This is the only clinic of its mesh, and nothing needs attention."),
+        ("own on idle", True, 0, "2 of 3 clinics are online, and nothing needs attention."),
+        ("own on unknown", False, 0, "All 3 clinics are online, and no problem is known."),
+        ("own off off", False, 1, "No other clinic answers, and one problem needs attention."),
+        ("own slow off", False, 2, "2 of 3 clinics are online, and 2 problems need attention."),
+    ],
+)
+def test_the_first_sentence_claims_only_what_is_known(states, complete, problems, words):
+    clinics = [replace(_clinic("A"), state=state) for state in states.split()]
+    reports = ClinicsView(
+        level=Health.FINE, complete=complete, clinics=(), own_troubles=(), troubles=(), notes=()
+    )
+    assert summary(texts_in("en"), clinics, reports, problems=problems) == words
+
+
+async def _shown(node, folder, role=UserRole.ADMINISTRATOR):
+    """The view, and the number of problems in the navigation."""
+    browser = Browser(node.service, folder, role)
+    await browser.sign_in()
+    page = (await browser.get("/mesh")).body.decode()
+    return page, (await browser.get("/mesh/troubles")).json["troubles"]
+
+
+@pytest.mark.expensive
+async def test_only_administrators_see_shared_health_and_unknown_is_never_green(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        north = await mesh.founder("North")
+        south = await mesh.member("South", north)
+        fault = Problem(Health.DEGRADED, "The backup has failed.")
+        south.context.checks.add(Report.HEALTH, lambda: [fault], kind=ProblemKind.BACKUP_FAILED)
+        await south.service.health.report()
+        await north.service.clinics.ask(30)
+
+        page, count = await _shown(north, tmp_path / "administrator")
+        assert count == 1
+        assert page.index("one problem") < page.index("At South: ") < page.index("Invite a clinic")
+        assert '"dot slow"></span><bdi>South' in page
+        assert "component" not in page
+
+        page, count = await _shown(north, tmp_path / "staff", UserRole.STAFF)
+        assert count == 0
+        assert "nothing needs attention here" in page
+        assert not re.findall("Needs attention|At South|Last backup|dot on", page)
+
+        await south.service.clinics.ask(30)
+        page, count = await _shown(south, tmp_path / "refused")
+        assert count == 1, "only its own problem"
+        assert "not shared with this clinic by North" in page
+        assert '"dot unknown"></span><bdi>North' in page
+
+        await south.stop()
+        await has_verdict(north, "South", Verdict.STOPPED, absent=True)
+        page, _ = await _shown(north, tmp_path / "off")
+        assert re.search(r"unknown: switched off\s*<small>Last report, [\w ]+: backup", page)

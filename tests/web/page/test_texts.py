@@ -33,6 +33,11 @@ def test_numbers_and_days_are_written_as_the_language_does():
     assert english("layout.clinics", n=1) == "one clinic"
 
 
+def test_an_age_has_the_unit_that_fits():
+    ages = [texts_in("en").age(1, now_us=1 + n * 60_000_000) for n in (-5, 59, 60, 48 * 60)]
+    assert ages == ["just now", "59 min ago", "1 h ago", "2 days ago"]
+
+
 def test_each_event_that_is_shown_has_a_text():
     assert texts_in("en").section("events").keys() == SHOWN
 

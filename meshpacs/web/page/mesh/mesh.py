@@ -1,5 +1,8 @@
-"""The view "Mesh": problems, the clinics and their links, copies, and events."""
+"""The view "Mesh": problems, the clinics with their health and links, copies, and events."""
 
+import time
+from functools import partial
+from math import inf
 from typing import Any
 
 import trio
@@ -7,14 +10,26 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
 from meshpacs.common.limits import MAX_MONITORED_MEMBERS
+from meshpacs.common.phrases import joined
 from meshpacs.common.problems import Health
+from meshpacs.node.health.clinic_views import ClinicsView, ReportState
 from meshpacs.node.health.history_views import MemberHistoryView
 from meshpacs.node.health.views import PeerState, PeerView, StatusView, Verdict
 from meshpacs.node.replication.views import CopiesView, CopyMemberView
 from meshpacs.web.page.mesh.members import EXPIRY_S
 from meshpacs.web.page.mesh.mesh_drawing import Clinic, draw
+from meshpacs.web.page.mesh.mesh_summary import summary, with_health
 from meshpacs.web.page.texts import Texts
-from meshpacs.web.page.view_base import HEADERS, PageWriter, Views, get, post, read_form, texts_of
+from meshpacs.web.page.view_base import (
+    HEADERS,
+    PageWriter,
+    Views,
+    caller_of,
+    get,
+    post,
+    read_form,
+    texts_of,
+)
 from meshpacs.web.users import UserRole
 
 COUNT_S = 30.0
@@ -33,12 +48,12 @@ class MeshViews(Views):
     def __init__(self, writer: PageWriter) -> None:
         super().__init__(writer)
         self._count, self._counted_s = 0, -COUNT_S
+        self._asked_s = -inf
 
     @get("/mesh")
     async def show(self, request: Request) -> Response:
         """Show the whole view "Mesh"."""
-        values = await self._values(request)
-        return self._writer.page(request, "mesh.html", expiries=EXPIRY_S, **values)
+        return self._writer.page(request, "mesh.html", **await self._values(request))
 
     @get("/mesh/state")
     async def state(self, request: Request) -> Response:
@@ -52,12 +67,15 @@ class MeshViews(Views):
         return self._writer.page(request, "popular.html", view=view)
 
     @get("/mesh/troubles")
-    async def count(self, _request: Request) -> Response:
+    async def count(self, request: Request) -> Response:
         """The number of problems, for the navigation."""
         if trio.current_time() - self._counted_s > COUNT_S:
             health, status = await self._node.health.report(), await self._node.status.report()
             self._note_count(len(health.troubles) + bool(status.archive.conflicts))
-        return JSONResponse({"troubles": self._count}, headers=HEADERS)
+        count = self._count
+        if _sees_all_clinics(request):
+            count += len((await self._node.clinics.last_known()).troubles)
+        return JSONResponse({"troubles": count}, headers=HEADERS)
 
     def _note_count(self, count: int) -> None:
         self._count, self._counted_s = count, trio.current_time()
@@ -76,6 +94,15 @@ class MeshViews(Views):
         view = await self._node.pinger.ping((await read_form(request)).get("node", ""))
         return self._writer.page(request, "mesh_ping.html", view=view)
 
+    async def _health_reports(self) -> ClinicsView:
+        """The clinics' health. They send each change, so only a missing report makes this ask."""
+        reports = await self._node.clinics.last_known()
+        is_missing = any(each.state is ReportState.PENDING for each in reports.clinics)
+        if is_missing and trio.current_time() - self._asked_s > OVERLAY_S:
+            self._asked_s = trio.current_time()
+            return await self._node.clinics.ask()
+        return reports
+
     async def _values(self, request: Request) -> dict[str, Any]:
         node, texts = self._node, texts_of(request)
         peers, overlay = await node.status.peers(), None
@@ -93,9 +120,19 @@ class MeshViews(Views):
             own_clinic(texts, status, copies),
             *(other_clinic(texts, p, members.get(p.node), seen.get(p.node)) for p in peers),
         ]
+        reports = await self._health_reports() if _sees_all_clinics(request) else None
+        clinics = [*with_health(clinics, reports)]
+        problems = [*health.troubles, *(reports.troubles if reports else ())]
+        count = len(problems) + bool(status.archive.conflicts)
+        on_cards = {peer.finding.identity for peer in peers}
         names = {clinic.node: clinic.name for clinic in clinics}
         return {
-            "health": health,
+            "summary": summary(texts, clinics, reports, problems=count),
+            "problems": sorted(problems, key=lambda problem: -problem.level),
+            "notes": [note for note in health.notes if note.identity not in on_cards],
+            "reports": reports,
+            "age": partial(texts.age, now_us=time.time_ns() // 1000),
+            "expiries": EXPIRY_S,
             "conflicts": status.archive.conflicts,
             "copies": copies,
             "founder": status.founder,
@@ -107,6 +144,11 @@ class MeshViews(Views):
             "overlay": overlay,
             "drawing": overlay and draw(clinics, overlay),
         }
+
+
+def _sees_all_clinics(request: Request) -> bool:
+    """Whether the user may see other clinics' health, which they share for the technician."""
+    return caller_of(request).role.includes(UserRole.ADMINISTRATOR)
 
 
 def own_clinic(texts: Texts, status: StatusView, copies: CopiesView) -> Clinic:
@@ -123,7 +165,7 @@ def own_clinic(texts: Texts, status: StatusView, copies: CopiesView) -> Clinic:
     elif reached.relays:
         reach = "mesh.this_relayed"
     words = texts(reach, relays=", ".join(reached.relays))
-    return Clinic(status.node, status.name, "on", words, tuple(facts))
+    return Clinic(status.node, status.name, "own", words, tuple(facts))
 
 
 def other_clinic(
@@ -155,8 +197,15 @@ def other_clinic(
         ]
         if member.online:
             facts.append((texts("mesh.space"), texts.size(free)))
-    is_online = peer.verdict is Verdict.ONLINE
     return Clinic(
         peer.node, peer.name, state, words, tuple(facts), rates, peer.relays,
-        "" if is_online else verdict, None if is_online else peer.finding,
+        "" if peer.verdict is Verdict.ONLINE else verdict, _note(peer), peer.usual_hours,
     )  # fmt: skip
+
+
+def _note(peer: PeerView) -> str:
+    """The part of a finding that neither the verdict nor the list of problems already shows."""
+    finding = peer.finding
+    if peer.verdict is Verdict.ONLINE or finding.level is not Health.FINE:
+        return ""
+    return finding.mend if peer.verdict is Verdict.CLOSED else joined(finding.what, finding.mend)

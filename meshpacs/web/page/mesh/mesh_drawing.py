@@ -8,7 +8,6 @@ from collections.abc import Mapping, Sequence
 from math import asin, copysign, cos, sin, sqrt, tau
 
 from meshpacs.common.ids import NodeId
-from meshpacs.common.problems import Problem
 from meshpacs.common.structs import Frozen
 from meshpacs.node.health.history_views import QueryPathView
 from meshpacs.node.health.views import OverlayView
@@ -25,7 +24,7 @@ class Clinic(Frozen):
     node: NodeId
     name: str
     state: str
-    """`on`, `idle`, `slow` or `off`, which is also the colour of its dot."""
+    """The CSS class of its dot: `own`, `on`, `unknown` (its health), `slow`, `idle` or `off`."""
     words: str
     """The member's state in words."""
     facts: tuple[tuple[str, str], ...]
@@ -35,8 +34,13 @@ class Clinic(Frozen):
     relays: tuple[str, ...] = ()
     """The names of the members through which it is reached."""
     verdict: str = ""
-    finding: Problem | None = None
-    """The verdict as a `Problem`; None for a member that is simply online."""
+    note: str = ""
+    """The explanation of a verdict that is not a problem."""
+    usual_hours: tuple[str, ...] = ()
+
+    @property
+    def is_online(self) -> bool:
+        return self.state not in ("idle", "off")
 
 
 class Spot(Frozen):
@@ -98,7 +102,7 @@ def _links(spots: Mapping[NodeId, Spot], overlay: OverlayView) -> list[Line]:
     by_name = {spot.clinic.name: node for node, spot in spots.items()}
     kinds = {frozenset(pair): "direct" for pair in overlay.links}
     kinds |= {frozenset(pair): "one_sided" for pair in overlay.one_sided}
-    for clinic in (spot.clinic for spot in others if spot.clinic.state in ("on", "slow")):
+    for clinic in (spot.clinic for spot in others if spot.clinic.is_online):
         relay = next(filter(None, map(by_name.get, clinic.relays)), clinic.node)
         if relay != clinic.node:
             kinds[frozenset((relay, clinic.node))] = "relayed"
