@@ -330,7 +330,7 @@ def found(
     with home.lock():
         home.require_no_node()
         config = _with_browsing(config, separate)
-        identity, founder = Identity.create(), _founder_key(home, key_file)
+        identity, founder = _stored_or_new_identity(home), _founder_key(home, key_file)
         mesh, genesis = founder_chains.found(founder, mesh_name, secrets.token_bytes(32))
         roster = Roster(mesh)
         roster.merge([genesis])
@@ -339,7 +339,6 @@ def found(
         own = founder_chains.write_entry(founder, mesh, number, previous, add)
         roster.merge([own])
         config, unwritten = _update_prepared(home, _with_issuer(home, config, identity.node))
-        write_secret(home.identity_key, identity.pack())
         write_secret(home.founder_key, founder.pack())
         if key_file is not None and not os.path.lexists(key_file):
             _write_recovery_key(home, founder, key_file)

@@ -64,7 +64,7 @@ def started(node, *arguments):
 @pytest.mark.expensive
 @pytest.mark.live
 @pytest.mark.timeout(300)
-@pytest.mark.skipif(sys.platform == "win32", reason="modes are Unix's")
+@pytest.mark.skipif(sys.platform == "win32", reason="needs a POSIX shell")
 def test_the_start_script_run_twice_gives_one_node_with_copies(tmp_path, monkeypatch):
     north, south = prepared(tmp_path / "North"), prepared(tmp_path / "South")
     monkeypatch.chdir(south.home.parent)
@@ -118,6 +118,8 @@ def test_an_existing_token_keeps_its_role(tmp_path):
 def test_a_mesh_is_founded_only_once_its_recovery_key_is_in_a_new_file(tmp_path):
     home, taken, new = Home(tmp_path / "home"), tmp_path / "taken", tmp_path / "new"
     taken.write_bytes(b"another key")
+    home.folder.mkdir()
+    home.config.touch()
     for file in (tmp_path / "absent" / "key", taken):
         assert meshpacs(home.folder, *INIT, "--recovery-key-to", str(file)).code == 2
         assert not home.has_node
@@ -127,6 +129,7 @@ def test_a_mesh_is_founded_only_once_its_recovery_key_is_in_a_new_file(tmp_path)
     key = read_stored_identity(home).founder.paper()
     assert new.read_text("utf-8") == f"{key}\n"
     assert key not in done.out + done.err
+    assert done.json["issuer"] == f"NORTH-{done.json['node'][:8].upper()}"
 
 
 def test_the_name_may_be_prepared_and_a_replaced_value_is_named(tmp_path):
