@@ -263,6 +263,8 @@ class ClinicHealth(Frozen):
     only_here: int | None = None
     """Studies without a copy; None if replication is off."""
     last_image_s: int = 0
+    unsettled: tuple[int, ...] = ()
+    """Kinds of problems that the sender cannot rule out yet, so soon after its start."""
 
 
 class HealthReport(Message, tag=60):

@@ -12,10 +12,21 @@ def may_begin(problem: Problem, view: ClinicsView | None) -> bool:
     """Whether a lasting problem gets an alert now.
 
     A fault such as a full disk has had one as a verdict, and gets no second when its clinic closes.
+    A problem from before this node's start waits for a new report, since it may have ended.
     """
-    if view is None or not isinstance(problem, ClinicProblem) or problem.kind not in _VERDICT_KINDS:
+    if view is None or not isinstance(problem, ClinicProblem):
         return True
-    return any(each.name == problem.clinic and each.level is not None for each in view.clinics)
+    rows = [each for each in view.clinics if each.name == problem.clinic]
+    if problem.kind in _VERDICT_KINDS:
+        return any(row.level is not None for row in rows)
+    return not any(row.before_start and k.kind == problem.kind for row in rows for k in row.kinds)
+
+
+def is_unsettled(problem: Problem, view: ClinicsView | None) -> bool:
+    """Whether a problem may be missing only because its clinic has just started."""
+    if view is None or not isinstance(problem, ClinicProblem):
+        return False
+    return any(row.name == problem.clinic and problem.kind in row.unsettled for row in view.clinics)
 
 
 def is_resolved(problem: Problem, view: ClinicsView | None) -> bool:

@@ -67,6 +67,7 @@ class Clinic(Frozen):
     known: KnownHealth | None
     seen: VerdictView | None = None
     """This node's verdict on the clinic; None for this clinic."""
+    before_start: bool = False
 
     def levels(self) -> dict[Subject, Health]:
         """The level of each reported problem, the worst first."""
@@ -140,6 +141,8 @@ def _row(clinic: Clinic) -> ClinicView:
         level=level if clinic.state is ReportState.CURRENT else None,
         last_level=level,
         reported_us=at_us,
+        before_start=clinic.before_start,
+        unsettled=tuple(map(kind_name, health.unsettled)),
         kinds=kinds,
         disk_free_bytes=health.free_bytes,
         disk_full_us=0 if days is None or days > FORECAST_DAYS else at_us + days * DAY_US,

@@ -54,6 +54,10 @@ class ClinicView(Frozen, kw_only=True):
     last_level: Health | None = None
     """None if there is no report."""
     reported_us: Micros = 0
+    before_start: bool = False
+    """Whether the report came before this node's start, so that newer ones may have been missed."""
+    unsettled: tuple[str, ...] = ()
+    """Kinds of problems that the clinic cannot rule out yet, so soon after its start."""
     kinds: tuple[KindView, ...] = ()
     """The clinic's own problems, the worst first; not those that it sees at other clinics."""
     disk_free_bytes: int | None = None

@@ -46,6 +46,8 @@ class ClinicsHealth(Component):
     def __post_init__(self) -> None:
         self._file = JsonFile(self._context.home.clinics_health, tuple[KnownHealth, ...])
         self._known = {each.node: each for each in self._file.now}
+        self._before_start = {*self._known}
+        """The members whose last report is still the one from the file."""
         self._states: dict[NodeId, ReportState] = {}
         """The outcome of the last exchange with each member, since it was last absent."""
         self._due_s: dict[NodeId, float] = {}
@@ -77,7 +79,17 @@ class ClinicsHealth(Component):
         for peer in await self._status.peers():
             state = self._state(peer, is_silent=peer.node in silent)
             known = self._known.get(peer.node) if self._reports(peer.node) else None
-            others.append(Clinic(peer.node, peer.name, peer.version, state, known, peer))
+            others.append(
+                Clinic(
+                    peer.node,
+                    peer.name,
+                    peer.version,
+                    state,
+                    known,
+                    peer,
+                    before_start=peer.node in self._before_start,
+                )
+            )
         known = self._known_from(context.node, report)
         state = ReportState.CURRENT if known else ReportState.PENDING
         own = Clinic(context.node, context.config.config.name, __version__, state, known)
@@ -137,6 +149,7 @@ class ClinicsHealth(Component):
             self._known.pop(node, None)
         elif known := self._known_from(node, report):
             self._states[node], self._known[node] = ReportState.CURRENT, known
+            self._before_start.discard(node)
         else:  # the member sends its report as soon as it has one
             self._states[node] = ReportState.PENDING
 
@@ -145,7 +158,10 @@ class ClinicsHealth(Component):
             return None
         at_us = self._context.clock.wall() - int(min(report.age_s, VALID_S)) * SECOND
         problems = report.health.problems[:MAX_PROBLEM_CODES]
-        return KnownHealth(node, at_us, replace(report.health, problems=problems))
+        unsettled = report.health.unsettled[:MAX_PROBLEM_CODES]
+        return KnownHealth(
+            node, at_us, replace(report.health, problems=problems, unsettled=unsettled)
+        )
 
     # ------------------------------------------------------------ background work
 

@@ -110,6 +110,9 @@ class HealthReporter(Component):
             backup_s=self._backup_us // SECOND,
             only_here=only_here if status.role is Role.MEMBER else 0,
             last_image_s=self._received_us // (60 * SECOND) * 60,
+            unsettled=tuple(
+                unsettled_kinds(status, copies, backup_us=self._backup_us, now_us=now_us)
+            ),
         )
         self.latest = Assessment(trio.current_time(), view.troubles, health)
         return view
@@ -126,6 +129,22 @@ class HealthReporter(Component):
             now_us = self._context.clock.wall()
             self._arrived_by_week = self._context.archive.arrived_by_week(now_us, GROWTH_WEEKS)
             self._growth_read_s = time.monotonic()
+
+
+def _is_settled(status: StatusView, now_us: Micros) -> bool:
+    return min(status.uptime_us, now_us - status.config.in_force_since_us) > SETTLED_US
+
+
+def unsettled_kinds(
+    status: StatusView, copies: CopiesView, *, backup_us: Micros, now_us: Micros
+) -> Iterator[ProblemKind]:
+    """The kinds of problems that a node finds again only some time after its start."""
+    if copies.late and not _is_settled(status, now_us):
+        yield ProblemKind.COPIES
+    if status.uptime_us <= SETTLED_US:
+        yield from (ProblemKind.ALERTS, ProblemKind.DAMAGED_IMAGE)
+        if backup_us < now_us - status.uptime_us:
+            yield ProblemKind.BACKUP_FAILED
 
 
 def _codes(troubles: Sequence[Problem], kinds: ProblemKinds) -> tuple[ProblemCode, ...]:
@@ -148,8 +167,7 @@ def assess(
 ) -> HealthView:
     """Judge a node. `further` are other problems that concern only a member of a mesh."""
     kinds = kinds or ProblemKinds()
-    configured_us = now_us - status.config.in_force_since_us
-    settled = min(status.uptime_us, configured_us) > SETTLED_US
+    settled = _is_settled(status, now_us)
     absent = {peer.node for peer in peers if peer.state is PeerState.UNREACHABLE}
     away = {peer.node for peer in peers if peer.away_until_us}
     of_copies = copy_problems(copies, absent, now_us, alone=not peers, settled=settled, kinds=kinds)

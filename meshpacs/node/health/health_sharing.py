@@ -198,7 +198,8 @@ def is_due(report: HealthReport, sent: HealthReport | None, waited_s: float) -> 
 
 def _essence(report: HealthReport) -> object:
     """The part of a report whose change is sent at once."""
-    return report.is_shared, report.health and (report.health.problems, report.health.backup_s)
+    health = report.health
+    return report.is_shared, health and (health.problems, health.unsettled, health.backup_s)
 
 
 def _figures(report: HealthReport) -> object:

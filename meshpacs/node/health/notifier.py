@@ -15,7 +15,7 @@ from meshpacs.common.structs import asdict
 from meshpacs.common.workers import Worker, logged
 from meshpacs.node.core.config import Config
 from meshpacs.node.health.channels import PartlyDelivered, post_webhook, send_mail
-from meshpacs.node.health.clinic_alerts import is_resolved, may_begin
+from meshpacs.node.health.clinic_alerts import is_resolved, is_unsettled, may_begin
 from meshpacs.node.health.clinic_views import ClinicProblem, ClinicsView
 from meshpacs.node.health.health_reporter import SETTLED_US
 from meshpacs.node.health.views import HealthView
@@ -123,6 +123,7 @@ class Notifier:
             key: problem
             for key, (problem, seen_s) in self._sent.items()
             if key not in problems and now_s - seen_s >= SETTLE_S
+            if not is_unsettled(problem, clinics)
         }
         resolved = (problem for problem in over.values() if is_resolved(problem, clinics))
         await self._deliver(tuple(new.values()), tuple(resolved))

@@ -3,7 +3,7 @@
 import json
 import time
 from typing import get_args, get_type_hints
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -15,10 +15,12 @@ from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import replace
 from meshpacs.mesh.protocol.codec import LARGEST_INT
 from meshpacs.mesh.protocol.messages import ClinicHealth, HealthReport, ProblemCode
+from meshpacs.node.core.config import Config
 from meshpacs.node.core.view_json import to_json
 from meshpacs.node.health.clinic_findings import Clinic, KnownHealth, clinics_view
 from meshpacs.node.health.clinic_views import ReportState
 from meshpacs.node.health.kind_words import WORDS
+from meshpacs.node.health.notifier import SETTLE_S, Notifier
 from meshpacs.node.health.views import Verdict, VerdictView
 from meshpacs.web.page.advice import advice_text
 from tests.cli.served_node import create_home, run
@@ -88,7 +90,7 @@ def test_a_clinic_that_is_off_shows_its_last_report_with_its_age(monkeypatch):
 
 
 def test_the_largest_numbers_can_be_shown():
-    figures = dict.fromkeys(ClinicHealth.__struct_fields__[1:], LARGEST_INT)
+    figures = dict.fromkeys(ClinicHealth.__struct_fields__[1:-1], LARGEST_INT)
     view = view_of(clinic(1, ProblemCode(LARGEST_INT, LARGEST_INT), **figures))
     assert "broken" in clinics_table(to_json(view)).fitted(100).plain
 
@@ -126,3 +128,18 @@ def test_the_exit_code_is_the_worst_level_and_never_0_for_an_unknown_clinic(
     result = run(*command, "--json")
     assert (result.return_value, json.loads(result.stdout)) == (code, view)
     assert "Clinic 1" in run(*command, "--watch").stdout
+
+
+async def test_a_night_of_either_node_neither_begins_nor_ends_an_alert(tmp_path):
+    config, views = Config("North", notify_all_clinics=True), AsyncMock()
+    health = AsyncMock(return_value=Mock(troubles=()))
+    notifier = Notifier(lambda: config, health, tmp_path / "notified.json", views)
+    notifier._deliver = deliver = AsyncMock()
+    lacking = clinic(1, ProblemCode(ProblemKind.COPIES, 1))
+    stored = replace(lacking, state=ReportState.OFF, before_start=True)
+    started = clinic(1, unsettled=(ProblemKind.COPIES,))
+    for step, each in enumerate((stored, stored, lacking, started, started, lacking, clinic(1))):
+        views.return_value = view_of(each)
+        await notifier.look(step * SETTLE_S)
+    new_and_over = [tuple(map(len, call.args)) for call in deliver.call_args_list]
+    assert new_and_over == [(0, 0), (0, 0), (1, 0), (0, 0), (0, 0), (0, 0), (0, 1)]

@@ -136,6 +136,8 @@ async def test_a_last_report_outlasts_restarts_but_not_a_revocation(pair):
     row = row_of(view, south)
     assert (row.level, row.last_level) == (None, Health.DEGRADED)
     assert row.reported_us == before.reported_us
+    assert (before.before_start, row.before_start) == (False, True)
+    assert "backup_failed" in row.unsettled
     assert [each.identity for each in view.troubles] == [problem.identity]
     await north.service.membership.revoke("South")
     await north.service.clinics._step()
