@@ -65,6 +65,9 @@ SOUGHT_US = 3 * DAY_US
 SEEK_S, SEEK_AGAIN_S = 5.0, 600.0
 """Seconds until members are asked about a study, and until silent ones are asked again."""
 
+REFORMATS = frozenset({"MIP", "MINIP", "MPR", "REFORMATTED", "VRT"})
+"""Values that workstations add to an Image Type, even if they leave it ORIGINAL."""
+
 IMAGE_TYPE = tag_of("ImageType")
 DATE_TIME, DATE, TIME = map(tag_of, ("AcquisitionDateTime", "AcquisitionDate", "AcquisitionTime"))
 
@@ -73,6 +76,7 @@ class _Study(Frozen, kw_only=True):
     """The facts that all instances of one series and sender share."""
 
     is_own: bool
+    is_misfiled: bool
     others: OtherOwners
     sender: Sender
     acquisitions: Collection[str]
@@ -138,6 +142,12 @@ class Additions(Component):
                 return writer.store_as_copy()
             case Attribution.ADDITION:
                 return self._store_addition(writer, written, study.others.versions)
+            case Attribution.MISFILED:
+                raise Refused(
+                    Reason.MISMATCH,
+                    "The study is another patient's, at another clinic.",
+                    "Save the result in a study of its own patient.",
+                )
             case Attribution.DOUBTFUL:
                 raise Refused(
                     Reason.MISMATCH,
@@ -216,6 +226,7 @@ class Additions(Component):
             entry=written.entry,
             sender=study.sender,
             is_own_study=study.is_own,
+            is_misfiled=study.is_misfiled,
             has_other_owner=bool(others.versions),
             is_withdrawn=self._is_hidden(written.header.study_uid, others.versions),
             modalities=others.modalities,
@@ -235,12 +246,16 @@ class Additions(Component):
         is_own = self._ownership.is_own_study(uid, header.series_uid) or trio.from_thread.run(
             self.orders.includes, header.record
         )
-        is_own = is_own or (bool(others.versions) and self._is_misfiled(header))
+        is_misfiled = not is_own and bool(others.versions) and self._is_misfiled(header)
         is_foreign = not is_own and bool(others.versions or traces.is_staged)
         sender = self._sender(written, calling_ae, others, is_foreign=is_foreign)
         records = self._context.archive.copied_records(uid) if is_foreign else ()
         study = _Study(
-            is_own=is_own, others=others, sender=sender, acquisitions={*map(_acquired, records)}
+            is_own=is_own,
+            is_misfiled=is_misfiled,
+            others=others,
+            sender=sender,
+            acquisitions={*map(_acquired, records)},
         )
         weight = MAX_STUDY_INSTANCES // CACHED_STUDIES + len(others.sop_uids)
         self._studies.add(key, study, weight, stamp)
@@ -273,7 +288,7 @@ class Additions(Component):
         signs = SenderSigns(
             is_ae=calling_ae is not None,
             has_got_study=(calling_ae or acting_user().name) in recipients.users | recipients.aes,
-            has_examined=bool(calling_ae and self._has_examined(calling_ae, header.modality)),
+            has_examined=bool(calling_ae and self._has_examined(calling_ae, header)),
             any_ae_got_study=bool(recipients.aes),
             is_restricted=is_restricted,
             is_erased=self._is_hidden(uid, others.versions) and not is_restricted,
@@ -283,10 +298,10 @@ class Additions(Component):
         )
         return sender_of(signs)
 
-    def _has_examined(self, title: str, modality: str) -> bool:
+    def _has_examined(self, title: str, header: Header) -> bool:
         """Whether an AE has lately begun an examination here. A rare kind counts for longer."""
         senders = self._context.archive.examining_senders
-        return title in senders(modality) or title in senders()
+        return title in senders(header.record, header.modality) or title in senders(header.record)
 
     # ------------------------------------------------------------ results that came first
 
@@ -349,7 +364,8 @@ class Additions(Component):
 
 
 def _is_derived(record: Record) -> bool:
-    return stripped_text(record, IMAGE_TYPE) == "DERIVED"
+    values = {each.strip(" \0") for each in record.get(IMAGE_TYPE, ()) if isinstance(each, str)}
+    return "DERIVED" in values or not values.isdisjoint(REFORMATS)
 
 
 def _acquired(record: Record) -> str:

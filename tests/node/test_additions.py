@@ -27,7 +27,9 @@ from meshpacs.node.erasure import erased_copies, older_holders, restricted_copie
 from meshpacs.node.erasure.findings import erasure_findings
 from meshpacs.node.incoming.receiver import import_offline
 from meshpacs.node.incoming.views import InstanceNotStored
+from meshpacs.node.patients.person import patient_in
 from meshpacs.node.worklist.entry_files import write_entry
+from meshpacs.node.worklist.mpps_status import Order, PerformedStep
 from meshpacs.query.query import Query
 from tests.mesh.fetching.fetch_nodes import CT, STUDY, instance
 from tests.node.erasure.test_erasure_plan import hidden
@@ -255,7 +257,7 @@ async def test_returning_an_erased_study_does_not_make_an_ae_a_modality(tmp_path
         await store(north, "CT1", *IMAGES, instance(1, study="1.2.3"))
         await erase(north)
         await store(north, "ROUTER", *IMAGES)
-        assert north.context.archive.examining_senders() == {"CT1"}
+        assert north.context.archive.examining_senders({}) == {"CT1"}
 
 
 async def test_a_reformat_from_an_unknown_ae_follows_a_restriction(tmp_path):
@@ -294,6 +296,40 @@ async def test_a_capture_of_an_own_patient_in_the_wrong_study_stays_own(tmp_path
         for file in instance(1, study="1.2.3"), capture():
             await store(south, "CT2", changed(file, PatientID="8", PatientName="Fremd^Otto"))
         assert owned(south) == {"North": 2, "South": 1}
+
+
+async def test_a_workstations_result_in_another_patients_study_is_refused(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        _, south = await two_clinics(mesh)
+        otto = {"PatientID": "8", "PatientName": "Fremd^Otto"}
+        await store(south, "CT2", changed(instance(1, study="1.2.3"), **otto))
+        with pytest.raises(InstanceNotStored, match="another patient"):
+            await store(south, "AI", changed(capture(), **otto))
+        assert (owned(south), held(south)) == ({"North": 2}, 2)
+
+
+async def test_a_router_is_a_modality_only_for_this_clinics_devices(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        _, south = await two_clinics(mesh)
+        await store(south, "ROUTER", changed(instance(1, study="1.2.3"), StationName="SOUTH_CT"))
+        south.service.audit.note(Event.OPENED, STUDY, detail="sent to the AE VIEWER")
+        projection = changed(REFORMAT, ImageType=["ORIGINAL", "PRIMARY", "AXIAL", "MIP"])
+        await store(south, "ROUTER", *IMAGES, projection)
+        assert owned(south) == {"North": 3}
+        own = changed(instance(1, series="5"), StationName="SOUTH_CT", ImageType=["DERIVED"])
+        await store(south, "ROUTER", own)
+        assert "South" in owned(south)
+
+
+@pytest.mark.parametrize(("modality", "owners"), [("SR", {"North"}), ("CT", {"North", "South"})])
+async def test_only_a_step_that_makes_images_makes_a_study_own(tmp_path, modality, owners):
+    async with local_mesh(tmp_path) as mesh:
+        _, south = await two_clinics(mesh)
+        patient, orders = patient_in({}), (Order(STUDY, "", ""),)
+        step = PerformedStep("1.9", "AI", patient, "", orders, modality, strftime("%Y%m%d"), "08")
+        await south.service.performed_steps.create(step, ())
+        await store(south, "AI", capture(), *IMAGES)
+        assert owned(south).keys() == owners
 
 
 async def test_all_of_a_study_that_was_scheduled_here_is_own(tmp_path):

@@ -9,7 +9,7 @@ from typing import TypeVar
 from meshpacs.archive.context import Storage
 from meshpacs.archive.files.blob_store import BlobName
 from meshpacs.archive.index.added_series import IS_OWNED
-from meshpacs.archive.index.instance_header import Header, scan
+from meshpacs.archive.index.instance_header import Header, scan, unpack
 from meshpacs.archive.index.stored_corrections import (
     Correction,
     Rule,
@@ -23,7 +23,7 @@ from meshpacs.common.ids import Digest, Micros
 from meshpacs.common.instances import Content
 from meshpacs.common.limits import MAX_CONVERTED_BYTES
 from meshpacs.common.structs import Frozen
-from meshpacs.dataset.attributes import CHARACTER_SET
+from meshpacs.dataset.attributes import CHARACTER_SET, Record, stripped_text, tag_of
 from meshpacs.dataset.byte_stream import memory_reader
 from meshpacs.dataset.part10 import read_file_meta
 from meshpacs.dataset.uids import EXPLICIT_LITTLE, UNCOMPRESSED_SYNTAXES
@@ -32,6 +32,8 @@ from meshpacs.transcoding.transfer_syntax import PIXEL_DATA
 from meshpacs.transcoding.value_digest import value_digests
 
 T = TypeVar("T")
+
+DEVICE_TAGS = tuple(map(tag_of, ("ManufacturerModelName", "DeviceSerialNumber", "StationName")))
 
 RECENT_STUDIES, RECENT_EXAMINATIONS = 20_000, 100
 """The most rows and files that `examining_senders` reads, while a C-STORE waits."""
@@ -258,13 +260,14 @@ def senders(storage: Storage, study_uid: str) -> dict[str, str]:
     }
 
 
-def examining_senders(storage: Storage, modality: str = "") -> set[str]:
+def examining_senders(storage: Storage, instance: Record, modality: str = "") -> set[str]:
     """The AE titles that have begun this clinic's latest examinations, of one modality or any.
 
-    Studies with two patients and erased ones that were sent again are no evidence of that.
+    Only those of the device that has made `instance` count, as a router also passes on the images
+    of other clinics. Studies with two patients and erased ones that were sent again do not count.
     """
     rows = storage.index.fetch_all(
-        "SELECT root, transfer_syntax, offset"  # noqa: S608
+        "SELECT root, transfer_syntax, offset, series.record"  # noqa: S608
         " FROM (SELECT study FROM received_studies ORDER BY study DESC LIMIT ?3)"
         " CROSS JOIN studies USING (study)"
         " CROSS JOIN series ON series.series ="
@@ -279,8 +282,13 @@ def examining_senders(storage: Storage, modality: str = "") -> set[str]:
     )  # fmt: skip
     return {
         source_of(storage, BlobName(Digest(root), syntax, fetched=False), offset)
-        for root, syntax, offset in rows
+        for root, syntax, offset, series in rows
+        if _device(unpack(series)) == _device(instance)
     }
+
+
+def _device(record: Record) -> list[str]:
+    return [stripped_text(record, tag) for tag in DEVICE_TAGS]
 
 
 def common_source(storage: Storage, study_uid: str) -> str:

@@ -62,7 +62,7 @@ def reindex_all_additions(storage: Storage) -> None:
         reindex_additions(storage, uid)
 
 
-def late_marked_studies(storage: Storage) -> list[str]:
+def late_marked_studies(storage: Storage) -> tuple[str, ...]:
     """The studies that are waiting for `reindex_additions`."""
     return storage.index.column("SELECT DISTINCT study_uid FROM late_marks")
 

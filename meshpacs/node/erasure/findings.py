@@ -63,8 +63,8 @@ def erasure_findings(view: ErasureView, day: str) -> Iterator[str]:
     for state in RECEIPTS:  # noqa: PLC0206 - the test of translations follows only subscripts
         yield from naming(RECEIPTS[state], (each.name for each in receipts if each.state == state))
     yield from naming(
-        "Still shown: the instances that {names} has received. Only the receiving clinic can "
-        "restrict or erase them.",
+        "Still shown: the instances that {names} has received, and all copies of these. Only the "
+        "receiving clinic can restrict or erase them.",
         (each.name for each in receipts if each.shows_own_part),
     )
     yield from laboratory_findings(view.laboratories)

@@ -37,6 +37,8 @@ class Attribution(Enum):
 
     Keeping it could undo the restriction, and dropping it could lose an examination.
     """
+    MISFILED = auto()
+    """A workstation's result about an own patient, in another clinic's study of somebody else."""
 
 
 class Sender(Enum):
@@ -59,7 +61,7 @@ class SenderSigns(Frozen, kw_only=True):
     """False for a STOW-RS client."""
     has_got_study: bool
     has_examined: bool
-    """It has lately begun an examination here."""
+    """It has lately begun an examination here, with the device that has made this series."""
     any_ae_got_study: bool
     is_restricted: bool
     is_erased: bool
@@ -94,6 +96,8 @@ class Arrival(Frozen, kw_only=True):
     sender: Sender
     is_own_study: bool
     """This clinic has ordered or performed the study, or owns images of it."""
+    is_misfiled: bool
+    """It has an own patient's ID, which the other clinic's study has never had."""
     has_other_owner: bool
     """A manifest, restriction or erasure says that the study is another clinic's."""
     is_withdrawn: bool
@@ -103,7 +107,7 @@ class Arrival(Frozen, kw_only=True):
     is_known: bool
     """The instance is here as a copy, or another clinic's manifest lists it."""
     is_derived: bool
-    """Its Image Type begins with DERIVED."""
+    """Its Image Type says DERIVED, or names a reformat."""
     is_recent: bool
     """It was acquired within the last days."""
     repeats_acquisition: bool
@@ -114,7 +118,11 @@ def attribute(arrival: Arrival) -> Attribution:
     """Whose instance it is. The table in docs/connect-modalities.md has the same order."""
     if arrival.is_own_study:
         return Attribution.OWN
-    if arrival.sender in (Sender.MODALITY, Sender.LIKELY_MODALITY):
+    is_from_modality = arrival.sender in (Sender.MODALITY, Sender.LIKELY_MODALITY)
+    if arrival.is_misfiled:
+        may_be_acquired = is_from_modality or (is_image(arrival.entry) and _is_acquired(arrival))
+        return Attribution.OWN if may_be_acquired else Attribution.MISFILED
+    if is_from_modality:
         return _from_modality(arrival)
     if arrival.is_known:
         may_be_modality = arrival.sender is Sender.LIKELY_WORKSTATION and arrival.is_recent

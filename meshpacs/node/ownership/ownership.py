@@ -116,7 +116,7 @@ class Ownership:
         is_left = any(self._left(study_uid, e.origin, e.entries, e.version) for e in examined)
         if not is_left and self._has_had_images(study_uid):  # it is being stored again
             return OtherOwners(versions=(), modalities=frozenset(), sop_uids=frozenset())
-        versions = {} if examined else self._withdrawing(study_uid)
+        versions = {} if examined else self.withdrawing(study_uid)
         if not (examined or versions or self.owns(study_uid)):  # a study without images
             examined = listed
         for each in examined:
@@ -138,7 +138,7 @@ class Ownership:
         is_undecided = bool(self._context.archive.marks(study_uid).undecided)
         return bool(_modalities(own) - NOT_READ) and not is_undecided
 
-    def _withdrawing(self, study_uid: str) -> dict[NodeId, int]:
+    def withdrawing(self, study_uid: str) -> dict[NodeId, int]:
         """The other origins that have erased or restricted all of their part of a study."""
         erasures = self._notes.table.notes.erasures(self._notes.digest(study_uid))
         origins = (origin_of(each.note) for each in erasures if not parts_of(each.note))

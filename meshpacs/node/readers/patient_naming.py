@@ -180,12 +180,25 @@ class PatientNaming(Component):
 
         def read() -> None:
             for row in self._context.archive.search(query, self.unreadable()).rows:
-                is_own = self._context.node in self._access.owners(row.studies[0].study_uid)
-                (own if is_own else others).append(patient_in(row.record))
+                patient = patient_in(row.record)
+                (own if self._is_own(row.studies[0].study_uid, patient) else others).append(patient)
 
         with suppress(MeshError):  # the query reports a failing archive, and goes to the others
             await self._context.executor.read(read)
         return own, others
+
+    def _is_own(self, study_uid: str, patient: StudyPatient) -> bool:
+        """Whether this clinic owns a patient's instances in a study. For worker threads.
+
+        Another owner may have misfiled one of its patients in that study.
+        """
+        archive, owners = self._context.archive, self._access.owners(study_uid)
+        if self._context.node not in owners:
+            return False
+        if len(owners) == 1 or not (received := archive.own_entries(study_uid)):
+            return True
+        groups = archive.patients_of_instances(each.sop_uid for each in received)
+        return any(_named(patient_in(record)) == _named(patient) for record, _ in groups)
 
 
 def _named(patient: StudyPatient) -> NamedPatient:

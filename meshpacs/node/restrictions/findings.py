@@ -58,6 +58,8 @@ def restriction_findings(view: RestrictionView) -> Iterator[str]:
     )
     shown = "Also received, and still shown, by {names}. Ask them to restrict the patient, too."
     yield from naming(shown, view.other_owners)
+    if view.other_owners:
+        yield phrase("Until then, all holders still show their copies of those images.")
     restricted = "Also received and restricted by {names}, whose users see them."
     yield from naming(restricted, view.restricting_owners)
     yield from naming(

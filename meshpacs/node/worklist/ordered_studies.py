@@ -13,6 +13,7 @@ from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.worklist.entry_files import entry_files
 from meshpacs.node.worklist.performed_steps import PerformedSteps
 from meshpacs.node.worklist.practice_store import PracticeStore
+from meshpacs.query.coverage import NO_IMAGES
 from meshpacs.query.order import ACCESSION
 from meshpacs.query.same_person import Ids, compare
 
@@ -41,9 +42,11 @@ class OrderedStudies(Component):
         """Whether an order has the instance's study, or its accession number and its patient.
 
         Accession numbers and Patient IDs alone say nothing, as other clinics use the same ones.
+        Nor does the step in which a workstation has made a report or a measurement.
         """
         uid, accession, patient = OrderedStudy.of(instance)
-        if await self._performed.of_studies([uid]):
+        steps = await self._performed.of_studies([uid])
+        if any(step.modality not in NO_IMAGES for step in steps):
             return True
         placed = await self._practice.orders_for(uid, accession)
         entries = await trio.to_thread.run_sync(entry_files, self._home)

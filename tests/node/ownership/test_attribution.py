@@ -8,7 +8,7 @@ from meshpacs.common.instances import InstanceEntry
 from meshpacs.node.ownership.attribution import Arrival, Attribution, Sender, attribute
 
 STORAGE = "1.2.840.10008.5.1.4.1.1."
-OWN, COPY, ADDITION, UNDECIDED, DOUBTFUL = Attribution
+OWN, COPY, ADDITION, UNDECIDED, DOUBTFUL, MISFILED = Attribution
 MODALITY, LIKELY_MODALITY, LIKELY_WORKSTATION, WORKSTATION, SHARED = Sender
 CT, PET, CAPTURE, GRABBED = ("2", "CT"), ("128", "PT"), ("7", "CT"), ("7.4", "ES")
 RESULTS = CAPTURE, ("88.22", "SR"), ("11.1", "PR"), ("66.4", "SEG"), ("104.1", "OT")
@@ -22,6 +22,7 @@ def attributed(kind, sender, **facts):
     entry = InstanceEntry("1", STORAGE + kind[0], "2", kind[1], "", 0, bytes(32))
     usual = {
         "is_own_study": False,
+        "is_misfiled": False,
         "is_withdrawn": False,
         "has_other_owner": True,
         "modalities": frozenset({"CT"}),

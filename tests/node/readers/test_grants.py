@@ -18,6 +18,7 @@ from meshpacs.web.admin_api import admin_app
 from tests.dicom.running_server import running_server
 from tests.node.readers.practices import (
     ANNA,
+    OTHER,
     OTTO,
     STUDY,
     Practices,
@@ -252,3 +253,14 @@ async def test_signing_repeats_a_name_only_if_the_owner_has_missed_it(
     for node in (west, sued):
         assert report.uid in {each.uid for each in await node.service.reports.stored(STUDY)}
     assert len(names) == (1 if owner == "off for the search" else 0)
+
+
+async def test_a_patient_whom_another_clinic_has_misfiled_in_an_own_study_is_not_named(three):
+    west, sued = three.west, three.sued
+    await receive(sued, image("1.2.3", ANNA, "1"))
+    await receive(west, image("1.2.3", OTTO, "Quirling-8", number=2))
+    await three.change(west, browse=("*",))
+    await sued.fetch("1.2.3")
+    await three.change(west, browse=())
+    assert len(sued.context.archive.study_entries("1.2.3")) == 2
+    assert OTHER not in await listed(sued, "PatientID=Quirling-8")

@@ -266,7 +266,9 @@ class Filing(Component):
         is_shared = bool(senders) and all(map(node.delivery.is_shared_here, senders))
         marks = await context.executor.read(context.archive.marks, study.uid)
         others = await context.executor.read(node.ownership.others, study.uid)
-        if not (is_shared or marks.undecided or others.versions) or context.is_only_member:
+        withdrawing = await context.executor.read(node.ownership.withdrawing, study.uid)
+        has_other_owner = bool(others.versions or withdrawing)
+        if not (is_shared or marks.undecided or has_other_owner) or context.is_only_member:
             return False
         return not await node.additions.orders.includes(study.records[0])
 

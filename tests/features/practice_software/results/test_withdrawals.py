@@ -38,6 +38,7 @@ from tests.features.practice_software.results.practice import (
 )
 from tests.node.rejections.test_rejections import item, send
 from tests.node.whole_nodes import LocalMesh
+from tests.waiting import until
 from tests.web.page.test_patients import browser
 
 ONE = "1.2.3"
@@ -234,11 +235,18 @@ async def test_a_result_about_a_study_of_unknown_owner_waits_for_staff(
     assert (await send_first(practice), len(practice.messages)) == ([], 1)
 
 
-async def test_images_without_an_order_in_another_clinics_study_wait_for_staff(practice, tmp_path):
+@pytest.mark.parametrize("is_erased", [False, True])
+async def test_images_without_an_order_in_another_clinics_study_wait_for_staff(
+    practice, tmp_path, is_erased
+):
     sued = await LocalMesh(tmp_path, practice.node.nursery).member("Sued", practice.node)
     await send(sued, image(ONE, StudyDate=today()))
     await practice.node.fetch(ONE)
+    if is_erased:
+        await sued.service.erasures.erase(ONE, "requested", confirmed=True)
+        await until(lambda: practice.node.context.archive.absent_studies([ONE]))
     await practice.store(ONE, 2, StudyDate=today())
+    await sued.fetch(ONE)  # which has this clinic sign its manifest
     assert (await practice.settle(), practice.messages) == (["refused"], [])
 
 
