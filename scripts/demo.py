@@ -15,7 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
-from meshpacs.cli.commands.peers import overlay_lines
+from meshpacs.cli import clinic_health
 from meshpacs.cli.output import console, text
 from meshpacs.cli.tables import Table
 from meshpacs.common.disk import remove_folder
@@ -86,8 +86,8 @@ def say(words: str, style: str = "") -> None:
     screen.print(text(words, style), soft_wrap=True)
 
 
-def print_table(table: Table) -> None:
-    for line in table.fitted(COLUMNS - 2).split("\n"):
+def print_table(table: Table, columns: int = COLUMNS) -> None:
+    for line in table.fitted(columns - 2).split("\n"):
         screen.print(text("  ") + line, soft_wrap=True)
 
 
@@ -301,7 +301,7 @@ def show_lost(first: NodeProcess, lost: NodeProcess) -> None:
     silent = [m["name"] for m in found["report"]["members"] if m["status"] == "unreachable"]
     if uids(found) != VISIBLE or silent != [lost.name]:
         raise Broken(f"Expected the same studies, and that only {lost.name} does not answer.")
-    print_peers(first)
+    print_health(first)
     say(f"  A search still finds all {len(VISIBLE)} studies.", "green")
     lost.archive.mkdir()
     (lost.archive / "accept").touch()
@@ -311,12 +311,23 @@ def show_lost(first: NodeProcess, lost: NodeProcess) -> None:
     say(f"  With a new disk, it has its {len(own)} studies back after {took_s:.0f} s.", "green")
 
 
-def print_peers(node: NodeProcess) -> None:
-    """Print the table and the summary of `meshpacs peers --all`, without its advice."""
-    table, summary, *_ = overlay_lines(node.client().get("/v1/peers/all", may_take_long=True))
-    say("  $ meshpacs peers --all", "cyan")
-    print_table(table)
-    say(f"  {summary}")
+def collect_health(clinics: Clinics) -> None:
+    """Bring the first clinic's health reports up to date, which otherwise takes a minute."""
+    for node in clinics.values():
+        node.client().get("/v1/health")
+
+    def unknown() -> list[str]:
+        rows = clinics[HARBOUR].client().get("/v1/health/all")["clinics"]
+        return [row["name"] for row in rows if row["level"] is None]
+
+    expect("all but the separate practice report their health", lambda: unknown() == [HILLSIDE])
+
+
+def print_health(node: NodeProcess) -> None:
+    """Print the table of `meshpacs health --all`, without its advice."""
+    table = clinic_health.clinics_table(node.client().get("/v1/health/all"))
+    say("  $ meshpacs health --all", "cyan")
+    print_table(table, screen.width if screen.is_terminal else clinic_health.COLUMNS)
 
 
 def demo(folder: Path, *, stay: bool) -> None:
@@ -332,16 +343,17 @@ def demo(folder: Path, *, stay: bool) -> None:
         schedule(first)  # only now, since the node searches for the scheduled patients
         show_popular(clinics)
         show_separate_practice(first)
+        collect_health(clinics)
         show_lost(first, clinics[LAKESIDE])
         say("\nTo simulate larger meshes, use meshpacs-sim: see docs/simulator.md.")
         if not stay:
             say("In a terminal, or with --stay, the clinics stay up and serve their web page.")
-            say("Its page Mesh draws the overlay, and traces a query through it.")
+            say("Its page Mesh shows each clinic's health, and draws the path of a query.")
             return
         say(
             f"Open {web_address(first)}   Name: {USER}   Password: {add_doctor(first)}", "bold cyan"
         )
-        say("  The page Mesh draws the overlay, and traces a query through it.")
+        say("  The page Mesh shows each clinic's health, and draws the path of a query.")
         say("  Open today's head CT of Jonas Müller beside its prior, which has a report.")
         say("  Then choose Report, and sign your own.")
         say(f"Commands: {Path(sys.executable).with_name('meshpacs')} --home {first.home} --help")

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from demo import COLUMNS, NEIGHBOURS
+from meshpacs.cli import clinic_health
 from meshpacs_sim.graphs.graph import Graph, everyone, graph
 from testbed.demo_studies import CLINICS, HARBOUR, LAKESIDE, LINKS, STUDIES
 from testbed.flood_picture import BLUE, RED, flood_svg
@@ -116,7 +117,9 @@ def test_the_demo_shows_the_mesh_briefly_and_its_logs_name_no_patient(tmp_path: 
         "popular head CT +Lakeside, Old Town, Riverside +found +found",
         "rare bone scan +Lakeside, Old Town +missed +found",
         "finds 11 of 13 studies",
-        "Lakeside Hospital +silent",
+        r"Harbour \w+ +fine",
+        r"Hillside \w+ +unknown +not shared",
+        "Lakeside Hospital +unknown +no answer",
         "2 studies back",
         "meshpacs-sim",
         "page Mesh",
@@ -124,7 +127,9 @@ def test_the_demo_shows_the_mesh_briefly_and_its_logs_name_no_patient(tmp_path: 
     assert [each for each in expected if not re.search(each, done.stdout)] == [], done.stdout
     lines = done.stdout.splitlines()
     assert len(lines) <= 55
-    assert max(map(len, lines)) <= COLUMNS
+    assert max(map(len, lines)) <= clinic_health.COLUMNS
+    without_health = re.sub(r"(?s)health --all.*?A search", "", done.stdout)
+    assert max(map(len, without_health.splitlines())) <= COLUMNS
     logs = list(folder.glob("*/log"))
     assert len(logs) == len(CLINICS)
     text = "\n".join(log.read_text(encoding="utf-8") for log in logs)
