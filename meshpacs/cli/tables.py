@@ -58,7 +58,7 @@ class Table:
             yield from self._row_lines(row, widths)
             for column, cell in enumerate(row):
                 if column not in widths and cell:
-                    label = text(f"{self._headings[column]}: ", "dim")
+                    label = text(f"{self._headings[column]}: ".replace("\n", " "), "dim")
                     first, *more = _wrap(label + cell, width - 2 * GAP)
                     yield text(" " * GAP) + first
                     yield from (text(" " * 2 * GAP) + line for line in more)
@@ -72,7 +72,7 @@ class Table:
             lines = [line for row in self._rows for line in row[column].plain.split("\n")]
             words = lines if column in self._right else " ".join(lines).split()
             widths[column] = max(map(cell_len, ["", *words, *heading.plain.split()]))
-            wanted[column] = max(map(cell_len, [*lines, heading.plain]))
+            wanted[column] = max(map(cell_len, [*lines, *heading.plain.split("\n")]))
         while _total(widths) > width and len(widths) > 1:
             longest = max(list(widths)[1:], key=widths.__getitem__)
             if not self._headings[longest]:  # nothing would say what its cells are
