@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from meshpacs.cli.output import LEVEL_COLOURS, Json, Line, Lines, text
 from meshpacs.cli.tables import Table
 from meshpacs.cli.wording import size
+from meshpacs.node.core.home import typable
 
 COLUMNS = 100
 
@@ -83,7 +84,7 @@ def _wrapped(words: str, style: str = "") -> Iterator[Line]:
     """Break a text into lines of `COLUMNS`, but never within a command."""
     line = ""
     for word in re.findall(r"\s*(?:`[^`]*`|\S)+", words):
-        if line and len(line + word) > COLUMNS:
+        if line and len(typable(line + word)) > COLUMNS:
             yield Line(line, style)
             line = "   "
         line += word

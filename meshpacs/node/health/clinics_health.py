@@ -25,7 +25,7 @@ from meshpacs.node.health.status_reporter import StatusReporter
 from meshpacs.node.health.verdicts import ABSENT
 from meshpacs.node.health.views import PeerState, PeerView, Verdict
 
-ASK_S = 1.8
+ASK_S = 1.5
 """Seconds that a user waits for the members. With its own start, a command takes under three."""
 
 VALID_S = health_sharing.REPEAT_S + 600
