@@ -130,6 +130,14 @@ class Callers:
             on_token()
         return True
 
+    def may_monitor_clinics(self, scope: Scope) -> bool:
+        """Whether a request may see other clinics' health, which they share for the technician."""
+        token = self._tokens.find(_token_text(Headers(scope=scope).get("authorization", "")))
+        if token is not None and not token.has_expired:
+            return token.role is TokenRole.METRICS
+        caller = self.find(scope)
+        return caller is not None and caller.role.includes(UserRole.ADMINISTRATOR)
+
     def secret(self, headers: Headers) -> str:
         """The session's secret that the browser has sent, or an empty text."""
         return cookie_parser(headers.get("cookie", "")).get(self.cookie, "")

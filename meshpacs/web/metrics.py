@@ -79,7 +79,7 @@ class MetricsApp:
         challenge = {"WWW-Authenticate": 'Bearer realm="meshpacs"'}
         await JSONResponse(body, 401, challenge)(scope, receive, send)
 
-    async def _metrics(self, _request: Request) -> Response:
+    async def _metrics(self, request: Request) -> Response:
         node = self._node
         metrics = collect(
             await node.health.report(),
@@ -90,7 +90,8 @@ class MetricsApp:
             await node.copies.popular.of_node(),
         )
         searches = _searches(node.absences.searches)
-        clinics = _clinics(await node.clinics.last_known())
+        sees_all = self._callers.may_monitor_clinics(request.scope)
+        clinics = _clinics(await node.clinics.last_known()) if sees_all else ()
         text = "".join(line for metric in (*metrics, searches, *clinics) for line in metric.lines)
         return Response(text, media_type=CONTENT_TYPE)
 

@@ -82,3 +82,11 @@ def test_a_clinic_without_a_current_report_is_unknown_and_keeps_its_last_one(sta
     south = {s.name: s.value for f in families for s in f.samples if s.labels["name"] == "South"}
     names = "health", "last_health", "trouble", "reported_seconds", "backup_seconds"
     assert [south.get(f"meshpacs_clinic_{name}") for name in names] == expected
+
+
+@pytest.mark.parametrize("role", TokenRole)
+async def test_only_a_token_for_metrics_sees_other_clinics_health(tmp_path, role):
+    callers, token = callers_with_token(tmp_path, role)
+    sent = {"authorization": f"Bearer {token}"}
+    reply = await ask(web_app(FakeNodeService(), callers), "GET", "/metrics", headers=sent)
+    assert (reply.status, b"meshpacs_clinic_" in reply.body) == (200, role is TokenRole.METRICS)

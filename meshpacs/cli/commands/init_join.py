@@ -17,7 +17,6 @@ from meshpacs.cli.options import (
 from meshpacs.cli.output import Json, Lines, print_lines, warning
 from meshpacs.cli.wording import plural, size
 from meshpacs.common.addresses import is_loopback, parse_address
-from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import GIB
 from meshpacs.common.members import Role
 from meshpacs.node.core.home import Home
@@ -177,10 +176,10 @@ def join(
 
     from meshpacs.node.core.config_file import written_fields
     from meshpacs.node.core.init_join import join as join_mesh
-    from meshpacs.node.core.init_join import new_config
+    from meshpacs.node.core.init_join import new_config, refuse_other_mesh
 
     if if_missing and home.has_node:
-        _refuse_other_mesh(home, invite)
+        refuse_other_mesh(home, invite)
         yield from _existing_node(home)
         return
     prepared = written_fields(home.config)
@@ -219,21 +218,6 @@ def _existing_node(home: Home) -> Output:
         f"{home.folder} already has the node {node['name']} of the mesh {node['mesh_name']}. "
         "Nothing has changed."
     )
-
-
-def _refuse_other_mesh(home: Home, invite_text: str) -> None:
-    """Raise `LocalFault` if the invite is for another mesh than that of the home's node."""
-    from meshpacs.mesh.membership.invite import BadInvite, read_invite
-
-    try:
-        invite = read_invite(invite_text)
-    except BadInvite:  # a script need not keep an invite that it has used
-        return
-    if invite.mesh.hex() != home.facts()["mesh"]:
-        raise LocalFault(
-            f"This invite is for another mesh, but {home.folder} already has a node.",
-            "Choose another folder with --home.",
-        )
 
 
 def _warn_of_replaced_values(home: Home, prepared: Mapping[str, object]) -> None:

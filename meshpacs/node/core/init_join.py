@@ -26,7 +26,7 @@ from meshpacs.common.members import Role
 from meshpacs.common.phrases import joined, phrase
 from meshpacs.common.structs import Frozen, Mutable, Secret, replace
 from meshpacs.mesh.membership import founder_chains
-from meshpacs.mesh.membership.invite import Invite, read_invite
+from meshpacs.mesh.membership.invite import BadInvite, Invite, read_invite
 from meshpacs.mesh.membership.keys import FounderKey, Identity
 from meshpacs.mesh.membership.node_record import write_record
 from meshpacs.mesh.membership.roster import Roster
@@ -231,6 +231,19 @@ def is_separate_practice(home: Home) -> bool | None:
     with suppress(LocalFault):
         return "*" not in load_config(home.config).readers_browse
     return None
+
+
+def refuse_other_mesh(home: Home, invite_text: str) -> None:
+    """Raise `LocalFault` if the invite is for another mesh than that of the home's node."""
+    try:
+        invite = read_invite(invite_text)
+    except BadInvite:  # a script need not keep an invite that it has used
+        return
+    if invite.mesh.hex() != home.facts()["mesh"]:
+        raise LocalFault(
+            "This invite is for another mesh, but {folder} already has a node.",
+            "Choose another folder with --home.",
+        ).format(folder=home.folder)
 
 
 def needs_health_choice(home: Home) -> bool:
