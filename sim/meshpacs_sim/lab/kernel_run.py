@@ -6,6 +6,7 @@ batch start at the moment of its first query, and see the same nodes online.
 
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from itertools import groupby, islice
 
 import numpy as np
@@ -114,7 +115,10 @@ class KernelRun:
 
     def _search(self, batch: Sequence[PlannedQuery]) -> None:
         inputs, online = self._inputs, self._online
-        rows = [inputs.new_row(each, inputs.origin_of(each, online), online) for each in batch]
+        rows = [
+            inputs.new_row(each, inputs.origin_of(replace(each, when=self._now), online), online)
+            for each in batch
+        ]
         sent = [row for row in rows if row.origin >= 0]
         searches = Searches(
             np.array([row.origin for row in sent], np.int32),

@@ -21,6 +21,7 @@ from meshpacs.mesh.protocol.prng import Draws, draw, word
 from meshpacs_sim.churn.models import DAY, HOUR
 from meshpacs_sim.churn.schedule import Churn, Recorded
 from meshpacs_sim.graphs.csr import Csr
+from meshpacs_sim.lab.activity import Activity
 from meshpacs_sim.lab.results import QueryRow
 from meshpacs_sim.lab.scenario import ENGINE_NODES, Content, Scenario
 from meshpacs_sim.lab.timed_faults import PlannedFault, plan_faults, with_crashes
@@ -250,11 +251,21 @@ class RunInputs:
         for number, query in enumerate(queries):
             yield PlannedQuery(number, query.when, query.content, query.origin)
 
+    @cached_property
+    def _activity(self) -> Activity | None:
+        """The clinics' activity, if random queries follow it."""
+        workload = self.scenario.workload
+        if isinstance(workload, Workload) and workload.timing == "activity":
+            return Activity(self._churn_model, self.size, self.seed("world"))
+        return None
+
     def _random_queries(self, workload: Workload, start: Micros) -> Iterator[PlannedQuery]:
         draws, sums = Draws(self.seed("workload"), b"wishes"), self.popularity
-        when = start
+        activity = self._activity
+        elapsed = 0
         for number in count():
-            when += workload.gap_us(draws.bits("gap"))
+            elapsed += workload.gap_us(draws.bits("gap"))
+            when = activity.time_of(start=start, elapsed=elapsed) if activity else start + elapsed
             yield PlannedQuery(number, when, bisect_right(sums, draws.below("content", sums[-1])))
 
     def warnings(self, until: Micros) -> list[str]:
@@ -313,6 +324,12 @@ class RunInputs:
         if query.origin >= 0:
             return query.origin if online[query.origin] else -1
         holders = set(self.copies.of(query.content).tolist())
+        if self._activity:
+            lacking = online.copy()
+            lacking[list(holders)] = False
+            bits = draw(self._origin_seed, query.number, _ASKER, 0)
+            askers = lacking if lacking.any() else online
+            return self._activity.choose(askers, when=query.when, bits=bits)
         for attempt in range(ORIGIN_TRIES):
             node = (draw(self._origin_seed, query.number, _ASKER, attempt) * len(online)) >> 64
             if online[node] and node not in holders:

@@ -45,15 +45,13 @@ class Calendar:
         self.start = 24 * (LEARNING_DAYS + table.days)
         """The hour in which the searches begin: time 0 of the scenario."""
         self.hours = self.start + search_hours
-        self.first_hour = MONDAY_US // HOUR - self.start
+        start_hour, zones = local_clocks(churn, size, seed)
+        self.first_hour = start_hour - self.start
         """The first hour, in hours since 1970."""
-        zones = np.zeros(size, np.int64)
         earlier = churn
         if isinstance(churn, OfficeHours):
             earlier = replace(churn, epoch_us=churn.epoch_us - self.start * HOUR)
-            self.first_hour = earlier.epoch_us // HOUR
-            zones[:] = [churn.zone_us(seed, clinic) // HOUR for clinic in range(size)]
-        self.online = _usual_presence(earlier, size, seed, self.start)
+        self.online = usual_presence(earlier, size, seed, self.start)
         """Shape (hours, clinics): whether each clinic is online in each hour."""
         self._random = np.random.Generator(np.random.PCG64(seed))
         closing: Bools = np.logical_not(self.online.all(axis=0))
@@ -90,9 +88,10 @@ class Calendar:
                 midnight = each.start - (self.first_hour + each.start + zones[each.clinic]) % 24
                 self.online[midnight : midnight + 24, each.clinic] = False
         self.online = np.concatenate(
-            (self.online, _usual_presence(search_churn or churn, size, seed, search_hours))
+            (self.online, usual_presence(search_churn or churn, size, seed, search_hours))
         )
-        self.activity = self._activity(zones) * self.online
+        local_hours = self.first_hour + np.arange(self.hours)[:, None] + zones
+        self.activity = activity_at(local_hours) * self.online
         """Shape (hours, clinics): how many patients come, in any unit."""
         self.daily_activity = int(self.activity[: 24 * LEARNING_DAYS].sum()) // (
             LEARNING_DAYS * size
@@ -104,12 +103,6 @@ class Calendar:
             self.online[hour, clinic] = True  # even on a holiday
             self.online[:hour, clinic] = False
             self.activity[:hour, clinic] = 0
-
-    def _activity(self, zones: Int64s) -> Int64s:
-        local = self.first_hour + np.arange(self.hours)[:, None] + zones
-        weekday = (local // 24 + 3) % 7  # 1 January 1970 was a Thursday
-        activity: Int64s = np.array(OFFICE)[local % 24] * np.array(WEEK)[weekday]
-        return activity
 
     def _remove_holidays(self, table: CopiesTable, zones: Int64s, closing: Bools) -> None:
         days = self.start // 24
@@ -143,7 +136,22 @@ class Calendar:
         return sorted(found)
 
 
-def _usual_presence(churn: Churn | None, size: int, seed: int, hours: int) -> Bools:
+def local_clocks(churn: Churn | None, size: int, seed: int) -> tuple[int, Int64s]:
+    """Time 0 of a scenario in hours since 1970, and the time zone of each clinic in hours."""
+    if not isinstance(churn, OfficeHours):
+        return MONDAY_US // HOUR, np.zeros(size, np.int64)
+    zones = [churn.zone_us(seed, clinic) // HOUR for clinic in range(size)]
+    return churn.epoch_us // HOUR, np.array(zones, np.int64)
+
+
+def activity_at(local_hours: Int64s) -> Int64s:
+    """The relative activity of a clinic at these local times, in hours since 1970."""
+    weekday = (local_hours // 24 + 3) % 7  # 1 January 1970 was a Thursday
+    activity: Int64s = np.array(OFFICE)[local_hours % 24] * np.array(WEEK)[weekday]
+    return activity
+
+
+def usual_presence(churn: Churn | None, size: int, seed: int, hours: int) -> Bools:
     """The clinics that are online in the middle of each hour, by the churn model."""
     online = np.ones((hours, size), np.bool_)
     if churn is not None and hours:

@@ -48,6 +48,10 @@ class Workload:
     gaps: Literal["exponential", "uniform"] = "exponential"
     """Distribution of the time between two queries. `exponential`: Poisson arrivals. `uniform`:
     from 0 to twice the mean."""
+    timing: Literal["constant", "activity"] = "constant"
+    """`constant`: the same rate day and night. `activity`: clinics search as they request studies,
+    mostly from 8 to 17 local time on working days; `queries_per_minute` is then the mean of a week.
+    The run begins at `churn.begins`, or without office hours on Monday at 0:00."""
 
     def gap_us(self, bits: int) -> Micros:
         """The time until the next query, drawn with 64 random bits."""
