@@ -226,8 +226,7 @@ class Connector(Component):
         if not ways and (member.relays or not member.addresses):
             raise Unavailable(
                 "{name} has not published an address at which it can be reached.",
-                "Start it with `meshpacs up` if it has never run; otherwise set mesh.advertise at "
-                "{name}.",
+                "Start its node if that has never run; otherwise set mesh.advertise at {name}.",
             ).format(name=member.name)
         return await first_link(ways, member.name)
 

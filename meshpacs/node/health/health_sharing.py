@@ -4,6 +4,7 @@ Polling every minute would cost more than all other idle traffic. So a node send
 that changes. Answers come from the last assessment, so asking causes no work in the archive.
 """
 
+from collections.abc import Iterator
 from contextlib import suppress
 from math import inf
 
@@ -12,7 +13,7 @@ import trio
 from meshpacs.common.ids import NodeId
 from meshpacs.common.json_file import JsonFile
 from meshpacs.common.problem_kinds import ProblemKind
-from meshpacs.common.problems import Health
+from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Component, Frozen, Mutable, replace
 from meshpacs.common.workers import Bug, Worker, logged
 from meshpacs.mesh.membership.keys import verify
@@ -98,6 +99,19 @@ class HealthSharing(Component):
             return True
         names = entries - {AUTO, FOUNDERS}
         return "*" in names or (bool(names) and context.is_listed(node, names))
+
+    def problems(self) -> Iterator[Problem]:
+        """Report the entries of `health.share` that match no member, such as misspelt names."""
+        context = self._context
+        for entry in context.config.config.health_share:
+            if entry.strip().casefold() in (AUTO, FOUNDERS, "*"):
+                continue
+            if not any(context.is_listed(node, (entry,)) for node in context.roster.members()):
+                yield Problem(
+                    Health.DEGRADED,
+                    "health.share has {entry!r}, which does not name exactly one member.",
+                    "Use the word founders, or a name or id from `meshpacs peers`.",
+                ).format(entry=entry)
 
     # ------------------------------------------------------------ this clinic's health
 

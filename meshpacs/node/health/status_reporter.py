@@ -226,9 +226,9 @@ class StatusReporter(Component):
         context, kinds = self._context, kinds or ProblemKinds()
         peers = await self.peers()
         archive, archive_problems = await self._archive(kinds, only_losses=for_health)
-        commitments, commitment_problems = await self._commitments()
+        commitments, commitment_problems = await self._commitments(kinds)
         own = context.roster.members().get(context.node)
-        problems = [*archive_problems, *kinds.mark(ProblemKind.COMMITMENT, commitment_problems)]
+        problems = [*archive_problems, *commitment_problems]
         # Several members can have one finding.
         problems += dict.fromkeys((*self._problems(peers, kinds), *await self.mesh_problems(kinds)))
         if not for_health:  # scripts rely on exit code 1 for any absence that was not announced
@@ -374,12 +374,13 @@ class StatusReporter(Component):
             "If it is another clinic's study, `meshpacs delete STUDY_UID` gives up this copy.",
         ).format(count=count, studies=", ".join(studies[:SHOWN_LOSSES]), more=more)
 
-    async def _commitments(self) -> tuple[CommitmentsView, list[Problem]]:
+    async def _commitments(self, kinds: ProblemKinds) -> tuple[CommitmentsView, list[Problem]]:
         try:
             view = await self._commitment_store.view()
         except MeshError as error:
             return CommitmentsView(), [Problem(Health.BROKEN, error.what, error.mend)]
         problems = [Problem(Health.DEGRADED, view.repaired)] if view.repaired else []
+        undelivered = []
         # One problem for each AE and reason, however many of its requests wait.
         reasons = Counter(
             (request.calling, request.state, request.what, request.mend)
@@ -395,14 +396,14 @@ class StatusReporter(Component):
             reports = (
                 phrase("A report") if count == 1 else phrase("Each of {count} reports", count=count)
             )
-            problems.append(
+            undelivered.append(
                 Problem(
                     Health.DEGRADED,
                     "{reports} of storage commitment for {calling} {outcome}. {cause}",
                     remedy,
                 ).format(reports=reports, calling=calling, outcome=outcome, cause=what)
             )
-        return view, problems
+        return view, problems + kinds.mark(ProblemKind.COMMITMENT, undelivered)
 
     def _problems(self, peers: tuple[PeerView, ...], kinds: ProblemKinds) -> Iterator[Problem]:
         context = self._context

@@ -71,6 +71,13 @@ async def test_the_founder_sees_kinds_and_figures_but_no_text(pair, tmp_path):
     assert (await asked(south, north)).state is ReportState.REFUSED
 
 
+async def test_a_misspelt_reader_is_a_problem(pair):
+    _, south = pair
+    await configure(south, {"health.share": ("Founders", "founder", "North", "South")})
+    (problem,) = (await south.service.health.report()).troubles
+    assert "health.share has 'founder'" in problem.what
+
+
 async def test_each_clinic_chooses_who_sees_its_health(pair):
     north, south = pair
     for settings, is_shared in (
