@@ -25,8 +25,8 @@ from meshpacs_sim.table_files import writing
 def report(results: Path, out: Path | None, no_manifest: bool) -> None:
     """Write one HTML page about a run or a sweep.
 
-    It has warnings, plots, tables, scenario and manifest, and needs neither network nor other
-    files.
+    It has the result, plots, warnings, tables, scenario and manifest, and needs neither network
+    nor other files.
     """
     file = out or results / "report.html"
     result_reports.report(results, file, manifest=not no_manifest)
@@ -39,7 +39,7 @@ def report(results: Path, out: Path | None, no_manifest: bool) -> None:
 @click.option(
     "--format",
     "form",
-    type=click.Choice(["svg", "png"]),
+    type=click.Choice(["svg", "png", "pdf"]),
     default="svg",
     show_default=True,
     help="Format of the plots.",

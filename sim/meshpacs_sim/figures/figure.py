@@ -96,7 +96,8 @@ hard to see on white.
 MARKERS = ("o", "s", "^", "D", "v", "P", "X", "<", ">", "p", "h")
 """Marker shapes. With seven colours they distinguish 77 series; in black and white, 11."""
 
-DASHES: tuple[Any, ...] = ("-", "--", "-.", ":", (0, (5, 1, 1, 1, 1, 1)))
+DASHES: tuple[Any, ...] = ((4, 2), (1.5, 2), (6, 2, 1.5, 2), (3, 4), (8, 4))
+"""Lengths of dashes and gaps, in line widths."""
 
 INK, FAINT = "#222222", "#8A8A8A"
 
@@ -120,6 +121,7 @@ STYLE: Any = {
     # Text becomes outlines of matplotlib's own font, which are the same on every host.
     "svg.fonttype": "path",
     "svg.hashsalt": "meshpacs",
+    "pdf.fonttype": 42,  # TrueType; many publishers refuse the default, Type 3
     "font.family": ["DejaVu Sans"],
     "font.size": 9.5,
     "text.parse_math": False,  # names can contain $
@@ -141,6 +143,7 @@ STYLE: Any = {
     "lines.linewidth": 1.7,
     "lines.markersize": 5.5,
     "legend.frameon": False,
+    "legend.handlelength": 3.0,
     "legend.fontsize": 8.5,
     "figure.facecolor": "white",
     "figure.constrained_layout.w_pad": 0.08,
@@ -167,6 +170,10 @@ class Plot:
     def png(self, dots_per_inch: int = 200) -> bytes:
         """A PNG file, for programs that do not read SVG."""
         return self._saved("png", {"Software": None}, dpi=dots_per_inch)
+
+    def pdf(self) -> bytes:
+        """A PDF file with embedded fonts, for papers."""
+        return self._saved("pdf", {"CreationDate": None, "Creator": None, "Producer": None})
 
     def inline(self) -> str:
         """An SVG element for an HTML page, without a fixed width and with the description as its
@@ -272,10 +279,10 @@ def marker(index: int) -> str:
 
 
 def dash(index: int) -> Any:
-    """Line style of the series with this number. The first seven are solid, so that every pair of
-    series differs in colour or line.
+    """Line style of the series with this number. Only the first is solid, so that a line shows
+    through the gaps of those that are drawn over it.
     """
-    return DASHES[index // len(COLOURS) % len(DASHES)]
+    return (0, DASHES[(index - 1) % len(DASHES)]) if index else "-"
 
 
 def logarithmic_axis(axis: "Axis") -> None:
@@ -303,4 +310,4 @@ def legend_below(figure: "Figure", axes: "Axes") -> None:
 
 
 def _columns(labels: Sequence[str]) -> int:
-    return max(1, min(4, LEGEND_CHARACTERS // (max(map(len, labels), default=0) + 8)))
+    return max(1, min(4, LEGEND_CHARACTERS // (max(map(len, labels), default=0) + 10)))

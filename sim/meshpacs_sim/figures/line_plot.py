@@ -3,12 +3,14 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import pairwise
+from math import isclose
 from typing import TYPE_CHECKING
 
 import numpy as np
 
 from meshpacs_sim.figures.figure import (
     FAINT,
+    STYLE,
     Plot,
     bar_of,
     colour,
@@ -21,6 +23,7 @@ from meshpacs_sim.figures.figure import (
     titled_panels,
     with_interval,
 )
+from meshpacs_sim.figures.tradeoff_plot import LabelledPoint, label_points
 from meshpacs_sim.statistics.intervals import Estimate
 
 if TYPE_CHECKING:
@@ -32,6 +35,12 @@ GRID_ROW_HEIGHT = 2.6
 
 FEW = 15
 """Series with more points are drawn as a line in a band, without markers and error bars."""
+
+MARKER_PT, LARGEST_MARKER_PT = 4.5, 10.0
+"""Size of the last series' markers, and the limit for earlier ones, which show around them."""
+
+SAME_X = 0.05
+"""Relative distance in x up to which points with the same label share it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,6 +55,8 @@ class Curve:
 
     It then has that curve's colour, and is drawn thin and dotted, with hollow markers.
     """
+    labels: Sequence[str] = ()
+    """A text for each point, such as its TTL, which `curve_grid` writes beside it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,15 +122,56 @@ def curve_grid(
             words.append(_panel(each, panel, numbers, x, y))
             each.set_xlabel(x.label)
             _scales(each, panel.series, x, y)
+    for each, (panel, y) in zip(axes, panels, strict=True):
+        if any(any(curve.labels) for curve in panel.series):
+            _label(each, panel, y)  # now that the panels have their final positions
     return Plot(name, title, " ".join(words), figure)
+
+
+def _label(axes: "Axes", panel: Panel, y: Axis) -> None:
+    """Label the points. Those with the same label and x are joined by a band, and labelled once."""
+    from matplotlib import rc_context
+
+    scale = 100 if y.share else 1
+    stacks: dict[tuple[str, float], list[float]] = {}
+    for curve in panel.series:
+        for label, x, estimate in zip(curve.labels, curve.x, curve.y, strict=False):
+            near = (at for text, at in stacks if text == label and isclose(at, x, rel_tol=SAME_X))
+            stacks.setdefault((label, next(near, x)), []).append(scale * estimate.value)
+    covered = [box for curve in panel.series for box in _boxes_along(axes, curve, scale)]
+    points = []
+    for (label, x), values in stacks.items():
+        if label:
+            axes.vlines(x, min(values), max(values), color="#E4E4E4", linewidth=6, zorder=1)
+            points.append(LabelledPoint(x, min(values), label, FAINT))
+    with rc_context(STYLE):
+        label_points(axes, points, covered)
+
+
+def _boxes_along(axes: "Axes", curve: Curve, scale: int) -> list[tuple[float, float, float, float]]:
+    """Small boxes that cover a curve's line, in the units of the axes."""
+    pixels = [
+        axes.transData.transform((x, scale * y.value))
+        for x, y in zip(curve.x, curve.y, strict=True)
+    ]
+    pixels += [each for start, end in pairwise(pixels) for each in np.linspace(start, end, 8)[1:-1]]
+    to_data = axes.transData.inverted().transform
+    corners = (to_data([each - MARKER_PT, each + MARKER_PT]).tolist() for each in pixels)
+    return [(left, low, right, high) for (left, low), (right, high) in corners]
 
 
 def _panel(axes: "Axes", panel: Panel, numbers: dict[str, int], x: Axis, y: Axis) -> str:
     """Draw the series of a panel, and return a text description of them."""
     words = [f"{panel.title}."] if panel.title else []
+    count = max(numbers.values()) + 1
+    sizes = np.linspace(min(LARGEST_MARKER_PT, MARKER_PT + 1.5 * count), MARKER_PT, count)
+    has_hollow = any(curve.hollow for curve in panel.series)
     for curve in panel.series:
         if len(curve.x):
-            _curve(axes, curve, numbers[curve.name], y)
+            number = numbers[curve.name]
+            # Open markers hide nothing, so they are filled only to differ from a hollow curve's.
+            is_filled = has_hollow and not curve.hollow
+            _curve(axes, curve, number, y, marker_pt=sizes[number], is_filled=is_filled)
             words.append(_words(curve, x, y))
     axes.tick_params(which="minor", color=FAINT)
     return " ".join(words)
@@ -140,13 +192,15 @@ def _numbers(series: Sequence[Curve]) -> dict[str, int]:
     return numbers
 
 
-def _curve(axes: "Axes", curve: Curve, number: int, y: Axis) -> None:
+def _curve(
+    axes: "Axes", curve: Curve, number: int, y: Axis, *, marker_pt: float, is_filled: bool
+) -> None:
     scale, ink = 100 if y.share else 1, colour(number)
     lows, values, highs = scale * np.array([bar_of(each) for each in curve.y]).T
     if y.logarithmic:  # 0 is not on the axis
         lows = np.where(lows > 0, lows, np.minimum(min(values[values > 0], default=1.0), values))
     line = ":" if curve.hollow else dash(number)
-    face = "white" if curve.hollow else ink
+    face = ink if is_filled else "none"
     if len(values) > FEW:
         axes.fill_between(curve.x, lows, highs, color=ink, alpha=0.18, linewidth=0)
         axes.plot(curve.x, values, color=ink, linestyle=line, label=curve.name)
@@ -156,13 +210,13 @@ def _curve(axes: "Axes", curve: Curve, number: int, y: Axis) -> None:
         values,
         yerr=[values - lows, highs - values],
         color=ink,
-        linestyle=line,
+        linestyle=line if len(values) > 1 else "none",
         marker=marker(number),
         markerfacecolor=face,
-        markersize=9 if len(values) == 1 else 5.5,  # else a curve could cover a lone point
+        markersize=marker_pt,
         elinewidth=1.0,
         capsize=2.5,
-        linewidth=1.0 if curve.hollow else 1.7,
+        linewidth=1.0 if curve.hollow else 1.5,
         label=curve.name,
     )
 

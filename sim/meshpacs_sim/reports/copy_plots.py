@@ -83,12 +83,23 @@ def panel_of(title: str, lines: Policies, x: str, y: str, minus: Group | None = 
     series = []
     for name, line in lines.items():
         points = [
-            (_at(each, x), found)
+            (each, found)
             for each in sorted(line, key=lambda each: _at(each, x))
             if (found := difference([([each], minus)], y) if minus else each.estimate(y))
         ]
-        series.append(Curve(name, [at for at, _ in points], [found for _, found in points]))
+        places = [_at(each, x) for each, _ in points]
+        labels = [_search_label(each.group) for each, _ in points] if x == "messages" else []
+        series.append(Curve(name, places, [found for _, found in points], labels=labels))
     return Panel(title, series)
+
+
+def _search_label(group: Group) -> str:
+    """The parameters that tell a search from others of its strategy, else its TTL or its name."""
+    strategy, _, parameters = group.search.partition(", ")
+    if parameters:
+        return parameters.replace("ttl", "TTL")
+    ttl = group.scenario.tree["search"].get("ttl")
+    return f"TTL {ttl}" if ttl else strategy
 
 
 def served_by_bytes(summaries: Sequence[Summary]) -> Iterator[Plot]:

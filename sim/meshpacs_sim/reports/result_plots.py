@@ -29,7 +29,7 @@ from meshpacs_sim.reports.summaries import MILLISECOND_US, ByCopies, Summary, su
 from meshpacs_sim.statistics.intervals import Estimate
 from meshpacs_sim.units import HOUR_US
 
-Form = Literal["svg", "png"]
+Form = Literal["svg", "png", "pdf"]
 
 PANELS = 4
 """Maximum number of panels of one plot, so that it fits on a page."""
@@ -99,7 +99,7 @@ def _write(drawn: Plot, out: Path, form: Form) -> Path:
     file = out / f"{drawn.name}.{form}"
     try:
         out.mkdir(parents=True, exist_ok=True)
-        file.write_bytes(drawn.svg() if form == "svg" else drawn.png())
+        file.write_bytes(getattr(drawn, form)())
     except OSError as error:
         raise LocalFault(f"{file} cannot be written: {error}.", "Name another --out.") from error
     return file

@@ -42,6 +42,13 @@ def test_one_plot_can_be_drawn_as_png_into_another_folder(
     assert Path(file).read_bytes().startswith(b"\x89PNG")
 
 
+def test_a_pdf_has_truetype_fonts_and_no_date(results: Path) -> None:
+    assert main.run(["plot", str(results), "--only", "load", "--format", "pdf"]) == 0
+    pdf = (results / "pictures" / "load.pdf").read_bytes()
+    assert b"/FontFile2" in pdf
+    assert b"/CreationDate" not in pdf
+
+
 def test_an_unknown_plot_is_refused_with_the_available_ones(
     results: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -99,6 +106,11 @@ def test_a_sweep_over_the_ttl_with_copies_draws_the_hit_rates_of_rare_studies(tm
     assert "default search, square-root leases and cache, hit rate" in by_messages.description
     assert "no replication, hit rate of rare studies by messages" in by_messages.description
     assert "no replication, hit rate of rare studies by TTL (hops)" in drawn.description
+    for axes in by_messages.figure.axes:
+        assert {each.get_text() for each in axes.texts} == {"TTL 1", "TTL 2", "everyone"}
+        lines = [each.lines[0] for each in axes.containers]
+        assert {each.get_markerfacecolor() for each in lines} == {"none"}
+        assert "-" not in [each.get_linestyle() for each in lines[1:]]
     for axes in drawn.figure.axes:
         assert len(axes.get_legend_handles_labels()[1]) == 2
         assert all(tick == round(tick) for tick in axes.get_xticks())
