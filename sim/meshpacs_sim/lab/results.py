@@ -61,6 +61,8 @@ class QueryRow:
     coverage: float = 0.0
     complete: bool | None = False
     """Whether all members answered; None with the kernel, which does not know."""
+    local: bool = False
+    """Whether the origin had a copy itself, which no other column counts."""
 
 
 _TYPES: dict[Any, str] = {Int32: "int32", int: "int64", float: "float64", str: "string"}

@@ -313,7 +313,15 @@ class RunInputs:
             copies=len(holders),
             copies_up=int(online[holders].sum()),
             complete=False if self.scenario.fidelity == "engine" else None,
+            local=self._is_local(query.content, origin),
         )
+
+    def _is_local(self, content: int, origin: int) -> bool:
+        """Whether the origin holds the study, or a study of the patient from another clinic."""
+        if self._patient_queries is None:
+            return origin in self.copies.of(content)
+        clinics = self.copy_simulation
+        return isinstance(clinics, ClinicMesh) and clinics.holds_prior(origin, content)
 
     def origin_of(self, query: PlannedQuery, online: Bools) -> int:
         """The node that sends a query; -1 if no suitable node is online.

@@ -202,6 +202,10 @@ def summary(finished: Run) -> list[str]:
         f"{found} of {count} queries found a copy ({found / count:.1%})",
         f"on average {messages:,.0f} messages, {size / 1000:,.0f} kB, {reached:,.0f} nodes reached",
     ]
+    if "local" in table.column_names:  # since release 0.6.0
+        discovered = table.filter(table["local"])["discovered"].to_pylist()
+        if only_local := discovered.count(False):
+            lines.insert(1, f"for {only_local} of the others, the asking node had a copy itself")
     if latencies:
         median = latencies[len(latencies) // 2]
         lines.append(f"median time until a copy was found: {median / 1e6:.3f} s")
@@ -233,8 +237,9 @@ def _copies_summary(finished: Run) -> list[str]:
             ("all", "of all requests"),
             ("rare", "for rare studies of other clinics"),
             ("popular", "for popular ones"),
+            ("latest", "for the patient's latest prior"),
         )
-        if totals[f"requests_{kind}"]
+        if totals.get(f"requests_{kind}")
     )
     requests = f"a copy was online for {', '.join(served)}"
     needed = totals["copies_made"] - totals["copies_needless"]

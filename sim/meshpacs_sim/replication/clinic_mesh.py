@@ -236,15 +236,24 @@ class ClinicMesh(CopyMesh):
         available.
         """
         clinic, found = self.clinics[index], {index, *found}
-        studies = [each for each in self._by_key[key] if self._studies[each].clinic != index]
-        if clinic.running:
-            self._count(
-                ("all",),
-                served=any(
-                    self._open(clinic, study, self.holders[study] & found)
-                    for study in studies[::-1]
-                ),
-            )
+        if not clinic.running:
+            return
+        priors = self._priors_elsewhere(index, key)
+        opened = next(
+            (each for each in priors if self._open(clinic, each, self.holders[each] & found)), None
+        )
+        self._count(("all",), served=opened is not None)
+        if priors:
+            self._count(("latest",), served=opened == priors[0])
+
+    def holds_prior(self, index: int, key: int) -> bool:
+        """Whether a clinic has a copy of another clinic's study with this key."""
+        return any(index in self.holders[each] for each in self._priors_elsewhere(index, key))
+
+    def _priors_elsewhere(self, index: int, key: int) -> list[int]:
+        """The studies with this key that other clinics own, the latest first."""
+        studies = reversed(self._by_key.get(key, []))
+        return [each for each in studies if self._studies[each].clinic != index]
 
     def _count(self, kinds: Sequence[str], *, served: bool) -> None:
         for kind in kinds:

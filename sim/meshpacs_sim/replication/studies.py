@@ -26,6 +26,7 @@ TOTALS = (
     *("disks_lost", "disks_with_losses", "studies_lost", "studies_lost_before_copy"),
     *(f"copies_{what}" for what in ("made", "needless", "removed", "held", "cached")),
     *("fullest", "copy_days", "copies_moved", "most_moves"),
+    *("requests_latest", "served_latest"),
 )
 """Results of a simulation of copies. docs/simulator.md explains them."""
 
@@ -129,12 +130,16 @@ class Studies:
         return Requests(clinics[exists], studies[exists].astype(np.int64))
 
     def kinds(self, requests: Requests, hour: int) -> dict[str, Bools]:
-        """Masks of the requests that count in the totals `all`, `rare` and `popular`."""
+        """Masks of the requests that count in the totals `all`, `rare`, `popular` and `latest`."""
         clinics, studies = requests
         popular = self.is_popular(studies)
         old = studies < self.starts[hour - DAY]
         elsewhere = old & (self.origins[studies] != clinics)
-        return {"all": old, "rare": elsewhere & ~popular, "popular": elsewhere & popular}
+        kinds = {"all": old, "rare": elsewhere & ~popular, "popular": elsewhere & popular}
+        if self._priors is not None:
+            latest = self._priors[self.starts[hour] : self.starts[hour + 1]]
+            kinds["latest"] = elsewhere & np.isin(studies, latest)
+        return kinds
 
     def searched(self, count: int, hour: int) -> Int64s:
         """The studies that are searched for in an hour: older than a day, rare and popular in turn.

@@ -6,6 +6,7 @@ from math import sqrt
 
 import numpy as np
 
+from meshpacs_sim.churn.models import NoChurn, Sessions
 from meshpacs_sim.figures.figure import percent
 from meshpacs_sim.lab.unused_keys import unused_keys
 from meshpacs_sim.reports.result_groups import Group, Observations, ResultFolder
@@ -141,18 +142,7 @@ def _of_group(summary: Summary) -> Iterator[str]:
         return
     if queries < FEW_QUERIES:
         yield f"Only {queries} queries are counted, so shares are known to ±10 points at best."
-    for column, label in WARM_UP_COLUMNS.items():
-        end = _longer_warm_up(group, column)
-        if end:
-            yield (
-                f"The warm-up is too short: {label} still changes until about query {end}"
-                " (MSER-5). Set measure.warm_up_queries to it."
-            )
-    if not _is_steady(group):
-        yield (
-            "The number of copies online was still changing in the second half of the run"
-            " (MSER-5), so this is not a steady state."
-        )
+    yield from _of_warm_up(group)
     measure = group.scenario.measure
     wanted = summary.estimate("latency_ms" if measure.of == "latency_us" else measure.of)
     if measure.half_width and (wanted is None or wanted.relative > measure.half_width):
@@ -179,6 +169,28 @@ def _of_group(summary: Summary) -> Iterator[str]:
     if tail is not None and not tail.bounded:
         yield (
             "The 99th percentile of latency has no upper bound: that needs 368 successful queries."
+        )
+
+
+def _of_warm_up(group: Group) -> Iterator[str]:
+    """Warnings that the runs have not reached their steady state, if they have one.
+
+    With office hours, a recorded churn or faults, the change over time is the subject of the run.
+    MSER-5 would take the first working day, or the time before a fault, for a warm-up.
+    """
+    if group.scenario.faults or not isinstance(group.scenario.churn, NoChurn | Sessions):
+        return
+    for column, label in WARM_UP_COLUMNS.items():
+        end = _longer_warm_up(group, column)
+        if end:
+            yield (
+                f"The warm-up is too short: {label} still changes until about query {end}"
+                " (MSER-5). Set measure.warm_up_queries to it."
+            )
+    if not _is_steady(group):
+        yield (
+            "The number of copies online was still changing in the second half of the run"
+            " (MSER-5), so this is not a steady state."
         )
 
 

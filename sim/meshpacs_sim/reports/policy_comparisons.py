@@ -24,6 +24,7 @@ POLICY_KEYS = ("copies.strategy", "copies.even_copies", *LIMIT_KEYS)
 HEADS = {
     "found_requested": "hit rate",
     "served_elsewhere": "served",
+    "served_latest": "latest prior",
     "stored_gb": "GB a clinic",
     "copies_made": "transfers a study",
     "studies_lost": "studies lost",

@@ -1,4 +1,4 @@
-"""Writes the HTML page of `meshpacs-sim report`: warnings, plots, tables, methods, manifest."""
+"""Writes the HTML page of `meshpacs-sim report`: result, plots, warnings, tables, methods."""
 
 from collections.abc import Sequence
 from html import escape
@@ -29,6 +29,9 @@ CHIEF = (
 )
 """Measures in the first table."""
 
+CHIEF_OF_COPIES = ("found_rare", "found_popular", "served_elsewhere", "served_latest")
+"""Measures that come first in that table, if the scenario has them."""
+
 CHIEF_OF_VIEWERS = ("clinic_sent", "first_complete_s", "last_complete_s", "held", "exchanged_s")
 """Measures in the first table of a scenario with `[viewers]`."""
 
@@ -36,6 +39,11 @@ OF_SEARCHES = ("measures", "copies", "messages")
 """The sections about searches, which are left out for a scenario with `[viewers]`."""
 
 HEADS = {
+    "found_rare": "rare studies found",
+    "found_popular": "popular studies found",
+    "served_elsewhere": "requests for other clinics' studies served",
+    "served_latest": "latest prior served",
+    "retrievable_or_local": "found a copy online, or had one",
     "retrievable": "found a copy online",
     "discovered": "discovered a holder",
     "messages": "messages per query",
@@ -114,8 +122,11 @@ def html_of(folder: ResultFolder, *, manifest: bool = True) -> bytes:
     summaries = [summary_of(group) for group in folder.groups]
     pictures = plots_of(folder, summaries)
     figures = "".join(html_page.figure(each.title, each.inline()) for each in pictures)
+    warnings = warnings_of(folder, summaries)
     sections = [
+        ("result", "Result", _result(summaries, has_warnings=bool(warnings))),
         ("pictures", "Plots", figures or html_page.paragraphs("There is nothing to plot.")),
+        ("cautions", "Warnings", _warnings(warnings)),
         ("compared", "Comparison", _compared(folder, summaries)),
         ("measures", "All measures", _measures(summaries)),
         ("copies", "By number of copies", _by_copies(summaries)),
@@ -127,7 +138,8 @@ def html_of(folder: ResultFolder, *, manifest: bool = True) -> bytes:
         sections = [each for each in sections if each[0] not in OF_SEARCHES]
     if manifest:
         sections.append(("manifest", "Manifest", _manifest(folder)))
-    opening = html_page.paragraphs(folder.about) + _warnings(warnings_of(folder, summaries))
+    opening = html_page.paragraphs(folder.about)
+    sections = [(anchor, title, html) for anchor, title, html in sections if html]
     closing = html_page.paragraphs("Made by meshpacs-sim. This page loads nothing from elsewhere.")
     return html_page.page(folder.name, sections, opening, closing)
 
@@ -139,17 +151,25 @@ def _has_viewers(summaries: Sequence[Summary]) -> bool:
 def _warnings(warnings: Sequence[str]) -> str:
     if not warnings:
         return ""
-    return (
-        '<section class="cautions" aria-labelledby="cautions">\n'
-        f'<h2 id="cautions">Warnings</h2>\n{html_page.listed(warnings)}</section>\n'
-    )
+    return f'<div class="cautions">\n{html_page.listed(warnings)}</div>\n'
 
 
-def _compared(folder: ResultFolder, summaries: Sequence[Summary]) -> str:
-    keys = CHIEF_OF_VIEWERS if _has_viewers(summaries) else CHIEF
+def _result(summaries: Sequence[Summary], *, has_warnings: bool) -> str:
+    keys = [key for key in CHIEF_OF_COPIES if any(each.estimate(key) for each in summaries)]
+    either = "retrievable_or_local"
+    if any(each.estimate(either) not in (None, each.estimate("retrievable")) for each in summaries):
+        keys.append(either)
+    keys += CHIEF_OF_VIEWERS if _has_viewers(summaries) else CHIEF
     rows = [[each.group.name, *(_cell(each.findings[key]) for key in keys)] for each in summaries]
     heads = ["", *(HEADS.get(key, summaries[0].findings[key].label) for key in keys)]
     html = html_page.table(Table(f"Main measures, {_with_intervals(summaries)}", heads, rows))
+    if has_warnings:
+        html += '<p>Read the <a href="#cautions">warnings</a> before you rely on it.</p>\n'
+    return html
+
+
+def _compared(folder: ResultFolder, summaries: Sequence[Summary]) -> str:
+    html = ""
     if policies := policy_differences(summaries):
         html += html_page.table(policies)
     compared = comparisons_of(folder.groups)

@@ -127,8 +127,12 @@ def _queries(runs: Runs) -> Measures:
     median, p99 = (partial(quantile_over, q=each) for each in (0.5, P99))
     yield "discovered", "queries that discovered a holder", share_over, shares("discovered")
     yield "retrievable", "queries that found a copy online", share_over, shares("retrievable")
+    label = "queries that found a copy online, or whose origin had one itself"
+    either = [_retrievable_or_local(run) for run in runs]
+    yield "retrievable_or_local", label, share_over, either
     up = [run.share("retrievable", run.column("copies_up") > 0) for run in runs]
-    yield "retrievable_if_up", "the same, of those for content with a copy online", share_over, up
+    label = "queries that found a copy online, of those for content that had one"
+    yield "retrievable_if_up", label, share_over, up
     yield "complete", "queries answered by everyone who was asked", share_over, shares("complete")
     label = "queries never sent: nobody was online, or the origin was over its rate limit"
     yield "not_asked", label, share_over, [~run.asked[run.counted] for run in runs]
@@ -153,6 +157,14 @@ def _queries(runs: Runs) -> Measures:
     yield "coverage", "their share of the nodes online", mean_over, cost("coverage")
     label = "nodes that can know who holds a content without holding it"
     yield "could_tell", label, mean_of_runs, [run.totals.get("could_tell") for run in runs]
+
+
+def _retrievable_or_local(run: Observations) -> Floats | None:
+    """Hits and misses if the origin's own copy counts; None for results from before 0.6.0."""
+    queries = run.results.queries
+    if "local" not in queries.column_names or queries["local"].null_count:
+        return None
+    return np.maximum(run.share("retrievable"), run.share("local"))
 
 
 def _loads(runs: Runs) -> Measures:
@@ -197,6 +209,7 @@ COPY_SHARES = {
     "served_elsewhere": "the same, for all studies of other clinics",
     "served_rare": "the same, for rare studies of other clinics",
     "served_popular": "the same, for popular studies",
+    "served_latest": "the same, for a patient's latest prior from another clinic",
     "found_requested": "searches that found a copy online, weighted by the requests for rare and"
     " popular ones",
     "incomplete": "searches while a clinic is absent",
@@ -235,6 +248,8 @@ def copy_measures(run: Observations) -> dict[str, float]:
         "holders": (n["copies_held"], n["studies"]),
         "fullest": (n["fullest"] * run.size, n["copies_held"]),
     }
+    if "requests_latest" in n:  # since release 0.6.0
+        ratios["served_latest"] = n["served_latest"], n["requests_latest"]
     if "searches" in n:  # with the engine, since release 0.5.0
         ratios["incomplete"] = n["searches_covered"] + n["searches_warned"], n["searches"]
         ratios |= {

@@ -77,6 +77,24 @@ def test_a_clinic_fetches_only_what_its_search_has_found(diary):
     assert (totals["requests_all"], totals["served_all"], totals["copies_held"]) == (2, 1, 1)
 
 
+@pytest.mark.parametrize(("crashed", "latest"), [(1, 1), (2, 0)])
+def test_an_older_study_does_not_serve_a_request_for_the_latest_prior(diary, crashed, latest):
+    arrivals = new(-2 * HOUR, 1, 7), new(-HOUR, 2, 7), search(2 * MINUTE, 0, 7)
+    fault = {"kind": "crash", "at_s": 1, "nodes": [crashed]}
+    _, totals = diary(*arrivals, faults=[fault], copies={"strategy": "none"})
+    assert totals["served_all"] == totals["requests_latest"] == 1
+    assert totals["served_latest"] == latest
+
+
+def test_a_prior_on_the_origins_disk_is_local_but_its_own_study_is_not(diary):
+    arrivals = new(-HOUR, 0, 7), new(-HOUR, 1, 7), search(2 * MINUTE, 0, 7)
+    alone = {"mesh": {"size": 2}, "faults": [{"kind": "crash", "at_s": 1, "nodes": [1]}]}
+    for strategy, has_copy in (("meshpacs", True), ("none", False)):
+        queries, totals = diary(*arrivals, copies={"strategy": strategy}, **alone)
+        assert (queries["retrievable"], queries["local"]) == ([False], [has_copy])
+        assert totals["served_all"] == has_copy
+
+
 @pytest.mark.parametrize("kind", ["crash", "partition"])
 def test_a_copy_waits_until_another_node_can_be_reached(diary, kind):
     fault = {"kind": kind, "at_s": 1, "nodes": [1, 2, 3, 4]}

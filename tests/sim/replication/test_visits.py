@@ -29,6 +29,15 @@ def test_a_study_is_opened_at_the_next_visits_of_its_patient(priors):
     assert len(set(opened)) / len(studies) == pytest.approx(0.65, abs=0.05)  # some are not back yet
 
 
+def test_the_latest_priors_are_those_that_a_visit_with_one_prior_opens():
+    def requested(kind, priors):
+        studies, hours, _, opened = visits(priors=priors)
+        masks = [studies.kinds(studies.requests(hour), hour)[kind] for hour in np.unique(hours)]
+        return opened[np.concatenate(masks)].tolist()
+
+    assert requested("latest", priors=3) == requested("rare", priors=1) != []
+
+
 def test_a_patient_visits_at_most_three_clinics():
     _, _, clinics, opened = visits(priors=20, elsewhere_percent=70)
     _, studies_of_users = np.unique((clinics, opened), axis=1)

@@ -1,5 +1,7 @@
 """Warnings about results: each appears when its reason holds, and only then."""
 
+from dataclasses import replace
+
 import pytest
 
 from meshpacs_sim.lab.results import Results
@@ -66,6 +68,19 @@ def test_a_warm_up_that_is_too_short_is_reported_with_the_right_length() -> None
     assert "The warm-up is too short: the cost of queries still changes until" in said
     until = int(said.split("about query ")[1].split()[0])
     assert 35 <= until <= 60
+
+
+def test_neither_a_working_day_nor_the_time_before_a_fault_is_a_warm_up() -> None:
+    costs = [cost + 200 * (number < 100) for number, cost in enumerate(noisy(1, QUERIES))]
+    made = run(tables(queries(QUERIES, messages=costs)))
+    for values, is_warm_up in (
+        ({"churn": {"model": "sessions"}}, True),
+        ({"churn": {"model": "office_hours"}}, False),
+        ({"faults": [{"kind": "crash", "at_s": 100, "percent": 50}]}, False),
+    ):
+        whole = ResultFolder.of([(replace(made, scenario=made.scenario.vary(values)), {})])
+        warnings = warnings_of(whole, [summary_of(whole.groups[0])])
+        assert any("warm-up" in each for each in warnings) == is_warm_up
 
 
 def test_a_sufficient_warm_up_is_not_reported() -> None:

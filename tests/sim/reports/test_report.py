@@ -122,6 +122,10 @@ def test_the_page_works_with_screen_readers_and_on_phones(page: str, outline: Ou
     assert "@media print" in page
 
 
+def test_the_page_begins_with_its_result(page: str) -> None:
+    assert page.index("Main measures") < page.index("<figure>") < page.index("1 seed: the")
+
+
 def test_the_page_has_warnings_numbers_scenario_methods_and_manifest(
     page: str,
 ) -> None:

@@ -9,7 +9,7 @@ from meshpacs_sim.reports.result_groups import ResultFolder
 from meshpacs_sim.reports.summaries import Finding, Summary, summary_of
 from meshpacs_sim.statistics.intervals import mean_of, proportion_of
 from meshpacs_sim.strategies.catalogue import AskBall
-from tests.sim.reports.sample_results import group, queries, run, scenario, tables
+from tests.sim.reports.sample_results import folder, group, queries, run, scenario, tables
 
 pytestmark = pytest.mark.expensive
 
@@ -200,3 +200,12 @@ def test_the_interval_of_a_share_ends_at_100_percent():
     assert Finding("a", "", wide).estimate.high > 1
     share = Finding("a", "", wide, share=True).estimate
     assert (share.low, share.value, share.high) == (0, wide.value, 1)
+
+
+def test_the_origins_own_copy_counts_in_a_measure_of_its_own() -> None:
+    rows = queries(4, retrievable=[True, True, False, False])
+    (old,) = folder(tables(rows)).groups
+    assert summary_of(old).estimate("retrievable_or_local") is None
+    (new,) = folder(tables(rows | {"local": [True, False, True, False]})).groups
+    assert summary_of(new).estimate("retrievable").value == 0.5
+    assert summary_of(new).estimate("retrievable_or_local").value == 0.75
