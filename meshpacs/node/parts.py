@@ -543,6 +543,7 @@ class NodeParts:
         both(self.image_repair.problems, kind=ProblemKind.DAMAGED_IMAGE, in_thread=True)
         both(*of_context(missing_issuer), kind=ProblemKind.CONFIG)
         context.checks.add(Report.STATUS, self.copies.problems)
+        health(self.copies.policy_problems, kind=ProblemKind.CONFIG)
         health(self.backup_schedule.problems, kind=ProblemKind.BACKUP_FAILED)
         health(self.notifier.problems, kind=ProblemKind.ALERTS)
         health(self.activity.problems, kind=ProblemKind.ACCESS)

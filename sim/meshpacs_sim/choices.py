@@ -1,7 +1,7 @@
 """Keys of a scenario that select a class, which can be the user's own."""
 
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -57,11 +57,3 @@ def script_module() -> str:
     if spec := getattr(script, "__spec__", None):
         return str(spec.name)
     return Path(getattr(script, "__file__", None) or "__main__").stem
-
-
-def wrong_result(method: Callable[..., object], result: object, expected: str) -> ValueError:
-    """The error for an invalid return value of a method of a user-defined class.
-
-    `lab.own_code` adds the file and line of the method.
-    """
-    return ValueError(f"{method.__qualname__}() must return {expected}, not {result!r:.80}")

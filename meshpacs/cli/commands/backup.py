@@ -291,7 +291,9 @@ def restore(
             found = check(folder, _images(show, "verified"), home, key)
         else:
             images = images and str(Path(images).absolute())
-            found = restore_home(folder, home, _images(show, "restored"), images, key)
+            found = restore_home(
+                folder, home, _images(show, "restored"), images, key, may_set_policy=True
+            )
     document: Json = {
         "home": None if only_check else str(home.folder),
         **_contents(found.record),

@@ -77,7 +77,9 @@ def set_(settings: tuple[str, ...], *, restart: bool, home: Home) -> Output:
     from meshpacs.web.listeners import prepare_listeners
 
     values = _values(settings, home)
-    changed = change_settings(home.config, values, partial(prepare_listeners, home))
+    changed = change_settings(
+        home.config, values, partial(prepare_listeners, home), may_set_policy=True
+    )
     try:
         waiting = Client(home).post("/v1/config/reload")["waits_for_restart"]
     except NodeNotRunning:

@@ -108,6 +108,28 @@ class DemandTable:
 
     def update_wanted(self, most: int, today: int) -> None:
         """Recompute the wanted copies of all studies, as their uses have aged. Call it daily."""
+        self.expire(most, today)
+        for (study_uid,) in self._con.execute(
+            "SELECT study_uid FROM studies WHERE wanted > 0"
+            " UNION SELECT study_uid FROM retrievals GROUP BY 1 HAVING count(*) > 1"
+        ).fetchall():
+            self.decide(study_uid, most, today)
+
+    def decide_after(self, study_uid: str, *, count: int, most: int, today: int) -> str | None:
+        """Decide about the next `count` studies by UID; return the last, or None if none is left.
+
+        Unlike `update_wanted` this includes unused studies, of which a user's policy may want more.
+        """
+        rows = self._con.execute(
+            "SELECT study_uid FROM studies WHERE study_uid > ? ORDER BY 1 LIMIT ?",
+            (study_uid, count),
+        ).fetchall()
+        for (uid,) in rows:
+            self.decide(uid, most, today)
+        return rows[-1][0] if len(rows) == count else None
+
+    def expire(self, most: int, today: int) -> None:
+        """Forget old uses, and update the list of studies with surplus leases."""
         self._con.execute(  # a later day than tomorrow comes from a wrong clock
             "DELETE FROM retrievals WHERE day NOT BETWEEN ? AND ?"
             " OR study_uid NOT IN (SELECT study_uid FROM studies)",
@@ -127,11 +149,6 @@ class DemandTable:
             " FROM ages CROSS JOIN studies USING (study) WHERE moves > 0 AND good > ?",
             (most,),
         )
-        for (study_uid,) in self._con.execute(
-            "SELECT study_uid FROM studies WHERE wanted > 0"
-            " UNION SELECT study_uid FROM retrievals GROUP BY 1 HAVING count(*) > 1"
-        ).fetchall():
-            self.decide(study_uid, most, today)
 
     def _wanted(self, study_uid: str) -> tuple[int, NodeId] | None:
         """A study's `wanted` and its coordinator; None if it is unknown or restricted."""

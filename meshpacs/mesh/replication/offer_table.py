@@ -45,6 +45,12 @@ RETRY_S = 15
 AWAITED_S = 3 * 24 * 3600
 """Seconds for which space is claimed for a refused study. Each repeated offer renews the claim."""
 
+DEFERRED_S = 3600
+"""Seconds for which a user's policy on a node may leave a needed copy unplaced."""
+
+MAX_DEFERRED = ROUND_STUDIES // 2
+"""Maximum studies that wait so while nothing is copied. More keep older ones out of a round."""
+
 ID_BYTES = 32
 
 SCHEMA = """
@@ -122,6 +128,8 @@ class OfferTable:
         self._node = node
         self._table = table
         self._policy = policy
+        self._deferred: dict[str, int] = {}
+        """Since when each study of the last round has waited for the policy to place it."""
         self.count_kept()
 
     def count_kept(self) -> None:
@@ -142,6 +150,8 @@ class OfferTable:
         now_s: int,
         others: Iterable[Candidate] = (),
         is_too_old: Callable[[Candidate, LeasedStudy, int], bool] = lambda *_: False,
+        *,
+        places_overdue: bool = False,
     ) -> dict[NodeId, tuple[StudyHolders, ...]]:
         """Choose holders for the studies that lack copies; return what to offer to each member now.
 
@@ -149,7 +159,8 @@ class OfferTable:
         which repairs its own copy if it is damaged. `hours` has the usual hours of all of them.
         `others` are not partners, and get only studies that they use, or a needed copy that fits
         nowhere. They include the members that are full. A member for which a study `is_too_old`
-        gets it only if no other can.
+        gets it only if no other can. With `places_overdue`, the default policy places the needed
+        copies that this table's policy defers for too long, also at `others`.
         """
         self._end_offers(now_s)
         open_offers = Counter[NodeId]()
@@ -157,11 +168,13 @@ class OfferTable:
             "SELECT holder, count(*) FROM offers WHERE NOT refused GROUP BY holder"
         ):
             open_offers[NodeId(holder)] = count
+        is_idle = not open_offers
         free = {member.node: member for member in members}
         partners = tuple(free)
         free = {member.node: member for member in others} | free
         offers: dict[NodeId, list[StudyHolders]] = {}
         unplaced = []
+        deferred: dict[str, int] = {}
         for owed in self._table.owed(ROUND_STUDIES + open_offers.total()):
             study = owed.study
             offered = {
@@ -185,26 +198,33 @@ class OfferTable:
             if self._table.added_to(study.study_uid):  # its owner has other partners
                 known += (*owed.holders, *owed.allowed)
             for nth in range(len(asked), owed.lacking):
+                is_needed = nth < owed.needed
+                may_overrule = places_overdue and is_needed
+                nodes = (*known, *free) if may_overrule else known
                 able = [
                     member
-                    for member in map(free.get, dict.fromkeys(known))
+                    for member in map(free.get, dict.fromkeys(nodes))
                     if member is not None
                     and member.node not in offered
                     and owed.can_get(member.node)
                     and (member.node == self._node or not owed.fetch_back)
                     and open_offers[member.node] < OPEN_OFFERS
-                    and (nth < owed.needed or _takes_extra(member, study))
+                    and (is_needed or _takes_extra(member, study))
                 ]
-                suited = [
-                    one
+                too_old = {
+                    one.node
                     for one in able
-                    if one.node in (self._node, *owed.holders) or not is_too_old(one, study, now_s)
-                ]
-                chosen = self._choose(owed, suited, hours)
-                if chosen is None and suited != able:
-                    chosen = self._choose(owed, able, hours)
+                    if one.node not in (self._node, *owed.holders) and is_too_old(one, study, now_s)
+                }
+                candidates = [one for one in able if one.node in known] if may_overrule else able
+                chosen = self._choose(self._policy, owed, candidates, too_old, hours)
+                if chosen is None and may_overrule:
+                    since_s = deferred[study.study_uid] = self._deferred_since(study.study_uid)
+                    is_stuck = is_idle and len(deferred) > MAX_DEFERRED
+                    if is_stuck or abs(now_s - since_s) >= DEFERRED_S:
+                        chosen = self._choose(POLICY, owed, able, too_old, hours)
                 if chosen is None:
-                    if nth < owed.needed:
+                    if is_needed:
                         unplaced.append(owed)
                     break
                 offered[chosen.node] = (study.root, now_s, 0)
@@ -214,6 +234,7 @@ class OfferTable:
             for holder in due:
                 self.note_offer(study, holder, now_s)
                 offers.setdefault(holder, []).append((study, owed.holders))
+        self._deferred = deferred
         for holder, owed in self._ask_for_space(unplaced, free.values()):
             self.note_offer(owed.study, holder, now_s)
             offers.setdefault(holder, []).append((owed.study, owed.holders))
@@ -259,15 +280,38 @@ class OfferTable:
                     break
 
     def _choose(
-        self, owed: OwedStudy, able: Collection[Candidate], hours: Mapping[NodeId, int]
+        self,
+        policy: Policy,
+        owed: OwedStudy,
+        able: Collection[Candidate],
+        too_old: Collection[NodeId],
+        hours: Mapping[NodeId, int],
     ) -> Candidate | None:
-        """Choose the holder of the next copy, preferring one that has or had some of the study."""
+        """Choose the holder of the next copy, preferring one that has or had some of the study.
+
+        The members for which the study is `too_old` come last.
+        """
         covered = [hours.get(holder, 0) for holder in owed.settled]
-        first = [one for one in able if one.node == self._node or one.node in owed.holders]
-        users = [one for one in able if one.node in owed.users]
-        return choose_holder(first, covered, 0) or self._policy.place_copy(
-            able, users, owed.cached, covered, owed.study.bytes
-        )
+
+        def among(some: Collection[Candidate]) -> Candidate | None:
+            first = [one for one in some if one.node == self._node or one.node in owed.holders]
+            users = [one for one in some if one.node in owed.users]
+            return choose_holder(first, covered, 0) or policy.place_copy(
+                some, users, owed.cached, covered, owed.study.bytes
+            )
+
+        chosen = among([one for one in able if one.node not in too_old])
+        return among(able) if chosen is None and too_old else chosen
+
+    def _deferred_since(self, study_uid: str) -> int:
+        """When a study began to wait: its last change before the policy first deferred it.
+
+        So neither a restart nor a further image makes it wait anew.
+        """
+        (changed_s,) = self._con.execute(
+            "SELECT changed_s FROM studies WHERE study_uid = ?", (study_uid,)
+        ).fetchone()
+        return self._deferred.get(study_uid, int(changed_s))
 
     def _end_offers(self, now_s: int) -> None:
         """Remove offers that are fulfilled or not needed, and give up those that take too long."""

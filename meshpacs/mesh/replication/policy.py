@@ -1,6 +1,6 @@
 """`Policy`: how many copies a study has, where they go and move, and which are dropped.
 
-Its methods are the decisions of real nodes. The simulator runs subclasses in their place
+Its methods are the default decisions. Nodes and the simulator can run a subclass in their place
 (docs/own-policies.md). A policy has no state and does no I/O. It only chooses: whatever it
 says, the `LeaseTable` lets no copy go unless `least` others stay, and copies beyond `least` give
 way where space is short (extra_copies.py).
@@ -68,7 +68,7 @@ class Study(Frozen):
 
 
 class Policy:
-    """The replication policy of real nodes, and the base class of all others."""
+    """The default replication policy, and the base class of all others."""
 
     per_root = PER_ROOT
     gain_hours = GAIN_HOURS

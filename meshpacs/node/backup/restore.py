@@ -24,6 +24,7 @@ from meshpacs.common.mounts import absent_mount
 from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.common.tally import NotDone, Tally
+from meshpacs.common.text_files import read_text
 from meshpacs.node.backup.backup import Show, note_coding, note_made, only_backup
 from meshpacs.node.backup.catalog import open_catalog
 from meshpacs.node.backup.folder import (
@@ -47,7 +48,7 @@ from meshpacs.node.backup.partial_restore import (
     restore_retained,
 )
 from meshpacs.node.core.config import Config
-from meshpacs.node.core.config_change import change_settings
+from meshpacs.node.core.config_change import change_settings, written_policy
 from meshpacs.node.core.config_file import load_config
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.init_join import read_stored_identity
@@ -108,17 +109,24 @@ def check(
 
 
 def restore(
-    folder: Path, home: Home, show: Show, images: str | None = None, key: BucketKey | None = None
+    folder: Path,
+    home: Home,
+    show: Show,
+    images: str | None = None,
+    key: BucketKey | None = None,
+    *,
+    may_set_policy: bool = False,
 ) -> Restored:
     """Restore a backup into an empty home, or continue an interrupted restore.
 
     Damaged images are left out; the node lists them as lost when it has started. A damaged index
     and other damaged files that the node recreates are left out, too. `images` replaces the
     backup's value of `archive.images`. `key` is the key of an encrypted backup, as typed from
-    paper.
+    paper. `may_set_policy` is as for `change_settings`.
 
     Raises:
-        LocalFault: the folder has no complete backup, or the home is not empty.
+        LocalFault: the folder has no complete backup, the home is not empty, or the backup sets a
+            policy that the caller may not set.
         Damaged: a file is damaged that the node needs.
         Unavailable: a disk is full or failing.
     """
@@ -149,6 +157,11 @@ def restore(
             backup.working_in(home.backup_work),
             _index(backup, record, damaged_files) as index,
         ):
+            if not may_set_policy and _sets_policy(backup, record):
+                raise LocalFault(
+                    "This backup sets copies.policy, which runs code.",
+                    "Restore it with `meshpacs restore FOLDER`.",
+                )
             saved = _saved_images(backup, record)
             place = _place(home, saved, images)
             store = BlobStore(home.archive, images=place.images)
@@ -180,6 +193,13 @@ def _is_dispensable(name: str) -> bool:
     if row is None or row is Home.boot_file:  # the last boot number may be ahead of the clock
         return False
     return row.damaged is IfDamaged.ANEW and not row.is_protected
+
+
+def _sets_policy(backup: BackupFolder, record: BackupRecord) -> bool:
+    with suppress(LocalFault, KeyError):  # no node starts with such a file
+        text = read_text(backup.plain_file(record.files["config.toml"]))
+        return bool(written_policy(text, "config.toml"))
+    return False
 
 
 def _saved_images(backup: BackupFolder, record: BackupRecord) -> str:

@@ -361,6 +361,11 @@ class Config(Frozen):
         "Move the copies of this clinic's studies, so that nodes that are always on have the most "
         "recent ones.",
     )] = True
+    copies_policy: Annotated[str, Setting(
+        "copies.policy", '"own_policy:Generous"',
+        "Your own replication policy: a Python module, installed or beside config.toml, and its "
+        "class. It runs code, so the web page and the admin API cannot set it.", only_if_set=True,
+    )] = ""
     copies_limits: Annotated[tuple[str, ...], Setting(
         "copies.limits", '["mon-fri 08:00-18:00 2 Mbit/s", "sat,sun unlimited", "20 Mbit/s"]',
         "Bandwidth limits for replication in each direction, by local time, of at least 0.1 "

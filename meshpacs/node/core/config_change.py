@@ -33,11 +33,16 @@ _TOKEN = re.compile(rf"{_STRING}|(?P<comment>[ \t]*#.*)")
 
 
 def change_settings(
-    file: Path, values: Mapping[str, Value], prepare: Prepare | None = None
+    file: Path,
+    values: Mapping[str, Value],
+    prepare: Prepare | None = None,
+    *,
+    may_set_policy: bool = False,
 ) -> tuple[str, ...]:
     """Write these values by key, all or none; return the keys whose value has changed.
 
     A running node notices the changed file by itself. The change is audited.
+    `copies.policy` runs code, so only a caller that could edit the file anyway `may_set_policy`.
 
     Raises:
         LocalFault: a key is unknown, or the file would be invalid. It is unchanged then.
@@ -53,8 +58,14 @@ def change_settings(
             for key, value in values.items()
             if before is None or getattr(before, fields[key]) != value
         }
+        policy = written_policy(text, file.name)
         text = _with_values(text, changes, file.name)
         config = config_file.parse_config(text, file.name)
+        if config.copies_policy != policy and not may_set_policy:
+            raise LocalFault(
+                "copies.policy cannot be changed from here, because it runs code.",
+                "Edit config.toml on the node's computer.",
+            )
         if prepare is not None:
             prepare(config)
         if changes:
@@ -64,6 +75,16 @@ def change_settings(
         shown = "***" if value and key == "notify.webhook" else shown_value(key, value)
         record_change(file.parent, f"setting {key} = {config_file.toml_value(shown)}")
     return tuple(changes)
+
+
+def written_policy(text: str, file: str) -> object:
+    """The unchecked value of `copies.policy` in a file's text, whose other keys may be wrong.
+
+    Raises:
+        LocalFault: the text is not TOML.
+    """
+    copies = parse_toml(text, file).get("copies")
+    return copies.get("policy", "") if isinstance(copies, dict) else ""
 
 
 def preview_settings(file: Path, values: Mapping[str, Value]) -> Config:

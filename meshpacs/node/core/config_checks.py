@@ -340,6 +340,13 @@ def _check_classes(file: str, classes: tuple[str, ...]) -> None:
 
 
 def _check_copies(file: str, config: Config) -> None:
+    module, _, name = config.copies_policy.partition(":")
+    is_class = all(map(str.isidentifier, (*module.split("."), name))) and not module.endswith(".py")
+    if config.copies_policy and not is_class:
+        raise LocalFault(
+            "{file}: copies.policy must be module:Class, without a folder or .py.",
+            see_example("copies.policy"),
+        ).format(file=file)
     if not 1 <= config.commit_copies <= max(1, config.copies_least):
         raise LocalFault(
             "{file}: dicom.commit_copies is {copies}, but copies.least is {least}.",

@@ -13,6 +13,7 @@ from meshpacs.common.instances import study_root
 from meshpacs.common.logger import log
 from meshpacs.common.structs import Frozen, Mutable, replace
 from meshpacs.mesh.protocol.messages import LeasedStudy
+from meshpacs.mesh.replication.copy_count import DAY_S
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.study_changes import Changed, StudyChanges
 from meshpacs.node.replication.copy_store import CopyStore
@@ -71,6 +72,7 @@ class ArchiveWatcher:
         """`on_change` is called after each change, `on_lost` with a lost copy's coordinator."""
         self._node = context.node
         self._executor = context.executor
+        self._config = context.config
         self._clock = context.clock
         self._store = store
         self._times = times
@@ -272,6 +274,8 @@ class ArchiveWatcher:
             store.table.set_added_to(uid, now.added_to, now_s)
         if now.own and now.added_to is None:  # only the owner moves a study's copies
             store.demand.ages.note_dates({uid: now.day})
+        if now.own and store.has_own_policy:  # the default wants `least` copies of a new study
+            store.demand.decide(uid, self._config.config.copies_most, now_s // DAY_S)
         return coordinator
 
     async def incomplete(self) -> tuple[str, ...]:

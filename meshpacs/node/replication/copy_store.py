@@ -17,6 +17,7 @@ from meshpacs.mesh.replication.demand_table import DemandTable
 from meshpacs.mesh.replication.lease_table import LeaseTable
 from meshpacs.mesh.replication.move_table import MoveTable
 from meshpacs.mesh.replication.offer_table import OfferTable
+from meshpacs.mesh.replication.policy import POLICY, Policy
 from meshpacs.mesh.replication.shared_studies import SharedStudies
 from meshpacs.node.core.sqlite_store import SqliteStore
 
@@ -97,15 +98,19 @@ class OwnCopy(Frozen):
 class CopyStore(SqliteStore):
     """The open file. Use its synchronous methods and its tables only through `do` or `call`."""
 
-    def __init__(self, path: Path, node: NodeId, least: int, started_s: int) -> None:
+    def __init__(
+        self, path: Path, node: NodeId, least: int, started_s: int, policy: Policy = POLICY
+    ) -> None:
         """Use `open` instead. `least` and `started_s` are passed to `LeaseTable`."""
         super().__init__(path, SCHEMA)
         con = self._con = self.connect()
         self._node = node
+        self.policy = policy
+        self.has_own_policy = policy is not POLICY
         self.table = LeaseTable(con, node, least, started_s)
-        self.offers = OfferTable(con, node, self.table)
-        self.demand = DemandTable(con, node, self.table)
-        self.moves = MoveTable(con, node, self.table, self.offers, self.demand)
+        self.offers = OfferTable(con, node, self.table, policy)
+        self.demand = DemandTable(con, node, self.table, policy)
+        self.moves = MoveTable(con, node, self.table, self.offers, self.demand, policy)
         self.shared = SharedStudies(con, node, self.table)
         self.dropping: set[str] = set()
         """Cached copies whose data is being deleted."""

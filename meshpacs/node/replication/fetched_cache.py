@@ -20,7 +20,6 @@ from meshpacs.mesh.fetching.fetch_manager import FetchManager
 from meshpacs.mesh.fetching.manifest_store import contents_of
 from meshpacs.mesh.protocol.messages import LeasedStudy, ReleaseCopies, Released
 from meshpacs.mesh.replication.lru import CachedCopy, choose_dropped
-from meshpacs.mesh.replication.policy import POLICY
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.study_changes import Changed, StudyChanges
 from meshpacs.node.replication.archive_watcher import ArchiveWatcher
@@ -28,6 +27,7 @@ from meshpacs.node.replication.copy_store import CopyStore
 from meshpacs.node.replication.hourly_contacts import HourlyContacts
 from meshpacs.node.replication.intervals import Intervals
 from meshpacs.node.replication.link_pool import LinkPool
+from meshpacs.node.replication.own_policy import consult
 from meshpacs.node.replication.study_rules import StudyRules
 from meshpacs.node.replication.views import CacheView
 
@@ -180,7 +180,8 @@ class FetchedCache(Component):
 
         while self._most_bytes < inf and (excess := (await self._size())[1] - self._most_bytes) > 0:
             rows = await self._store.execute(f"{_CACHED} ORDER BY 1, 2", context.node)
-            copies = POLICY.drop_order(CachedCopy(*row) for row in rows)
+            policy = self._store.policy
+            copies = await consult(policy, policy.drop_order, (CachedCopy(*row) for row in rows))
             chosen = choose_dropped(copies, ceil(excess), context.clock.wall_s(), must_stay)
             if not (chosen := chosen[:DROPPED_AT_ONCE]):
                 return False

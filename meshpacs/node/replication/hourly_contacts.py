@@ -30,6 +30,7 @@ from meshpacs.node.membership.membership import Membership
 from meshpacs.node.replication.copy_store import CopyStore
 from meshpacs.node.replication.intervals import Intervals
 from meshpacs.node.replication.link_pool import LinkPool, Requests
+from meshpacs.node.replication.own_policy import consult
 from meshpacs.node.study_state.allowed_holders import allowed_holders
 
 CONTACTS = 20
@@ -140,16 +141,21 @@ class HourlyContacts:
         outdated = self._context.outdated_members()
         return {node: its for node, its in self.hours().items() if node not in outdated}
 
-    def candidates(self) -> list[Candidate]:
+    async def candidates(self) -> list[Candidate]:
         """The members that get offers: this node, and the partners that each owner allows."""
         context, online = self._context, self.online()
         able = {node: member.hours for node, member in online.items() if member.free_bytes > 0}
         own_hours, chosen = self.hours().get(context.node, 0), dict[NodeId, None]()
+        full = {node for node in able if _is_nearly_full(self.spaces[node])}
         for allowed in self._allowed_lists():
             some = {node: its for node, its in able.items() if not allowed or node in allowed}
-            roomy = {node: h for node, h in some.items() if not _is_nearly_full(self.spaces[node])}
-            chosen |= dict.fromkeys(POLICY.choose_partners(context.node, own_hours, roomy or some))
+            roomy = {node: h for node, h in some.items() if node not in full}
+            chosen |= dict.fromkeys(await self._choose_partners(own_hours, roomy or some))
         return [Candidate(context.node, own_hours, ANY_BYTES, 0), *map(online.__getitem__, chosen)]
+
+    async def _choose_partners(self, own_hours: int, members: dict[NodeId, int]) -> list[NodeId]:
+        policy = self._store.policy
+        return await consult(policy, policy.choose_partners, self._context.node, own_hours, members)
 
     def online(self) -> dict[NodeId, Candidate]:
         """All members that are online, with their space, even if they are full or not partners."""
@@ -249,7 +255,7 @@ class HourlyContacts:
         members = self._members()
         self.attendance = {node: self._expected(member) for node, member in members.items()}
         partners = await self._store.call(self._store.partners)
-        contacts = self._choose_contacts(members, partners)
+        contacts = await self._choose_contacts(members, partners)
         await self._contact_all(contacts)
         if hour != memory.counted_hour:
             memory.counted_hour = hour
@@ -295,7 +301,7 @@ class HourlyContacts:
         if new or left:
             self.attendance |= {node: self._expected(members[node]) for node in new}
             partners = await self._store.call(self._store.partners)
-            contacts = self._choose_contacts(members, partners)
+            contacts = await self._choose_contacts(members, partners)
             await self._contact_all(node for node in contacts if node in new)
             await self._update_gone(partners)
         elif not self._retired() <= self.gone:
@@ -310,7 +316,7 @@ class HourlyContacts:
         members = self._context.roster.members()
         return {node for node, member in members.items() if member.retired}
 
-    def _choose_contacts(
+    async def _choose_contacts(
         self, members: dict[NodeId, Member], partners: tuple[NodeId, ...]
     ) -> list[NodeId]:
         if len(members) <= CONTACTS:
@@ -321,7 +327,9 @@ class HourlyContacts:
         own_hours = hours.get(self._context.node, 0)
         for allowed in self._allowed_lists():
             some = {node: its for node, its in able.items() if not allowed or node in allowed}
-            chosen += POLICY.choose_partners(self._context.node, own_hours, some)
+            chosen += await self._choose_partners(own_hours, some)
+            if self._store.has_own_policy:  # for the copies that it leaves unplaced
+                chosen += POLICY.choose_partners(self._context.node, own_hours, some)
         return list(dict.fromkeys(chosen))
 
     def _own_hours(self) -> presence.OwnHours:

@@ -78,7 +78,8 @@ class Offers(Component):
 
     async def _offer_owed(self) -> None:
         contacts = self.contacts
-        candidates, hours, now_s = (contacts.candidates(), contacts.hours(), self._clock.wall_s())
+        candidates = await contacts.candidates()
+        hours, now_s = contacts.hours(), self._clock.wall_s()
         others, current = contacts.online().values(), contacts.current_hours()
         store, config = self._store, self._context.config.config
 
@@ -86,7 +87,12 @@ class Offers(Component):
             store.moves.configure(is_on=config.copies_moves, most=config.copies_most)
             store.moves.end_moves(now_s)
             owed = store.offers.plan_offers(
-                candidates, hours, now_s, others, store.moves.is_too_old
+                candidates,
+                hours,
+                now_s,
+                others,
+                store.moves.is_too_old,
+                places_overdue=store.has_own_policy,
             )
             moving = store.moves.plan_moves(others, current, now_s)
             return self._with_origins(owed), self._with_origins(moving)

@@ -115,14 +115,14 @@ class PopularStudies:
         today = self._context.clock.wall_s() // DAY_S
         return await store.do(
             lambda con: tuple(
-                _with_copies(con, each, config.copies_least, config.copies_most, today)
+                _with_copies(con, store, each, config.copies_least, config.copies_most, today)
                 for each in store.demand.most_used(LISTED, today, only)
             )
         )
 
 
 def _with_copies(
-    con: sqlite3.Connection, used: StudyDemand, least: int, most: int, today: int
+    con: sqlite3.Connection, store: CopyStore, used: StudyDemand, least: int, most: int, today: int
 ) -> PopularStudy:
     wanted, good, is_offered, cached = con.execute(
         "SELECT max(wanted, ?2), good,"
@@ -132,11 +132,15 @@ def _with_copies(
         " FROM studies WHERE study_uid = ?1",
         (used.study_uid, least),
     ).fetchone()
+    if store.has_own_policy:  # its answers are already limited to `most`
+        is_capped = wanted == most > least
+    else:
+        is_capped = POLICY.wanted_copies(Study(used.study_uid, used.demand, 0, least, most)) > most
     if good < wanted:
         reason = CopyReason.COPYING if is_offered else CopyReason.NO_PLACE
     elif good > wanted:
         reason = CopyReason.SURPLUS
-    elif POLICY.wanted_copies(Study(used.study_uid, used.demand, 0, least, most)) > most:
+    elif is_capped:
         reason = CopyReason.MOST
     else:
         reason = CopyReason.DEMAND if wanted > least else CopyReason.LEAST

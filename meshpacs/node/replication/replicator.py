@@ -22,6 +22,7 @@ from meshpacs.mesh.fetching.bulk_server import BulkServer
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
 from meshpacs.mesh.fetching.manifest_store import ManifestStore
 from meshpacs.mesh.protocol.messages import LeasedStudy, LinkPurpose
+from meshpacs.mesh.replication.policy import POLICY
 from meshpacs.mesh.transport.link import Link
 from meshpacs.node.core.checks import CHECK_S
 from meshpacs.node.core.context import NodeContext
@@ -47,6 +48,7 @@ from meshpacs.node.replication.link_pool import LinkPool
 from meshpacs.node.replication.moves import Moves
 from meshpacs.node.replication.offer_check import OfferCheck
 from meshpacs.node.replication.offers import Offers
+from meshpacs.node.replication.own_policy import OwnPolicy
 from meshpacs.node.replication.pending_writes import PendingWrites
 from meshpacs.node.replication.popular_studies import PopularStudies
 from meshpacs.node.replication.storage_proofs import StorageProofs
@@ -185,7 +187,7 @@ class Replicator:
         return self._context.config.config.copies_least
 
     async def _run_while_on(self) -> None:
-        """Wait until copies are switched on, and work until their number changes."""
+        """Wait until copies are switched on, and work until their number or policy changes."""
         if not self._least:
             self.started.set()
             await self._membership.publish_hours(b"")
@@ -200,7 +202,9 @@ class Replicator:
         """Work until the configuration changes."""
         context = self._context
         started_s = context.clock.wall_s()
-        store = await CopyStore.open(context.home.copies, context.node, least, started_s)
+        name = context.config.config.copies_policy
+        policy = OwnPolicy(name, context.home.folder) if name else POLICY
+        store = await CopyStore.open(context.home.copies, context.node, least, started_s, policy)
         try:
             links = LinkPool(context.connections.copies)
             parts = self._create_parts(store, links)
@@ -209,12 +213,15 @@ class Replicator:
             self._parts = parts  # first: the members that the workers contact call back at once
             async with trio.open_nursery() as nursery:
                 await nursery.start(context.workers.run, links.worker, *self._workers_of(parts))
-                while self._least == least:
+                while self._least == least and context.config.config.copies_policy == name:
                     self.started.set()
                     await trio.sleep(self._times.look_s)
                 nursery.cancel_scope.cancel()
         finally:
             self._parts, self.lost = None, {}
+            if isinstance(policy, OwnPolicy):
+                with trio.CancelScope(shield=True):
+                    await trio.to_thread.run_sync(policy.close)
             await store.close()
 
     def _workers_of(self, parts: ReplicationParts) -> tuple[Worker, ...]:
@@ -335,6 +342,11 @@ class Replicator:
         unkept, missing = await parts.report.missing()
         lost = await self._still_lost(unkept)
         return [*missing_studies(lost, len(lost), missing, await _incomplete(parts))]
+
+    def policy_problems(self) -> list[Problem]:
+        """Whether the class of `copies.policy` is in use; nothing if there is none."""
+        policy = None if self.store is None else self.store.policy
+        return [policy.problem()] if isinstance(policy, OwnPolicy) else []
 
     async def _catch_up(self, parts: ReplicationParts) -> bool:
         with trio.move_on_after(CHECK_S), suppress(MeshError):  # `status` reports the disk

@@ -32,6 +32,9 @@ from meshpacs.node.replication.link_pool import Requests
 from meshpacs.node.replication.pending_writes import PendingWrites
 from meshpacs.node.replication.study_rules import StudyRules
 
+DECIDED_AT_ONCE = 250
+"""Studies about which a user's policy is asked in one transaction."""
+
 PendingUses = PendingWrites[tuple[str, NodeId]]
 """Studies that were used in the last seconds, each with the clinic."""
 
@@ -52,6 +55,8 @@ class UsageReports(Component):
         self._limit = DailyLimit()
         self._decided: tuple[int, int] | None = None
         """The day and the `copies.most` of the last decision about all studies."""
+        self._asked_until: str | None = None
+        """The last UID of the daily pass with a user's policy; None when the pass is done."""
         self._repeat_s = -inf
         """When members that were off get their reports again."""
 
@@ -61,6 +66,7 @@ class UsageReports(Component):
     async def keep_up(self, contacts: HourlyContacts, times: Intervals) -> None:
         """Store and report uses. Members that were off get them within an hour."""
         await self.update_wanted()
+        await self._ask_own_policy()
         # After its fetch, so that the coordinator hears of the cached copy.
         await self._pending.store(
             lambda uses: self._store_uses(uses, contacts),
@@ -82,7 +88,11 @@ class UsageReports(Component):
                 " AND study_uid NOT IN (SELECT study_uid FROM cache)",
                 ((day - KEPT_DAYS) * DAY_S,),
             )
-            self._store.demand.update_wanted(most, day)
+            if self._store.has_own_policy:
+                self._store.demand.expire(most, day)
+                self._asked_until = ""
+            else:
+                self._store.demand.update_wanted(most, day)
 
         def resume(_con: sqlite3.Connection) -> None:
             while self._store.resumed:
@@ -94,6 +104,18 @@ class UsageReports(Component):
         if self._decided != (day, most):
             await self._store.do(work)
             self._decided = day, most
+            self._on_change()
+
+    async def _ask_own_policy(self) -> None:
+        """Continue the daily pass over all studies. Its steps are short, as they lock the store."""
+        if self._asked_until is not None:
+            self._asked_until = await self._store.call(
+                self._store.demand.decide_after,
+                self._asked_until,
+                count=DECIDED_AT_ONCE,
+                most=self._context.config.config.copies_most,
+                today=self._day(),
+            )
             self._on_change()
 
     # ------------------------------------------------------------ where a study is used

@@ -17,10 +17,10 @@ import numpy.typing as npt
 from msgspec import Meta
 
 from meshpacs.common.ids import NodeId
+from meshpacs.common.wrong_result import wrong_result
 from meshpacs.mesh.protocol.prng import draw as draw_int
 from meshpacs.mesh.protocol.prng import word
 from meshpacs.mesh.replication.policy import Policy
-from meshpacs_sim.choices import wrong_result
 from meshpacs_sim.graphs.csr import Csr
 from meshpacs_sim.kernel.compiler import Word, below, compiled, draw
 from meshpacs_sim.strategies.replication import REPLICATIONS, Replication

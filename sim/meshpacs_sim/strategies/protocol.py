@@ -15,7 +15,7 @@ from typing import Annotated, Any, Protocol
 from msgspec import Meta
 
 from meshpacs.common.ids import SECOND
-from meshpacs_sim.choices import wrong_result
+from meshpacs.common.wrong_result import wrong_result
 from meshpacs_sim.simulation.network import OwnMessage, OwnQuery
 from meshpacs_sim.simulation.progress import ProgressLimit
 from meshpacs_sim.simulation.world import World

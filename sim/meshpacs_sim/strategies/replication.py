@@ -21,9 +21,9 @@ from typing import Annotated, ClassVar
 import numpy as np
 from msgspec import Meta
 
+from meshpacs.common.wrong_result import wrong_result
 from meshpacs.mesh.protocol.prng import draw, word
 from meshpacs.mesh.replication.policy import Policy, Study
-from meshpacs_sim.choices import wrong_result
 from meshpacs_sim.strategies.random_search import RandomWalkers, RandomWalks
 from meshpacs_sim.strategies.scene_arrays import new_counts, scene_arrays
 from meshpacs_sim.strategies.strategy import (

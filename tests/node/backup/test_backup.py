@@ -396,3 +396,15 @@ def test_a_database_of_a_backup_is_written_without_locks_which_smb_refuses(tmp_p
         con.executescript("CREATE TABLE a (b); BEGIN EXCLUSIVE")
         with closing(sqlite3.connect(tmp_path / "copy", timeout=0)) as other:
             assert other.execute("SELECT count(*) FROM a").fetchone() == (0,)
+
+
+async def test_a_backup_that_sets_a_policy_is_restored_only_by_a_caller_that_may_set_it(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        nord, folder, new = await mesh.founder(), tmp_path / "backup", Home(tmp_path / "new")
+        nord.home.config.write_text('name = "Nord"\n[copies]\nleast = 0\npolicy = "mine:Mine"\n')
+        await save(nord, folder)
+        with pytest.raises(LocalFault, match="runs code"):
+            restore(folder, new, quiet)
+        assert not new.config.exists()
+        restore(folder, new, quiet, may_set_policy=True)
+        assert "mine:Mine" in new.config.read_text()

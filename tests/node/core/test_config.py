@@ -167,6 +167,7 @@ def test_every_key_of_the_file_takes_effect():
         copies_least=3,
         copies_most=5,
         copies_moves=False,
+        copies_policy="own_policy:Generous",
         copies_space_gib=10,
         copies_cache_gib=2.5,
         copies_members=("Ost",),

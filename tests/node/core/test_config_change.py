@@ -58,10 +58,11 @@ def test_the_example_of_each_setting_can_be_typed(file, setting):
     config = Config("North", copies_least=2, sharing_turn_secret="x")
     file.write_text(default_toml(config), encoding="utf-8")
     lines = len(file.read_text(encoding="utf-8").splitlines())
-    change_settings(file, {setting.key: typed_value(setting.key, setting.example.strip('"'))})
+    value = typed_value(setting.key, setting.example.strip('"'))
+    change_settings(file, {setting.key: value}, may_set_policy=True)
     text = file.read_text(encoding="utf-8")
     assert f"\n{setting.name} = {setting.example}\n" in text
-    assert len(text.splitlines()) == lines
+    assert len(text.splitlines()) == lines or setting.only_if_set
 
 
 @pytest.mark.parametrize(

@@ -38,6 +38,7 @@ class CopyingNode(FetchNode):
         self.settings = SimpleNamespace(
             copies_least=2,
             copies_most=4,
+            copies_policy="",
             copies_moves=True,
             copies_space_gib=1,
             copies_members=("*",),
@@ -70,7 +71,7 @@ class CopyingNode(FetchNode):
         self.boot += 1
         self.context = SimpleNamespace(
             node=self.node,
-            home=SimpleNamespace(copies=self.folder / "copies.sqlite"),
+            home=SimpleNamespace(folder=self.folder, copies=self.folder / "copies.sqlite"),
             config=SimpleNamespace(config=self.settings),
             roster=self.nodes,
             called_through={},

@@ -210,7 +210,7 @@ class DiskExport(Component):
             Candidate(receiver, hours.get(receiver, 0), space.offered_bytes, space.used_bytes)
         ]
         if not every:
-            others = self._contacts.candidates()
+            others = await self._contacts.candidates()
             members += [one for one in others if one.node not in (node, receiver)]
         choice = DiskPlan(receiver, members, hours)
         on_other_disks: frozenset[str] = frozenset()
