@@ -30,7 +30,7 @@ COMMANDS = {
     "graph": ("scenario", "Print degrees, path lengths and clustering of a scenario's mesh."),
     "churn": ("scenario", "Print how long a scenario's nodes are online."),
     "run": ("run_sweep", "Run a scenario once."),
-    "sweep": ("run_sweep", "Run a scenario with all values and seeds of its [sweep]."),
+    "sweep": ("run_sweep", "Run a scenario with several values and seeds, and compare them."),
     "table": ("table", "Write the results of a whole sweep as one table."),
     "plot": ("report_plot_reproduce", "Plot results."),
     "report": ("report_plot_reproduce", "Write an HTML page about results."),
@@ -82,7 +82,12 @@ class LazyGroup(click.Group):
 @click.group(cls=LazyGroup, context_settings={"help_option_names": ["-h", "--help"]})
 @click.version_option(__version__, prog_name="meshpacs-sim")
 def meshpacs_sim() -> None:
-    """Simulate meshes of meshpacs nodes and other search strategies."""
+    """Simulate meshes of meshpacs nodes and other search strategies.
+
+    \b
+    A first answer, from an example:
+      meshpacs-sim sweep rare-studies --set search.ttl=1,2,3
+    """  # noqa: D301 - click needs the backspace
 
 
 def run(arguments: Sequence[str] | None = None) -> int:

@@ -14,7 +14,7 @@ from meshpacs_sim.table_files import writing
 Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
 
 scenario_file: Decorator = click.argument(
-    "scenario", type=click.Path(path_type=Path, dir_okay=False), metavar="SCENARIO.TOML"
+    "scenario", type=click.Path(path_type=Path), metavar="FILE_OR_EXAMPLE"
 )
 
 results: Decorator = click.argument(
@@ -67,6 +67,7 @@ class ProgressDisplay:
         self._noun = noun
         self._started = self._printed = time.monotonic()
         self._before: int | None = None
+        self._timed_from = 0
         self._has_terminal = sys.stderr.isatty()
 
     def __call__(self, done: int, total: int, before: int = 0) -> None:
@@ -75,18 +76,22 @@ class ProgressDisplay:
         `before` is how many of the `done` items were already finished when this command started.
         """
         now = time.monotonic()
+        is_first = self._before is None
         if self._before is None:
             self._before = before
             if before:
                 click.echo(f"{before} of {total} {self._noun} were there", err=True)
+        if done > self._before and not self._timed_from:
+            self._started, self._timed_from = now, done  # the first items include compilation
         finished = done == total
         interval = BAR_INTERVAL_S if self._has_terminal else LINE_INTERVAL_S
-        if now - self._printed < interval and not (finished and self._has_terminal):
+        is_due = now - self._printed >= interval or (is_first and not done)
+        if not is_due and not (finished and self._has_terminal):
             return
         self._printed = now
         text = f"{done:,} of {total:,} {self._noun}"
-        if done > self._before and not finished:
-            per_item = (now - self._started) / (done - self._before)
+        if 0 < self._timed_from < done and not finished:
+            per_item = (now - self._started) / (done - self._timed_from)
             text += f", {duration(per_item * (total - done))} left"
         if self._has_terminal:
             full = done * BAR_WIDTH // total

@@ -8,8 +8,8 @@ import click
 
 from meshpacs_sim.cli import options
 from meshpacs_sim.cli.options import copy_example, progress_of
-from meshpacs_sim.cli.scenario import shipped_files
 from meshpacs_sim.figures.html_page import Table
+from meshpacs_sim.lab.scenario import shipped_files
 from meshpacs_sim.planning import report, tables
 from meshpacs_sim.planning.bandwidth_use import warnings_of
 from meshpacs_sim.planning.evaluation import Evaluation, evaluate

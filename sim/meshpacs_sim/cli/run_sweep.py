@@ -10,12 +10,13 @@ import click
 from meshpacs_sim.cli import options
 from meshpacs_sim.cli.main import INTERRUPTED
 from meshpacs_sim.cli.options import duration, progress_of
+from meshpacs_sim.cli.overrides import grid_with, scenario_with, set_option
 from meshpacs_sim.lab import runner, sweeps
-from meshpacs_sim.lab.grid import Grid
+from meshpacs_sim.lab.grid import Grid, Overrides
 from meshpacs_sim.lab.results import Format
 from meshpacs_sim.lab.run_folders import write_files
-from meshpacs_sim.lab.scenario import Scenario
 from meshpacs_sim.lab.sweeps import Sweep
+from meshpacs_sim.reports.overview import aligned, hit_rate_cells, overview_lines
 from meshpacs_sim.reports.result_groups import GROUPS, ResultFolder
 from meshpacs_sim.reports.summaries import summary_of
 from meshpacs_sim.statistics.intervals import Estimate
@@ -36,19 +37,33 @@ MEASURES = (
 
 @click.command()
 @options.scenario_file
-@options.out("Folder of the results. Default: results/ and the file's name.")
+@set_option()
+@options.out("Folder of the results. Default: results/ and the name; with --set also a digest.")
 @options.form
 @click.option("--seed", type=click.IntRange(0, (1 << 63) - 1), help="Use this seed.")
 @click.option("--anew", is_flag=True, help="Replace the folder's results; other files stay.")
-def run(scenario: Path, out: Path | None, form: Format, seed: int | None, *, anew: bool) -> int:
+def run(
+    scenario: Path,
+    overrides: Overrides,
+    out: Path | None,
+    form: Format,
+    seed: int | None,
+    *,
+    anew: bool,
+) -> int:
     """Run a scenario once; write its tables and a manifest into a folder.
 
     The table [sweep] of the file is ignored. After Ctrl-C the results until then are written.
     """
-    wanted, folder = Scenario.load(scenario), out or Path("results") / scenario.stem
+    if seed is not None and "seed" in overrides:
+        raise click.UsageError("--seed and --set seed both choose the seed; use only one.")
+    wanted = scenario_with(scenario, overrides)
     if seed is not None:
         wanted = wanted.vary({"seed": seed})
+    name = f"{scenario.stem}-{wanted.digest[:8]}" if overrides else scenario.stem
+    folder = out or Path("results") / name
     if runner.has_results(wanted, folder, anew=anew):
+        _print_run(runner.load(folder))
         click.echo(f"{folder} already has the results; --anew runs it again")
         return 0
     noun = "days" if wanted.copies.days else "leaves" if wanted.viewers.count else "queries"
@@ -56,17 +71,29 @@ def run(scenario: Path, out: Path | None, form: Format, seed: int | None, *, ane
         finished = runner.run(wanted, progress=progress)
     files = finished.files(form)
     others = write_files(files, folder)
-    for line in runner.summary(finished):
-        click.echo(line)
+    _print_run(finished)
     click.echo(f"{folder}: {', '.join(sorted(files))} ({duration(finished.manifest['took_s'])})")
     if others:
         click.echo(f"kept, and older than these results: {', '.join(others)}")
     return INTERRUPTED if finished.manifest["interrupted"] else 0
 
 
+def _print_run(finished: runner.Run) -> None:
+    """Print the main results of a run, and its hit rates for rare and popular studies."""
+    for line in runner.summary(finished):
+        click.echo(line)
+    if len(finished.results.queries):
+        (group,) = ResultFolder.of([(finished, {})]).groups
+        cells = hit_rate_cells(summary_of(group))
+        if cells and "found" not in cells:
+            rates = ", ".join(f"{head} {cell}" for head, cell in cells.items())
+            click.echo(f"{rates} ({100 * finished.scenario.measure.confidence:g}% intervals)")
+
+
 @click.command()
 @options.scenario_file
-@options.out("Folder of the results. Default: results/ and the file's name, with -sweep.")
+@set_option(lists=True)
+@options.out("Folder of the results. Default: results/ and the name, with -sweep.")
 @options.form
 @click.option(
     "--jobs", type=click.IntRange(1, 1024), help="Number of processes. Default: one for each core."
@@ -98,6 +125,7 @@ def run(scenario: Path, out: Path | None, form: Format, seed: int | None, *, ane
 )
 def sweep(
     scenario: Path,
+    overrides: Overrides,
     out: Path | None,
     until: float | None,
     within: float | None,
@@ -105,24 +133,28 @@ def sweep(
     most: int,
     **how: Any,
 ) -> int:
-    """Run a scenario with all values and seeds of its table [sweep].
+    """Run a scenario with all values and seeds of its table [sweep] and of --set.
+
+    It prints the hit rates and messages of each point, and draws the main plots.
 
     Each run is written when it ends. After Ctrl-C repeat the command to continue. Runs of the
     same scenario and program version that the folder has are not repeated. With [copies], it also
-    compares the replication policies, and draws their hit rates or the requests served.
+    compares the replication policies.
 
     With --until or --within, every point is run with 10 seeds, then with half as many more each
     time, up to --most. The seeds of the file are ignored.
     """
     folder = out or Path("results") / f"{scenario.stem}-sweep"
-    grid = Grid.load(scenario)
+    grid = grid_with(scenario, overrides)
+    for warning in grid.warnings:  # before the runs, which may take hours
+        click.echo(f"warning: {warning}")
     try:
         with progress_of("runs") as progress:
             if until is None and within is None:
-                finished = sweeps.sweep(scenario, out=folder, progress=progress, **how)
+                finished = sweeps.run_grid(grid, out=folder, progress=progress, **how)
                 summary = f"{len(finished.runs)} runs"
             else:
-                confidence = grid.base.measure.confidence
+                confidence = grid.typical.measure.confidence
                 precision = Precision(until or 0.0, within or 0.0, most=most, confidence=confidence)
                 result = sweep_until(grid, of, precision, out=folder, progress=progress, **how)
                 summary = f"{result.seeds} seeds of each point, {result.verdict.value}"
@@ -133,14 +165,30 @@ def sweep(
         )
         return INTERRUPTED
     for warning in Sweep.load(folder).warnings:
-        click.echo(f"warning: {warning}")
+        if warning not in grid.warnings:
+            click.echo(f"warning: {warning}")
+    if len({repr(each.values) for each in grid.points}) <= GROUPS:
+        _print_sweep(folder)
+    else:
+        click.echo(f"too many points to print; see `meshpacs-sim table {folder}`")
+    click.echo(f"{folder / sweeps.RESOLVED_FILE}: the scenario as it ran")
     click.echo(f"{folder}: {summary}")
-    if grid.base.copies.days and len({repr(each.values) for each in grid.points}) <= GROUPS:
-        from meshpacs_sim.reports.result_plots import compare_policies
-
-        for line in compare_policies(folder, folder / "pictures"):
-            click.echo(line)
     return 0
+
+
+def _print_sweep(folder: Path) -> None:
+    """Print a row for each point and the differences between policies, and draw the main plots."""
+    # Imported here, because `run` does not need matplotlib.
+    from meshpacs_sim.reports.policy_comparisons import policy_differences
+    from meshpacs_sim.reports.result_plots import main_plots
+
+    summaries = [summary_of(group) for group in ResultFolder.load(folder).groups]
+    lines = overview_lines(summaries)
+    if table := policy_differences(summaries):
+        lines += ["", f"{table.caption}:", *aligned([table.heads, *table.rows])]
+    click.echo("\n".join(lines) + "\n")
+    for line in main_plots(summaries, folder / "pictures"):
+        click.echo(line)
 
 
 @dataclass(frozen=True, slots=True)
@@ -166,11 +214,10 @@ def sweep_until(
     Raises:
         LocalFault: as `sweeps.sweep`.
     """
-    points = list({repr(point.values): point.values for point in grid.points}.values())
     seeds = 0
     while True:
         seeds = precision.next_look(seeds)
-        sweeps.sweep(grid.base, out=out, points=points, seeds=seeds, **how)
+        sweeps.run_grid(grid.with_seeds(seeds), out=out, **how)
         summaries = [summary_of(group) for group in ResultFolder.load(out).groups]
         estimates = {each.group.name: each.estimate(measure) for each in summaries}
         verdicts = {precision.after(seeds, estimate) for estimate in estimates.values()}

@@ -10,25 +10,14 @@ from meshpacs.common.errors import LocalFault
 from meshpacs_sim.churn.models import HOUR
 from meshpacs_sim.churn.schedule import Schedule, schedule, write_record
 from meshpacs_sim.cli import options
+from meshpacs_sim.cli.overrides import SEEDS, grid_with, scenario_with, set_option
 from meshpacs_sim.graphs.metrics import GraphMetrics, traits_of
 from meshpacs_sim.lab.description import WIDTH, described, tables
-from meshpacs_sim.lab.grid import Grid
+from meshpacs_sim.lab.grid import Overrides
 from meshpacs_sim.lab.run_inputs import RunInputs
-from meshpacs_sim.lab.scenario import Scenario
+from meshpacs_sim.lab.scenario import Scenario, shipped_files
 from meshpacs_sim.lab.unused_keys import unused_keys
 from meshpacs_sim.table_files import writing
-
-_PACKAGE = Path(__file__).parents[1]
-
-
-def shipped_files(folder: str) -> dict[str, Path]:
-    """The files in `scenarios` or `plans` that come with meshpacs-sim, by name.
-
-    These folders are inside an installed package, and beside the package in a clone.
-    """
-    places = (_PACKAGE / folder, _PACKAGE.parent / folder)
-    files = {file.stem: file for place in reversed(places) for file in place.glob("*.toml")}
-    return dict(sorted(files.items()))
 
 
 @click.command()
@@ -52,12 +41,18 @@ def new(file: Path | None, name: str) -> None:
 
 @click.command()
 @options.scenario_file
+@set_option(lists=True)
 @click.option("--toml", is_flag=True, help="Print all keys with their values instead.")
-def describe(scenario: Path, *, toml: bool) -> None:
+def describe(scenario: Path, overrides: Overrides, *, toml: bool) -> None:
     """Describe a scenario in words."""
-    grid = Grid.load(scenario)
-    click.echo(grid.base.text if toml else described(grid), nl=False)
-    for warning in unused_keys(each.scenario for each in grid.points):
+    grid = grid_with(scenario, overrides)
+    if not toml:
+        click.echo(described(grid), nl=False)
+    elif SEEDS in overrides or any(len(values) > 1 for values in overrides.values()):
+        click.echo(grid.text, nl=False)
+    else:
+        click.echo(scenario_with(scenario, overrides).text, nl=False)
+    for warning in (*grid.warnings, *unused_keys(each.scenario for each in grid.points)):
         click.echo(f"warning: {warning}", err=True)
 
 
@@ -86,13 +81,14 @@ def _indented(text: str, columns: int) -> str:
 
 @click.command()
 @options.scenario_file
+@set_option()
 @click.option("--degrees", is_flag=True, help="Print the number of nodes by degree as CSV instead.")
-def graph(scenario: Path, *, degrees: bool) -> None:
+def graph(scenario: Path, overrides: Overrides, *, degrees: bool) -> None:
     """Print degrees, components, path lengths and clustering of a scenario's mesh.
 
     Values of [sweep] are ignored. A million nodes take about ten seconds.
     """
-    inputs = RunInputs(Grid.load(scenario).base)
+    inputs = RunInputs(scenario_with(scenario, overrides))
     traits = traits_of(inputs.overlay, inputs.seed("traits"))
     if degrees:
         click.echo("degree,nodes")
@@ -133,6 +129,7 @@ def _graph_rows(traits: GraphMetrics) -> Iterator[tuple[str, str]]:
 
 @click.command()
 @options.scenario_file
+@set_option()
 @click.option(
     "--hours",
     type=click.IntRange(1, 87_600),
@@ -145,12 +142,12 @@ def _graph_rows(traits: GraphMetrics) -> Iterator[tuple[str, str]]:
     type=click.Path(path_type=Path, dir_okay=False),
     help="Also write the online times to this CSV file, which a scenario can use as churn.file.",
 )
-def churn(scenario: Path, *, hours: int, record: Path | None) -> None:
+def churn(scenario: Path, overrides: Overrides, *, hours: int, record: Path | None) -> None:
     """Print how long the nodes of a scenario are online.
 
     Values of [sweep] are ignored.
     """
-    inputs = RunInputs(Grid.load(scenario).base)
+    inputs = RunInputs(scenario_with(scenario, overrides))
     if inputs.churn is None:
         click.echo("All nodes are always online.")
         return

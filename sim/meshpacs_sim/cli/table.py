@@ -1,33 +1,15 @@
 """The command `table`."""
 
-from itertools import groupby
-from math import isfinite
 from pathlib import Path
-from typing import Any
 
 import click
-import pyarrow as pa
 
-from meshpacs.common.errors import LocalFault
 from meshpacs_sim.cli import options
 from meshpacs_sim.lab.results import SCHEMAS, encoded
 from meshpacs_sim.lab.run_folders import read_manifest
-from meshpacs_sim.lab.sweeps import FinishedRun, Sweep, joined
-from meshpacs_sim.reports.result_groups import ResultFolder
-from meshpacs_sim.reports.summaries import summary_of
+from meshpacs_sim.lab.sweeps import FinishedRun, Sweep
+from meshpacs_sim.reports.overview import summary_table
 from meshpacs_sim.table_files import writing
-
-SUMMARY = pa.schema(
-    [
-        ("seeds", pa.int32()),
-        ("measure", pa.string()),
-        ("value", pa.float64()),
-        ("low", pa.float64()),
-        ("high", pa.float64()),
-        ("meaning", pa.string()),
-    ]
-)
-"""One row for each point of a sweep and measure, with its confidence interval."""
 
 
 @click.command()
@@ -59,28 +41,3 @@ def table(results: Path, name: str, out: Path | None) -> None:
     with writing(out):
         out.write_bytes(encoded(rows, "parquet" if out.suffix == ".parquet" else "csv"))
     click.echo(f"{out}: {len(rows):,} rows")
-
-
-def summary_table(sweep: Sweep) -> Any:
-    """All measures of each point; a bound that is unknown is null.
-
-    Raises:
-        LocalFault: no run is finished.
-    """
-    labels, tables = [], []
-    for values, runs in groupby(sweep.done(), lambda each: each.values):
-        (group,) = ResultFolder.of([(each.load(), values) for each in runs]).groups
-        rows = [
-            (len(group.runs), each.key, *map(_known, (it.value, it.low, it.high)), each.label)
-            for each in summary_of(group).findings.values()
-            if (it := each.estimate) is not None
-        ]
-        labels.append(values)
-        tables.append(pa.table(list(zip(*rows, strict=True)), schema=SUMMARY))
-    if not tables:
-        raise LocalFault(f"{sweep.folder} has no finished run.", "Run the sweep again.")
-    return joined(labels, tables)
-
-
-def _known(bound: float) -> float | None:
-    return bound if isfinite(bound) else None

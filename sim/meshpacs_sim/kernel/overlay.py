@@ -21,11 +21,11 @@ _DIAL = np.uint64(word(b"overlay dial"))
 class OwnOverlay:
     """The links between the nodes that are online."""
 
-    def __init__(self, size: int, seed: int) -> None:
+    def __init__(self, size: int, seed: int, settings: Settings | None = None) -> None:
         """Begin without links, and with all nodes offline."""
         self._name = f"meshpacs({size},seed={seed})"
         self._seed = np.uint64(seed % (1 << 64))
-        settings = Settings()
+        settings = settings or Settings()
         wanted = size - 1 if size <= settings.full_mesh else settings.neighbours
         self._rules = wanted, settings.self_dialled, settings.dials_most
         self._dialled = np.zeros((size, wanted + settings.dials_most), np.int32)

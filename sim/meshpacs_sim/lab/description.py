@@ -43,7 +43,7 @@ MAX_LISTED = 7
 
 def described(sweep: Grid) -> str:
     """A scenario and its sweep in words, with a paragraph for each table."""
-    base = sweep.base
+    base = sweep.typical
     paragraphs = [base.name, *([base.about] if base.about else []), *_paragraphs(base)]
     if len(sweep.points) > 1:
         paragraphs.append(_sweep(sweep))
@@ -62,7 +62,8 @@ def _paragraphs(scenario: Scenario) -> Iterator[str]:
     if isinstance(mesh.topology, Snap) and not own_overlay:
         nodes = "the nodes of a file"
     code = "the protocol code of real nodes" if scenario.fidelity == "engine" else "compiled models"
-    links = "The nodes build their overlay themselves."
+    wanted = mesh.own_topology.neighbours
+    links = f"The nodes build their overlay themselves (neighbours {wanted})."
     if not own_overlay:
         links = f"Topology: {_in_words(mesh.topology)}"
     yield f"Mesh: {nodes}, simulated with {code}. {links}"

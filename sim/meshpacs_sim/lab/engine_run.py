@@ -92,6 +92,7 @@ class EngineRun(Observer):
             if self._clinics
             else cache(lambda key: frozenset(inputs.copies.of(key).tolist()))
         )
+        overlay = scenario.mesh.own_topology.settings
         self._world = World(
             inputs.seed("world"),
             graph,
@@ -99,6 +100,8 @@ class EngineRun(Observer):
             conditions=scenario.links if scenario.links != Conditions() else None,
             settings=Settings(
                 frozen_overlay=frozen,
+                neighbours=overlay.neighbours,
+                self_dialled=overlay.self_dialled,
                 pruning=scenario.mesh.pruning,
                 keepalive_us=to_micros(scenario.mesh.ping_s),
             ),

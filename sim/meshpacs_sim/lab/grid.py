@@ -1,8 +1,10 @@
 """The runs of a sweep: every combination of the values in `[sweep]`, with every seed."""
 
 import itertools
-from collections.abc import Mapping
-from dataclasses import dataclass, field
+from collections import Counter
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from math import prod
 from pathlib import Path
 from typing import Annotated, Any, Self, get_origin, get_type_hints
 
@@ -10,13 +12,16 @@ from msgspec import Meta
 
 from meshpacs.common.errors import LocalFault
 from meshpacs_sim.lab import toml_tables
-from meshpacs_sim.lab.scenario import Scenario, flat_values, read_toml
+from meshpacs_sim.lab.dotted_keys import Values, choices, foreign_keys, is_within, plain, resolved
+from meshpacs_sim.lab.scenario import Scenario, flat_values, read_toml, scenario_file
 
 MAX_RUNS = 100_000
 """Maximum runs of one sweep. Each has a folder of its own."""
 
-Values = Mapping[str, Any]
-"""Values of a scenario by dotted key."""
+Overrides = Mapping[str, Sequence[Any]]
+"""Lists of values by dotted key, as of `--set`. Each replaces its key in the whole sweep."""
+
+REAL_DEGREE = "The degree of the real overlay is set by mesh.topology.neighbours."
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,7 +43,7 @@ class Point:
     """One run of a sweep."""
 
     values: Values
-    """The values that differ from the base, without the seed."""
+    """The values that the scenario has for the keys that the sweep has set, without the seed."""
     scenario: Scenario
 
 
@@ -49,57 +54,239 @@ class Grid:
     base: Scenario
     points: tuple[Point, ...]
     """The runs, in an order in which seeds vary fastest."""
+    warnings: tuple[str, ...] = ()
+    """A sentence for each value of the sweep that is not run as it was written."""
 
     @classmethod
-    def load(cls, file: Path | str) -> Self:
-        """Read a scenario file with its table `[sweep]`; without that table there is one run.
+    def load(
+        cls, file: Path | str, overrides: Overrides | None = None, table: Values | None = None
+    ) -> Self:
+        """Read a scenario file or an example; without a table `[sweep]` there is one run.
+
+        The keys of `table` replace those of `[sweep]`.
 
         Raises:
             LocalFault: the file cannot be read, or a key or a value is wrong.
         """
-        tree, text = read_toml(Path(file))
+        tree, text = read_toml(scenario_file(file))
         sweep = tree.pop("sweep", {})
         base = Scenario.of(tree, str(file), text)
-        table = toml_tables.read(SweepTable, sweep, str(file), text, "sweep")
-        return cls.of(base, table, str(file))
+        if table and isinstance(sweep, dict):
+            sweep |= table
+        checked = toml_tables.read(SweepTable, sweep, str(file), text, "sweep")
+        return cls.of(base, checked, str(file), overrides)
 
     @classmethod
-    def of(cls, base: Scenario, table: SweepTable, file: str = "sweep") -> Self:
+    def of(
+        cls,
+        base: Scenario,
+        table: SweepTable,
+        file: str = "sweep",
+        overrides: Overrides | None = None,
+    ) -> Self:
         """All runs of a sweep; `file` is for error messages.
 
         Raises:
-            LocalFault: a key is unknown, a value is impossible, or two runs would be the same.
+            LocalFault: a key is unknown, a value is impossible, there is no run, or two runs would
+                be the same.
         """
-        grid = _flat(table.grid)
-        for key, values in grid.items():
-            if not isinstance(values, list | tuple) or not values:
+        overrides = _lists(overrides or {}, file)
+        if len(overrides.get("seed", ())) == 1:
+            base = base.vary({"seed": overrides.pop("seed")[0]}, file)
+            if not isinstance(table.seeds, int):
+                table = replace(table, seeds=len(table.seeds))
+        seeds = _seeds(base, overrides.pop("seed", table.seeds), file)
+        plans = list(_plans(table, overrides, seeds, file))
+        lacking = [foreign_keys(Scenario, base.tree_with(each.values)) for each in plans]
+        # A key that no point can take is a mistake, unless an override has replaced its class.
+        optional = {
+            key
+            for plan, foreign in zip(plans, lacking, strict=True)
+            for key in plan.values
+            if key not in foreign or (overrides and key not in overrides)
+        }
+        skips = [optional.intersection(foreign) for foreign in lacking]
+        may_coincide = bool(overrides) or any(skips)
+        distinct: dict[str, tuple[Point, Sequence[int]]] = {}
+        warnings: list[str] = []
+        for plan, skipped in zip(plans, skips, strict=True):
+            point = plan.resolve(base, skipped, file)
+            changes = list(plan.warnings(base, point))
+            text = point.scenario.text
+            if text in distinct and not may_coincide:
                 raise LocalFault(
-                    f"{file}: sweep.grid.{key} is not a list of values.", f"Write {key} = […]."
+                    f"{file}: two runs are the same: {in_short(point.values)}, seed {seeds[0]}.",
+                    " ".join([*changes, "Remove the repeated value from the sweep."]),
                 )
-        points = [_flat(each) for each in table.points] or [{}]
-        if "seed" in {*grid, *itertools.chain(*points, *table.once)}:
-            raise LocalFault(f"{file}: a grid cannot vary the seed.", "Use sweep.seeds.")
-        seeds = table.seeds
-        if isinstance(seeds, int):
-            seeds = tuple(range(base.seed, base.seed + seeds))
-        combinations = [
-            dict(zip(grid, each, strict=True)) for each in itertools.product(*grid.values())
-        ]
-        if len(points) * len(combinations) * len(seeds) > MAX_RUNS:
-            raise LocalFault(f"{file}: more than {MAX_RUNS} runs.", "Vary fewer values.")
-        runs: dict[str, Point] = {}
-        planned = [(_flat(each), seeds[:1]) for each in table.once]  # first, as they may be long
-        planned += [(point | each, seeds) for point in points for each in combinations]
-        for values, its_seeds in planned:
-            for seed in its_seeds:
-                scenario = base.vary({**values, "seed": seed}, f"{file}, at {in_short(values)}")
-                if scenario.digest in runs:
-                    raise LocalFault(
-                        f"{file}: two runs are the same: {in_short(values)}, seed {seed}.",
-                        "Remove the repeated value from the sweep.",
+            distinct[text] = point, plan.seeds
+            warnings += changes
+        runs = (run for point, its in distinct.values() for run in _with_seeds(point, its))
+        return cls(base, tuple(runs), tuple(dict.fromkeys(warnings)))
+
+    def with_seeds(self, count: int) -> Self:
+        """The same points, each with so many seeds, counted from the scenario's own.
+
+        Raises:
+            LocalFault: these are too many runs.
+        """
+        points, seeds = self._first_runs(), _seeds(self.base, count, "sweep")
+        _check_count(len(points) * count, "sweep")
+        runs = (run for point, _ in points for run in _with_seeds(point, seeds))
+        return replace(self, points=tuple(runs))
+
+    @property
+    def typical(self) -> Scenario:
+        """A scenario that is really run: the base if it is, else the first with all seeds."""
+        if any(each.scenario == self.base for each in self.points):
+            return self.base
+        point, _ = max(self._first_runs(), key=lambda each: each[1])
+        return point.scenario
+
+    @property
+    def text(self) -> str:
+        """A scenario file for exactly these runs, with all defaults and a table for each point."""
+        tree = self.typical.tree
+        seeds = list(dict.fromkeys(each.scenario.seed for each in self.points))
+        lines = [toml_tables.to_toml(tree), "[sweep]", f"seeds = {seeds}"]
+        for point, runs in self._first_runs():
+            lines += ["", "[[sweep.points]]" if runs == len(seeds) else "[[sweep.once]]"]
+            keys = set(point.values)
+            if point.scenario.fidelity != tree["fidelity"]:
+                keys.add("search")  # its defaults depend on the fidelity
+            for key, value in _changes(tree, point.scenario.tree | {"seed": tree["seed"]}, keys):
+                lines.append(f"{key} = {toml_tables.value_to_toml(value)}")
+        return "\n".join(lines) + "\n"
+
+    def _first_runs(self) -> list[tuple[Point, int]]:
+        """The first run of each point, and the number of its seeds."""
+        counts = Counter(repr(each.values) for each in self.points)
+        first = {repr(each.values): each for each in reversed(self.points)}
+        return [(first[label], count) for label, count in counts.items()]
+
+
+@dataclass(frozen=True, slots=True)
+class _Plan:
+    """The values of one point as they were written, by their source."""
+
+    point: Values
+    grid: Values
+    overrides: Values
+    seeds: Sequence[int]
+
+    @property
+    def values(self) -> Values:
+        """All values. For the same key, the grid's replaces the point's."""
+        return {**self.point, **self.grid, **self.overrides}
+
+    def resolve(self, base: Scenario, skipped: Collection[str], file: str) -> Point:
+        """Apply all values but those of the `skipped` keys, and label the scenario that results."""
+        values = {key: each for key, each in self.values.items() if key not in skipped}
+        if base.is_made_regular_by(values):
+            if "mesh.topology.degree" in self.overrides:
+                raise LocalFault(
+                    f"{file}: the topology meshpacs has no key mesh.topology.degree.",
+                    f"{REAL_DEGREE} For a frozen graph, also set mesh.topology.kind=regular.",
+                )
+            values["mesh.topology.kind"] = "regular"
+        scenario = base.vary(values, f"{file}, at {in_short(values)}")
+        return Point(resolved(values, scenario.tree), scenario)
+
+    def warnings(self, base: Scenario, point: Point) -> Iterator[str]:
+        """A sentence for each written value that the point lacks, unless it was overridden."""
+        if base.is_made_regular_by(self.values) and not point.scenario.mesh.repaired:
+            yield (
+                "mesh.topology.degree replaces the real overlay by a frozen regular graph. "
+                + REAL_DEGREE
+            )
+        tree = point.scenario.tree
+        of_file = [_without(flat_values(each), self.overrides) for each in (self.point, self.grid)]
+        for written in (*of_file, flat_values(self.overrides)):
+            for key, actual in resolved(written, tree).items():
+                if actual == written[key]:
+                    continue
+                if actual is None:
+                    table = key.rpartition(".")[0]
+                    yield f"{key} is left out where the selected {table} has no such key."
+                else:
+                    yield (
+                        f"{key} is set twice in the sweep: {brief(actual)} replaces "
+                        f"{brief(written[key])}."
                     )
-                runs[scenario.digest] = Point(values, scenario)
-        return cls(base, tuple(runs.values()))
+
+
+def _plans(
+    table: SweepTable, overrides: Overrides, seeds: Sequence[int], file: str
+) -> Iterator[_Plan]:
+    """The points of a sweep. Those of `once` come first, as they may be long."""
+    grid = _without(_lists(table.grid, file), overrides)
+    points = [_without(_flat(plain(each)), overrides) for each in table.points] or [{}]
+    once = [_without(_flat(plain(each)), overrides) for each in table.once]
+    if "seed" in {*grid, *itertools.chain(*points, *once)}:
+        raise LocalFault(f"{file}: a grid cannot vary the seed.", "Use sweep.seeds.")
+    _check_count(prod(map(len, (points, seeds, *grid.values(), *overrides.values()))), file)
+    chosen = _combinations(overrides)
+    for point, override in itertools.product(once, chosen):
+        yield _Plan(point=point, grid={}, overrides=override, seeds=seeds[:1])
+    for point, combination, override in itertools.product(points, _combinations(grid), chosen):
+        yield _Plan(point=point, grid=combination, overrides=override, seeds=seeds)
+
+
+def _lists(grid: Values, file: str) -> dict[str, list[Any]]:
+    """The list of values of each dotted key of a grid."""
+    lists = flat_values(plain(grid))
+    for key, values in lists.items():
+        if not isinstance(values, list) or not values:
+            raise LocalFault(
+                f"{file}: sweep.grid.{key} is not a list of values.", f"Write {key} = […]."
+            )
+    return lists
+
+
+def _combinations(grid: Overrides) -> list[Values]:
+    return [dict(zip(grid, each, strict=True)) for each in itertools.product(*grid.values())]
+
+
+def _without(values: Values, keys: Collection[str]) -> Values:
+    """The values that are neither at nor below one of these keys."""
+    return {key: each for key, each in values.items() if not any(is_within(key, k) for k in keys)}
+
+
+def _seeds(base: Scenario, wanted: int | Sequence[int], file: str) -> list[int]:
+    """The checked seeds of a sweep, from their number or their list."""
+    given = range(base.seed, base.seed + wanted) if isinstance(wanted, int) else wanted
+    if not given:
+        raise LocalFault(f"{file}: the sweep has no seed, and so no run.", "Set sweep.seeds = 5.")
+    _check_count(len(given), file)
+    seeds = [Scenario.of({"seed": each}, file).seed for each in given]
+    if len(set(seeds)) < len(seeds):
+        raise LocalFault(f"{file}: two runs are the same.", "Remove the repeated seed.")
+    return seeds
+
+
+def _check_count(runs: int, file: str) -> None:
+    if runs > MAX_RUNS:
+        raise LocalFault(f"{file}: more than {MAX_RUNS} runs.", "Vary fewer values.")
+
+
+def _with_seeds(point: Point, seeds: Sequence[int]) -> list[Point]:
+    return [Point(point.values, replace(point.scenario, seed=seed)) for seed in seeds]
+
+
+def _changes(
+    before: Values, after: Values, swept: Collection[str], path: str = ""
+) -> Iterator[tuple[str, Any]]:
+    """The values of a point that turn the tables `before` into `after`, and the `swept` ones."""
+    for name, value in after.items():
+        key, old = toml_tables.join(path, name), before.get(name)
+        if not (isinstance(value, dict) and isinstance(old, dict)):
+            if value != old or key in swept:
+                yield key, value
+        elif (choice := choices(Scenario).get(key)) and (
+            value[choice.key] != old[choice.key] or key in swept or f"{key}.{choice.key}" in swept
+        ):
+            yield key, value
+        else:
+            yield from _changes(old, value, swept, key)
 
 
 def _flat(tree: Mapping[str, Any], path: str = "", kind: type = Scenario) -> dict[str, Any]:

@@ -52,7 +52,8 @@ class KernelRun:
         self._overlay: OwnOverlay | None = None
         """The nodes' own overlay; None if the links never change."""
         if inputs.churn and inputs.scenario.mesh.repaired:
-            self._overlay = OwnOverlay(inputs.size, inputs.seed("topology"))
+            settings = inputs.scenario.mesh.own_topology.settings
+            self._overlay = OwnOverlay(inputs.size, inputs.seed("topology"), settings)
         self._load = np.zeros(inputs.size, np.int64)
         self._kinds = np.zeros(len(SIZES), np.int64)
         self._now: Micros = 0

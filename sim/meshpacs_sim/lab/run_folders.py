@@ -1,5 +1,6 @@
 """Writes the files of a run into a folder that may also have the user's files."""
 
+import hashlib
 import json
 import os
 from contextlib import suppress
@@ -7,6 +8,7 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
+from meshpacs.common.errors import Damaged
 from meshpacs_sim.table_files import writing
 
 MANIFEST_FILE = "manifest.json"
@@ -45,6 +47,37 @@ def files_of_run(folder: Path) -> set[str]:
     form = "parquet" if (folder / "queries.parquet").exists() else "csv"
     tables = manifest.get("tables") or [f"{name}.{form}" for name in FIRST_TABLES]
     return {MANIFEST_FILE, SCENARIO_FILE, *(Path(name).name for name in tables)}
+
+
+def checksum(content: bytes) -> str:
+    """The checksum that a manifest has for a file of its run."""
+    return hashlib.sha256(content).hexdigest()
+
+
+def damaged_files(folder: Path) -> list[str]:
+    """The files of a run that are missing, cut off or changed; unknown for runs before 0.6.0."""
+    damaged = []
+    for name, expected in (read_manifest(folder) or {}).get("checksums", {}).items():
+        try:
+            if checksum((folder / Path(name).name).read_bytes()) != expected:
+                damaged.append(name)
+        except OSError:
+            damaged.append(name)
+    return damaged
+
+
+def checked_files(folder: Path) -> set[str]:
+    """The names of a run's files, after a check of their content.
+
+    Raises:
+        Damaged: one is not as the run has written it. A CSV file that is cut off may still parse.
+    """
+    if damaged := damaged_files(folder):
+        raise Damaged(
+            f"{folder / damaged[0]} cannot be read: it is missing, cut off or changed.",
+            "Run the scenario again.",
+        )
+    return files_of_run(folder)
 
 
 def write_files(files: dict[str, bytes], folder: Path) -> list[str]:

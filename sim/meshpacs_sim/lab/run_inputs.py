@@ -81,7 +81,7 @@ class RunInputs:
             LocalFault: the topology cannot be built, or does not suit the scenario.
         """
         mesh = self.scenario.mesh
-        topology = Meshpacs() if mesh.repaired else mesh.topology
+        topology = mesh.own_topology if mesh.repaired else mesh.topology
         try:
             overlay = topology.built(mesh.size, self.seed("topology"))
         except ValueError as error:

@@ -32,7 +32,9 @@ from meshpacs_sim.lab.results import Format, Recording, Results
 from meshpacs_sim.lab.run_folders import (
     MANIFEST_FILE,
     SCENARIO_FILE,
-    files_of_run,
+    checked_files,
+    checksum,
+    damaged_files,
     is_half_written,
     read_manifest,
 )
@@ -60,13 +62,11 @@ class Run:
     def files(self, form: Format = "parquet") -> dict[str, bytes]:
         """The content of all its files, by name."""
         tables = self.results.files(form)
-        listed = self.manifest | {"tables": list(tables)}
+        files = tables | {SCENARIO_FILE: self.scenario.text.encode()}
+        checksums = {name: checksum(content) for name, content in files.items()}
+        listed = self.manifest | {"tables": list(tables), "checksums": checksums}
         manifest = json.dumps(listed, indent=2, ensure_ascii=False) + "\n"
-        return {
-            **tables,
-            SCENARIO_FILE: self.scenario.text.encode(),
-            MANIFEST_FILE: manifest.encode(),
-        }
+        return files | {MANIFEST_FILE: manifest.encode()}
 
 
 def run(scenario: Scenario, *, progress: Progress = lambda *_: None) -> Run:
@@ -292,7 +292,7 @@ def has_results(scenario: Scenario, folder: Path, *, anew: bool = False) -> bool
             f"{changes or 'a file or a custom class that it names has changed'}.",
             "Name another folder with --out, or remove that one; `run --anew` replaces it.",
         )
-    return is_current and not manifest.get("interrupted")
+    return is_current and not manifest.get("interrupted") and not damaged_files(folder)
 
 
 def load(folder: Path | str) -> Run:
@@ -306,7 +306,8 @@ def load(folder: Path | str) -> Run:
     manifest = read_manifest(folder)
     if manifest is None:
         raise LocalFault(f"{folder} holds no results.", "Name a folder that a run has written.")
-    tables = results.read(folder, files_of_run(folder))
+    tables = results.read(folder, checked_files(folder))
+    manifest.pop("checksums", None)
     manifest.pop("tables", None)
     tree, text = read_toml(folder / SCENARIO_FILE)
     has_queries = not tree.get("viewers", {}).get("count")  # else other tables must stay unset

@@ -9,7 +9,6 @@ import hashlib
 import tomllib
 from collections.abc import Mapping
 from contextlib import suppress
-from copy import deepcopy
 from dataclasses import dataclass, field, fields
 from pathlib import Path
 from typing import Annotated, Any, Literal, Self
@@ -20,7 +19,7 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.common.text_files import parse_toml, read_text
 from meshpacs_sim.choices import OneOf
 from meshpacs_sim.churn.models import CHURN, ChurnTable, NoChurn
-from meshpacs_sim.lab import toml_tables
+from meshpacs_sim.lab import dotted_keys, toml_tables
 from meshpacs_sim.lab.own_code import code_digests
 from meshpacs_sim.lab.timed_faults import Fault
 from meshpacs_sim.lab.topology import TOPOLOGIES, Meshpacs, Regular, Snap, Topology, check
@@ -72,9 +71,9 @@ class Mesh:
     )
     """The graph of the links."""
     overlay: Literal["auto", "own", "frozen"] = "auto"
-    """`own`: nodes build their overlay and replace offline neighbours, as real nodes do; the
-    topology is ignored. `frozen`: only the links of the topology, dialled again when they fail.
-    `auto`: `own` with the topology `meshpacs`, else `frozen`."""
+    """`own`: nodes build their overlay and replace offline neighbours, as real nodes do; any
+    topology but `meshpacs` is ignored. `frozen`: only the links of the topology, dialled again when
+    they fail. `auto`: `own` with the topology `meshpacs`, else `frozen`."""
     ping_s: Annotated[float, Meta(ge=1, le=86_400)] = 30.0
     """Engine only: mean time between two pings on a link; real nodes have 30. Pings take most of
     the time of a run of days. With fewer, upkeep is lower and silent stops are noticed later."""
@@ -88,6 +87,11 @@ class Mesh:
         if self.overlay == "auto":
             return isinstance(self.topology, Meshpacs)
         return self.overlay == "own"
+
+    @property
+    def own_topology(self) -> Meshpacs:
+        """The overlay that the nodes build, if they build their own."""
+        return self.topology if isinstance(self.topology, Meshpacs) else Meshpacs()
 
     def __post_init__(self) -> None:
         """Check that the topology exists for this number of nodes.
@@ -304,12 +308,12 @@ class Scenario:
 
     @classmethod
     def load(cls, file: Path | str) -> Self:
-        """Read a scenario file, without its table `[sweep]`.
+        """Read a scenario file or an example, without its table `[sweep]`.
 
         Raises:
             LocalFault: it cannot be read, or a key or a value is wrong; the message has the line.
         """
-        tree, text = read_toml(Path(file))
+        tree, text = read_toml(scenario_file(file))
         tree.pop("sweep", None)
         return cls.of(tree, str(file), text)
 
@@ -320,7 +324,7 @@ class Scenario:
         Raises:
             LocalFault: a key or a value is wrong.
         """
-        return toml_tables.read(cls, dict(tree), file, text)
+        return toml_tables.read(cls, dotted_keys.plain(tree), file, text)
 
     @property
     def tree(self) -> dict[str, Any]:
@@ -350,23 +354,33 @@ class Scenario:
     def vary(self, values: Mapping[str, Any], file: str = "scenario") -> Self:
         """A copy of the scenario with other values: `{"mesh.size": 200, "seed": 7}`.
 
-        Values are given by dotted keys. A table that selects a class by one of its keys is replaced
-        as a whole.
+        Values are given by dotted keys. A table is replaced as a whole, before single keys are set.
 
         Raises:
             LocalFault: a key is unknown, or a value impossible.
         """
+        return type(self).of(self.tree_with(values), file)
+
+    def is_made_regular_by(self, values: Mapping[str, Any]) -> bool:
+        """Whether a degree among `values` replaces the real overlay by a frozen regular graph."""
+        return (
+            "mesh.topology.degree" in values
+            and isinstance(self.mesh.topology, Meshpacs)
+            and values.keys().isdisjoint({"mesh", "mesh.topology", "mesh.topology.kind"})
+        )
+
+    def tree_with(self, values: Mapping[str, Any]) -> dict[str, Any]:
+        """The tables of `vary(values)`, before they are checked."""
         tree = self.tree
-        if "mesh.topology.degree" in values and isinstance(self.mesh.topology, Meshpacs):
+        if self.is_made_regular_by(values):
             tree["mesh"]["topology"] = {"kind": "regular"}  # the default of release 0.2.0
         if values.get("fidelity", self.fidelity) != self.fidelity:
             # The other fidelity's strategy of this name may lack keys that nobody has set.
             for each in fields(self.search):
                 if getattr(self.search, each.name) == each.default:
                     tree["search"].pop(each.name, None)
-        for path, value in values.items():
-            _set(tree, path, value)
-        return type(self).of(tree, file)
+        dotted_keys.set_values(Scenario, tree, values)
+        return tree
 
 
 def differences(old: str, new: Scenario) -> str:
@@ -412,30 +426,32 @@ def _short(values: Mapping[str, Any], key: str) -> str:
     return str(values.get(key, "not there"))[:60]
 
 
-def _set(tree: dict[str, Any], path: str, value: Any) -> None:
-    """Set the value of a dotted key; tables that are missing are added.
+def shipped_files(folder: str) -> dict[str, Path]:
+    """The files in `scenarios` or `plans` that come with meshpacs-sim, by name.
 
-    In a list of tables, `faults.percent` is the key of all of them, and `faults.0.percent` that of
-    the first.
+    These folders are inside an installed package, and beside the package in a clone.
     """
-    *tables, key = path.split(".")
-    for depth, table in enumerate(tables, 1):
-        inner = tree.setdefault(table, {})
-        if isinstance(inner, list | tuple) and all(isinstance(each, dict) for each in inner):
-            chosen = tree[table] = [dict(each) for each in inner]
-            rest = path.split(".")[depth:]
-            if rest[0].isdecimal() and rest[1:]:
-                chosen = chosen[int(rest.pop(0)) :][:1]
-            if not chosen:
-                what = f"there is no such table {table}; the scenario has {len(inner)}"
-                raise LocalFault(f"{path}: {what}.", "They count from 0. Add it first.")
-            for each in chosen:
-                _set(each, ".".join(rest), value)
-            return
-        if not isinstance(inner, dict):
-            raise LocalFault(f"{path}: {table} is not a table.", "Name a key of a scenario.")
-        tree = inner
-    tree[key] = deepcopy(value)  # a later key may change a table
+    package = Path(__file__).parents[1]
+    places = (package / folder, package.parent / folder)
+    files = {file.stem: file for place in reversed(places) for file in place.glob("*.toml")}
+    return dict(sorted(files.items()))
+
+
+def scenario_file(name: Path | str) -> Path:
+    """The file with this name, or else that of the example with this name.
+
+    Raises:
+        LocalFault: a name without folder and suffix is neither.
+    """
+    file = Path(name)
+    if str(file) != file.stem or file.is_file():
+        return file
+    examples = shipped_files("scenarios")
+    if file.stem not in examples:
+        raise LocalFault(
+            f"{name} is neither a file nor an example.", f"The examples are {', '.join(examples)}."
+        )
+    return examples[file.stem]
 
 
 def read_toml(file: Path) -> tuple[dict[str, Any], str]:
@@ -446,18 +462,18 @@ def read_toml(file: Path) -> tuple[dict[str, Any], str]:
     """
     text = read_text(file)
     tree = parse_toml(text, str(file))
-    _make_paths_absolute(tree, file.absolute().parent)
+    make_paths_absolute(tree, file.absolute().parent)
     return tree, text
 
 
-def _make_paths_absolute(tree: Any, folder: Path) -> None:
+def make_paths_absolute(tree: Any, folder: Path) -> None:
     """Make the value of every key `file` absolute, relative to `folder`.
 
     This includes the lists of values that a sweep has under a dotted key ending in `file`.
     """
     for value in tree.values() if isinstance(tree, dict) else tree:
         if isinstance(value, dict | list):
-            _make_paths_absolute(value, folder)
+            make_paths_absolute(value, folder)
     if isinstance(tree, dict):
         for key, value in tree.items():
             if key.rpartition(".")[2] == FILE_KEY:

@@ -8,9 +8,10 @@ import json
 import multiprocessing
 import os
 import signal
+import tomllib
 import traceback
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ProcessPoolExecutor, as_completed
 from concurrent.futures.process import BrokenProcessPool
 from dataclasses import dataclass, replace
@@ -22,13 +23,15 @@ from typing import Any
 import pyarrow as pa
 
 from meshpacs.common.errors import LocalFault, MeshError
-from meshpacs_sim.lab import runner
+from meshpacs_sim.lab import runner, toml_tables
+from meshpacs_sim.lab.dotted_keys import Values, choices, plain, resolved, value_at
 from meshpacs_sim.lab.grid import Grid, SweepTable, brief, in_short
 from meshpacs_sim.lab.results import Format
 from meshpacs_sim.lab.results import read as read_tables
 from meshpacs_sim.lab.run_folders import (
     MANIFEST_FILE,
     SCENARIO_FILE,
+    checked_files,
     files_of_run,
     read_json,
     read_manifest,
@@ -41,6 +44,9 @@ from meshpacs_sim.table_files import writing
 
 FILE = "sweep.json"
 """The index file, which lists the runs in a sweep's folder."""
+
+RESOLVED_FILE = "resolved-scenario.toml"
+"""A scenario file that repeats the sweep, with all defaults and the values of `--set`."""
 
 RUNS = "runs"
 """The subfolder that contains a folder for each run."""
@@ -74,6 +80,11 @@ class FinishedRun:
         """
         return load(self.folder)
 
+    @property
+    def tree(self) -> dict[str, Any]:
+        """The tables of the scenario that has run; empty if it has not."""
+        return tomllib.loads((read_manifest(self.folder) or {}).get("scenario", ""))
+
 
 @dataclass(frozen=True)
 class Sweep:
@@ -97,11 +108,13 @@ class Sweep:
         index = _read_index(folder)
         if index is None:
             raise LocalFault(f"{folder} has no sweep.", "Name a folder that a sweep has written.")
-        runs = tuple(
-            FinishedRun(each["values"], each["seed"], folder / RUNS / each["folder"])
-            for each in index["runs"]
-        )
-        return cls(folder, index["name"], runs, index.get("code"))
+        runs = []
+        for each in index["runs"]:
+            listed = FinishedRun(each["values"], each["seed"], folder / RUNS / each["folder"])
+            if tree := listed.tree:  # before 0.6.0, the index could have values that never ran
+                listed = replace(listed, values=resolved(listed.values, tree))
+            runs.append(listed)
+        return cls(folder, index["name"], tuple(runs), index.get("code"))
 
     def done(self) -> Iterator[FinishedRun]:
         """The finished runs, except those made by an earlier version of the program."""
@@ -120,8 +133,9 @@ class Sweep:
         done = list(self.done())
         if not done:
             raise LocalFault(f"{self.folder} has no finished run.", "Run the sweep again.")
-        labels = [{**each.values, "seed": each.seed} for each in done]
-        results = (read_tables(each.folder, files_of_run(each.folder)) for each in done)
+        swept = label_columns([(each.values, each.tree) for each in done])
+        labels = [{**row, "seed": each.seed} for row, each in zip(swept, done, strict=True)]
+        results = (read_tables(each.folder, checked_files(each.folder)) for each in done)
         return joined(labels, [getattr(each, name) for each in results])
 
     @property
@@ -129,11 +143,12 @@ class Sweep:
         """The warnings of all finished runs, each once."""
         manifests = (read_manifest(each.folder) or {} for each in self.done())
         texts = dict.fromkeys(text for each in manifests for text in each.get("warnings", ()))
-        unused = (_read_index(self.folder) or {}).get("unused_keys", [])
+        index = _read_index(self.folder) or {}
+        unused = index.get("unused_keys", [])
         for key in dict.fromkeys(key for each in self.runs for key in flat_values(each.values)):
             if not any(text.startswith(f"{key} ") for text in unused) and self._is_idle(key):
                 unused.append(f"{key} had no effect: all its values gave identical tables.")
-        return [*unused, *texts]
+        return [*index.get("warnings", ()), *unused, *texts]
 
     def _is_idle(self, key: str) -> bool:
         """Whether some runs differ only in this key, and all such runs have identical tables."""
@@ -146,6 +161,20 @@ class Sweep:
             any(cmpfiles(*pair, files_of_run(pair[0]) - {MANIFEST_FILE, SCENARIO_FILE}, False)[1:])
             for pair in pairs
         )
+
+
+def label_columns(runs: Sequence[tuple[Values, Mapping[str, Any]]]) -> list[dict[str, Any]]:
+    """The value of every swept key in each run, even if only other points have set that key.
+
+    A run is given by its swept values and the tables of its scenario.
+    """
+    keys = dict.fromkeys(key for values, _ in runs for key in flat_values(values))
+    return [{key: _label(tree, key) for key in keys} | flat_values(values) for values, tree in runs]
+
+
+def _label(tree: Mapping[str, Any], key: str) -> Any:
+    value, choice = value_at(tree, key), choices(Scenario).get(key)
+    return value[choice.key] if choice and isinstance(value, dict) else plain(value)
 
 
 def joined(labels: Sequence[Mapping[str, Any]], tables: Sequence[Any]) -> Any:
@@ -168,11 +197,11 @@ def joined(labels: Sequence[Mapping[str, Any]], tables: Sequence[Any]) -> Any:
 
 def sweep(
     scenario: Scenario | Path | str,
-    grid: Mapping[str, Sequence[Any]] | None = None,
+    grid: Mapping[str, Iterable[Any]] | None = None,
     *,
     out: Path | str,
     points: Sequence[Mapping[str, Any]] = (),
-    seeds: int | Sequence[int] = 1,
+    seeds: int | Iterable[int] | None = None,
     jobs: int | None = None,
     dask: str = "",
     form: Format = "parquet",
@@ -181,11 +210,12 @@ def sweep(
     """Run a scenario with every combination of values and every seed.
 
     Args:
-        scenario: the base; or a file, whose table `[sweep]` has grid, points and seeds.
-        grid: a list of values for each dotted key; every combination is run.
+        scenario: the base; or a file or an example, whose table `[sweep]` applies unless `grid`,
+            `points` or `seeds` replace its keys.
+        grid: a list, range or array of values for each dotted key; every combination is run.
         out: the folder of the sweep.
         points: tables of values that belong together; each is run with the whole grid.
-        seeds: a number of seeds, counted from the scenario's own, or a list.
+        seeds: a number of seeds, counted from the scenario's own, or a list; default: one.
         jobs: number of processes; default: one for each core.
         dask: the address of a Dask scheduler that does the runs instead.
         form: the format of the tables.
@@ -196,11 +226,29 @@ def sweep(
             last case all other runs are finished first.
         KeyboardInterrupt: finished runs are kept, and the next call continues.
     """
+    table: dict[str, Any] = {}
+    if len(points):
+        table["points"] = plain(points)
+    if seeds is not None:
+        table["seeds"] = plain(seeds)
     if isinstance(scenario, Scenario):
-        seeds = tuple(seeds) if isinstance(seeds, Sequence) else seeds
-        runs = Grid.of(scenario, SweepTable(seeds, dict(grid or {}), tuple(map(dict, points))))
+        table["grid"] = plain(grid or {})
+        runs = Grid.of(scenario, toml_tables.read(SweepTable, table, "sweep", ""))
     else:
-        runs = Grid.load(scenario)
+        runs = Grid.load(scenario, plain(grid), table)
+    return run_grid(runs, out=out, jobs=jobs, dask=dask, form=form, progress=progress)
+
+
+def run_grid(
+    runs: Grid,
+    *,
+    out: Path | str,
+    jobs: int | None = None,
+    dask: str = "",
+    form: Format = "parquet",
+    progress: Progress = lambda *_: None,
+) -> Sweep:
+    """Do the runs that the folder `out` lacks. Options and errors are those of `sweep`."""
     folder = Path(out)
     # Computed once, because the user may edit a file while the sweep runs.
     digests = [point.scenario.digest for point in runs.points]
@@ -370,11 +418,13 @@ def _write_index(runs: Grid, run_folders: Sequence[Path], folder: Path) -> None:
             )
     if index is None and folder.exists() and any(folder.iterdir()):
         raise LocalFault(f"{folder} has files, but no sweep.", "Name another folder with --out.")
+    names = {each.scenario.name for each in runs.points}
     index = {
-        "name": base.name,
+        "name": names.pop() if len(names) == 1 else base.name,
         "base": base.digest,
         "text": base.text,
         "unused_keys": unused_keys(each.scenario for each in runs.points),
+        "warnings": runs.warnings,
         "code": runner.program_version(),
         "runs": [
             {
@@ -390,6 +440,7 @@ def _write_index(runs: Grid, run_folders: Sequence[Path], folder: Path) -> None:
         part = folder / (FILE + ".part")
         part.write_text(json.dumps(index, indent=1, ensure_ascii=False) + "\n", encoding="utf-8")
         part.replace(folder / FILE)
+        (folder / RESOLVED_FILE).write_text(runs.text, encoding="utf-8")
 
 
 def _read_index(folder: Path) -> dict[str, Any] | None:

@@ -137,22 +137,31 @@ def _parse_choice(choice: OneOf, value: object, path: str, top: Mapping[str, Any
         value = {choice.key: value}
     if not isinstance(value, dict):
         raise InvalidValue(path, "is not a table", f'Write [{path}] and {choice.key} = "…" below.')
-    classes = choice.other_classes.get(str(top.get(choice.depends_on)), choice.classes)
     rest = dict(value)
     name = rest.pop(choice.key, choice.default or None)
+    return parse(selected_class(choice, name, path, top), rest, path, top)
+
+
+def selected_class(choice: OneOf, name: object, path: str, top: Mapping[str, Any]) -> type:
+    """The dataclass that `name` selects for the table at `path`; `top` is the outermost table.
+
+    Raises:
+        InvalidValue: there is no such class.
+    """
+    classes = choice.other_classes.get(str(top.get(choice.depends_on)), choice.classes)
     key_path, names = join(path, choice.key), f"It is one of {', '.join(classes)}."
     if name is None:
         raise InvalidValue(key_path, "is missing", names)
     if isinstance(name, str) and name in classes:
-        return parse(classes[name], rest, path, top)
+        return classes[name]
     if choice.members and isinstance(name, str) and ":" in name:
-        return parse(_import_class(name, choice.members, key_path), rest, path, top)
+        return _import_class(name, choice.members, key_path)
     condition = ""
     if choice.depends_on in top:
         condition = f' with {choice.depends_on} = "{top[choice.depends_on]}"'
     remedy = f"{_suggestion(name, classes)} {names}".lstrip()
     for other, other_classes in choice.other_classes.items():
-        if name in other_classes:
+        if isinstance(name, str) and name in other_classes:
             remedy += f' {name} takes {choice.depends_on} = "{other}", at the top of the file.'
             break
     raise InvalidValue(key_path, f"cannot be {name!r}{condition}", remedy)

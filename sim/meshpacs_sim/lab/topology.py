@@ -47,13 +47,23 @@ class Topology(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Meshpacs:
-    """The overlay of real nodes: complete up to 8 nodes; else each dials 6 random members and
-    accepts the links of others, so that it has 8 to 12 neighbours on average.
+    """The overlay of real nodes: complete up to 8 nodes; else each dials random members and
+    accepts the links of others.
     """
+
+    neighbours: Degree = Settings().neighbours
+    """A node dials until it has this many neighbours. With the links that it accepts, the mean
+    degree is up to twice as high: 8 to 12 for real nodes."""
+
+    @property
+    def settings(self) -> Settings:
+        """The protocol settings with which nodes build this overlay."""
+        self_dialled = min(self.neighbours, Settings().self_dialled)
+        return Settings(neighbours=self.neighbours, self_dialled=self_dialled)
 
     def built(self, size: int, seed: int) -> Csr:
         """Build the overlay by a model of nodes that start together."""
-        overlay = OwnOverlay(size, seed)
+        overlay = OwnOverlay(size, seed, self.settings)
         overlay.update(np.ones(size, np.bool_))
         return overlay.graph()
 

@@ -19,7 +19,6 @@ _NO_LEASES = ("none", "owner", "path", "random")
 
 RULES: tuple[tuple[str, tuple[Any, ...], str], ...] = (
     ("fidelity", ("kernel",), "mesh.ping_s mesh.pruning churn.silent_percent copies.hard_off_*"),
-    ("mesh.overlay", ("own",), "mesh.topology*"),
     ("search.state", (False,), "search.both_ways"),
     ("search.unaware", (0,), "search.time_out_us"),
     ("search.repaired", (True,), "search.graft_us"),
@@ -82,7 +81,12 @@ def _unused(scenario: Scenario) -> Iterator[tuple[str, str]]:
         ends = "measure.queries measure.duration_s measure.half_width measure.of measure.batch"
         yield f"{ends} measure.warm_up_* fidelity", "viewers.count replaces the searches"
     if search in _DIRECT and values["content.replication.rule"] == "none":
-        yield "mesh.overlay mesh.topology.degree", f"{search} does not use the overlay"
+        degrees = "mesh.topology.degree mesh.topology.neighbours"
+        yield f"mesh.overlay {degrees}", f"{search} does not use the overlay"
+    if scenario.mesh.overlay == "own" and values["mesh.topology.kind"] != "meshpacs":
+        yield "mesh.topology*", "mesh.overlay is own"
+    if scenario.mesh.size <= scenario.mesh.own_topology.settings.full_mesh:
+        yield "mesh.topology.neighbours", "all nodes of so small a mesh are neighbours"
     if search == "digests" and scenario.mesh.repaired:
         yield "search.stale", "offline nodes lose their links in this overlay"
     if search and scenario.churn == NoChurn() and not scenario.faults:

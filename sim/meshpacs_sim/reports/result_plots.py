@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from functools import reduce
+from itertools import chain, islice
 from pathlib import Path
 from typing import Any, Literal
 
@@ -23,7 +24,6 @@ from meshpacs_sim.reports.copy_plots import (
     served_by_bytes,
 )
 from meshpacs_sim.reports.fault_plots import fault_plots, time_curve
-from meshpacs_sim.reports.policy_comparisons import policy_differences
 from meshpacs_sim.reports.result_groups import Group, ResultFolder
 from meshpacs_sim.reports.summaries import MILLISECOND_US, ByCopies, Summary, summary_of
 from meshpacs_sim.statistics.intervals import Estimate
@@ -80,18 +80,10 @@ def plot(results: Path, out: Path, form: Form = "svg", only: Sequence[str] = ())
     return [_write(each, out, form) for each in plots if not only or each.name in only]
 
 
-def compare_policies(results: Path, out: Path) -> Iterator[str]:
-    """Draw the main plots of a sweep with `[copies]`, and yield lines for the terminal.
-
-    The lines show the differences between the policies, and the files that were written.
-    """
-    summaries = [summary_of(group) for group in ResultFolder.load(results).groups]
-    if table := policy_differences(summaries):
-        yield f"{table.caption}:"
-        widths = [max(map(len, each)) for each in zip(table.heads, *table.rows, strict=True)]
-        for row in (table.heads, *table.rows):
-            yield "  ".join(map(str.ljust, row, widths)).rstrip()
-    for each in (*hit_rates(summaries, _swept_key(summaries)[0]), *served_by_bytes(summaries)):
+def main_plots(summaries: Sequence[Summary], out: Path) -> Iterator[str]:
+    """Draw the main plots of a sweep into the folder `out`; yields the file and title of each."""
+    plots = [*hit_rates(summaries, _swept_key(summaries)[0]), *served_by_bytes(summaries)]
+    for each in plots or islice(chain(_tradeoffs(summaries), _sweeps(summaries)), 2):
         yield f"{_write(each, out, 'svg')}: {each.title}"
 
 

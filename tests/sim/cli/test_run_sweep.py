@@ -33,16 +33,16 @@ search = [{ strategy = "ball", ttl = 1 }, { strategy = "everyone" }]
 
 @pytest.fixture
 def seed_counts(monkeypatch: pytest.MonkeyPatch) -> list[int]:
-    """The number of seeds of each call of `sweep`."""
+    """The number of seeds of each call of `run_grid`."""
     counts: list[int] = []
 
-    original = sweeps.sweep
+    original = sweeps.run_grid
 
-    def counted(*arguments: Any, seeds: int, **options: Any) -> Sweep:
-        counts.append(seeds)
-        return original(*arguments, seeds=seeds, **options)
+    def counted(runs: Grid, **options: Any) -> Sweep:
+        counts.append(len({each.scenario.seed for each in runs.points}))
+        return original(runs, **options)
 
-    monkeypatch.setattr(sweeps, "sweep", counted)
+    monkeypatch.setattr(sweeps, "run_grid", counted)
     return counts
 
 
@@ -91,10 +91,10 @@ def test_sweep_prints_the_number_of_seeds_and_why_it_ended(
     Path("mine.toml").write_text(SCENARIO, encoding="utf-8")
     words = ["sweep", "mine.toml", "--jobs", "1", "--out", "mine", "--most", "12"]
     assert main.run([*words, "--within", "0.5"]) == 0
-    assert capsys.readouterr().out == (
+    assert capsys.readouterr().out.endswith(
         "mine: 10 seeds of each point, the interval is narrow enough\n"
     )
     assert main.run([*words, "--until", "0.0001", "--of", "messages"]) == 0
     output = capsys.readouterr()
-    assert output.out == "mine: 12 seeds of each point, the limit was reached first\n"
+    assert output.out.endswith("mine: 12 seeds of each point, the limit was reached first\n")
     assert "20 of 20 runs were there" in output.err

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from meshpacs.common.errors import LocalFault
+from meshpacs.common.errors import Damaged, LocalFault
 from meshpacs_sim.lab import Content, Measure, Mesh, Scenario, sweep, sweeps
 from meshpacs_sim.lab.grid import Grid, SweepTable
 from meshpacs_sim.lab.run_inputs import RunInputs
@@ -234,3 +234,34 @@ def test_several_processes_give_the_same_results_as_one(tmp_path: Path) -> None:
         assert first.keys() == second.keys()
         for name in first.keys() - {"manifest.json"}:
             assert first[name] == second[name]
+
+
+@pytest.mark.parametrize("name", ["queries.csv", "scenario.toml"])
+def test_a_run_that_is_cut_off_is_not_read_but_repeated(tmp_path: Path, name: str) -> None:
+    finished = sweep(TINY, out=tmp_path, jobs=1, form="csv")
+    file = finished.runs[0].folder / name
+    whole = file.read_bytes()
+    file.write_bytes(b"".join(whole.splitlines(keepends=True)[:-1]))
+    with pytest.raises(Damaged, match="cut off"):
+        finished.table()
+    sweep(TINY, out=tmp_path, jobs=1, form="csv")
+    assert file.read_bytes() == whole
+
+
+def test_labels_come_from_the_runs_even_if_an_old_index_has_others(tmp_path: Path) -> None:
+    sweep(TINY, points=[{"mesh.size": 5}, {"content.contents": 2}], out=tmp_path, jobs=1)
+    index = tmp_path / "sweep.json"
+    index.write_text(index.read_text().replace('"mesh.size": 5', '"mesh.size": 9'))
+    assert Sweep.load(tmp_path).table()["mesh.size"].to_pylist() == [5, 5, 5, 4, 4, 4]
+
+
+@pytest.mark.parametrize("fidelity", ["engine", "kernel"])
+@pytest.mark.parametrize("churn", ["none", "sessions"])
+def test_the_real_overlay_has_the_swept_degree(tmp_path: Path, fidelity: str, churn: str) -> None:
+    base = TINY.vary(
+        {"fidelity": fidelity, "mesh": {"size": 24}, "search": BALL, "churn.model": churn}
+    )
+    finished = sweep(base, {"mesh.topology.neighbours": [1, 8]}, out=tmp_path, jobs=1)
+    reached = finished.table()["reached"].to_pylist()
+    assert 0 < 2 * sum(reached[:3]) < sum(reached[3:])
+    assert not finished.warnings

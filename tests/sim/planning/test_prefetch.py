@@ -5,8 +5,8 @@ import tomllib
 import pytest
 
 from meshpacs.common.errors import LocalFault
-from meshpacs_sim.cli.scenario import shipped_files
 from meshpacs_sim.lab import toml_tables
+from meshpacs_sim.lab.scenario import shipped_files
 from meshpacs_sim.planning import report, tables
 from meshpacs_sim.planning.evaluation import Variant, evaluate
 from meshpacs_sim.planning.plan import Plan

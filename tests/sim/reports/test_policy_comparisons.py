@@ -8,7 +8,7 @@ from meshpacs_sim.lab import Scenario, sweep
 from meshpacs_sim.reports.copy_plots import lines_of
 from meshpacs_sim.reports.policy_comparisons import difference, policy_differences
 from meshpacs_sim.reports.result_groups import ResultFolder
-from meshpacs_sim.reports.result_plots import compare_policies
+from meshpacs_sim.reports.result_plots import main_plots
 from meshpacs_sim.reports.summaries import summary_of
 
 pytestmark = pytest.mark.expensive
@@ -48,8 +48,8 @@ def test_points_that_all_store_more_are_listed_and_not_extrapolated(summaries):
     assert names == ["strategy even (copies 3.5)", "strategy even (copies 4.0)"]
 
 
-def test_a_sweep_of_policies_prints_differences_and_draws_the_requests_served(out, tmp_path):
-    assert "same bytes" in "".join(compare_policies(out, tmp_path))
+def test_a_sweep_of_policies_draws_the_requests_served(summaries, tmp_path):
+    assert "Requests served" in "".join(main_plots(summaries, tmp_path))
     assert [file.name for file in tmp_path.iterdir()] == ["served-1.svg"]
 
 

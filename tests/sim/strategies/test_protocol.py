@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 
 from meshpacs.common.errors import LocalFault
-from meshpacs_sim.cli.table import summary_table
 from meshpacs_sim.lab import Scenario, load, own_code, run, sweep
 from meshpacs_sim.lab.grid import Grid
 from meshpacs_sim.lab.run_folders import write_files
 from meshpacs_sim.lab.runner import summary
+from meshpacs_sim.reports.overview import summary_table
 from meshpacs_sim.reports.report import html_of
 from meshpacs_sim.reports.result_groups import ResultFolder
 from meshpacs_sim.reports.result_plots import plot
