@@ -50,7 +50,11 @@ def test_wrong_input_is_refused_before_anything_is_written(command, message, cap
 
 @pytest.mark.parametrize(
     ("texts", "seeds"),
-    [(("sweep.seeds=2", "seed=7"), {7, 8}), (("sweep.seeds=3,9",), {3, 9}), (("seed=3,9",), {3, 9})],
+    [
+        (("sweep.seeds=2", "seed=7"), {7, 8}),
+        (("sweep.seeds=3,9",), {3, 9}),
+        (("seed=3,9",), {3, 9}),
+    ],
 )
 def test_seeds_can_be_set(texts, seeds):
     grid = grid_with(Path("rare-studies"), parse_overrides(texts))

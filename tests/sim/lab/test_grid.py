@@ -37,7 +37,9 @@ KEYS = st.lists(st.sampled_from(list(VALUES)), max_size=2, unique=True)
 
 @st.composite
 def grids(draw):
-    return {key: draw(st.permutations(VALUES[key]))[: draw(st.integers(1, 2))] for key in draw(KEYS)}
+    return {
+        key: draw(st.permutations(VALUES[key]))[: draw(st.integers(1, 2))] for key in draw(KEYS)
+    }
 
 
 POINTS = grids().map(lambda grid: {key: values[0] for key, values in grid.items()})
