@@ -39,6 +39,9 @@ FEW = 15
 MARKER_PT, LARGEST_MARKER_PT = 4.5, 10.0
 """Size of the last series' markers, and the limit for earlier ones, which show around them."""
 
+ABOVE_FIRST = ((0, 1), (-1, 0), (1, 0), (0, -1))
+"""Directions from a point to its label. A diagonal one could be read as that of the next point."""
+
 SAME_X = 0.05
 """Relative distance in x up to which points with the same label share it."""
 
@@ -88,6 +91,11 @@ class Panel:
     title: str
     series: Sequence[Curve]
 
+    @property
+    def has_labels(self) -> bool:
+        """Whether any point has a label."""
+        return any(any(curve.labels) for curve in self.series)
+
 
 def curves(
     name: str, title: str, panels: Sequence[Panel], x: Axis, y: Axis, shade: Shade | None = None
@@ -121,9 +129,13 @@ def curve_grid(
         for each, (panel, y) in zip(axes, panels, strict=True):
             words.append(_panel(each, panel, numbers, x, y))
             each.set_xlabel(x.label)
+            if panel.has_labels:
+                each.margins(x=0.1)
             _scales(each, panel.series, x, y)
+            if panel.has_labels:
+                each.set_ylim(top=1.07 * each.get_ylim()[1])
     for each, (panel, y) in zip(axes, panels, strict=True):
-        if any(any(curve.labels) for curve in panel.series):
+        if panel.has_labels:
             _label(each, panel, y)  # now that the panels have their final positions
     return Plot(name, title, " ".join(words), figure)
 
@@ -143,9 +155,9 @@ def _label(axes: "Axes", panel: Panel, y: Axis) -> None:
     for (label, x), values in stacks.items():
         if label:
             axes.vlines(x, min(values), max(values), color="#E4E4E4", linewidth=6, zorder=1)
-            points.append(LabelledPoint(x, min(values), label, FAINT))
+            points.append(LabelledPoint(x, max(values), label, FAINT))
     with rc_context(STYLE):
-        label_points(axes, points, covered)
+        label_points(axes, points, covered, ABOVE_FIRST)
 
 
 def _boxes_along(axes: "Axes", curve: Curve, scale: int) -> list[tuple[float, float, float, float]]:

@@ -240,6 +240,7 @@ def label_points(
     axes: "Axes",
     points: Sequence[LabelledPoint],
     bars: Sequence[tuple[float, float, float, float]] = (),
+    directions: Sequence[tuple[int, int]] = DIRECTIONS,
 ) -> None:
     """Write each point's name beside it.
 
@@ -273,7 +274,7 @@ def label_points(
         size = note.get_window_extent(renderer)
         note.remove()
         right, up, distance, box = _best_place(
-            middle, (size.width, size.height), occupied, frame, pixels_per_point
+            middle, (size.width, size.height), occupied, frame, pixels_per_point, directions
         )
         occupied.append(box)
         line = {
@@ -301,11 +302,12 @@ def _best_place(
     occupied: Sequence[Box],
     frame: Box,
     pixels_per_point: float,
+    directions: Sequence[tuple[int, int]],
 ) -> tuple[int, int, float, Box]:
     """Direction, distance and box of the cheapest place for a label; the first one wins a tie."""
     places = []
     for distance in DISTANCES_PT:
-        for right, up in DIRECTIONS:
+        for right, up in directions:
             left = middle[0] + right * distance * pixels_per_point - size[0] * (1 - right) / 2
             low = middle[1] + up * distance * pixels_per_point - size[1] * (1 - up) / 2
             box = Box(left, low, left + size[0], low + size[1])
