@@ -15,7 +15,6 @@ from meshpacs.mesh.replication.presence import WEEK
 from meshpacs_sim.churn.models import HOUR
 from meshpacs_sim.churn.schedule import Churn
 from meshpacs_sim.replication.calendar import activity_at, local_clocks, usual_presence
-from meshpacs_sim.strategies.strategy import Bools
 
 
 class Activity:
@@ -53,9 +52,7 @@ class Activity:
         hour = bisect_right(self._sums, rest) - 1
         return (weeks * WEEK + hour) * HOUR + (rest - self._sums[hour]) // self._hourly[hour]
 
-    def choose(self, candidates: Bools, *, when: Micros, bits: int) -> int:
-        """Draw a clinic in proportion to its activity, with 64 random bits; -1 if there is none."""
-        if not candidates.any():
-            return -1
-        sums = np.cumsum(activity_at(self._first_hours + when // HOUR) * candidates)
+    def choose(self, *, when: Micros, bits: int) -> int:
+        """Draw a clinic in proportion to its activity, with 64 random bits."""
+        sums = np.cumsum(activity_at(self._first_hours + when // HOUR))
         return int(np.searchsorted(sums, bits * int(sums[-1]) >> 64, side="right"))

@@ -332,14 +332,13 @@ class RunInputs:
         if query.origin >= 0:
             return query.origin if online[query.origin] else -1
         holders = set(self.copies.of(query.content).tolist())
-        if self._activity:
-            lacking = online.copy()
-            lacking[list(holders)] = False
-            bits = draw(self._origin_seed, query.number, _ASKER, 0)
-            askers = lacking if lacking.any() else online
-            return self._activity.choose(askers, when=query.when, bits=bits)
+        # Drawing from all nodes gives a query the same origin under most policies.
         for attempt in range(ORIGIN_TRIES):
-            node = (draw(self._origin_seed, query.number, _ASKER, attempt) * len(online)) >> 64
+            bits = draw(self._origin_seed, query.number, _ASKER, attempt)
+            if self._activity:
+                node = self._activity.choose(when=query.when, bits=bits)
+            else:
+                node = bits * len(online) >> 64
             if online[node] and node not in holders:
                 return node
         # Few nodes are online, or few lack a copy: choose from a list of them.

@@ -44,6 +44,13 @@ def test_origins_are_online_have_no_copy_and_are_mostly_where_it_is_day():
     assert inputs.origin_of(PlannedQuery(0, 0, 0), np.zeros(12, bool)) == -1
 
 
+def test_other_holders_leave_the_origin_of_a_query_unless_it_is_one_of_them():
+    few, many = (RunInputs(BASE.vary({"content.copies": [count]})) for count in (1, 4))
+    online = np.ones(12, bool)
+    for query in (PlannedQuery(n, 4 * HOUR, 0) for n in range(50)):
+        assert few.origin_of(query, online) in (many.origin_of(query, online), *many.copies.of(0))
+
+
 def test_a_mesh_without_activity_is_refused():
     never = {"closes": 8.1, "ragged_minutes": 0, "stay_on_percent": 0, "left_on_percent": 0}
     with pytest.raises(LocalFault, match="no clinic is online"):
