@@ -314,8 +314,7 @@ def _page_address(node: WholeNode, web: str) -> str:
 def _web_callers(node: WholeNode, sessions: Sessions) -> Callers:
     home, config = node.context.home, node.context.config
     tokens, users = TokenFile(home.tokens_file), UserFile(home.users_file)
-    node.context.checks.add(Report.HEALTH, tokens.problems)
-    node.context.checks.add(Report.HEALTH, users.problems, kind=ProblemKind.RESTORE)
+    node.context.checks.add(Report.HEALTH, tokens.problems, users.problems)
     callers = Callers(tokens, users, node.node, lambda: config.config, node.audit)
     callers.sessions = sessions
     return callers

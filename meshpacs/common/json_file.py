@@ -100,15 +100,18 @@ class WatchedFile(Generic[T]):
         self._file, self._read = file, read
         self._watch = FileWatch(lambda: [file])
         self._now = self._unusable = unusable
+        self.fault: MeshError | None = None
+        """Why `now` has found the file unusable, if it has."""
 
     @property
     def now(self) -> T:
         if self._watch.has_changed:
             self._watch.note_reading()
-            self._now = self._unusable
+            self._now, self.fault = self._unusable, None
             try:
                 self._now = self._read(self._file)
             except MeshError as error:
+                self.fault = error
                 _warn("file_not_usable", file=self._file.name, what=error.what)
             except OSError as error:
                 self._watch.forget()  # too many open files, for example

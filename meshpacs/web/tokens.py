@@ -140,7 +140,7 @@ class TokenFile:
         return self._tokens.now.get(_digest(text))
 
     def problems(self) -> Iterator[Problem]:
-        """The notes for `meshpacs health` about tokens that have expired or will expire soon."""
+        """Report tokens that have expired or will expire soon, and an unusable file."""
         for token in self._tokens.now.values():
             if token.expires_us and token.expires_us < wall_us() + NOTICE_US:
                 yield Problem(
@@ -148,3 +148,6 @@ class TokenFile:
                     "The token of {name} is not valid after {day}.",
                     "Remove it, and make a new one if the API client is still in use.",
                 ).format(name=token.name, day=day_of(token.expires_us))
+        if fault := self._tokens.fault:
+            what = "All tokens are refused. {cause}"
+            yield Problem(Health.DEGRADED, what, fault.mend).format(cause=fault.what)

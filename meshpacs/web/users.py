@@ -354,13 +354,16 @@ class UserFile:
         return not self._users.now
 
     def problems(self) -> Iterator[Problem]:
-        """Name the users whose restored password had been replaced, and so was withdrawn."""
+        """Report an unusable file, and users whose restored password had been replaced."""
         if names := ", ".join(each.name for each in self._users.now.values() if not each.password):
             yield Problem(
                 Health.DEGRADED,
                 "These users cannot sign in, as a restore has lost their new passwords: {names}.",
                 "Set new ones under Settings, or with `meshpacs user change USER --password`.",
             ).format(names=names)
+        if fault := self._users.fault:
+            what = "Nobody can sign in to the web page. {cause}"
+            yield Problem(Health.DEGRADED, what, fault.mend).format(cause=fault.what)
 
 
 def _key(name: str) -> str:

@@ -9,6 +9,8 @@ from meshpacs.common.disk import write_secret
 from meshpacs.common.errors import Damaged, MeshError
 from meshpacs.common.file_watch import FileWatch
 from meshpacs.common.json_file import JsonFile
+from meshpacs.web.tokens import TokenFile
+from meshpacs.web.users import UserFile
 
 
 @pytest.mark.parametrize("garbage", [b"", b"[]", b'{"\xff": 1}'])
@@ -43,3 +45,13 @@ def test_a_file_that_is_replaced_with_the_same_size_and_time_has_changed(tmp_pat
     write_secret(file, b"b")
     os.utime(file, ns=(before.st_atime_ns, before.st_mtime_ns))
     assert watch.has_changed
+
+
+@pytest.mark.parametrize("watched", [UserFile, TokenFile])
+def test_a_file_that_locks_everybody_out_is_a_problem_while_it_is_damaged(tmp_path, watched):
+    write_secret(path := tmp_path / "users.json", b"{x")
+    file = watched(path)
+    (problem,) = file.problems()
+    assert "users.json" in problem.what
+    path.unlink()
+    assert not [*file.problems()]

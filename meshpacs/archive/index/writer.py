@@ -194,12 +194,19 @@ def add_row(
     if own and has_returned and held in (None, content):
         note_returned(tx.con, header, content, came_from)
     if held is None:
+        is_repair = False
         if lost and not own:  # a fetched copy restores a lost own instance
             query = "SELECT 1 FROM losses JOIN contents USING (root) WHERE sop_uid = ?"
             query += " AND content = ? AND own"
-            own = tx.con.execute(query, (header.sop_uid, content)).fetchone() is not None
+            is_repair = tx.con.execute(query, (header.sop_uid, content)).fetchone() is not None
         shown = corrected_header(tx.con, header) if has_correction else header
-        _insert(tx, shown, content, own=own)
+        _insert(tx, shown, content, own=own or is_repair)
+        if is_repair:
+            tx.con.execute(
+                "UPDATE instances SET arrived_us = lost.arrived_us FROM lost_arrivals AS lost"
+                " WHERE instances.sop_uid = ?1 AND lost.sop_uid = ?1",
+                (header.sop_uid,),
+            )
         if lost:
             # A device may have used the UID in another study, whose image is still lost.
             tx.con.execute(

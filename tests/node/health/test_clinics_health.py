@@ -3,6 +3,7 @@
 import pytest
 import trio
 
+from meshpacs.common.errors import MeshError
 from meshpacs.common.problem_kinds import ProblemKind
 from meshpacs.common.problems import Health, Problem
 from meshpacs.mesh.protocol.messages import AskHealth, ClinicHealth, HealthReport, ProblemCode
@@ -76,6 +77,21 @@ async def test_a_misspelt_reader_is_a_problem(pair):
     await configure(south, {"health.share": ("Founders", "founder", "North", "South")})
     (problem,) = (await south.service.health.report()).troubles
     assert "health.share has 'founder'" in problem.what
+
+
+async def test_a_repaired_image_is_not_a_new_one(pair, tmp_path):
+    north, south = pair
+    await south.take_in(tmp_path / "in", {"1.dcm": study(1)})
+    archive = south.context.archive
+    (uid,), received_us = archive.study_uids(), archive.last_received_us()
+    await north.fetch(uid)
+    (entry,) = archive.study_entries(uid)
+    next(south.home.archive.rglob("*.dcm")).unlink()
+    with pytest.raises(MeshError):
+        archive.verify(entry.root, entry.transfer_syntax)
+    assert archive.losses()
+    await south.fetch(uid)
+    assert (archive.own_entries(uid), archive.last_received_us()) == ((entry,), received_us)
 
 
 async def test_each_clinic_chooses_who_sees_its_health(pair):
