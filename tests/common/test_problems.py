@@ -43,6 +43,7 @@ def test_each_problem_is_pinned():
         each
         for each in messages()
         if any(base.name == "Problem" for base in ancestry(callee(each.call)))
+        and each.texts  # a copy of another problem has none
         and not isinstance(each.texts[0], ast.Starred)  # it would yield the remedy, too
     ]
     assert len(problems) > 100

@@ -12,6 +12,7 @@ from meshpacs.mesh.replication.lease_table import LEASE_S, LeaseTable
 from meshpacs.mesh.replication.offer_table import (
     ASK_AGAIN_S,
     DELIVER_S,
+    MAX_DEFERRED,
     OPEN_OFFERS,
     REFUSED_S,
     RETRY_S,
@@ -54,6 +55,15 @@ def origin(least=2):
 
 
 # ---------------------------------------------------------------- offers
+
+
+def test_only_so_many_new_studies_wait_for_a_policy_that_chooses_no_partner():
+    node = Node()
+    for number in range(MAX_DEFERRED + 3):
+        node.table.hold_own(study(f"1.2.{number}"), NOW)
+    assert node.offers.plan_offers([], {}, NOW + DAY, node.members) == {}
+    offers = node.offers.plan_offers([], {}, NOW, node.members, places_overdue=True)
+    assert sum(map(len, offers.values())) == 3
 
 
 def test_a_copy_that_is_lost_soon_after_it_was_promised_is_offered_again_at_once():
