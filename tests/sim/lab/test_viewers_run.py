@@ -1,5 +1,6 @@
 """Runs with `[viewers]`: their tables, their summary and their report."""
 
+import json
 from pathlib import Path
 from typing import Any
 
@@ -75,7 +76,9 @@ def test_tables_about_searches_are_refused_beside_viewers(table: dict[str, Any])
 
 
 def test_results_of_release_0_2_0_are_loaded(tmp_path: Path) -> None:
-    run_folders.write_files(run(FEW).files(), tmp_path)
+    finished = run(FEW)
+    run_folders.write_files(finished.files(), tmp_path)
+    (tmp_path / "manifest.json").write_text(json.dumps(finished.manifest))  # without checksums
     stored = tmp_path / "scenario.toml"
     stored.write_text(
         '[mesh]\nsize = 60\noverlay = "frozen"\n[mesh.topology]\nkind = "regular"\ndegree = 6\n'
