@@ -8,6 +8,7 @@ so `least` copies stay whichever node crashes. A study never counts as lacking a
 
 import sqlite3
 from collections.abc import Iterable, Mapping
+from math import inf
 
 from meshpacs.common.ids import NodeId
 from meshpacs.common.structs import Mutable, field, replace
@@ -73,14 +74,22 @@ class MoveTable:
         offers: OfferTable,
         demand: DemandTable,
         policy: Policy = POLICY,
+        *,
+        most_asked: float = inf,
     ) -> None:
-        """The three tables must use the same database connection."""
+        """The three tables must use the same database connection.
+
+        A round asks the policy about `most_asked` old studies for each target; the next continues.
+        """
         self._con = con
         self._node = node
         self._table = table
         self._offers = offers
         self._demand = demand
         self._policy = policy
+        self._most_asked = most_asked
+        self._asked_until: dict[NodeId, tuple[int, int]] = {}
+        """By target, the day and row of the study after which the next round continues."""
         self.displaced = DisplacedCopies(con, node, table)
         self._most = table.least
         self._is_on = False
@@ -211,8 +220,10 @@ class MoveTable:
 
         The query leaves the others out, as a policy cannot be asked hourly about a whole archive.
         """
-        for day, *row in self._con.execute(
-            f"SELECT day, {_STUDY} FROM ages CROSS JOIN studies USING (study)"  # noqa: S608
+        is_backlog, asked = not since_day, 0
+        until = self._asked_until.pop(target, None) if is_backlog else None
+        for day, number, *row in self._con.execute(
+            f"SELECT day, study, {_STUDY} FROM ages CROSS JOIN studies USING (study)"  # noqa: S608
             " WHERE day >= :since_day AND moves = 0 AND NOT EXISTS (SELECT 1 FROM copies"
             f"  WHERE copies.study = studies.study AND +holder IN {listed(alike)} AND {COUNTS})"
             f" AND {_MAY_MOVE} ORDER BY day DESC, study DESC",
@@ -221,7 +232,7 @@ class MoveTable:
             leased, room = LeasedStudy(*row), self._room(this.members[target], day, this.today)
             if not this.left or not room:
                 return
-            if leased.bytes > room:
+            if leased.bytes > room or (until and (day, number) >= until):
                 continue
             able = [
                 one
@@ -231,6 +242,10 @@ class MoveTable:
             study = self._demand.study(leased.study_uid, self._most, this.today)
             if able and this.hours.keys() >= set(study.holders):
                 self._begin(this, leased, self._policy.extend_hours(study, able, this.hours))
+                asked += 1
+                if is_backlog and asked >= self._most_asked:
+                    self._asked_until[target] = day, number
+                    return
 
     def _values(self) -> dict[str, object]:
         return {"node": self._node, "least": self._table.least}

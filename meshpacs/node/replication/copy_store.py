@@ -5,6 +5,7 @@ A damaged file is renamed, and the tables are filled again from the archive.
 
 import sqlite3
 from collections.abc import Callable, Collection, Iterable
+from math import inf
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -95,6 +96,10 @@ class OwnCopy(Frozen):
     """Whether the copy's lease is no longer renewed, so that the copy can be evicted."""
 
 
+ASKED_AT_ONCE = 2000
+"""Old studies about whose moves a user's policy is asked in one transaction."""
+
+
 class CopyStore(SqliteStore):
     """The open file. Use its synchronous methods and its tables only through `do` or `call`."""
 
@@ -110,7 +115,10 @@ class CopyStore(SqliteStore):
         self.table = LeaseTable(con, node, least, started_s)
         self.offers = OfferTable(con, node, self.table, policy)
         self.demand = DemandTable(con, node, self.table, policy)
-        self.moves = MoveTable(con, node, self.table, self.offers, self.demand, policy)
+        most_asked = ASKED_AT_ONCE if self.has_own_policy else inf
+        self.moves = MoveTable(
+            con, node, self.table, self.offers, self.demand, policy, most_asked=most_asked
+        )
         self.shared = SharedStudies(con, node, self.table)
         self.dropping: set[str] = set()
         """Cached copies whose data is being deleted."""

@@ -8,6 +8,7 @@ import trio
 
 from meshpacs.common.limits import GIB
 from meshpacs.common.problem_kinds import ProblemKinds
+from meshpacs.mesh.replication.policy import Policy
 from meshpacs.mesh.replication.presence import ALWAYS
 from meshpacs.node.replication import copy_maker, leased_copy_eviction
 from meshpacs.node.replication.checks import copy_problems
@@ -73,6 +74,26 @@ async def test_the_space_that_health_asks_for_covers_studies_of_an_older_release
     await eventually(lambda: leased_years(hub) == [*YEARS], hours=2)
     await trio.sleep(600)
     assert "(carl) have all shared studies" in (await reach_note(hub)).what
+
+
+async def test_a_policy_that_declines_is_asked_in_steps_down_to_the_oldest_study(
+    practices, autojump_clock
+):
+    (anna, _, hub), asked = practices, []
+
+    class OnlyTheOldest(Policy):
+        def extend_hours(self, study, *rest):
+            asked.append(study.uid)
+            return super().extend_hours(study, *rest) if study.uid == "1.2001" else None
+
+    moves = anna.parts.store.moves
+    moves._policy, moves._most_asked = OnlyTheOldest(), 2
+    hub.settings.copies_space_gib = 100
+    await eventually(lambda: asked, hours=2)
+    await trio.sleep(600)
+    assert len(asked) < len(YEARS)
+    await eventually(lambda: leased_years(hub) == [2001], hours=5)
+    assert asked[: len(YEARS)] == [f"1.{year}" for year in reversed(YEARS)]
 
 
 async def test_one_setting_turns_moves_off(practices, autojump_clock):
