@@ -5,13 +5,17 @@ empty if there is none, and the result. The first result, without a call, is `ga
 """
 
 import importlib
+import inspect
 import os
 import pickle
+import re
 import sys
 import traceback
+from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO
 
+from meshpacs.common.misspelt_methods import misspelt_in
 from meshpacs.common.wrong_result import WrongResult
 from meshpacs.mesh.replication.checked_policy import CheckedPolicy, lot_of_uid
 from meshpacs.mesh.replication.policy import Policy
@@ -61,6 +65,11 @@ def _load(module: str, class_name: str) -> Policy:
     kind = getattr(importlib.import_module(module), class_name)
     if not (isinstance(kind, type) and issubclass(kind, Policy)):
         raise TypeError(f"{class_name} is not a subclass of Policy")
+    with suppress(OSError):  # a module may come without its source
+        files = {inspect.getfile(base) for base in kind.__mro__ if issubclass(base, Policy)}
+        source = b" ".join(Path(file).read_bytes() for file in files).decode(errors="replace")
+        for warning in misspelt_in(kind, dir(Policy), re.findall(r"\w+", source).count):
+            raise TypeError(warning)
     return kind()
 
 

@@ -219,10 +219,10 @@ class Replicator:
                 nursery.cancel_scope.cancel()
         finally:
             self._parts, self.lost = None, {}
-            if isinstance(policy, OwnPolicy):
-                with trio.CancelScope(shield=True):
+            with trio.CancelScope(shield=True):
+                if isinstance(policy, OwnPolicy):
                     await trio.to_thread.run_sync(policy.close)
-            await store.close()
+                await store.close()
 
     def _workers_of(self, parts: ReplicationParts) -> tuple[Worker, ...]:
         times, store, ready = self._times, parts.store, parts.contacts.ready.wait

@@ -64,13 +64,20 @@ def _values(key: str, text: str) -> Iterator[Any]:
         except tomllib.TOMLDecodeError:
             if value.startswith(("[", "{", '"', "'")):
                 continue  # the comma was part of the value
-            yield value
+            yield _word(value)
         pieces.clear()
     if pieces:
         raise click.BadParameter(
             f"{key}: {','.join(pieces)} is not TOML. Close all brackets, and quote the words in "
             """them: --set 'search={strategy="ball", ttl=2}'."""
         )
+
+
+def _word(text: str) -> object:
+    """A value without quotes. Python's `True` and numbers such as `01` are not TOML."""
+    if text.casefold() in ("true", "false"):
+        return text.casefold() == "true"
+    return int(text) if text.isdecimal() else text
 
 
 def grid_with(scenario: Path, overrides: Overrides) -> Grid:

@@ -18,13 +18,13 @@ import traceback
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import FrozenInstanceError, fields, is_dataclass
-from difflib import get_close_matches
-from functools import lru_cache
+from functools import lru_cache, partial
 from pathlib import Path
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.misspelt_methods import misspelt_in
 from meshpacs_sim.choices import SCRIPT
 from meshpacs_sim.simulation.progress import NoProgress
 
@@ -129,11 +129,11 @@ def misspelt_methods(table: Any) -> Iterator[str]:
     """
     for kind in _own_classes(table):
         ours = {name for base in kind.__mro__ if not _is_own(base.__module__) for name in dir(base)}
-        code = list(_definition(kind, set()))
-        for name, method in inspect.getmembers(kind, inspect.isfunction):
-            if name[0] != "_" and name not in ours and code.count(repr(name)) == 1:
-                for meant in get_close_matches(name, [it for it in ours if it[0] != "_"], n=1):
-                    yield f"{method.__qualname__}() is never called. Did you mean {meant}?"
+        yield from misspelt_in(kind, ours, partial(_mentions, kind))
+
+
+def _mentions(kind: type, name: str) -> int:
+    return list(_definition(kind, set())).count(repr(name))
 
 
 # ---- classes in modules

@@ -72,6 +72,7 @@ def test_every_method_answers_without_the_simulator_even_if_the_class_prints(own
         ("import missing", "No module named 'missing'"),
         ("sys.exit()", "SystemExit"),
         ("def", "SyntaxError"),
+        ("def wanted_copy(s, study): return 4", "Did you mean wanted_copies?"),
         ("gain_hours = None", "TypeError"),
     ],
 )

@@ -20,6 +20,7 @@ def empty_folder(tmp_path, monkeypatch):
     [
         ("1,2.5,true", [1, 2.5, True]),
         ("none, own:Policy", ["none", "own:Policy"]),
+        ("True,FALSE,01", [True, False, 1]),
         ("[1,10],[2]", [[1, 10], [2]]),
         ('{a="x,y", b=2},"1"', [{"a": "x,y", "b": 2}, "1"]),
     ],
