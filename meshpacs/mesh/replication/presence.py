@@ -108,14 +108,12 @@ class OwnHours:
     @property
     def hours(self) -> int:
         """This node's usual hours. An hour never observed follows the same hour of other days."""
-        hours = 0
-        for at, share in enumerate(self.shares):
-            if share < 0:
-                known = [other for other in self.shares[at % 24 :: 24] if other >= 0]
-                share = sum(known) / len(known) if known else 0.0  # noqa: PLW2901
-            if share >= 0.5:
-                hours |= 1 << at
-        return hours
+        shares = self.shares
+        if min(shares) < 0:
+            known = ([each for each in shares[hour::24] if each >= 0] for hour in range(24))
+            means = [sum(days) / len(days) if days else 0.0 for days in known]
+            shares = [means[at % 24] if each < 0 else each for at, each in enumerate(shares)]
+        return sum(1 << at for at, share in enumerate(shares) if share >= 0.5)
 
 
 class Attendance(Mutable):

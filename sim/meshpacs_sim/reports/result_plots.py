@@ -5,7 +5,7 @@ from dataclasses import replace
 from functools import reduce
 from itertools import chain, islice
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any, Literal, get_args
 
 import numpy as np
 
@@ -81,10 +81,17 @@ def plot(results: Path, out: Path, form: Form = "svg", only: Sequence[str] = ())
 
 
 def main_plots(summaries: Sequence[Summary], out: Path) -> Iterator[str]:
-    """Draw the main plots of a sweep into the folder `out`; yields the file and title of each."""
+    """Draw the main plots of a sweep into the folder `out`; yields the file and title of each.
+
+    Other plots there may be of an earlier sweep. A last line names them, as they are not removed.
+    """
+    others = {file for form in get_args(Form) for file in out.glob(f"*.{form}")}
     plots = [*hit_rates(summaries, _swept_key(summaries)[0]), *served_by_bytes(summaries)]
     for each in plots or islice(chain(_tradeoffs(summaries), _sweeps(summaries)), 2):
-        yield f"{_write(each, out, 'svg')}: {each.title}"
+        others.discard(file := _write(each, out, "svg"))
+        yield f"{file}: {each.title}"
+    if names := ", ".join(sorted(file.name for file in others)):
+        yield f"warning: not drawn again, and perhaps of an earlier sweep: {names}"
 
 
 def _write(drawn: Plot, out: Path, form: Form) -> Path:

@@ -127,12 +127,10 @@ def _queries(runs: Runs) -> Measures:
     median, p99 = (partial(quantile_over, q=each) for each in (0.5, P99))
     yield "discovered", "queries that discovered a holder", share_over, shares("discovered")
     yield "retrievable", "queries that found a copy online", share_over, shares("retrievable")
-    label = "queries that found a copy online, or whose origin had one itself"
-    either = [_retrievable_or_local(run) for run in runs]
-    yield "retrievable_or_local", label, share_over, either
     up = [run.share("retrievable", run.column("copies_up") > 0) for run in runs]
-    label = "queries that found a copy online, of those for content that had one"
-    yield "retrievable_if_up", label, share_over, up
+    yield "retrievable_if_up", "the same, of those for content with a copy online", share_over, up
+    label = "queries that found a copy online, or whose origin had one itself"
+    yield "retrievable_or_local", label, share_over, [_retrievable_or_local(run) for run in runs]
     yield "complete", "queries answered by everyone who was asked", share_over, shares("complete")
     label = "queries never sent: nobody was online, or the origin was over its rate limit"
     yield "not_asked", label, share_over, [~run.asked[run.counted] for run in runs]

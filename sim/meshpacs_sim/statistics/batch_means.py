@@ -74,7 +74,9 @@ def run_mean(series: Numbers, confidence: float = CONFIDENCE) -> RunEstimate:
     """
     array = floats(series)
     means, correlated = _uncorrelated_batches(array)
-    estimate = mean_of(means, confidence)
+    # The batches may leave out the first observations, but the mean counts all.
+    shift = array.mean() - means.mean() if len(array) % len(means) else 0.0
+    estimate = mean_of(means + shift, confidence)
     return RunEstimate(estimate, correlated, _inflation(array, means))
 
 

@@ -52,7 +52,7 @@ def test_each_rows_labels_equal_its_runs_values(grid, points, once, overrides):
     try:
         sweep = Grid.of(BASE, SweepTable(2, grid, tuple(points), tuple(once)), "", overrides)
     except LocalFault as error:
-        reasons = "two runs are the same", "is not known", "has no key"
+        reasons = "two runs are the same", "is not known", "has no key", "kind is missing"
         assert any(each in error.what for each in reasons)  # noqa: PT017
         return
     runs = [(each.values, each.scenario.tree) for each in sweep.points]

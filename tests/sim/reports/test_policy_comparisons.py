@@ -51,6 +51,8 @@ def test_points_that_all_store_more_are_listed_and_not_extrapolated(summaries):
 def test_a_sweep_of_policies_draws_the_requests_served(summaries, tmp_path):
     assert "Requests served" in "".join(main_plots(summaries, tmp_path))
     assert [file.name for file in tmp_path.iterdir()] == ["served-1.svg"]
+    (tmp_path / "old.pdf").touch()
+    assert [*main_plots(summaries, tmp_path)][-1].endswith("earlier sweep: old.pdf")
 
 
 def test_own_variants_have_rows_with_all_seeds_and_full_legends(summaries, tmp_path, monkeypatch):

@@ -158,3 +158,8 @@ def test_the_interval_contains_the_quantile_of_correlated_observations() -> None
 def test_hits_must_be_0_or_1() -> None:
     with pytest.raises(ValueError, match="must be 0 or 1"):
         run_proportion([0, 1, 2])
+
+
+@pytest.mark.parametrize("count", [23, 80, 1001])
+def test_the_mean_of_a_run_counts_observations_that_fill_no_batch(count):
+    assert run_mean([count] + [0] * (count - 1)).estimate.value == pytest.approx(1)
