@@ -133,8 +133,7 @@ class Sweep:
         done = list(self.done())
         if not done:
             raise LocalFault(f"{self.folder} has no finished run.", "Run the sweep again.")
-        swept = label_columns([(each.values, each.tree) for each in done])
-        labels = [{**row, "seed": each.seed} for row, each in zip(swept, done, strict=True)]
+        labels = [{**each.values, "seed": each.seed} for each in done]
         results = (read_tables(each.folder, checked_files(each.folder)) for each in done)
         return joined(labels, [getattr(each, name) for each in results])
 

@@ -141,11 +141,11 @@ def summary_table(sweep: Sweep) -> Any:
             for each in summary_of(group).findings.values()
             if (it := each.estimate) is not None
         ]
-        points.append((values, group.scenario.tree))
+        points.append(values)
         tables.append(pa.table(list(zip(*rows, strict=True)), schema=SUMMARY))
     if not tables:
         raise LocalFault(f"{sweep.folder} has no finished run.", "Run the sweep again.")
-    return joined(label_columns(points), tables)
+    return joined(points, tables)
 
 
 def _known(bound: float) -> float | None:

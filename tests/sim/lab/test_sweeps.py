@@ -252,7 +252,7 @@ def test_labels_come_from_the_runs_even_if_an_old_index_has_others(tmp_path: Pat
     sweep(TINY, points=[{"mesh.size": 5}, {"content.contents": 2}], out=tmp_path, jobs=1)
     index = tmp_path / "sweep.json"
     index.write_text(index.read_text().replace('"mesh.size": 5', '"mesh.size": 9'))
-    assert Sweep.load(tmp_path).table()["mesh.size"].to_pylist() == [5, 5, 5, 4, 4, 4]
+    assert Sweep.load(tmp_path).table()["mesh.size"].to_pylist() == [5, 5, 5, None, None, None]
 
 
 @pytest.mark.parametrize("fidelity", ["engine", "kernel"])
