@@ -19,7 +19,7 @@ from meshpacs.dataset.attributes import (
 )
 from meshpacs.dataset.dates import parse_da
 from meshpacs.dataset.uids import STORAGE_PREFIXES
-from meshpacs.query.coverage import NO_IMAGES
+from meshpacs.query.reported_images import NO_IMAGES
 
 STUDY_ATTRIBUTES = (
     *(each.tag for each in ATTRIBUTES if each.level is Level.STUDY and not each.counted),

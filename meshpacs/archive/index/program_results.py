@@ -16,7 +16,7 @@ from meshpacs.archive.index.instance_header import PRELIMINARY_FLAG, Header
 from meshpacs.archive.index.reports import CODE_VALUE, REPORT_TITLES
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.dataset.attributes import stripped_text, tag_of
-from meshpacs.query.coverage import REPORT_MODALITIES
+from meshpacs.query.reported_images import REPORT_MODALITIES
 
 EDITOR_MODEL, INTERFACE_MODEL = "meshpacs editor", "meshpacs interface"
 """Manufacturer's Model Name of signed reports, and of those from practice software."""

@@ -17,7 +17,7 @@ from meshpacs.common.clock import wall_us
 from meshpacs.common.ids import SECOND, NodeId
 from meshpacs.dataset.attributes import first_text, tag_of
 from meshpacs.dataset.dates import DAY_US, parse_da
-from meshpacs.query.coverage import NOT_READ, PRIOR_DAYS
+from meshpacs.query.reported_images import NOT_READ, PRIOR_DAYS
 
 FIRST_DAY = date(1981, 1, 1).toordinal()
 """Earlier dates are placeholders, or come from a clock that was reset."""

@@ -8,7 +8,13 @@ from collections.abc import Iterable
 
 from meshpacs.archive.index.instance_header import pack
 from meshpacs.dataset.attributes import tag_of
-from meshpacs.query.coverage import COVERS, KEY_CHARACTERS, NO_IMAGES, NOT_READ, REPORT_MODALITIES
+from meshpacs.query.reported_images import (
+    COVERS,
+    KEY_CHARACTERS,
+    NO_IMAGES,
+    NOT_READ,
+    REPORT_MODALITIES,
+)
 
 CODE_VALUE = 0x0008_0100
 
@@ -75,7 +81,7 @@ IS_REPORTED = (
     f"max(CASE WHEN {_COVERED} IS NOT NULL THEN {_IS_WHOLE} END), count(*) > 0) {_REPORTS})"
     " ELSE 0 END"
 )
-"""SQL: a final report covers all images of the study `t`, by the rule of `query/coverage.py`."""
+"""SQL: a final report covers all images of the study `t`; see `query/reported_images.py`."""
 
 _VERDICT = (
     f"CASE WHEN NOT ({_may_have(REPORT_MODALITIES)}) THEN NULL WHEN {IS_REPORTED} THEN 1"

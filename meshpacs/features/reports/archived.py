@@ -15,7 +15,7 @@ from meshpacs.features.reports.views import ReportStatus, ReportView
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.outgoing.gate import Gate, LocalUser, OpenStudy
 from meshpacs.node.ownership.ownership import Ownership
-from meshpacs.query.coverage import REPORT_MODALITIES
+from meshpacs.query.reported_images import REPORT_MODALITIES
 
 
 class ArchivedReports(Component):

@@ -25,7 +25,7 @@ from meshpacs.features.reports.marks import KeyView, KeyViews
 from meshpacs.features.reports.views import KeyImages, ReportSource, ReportStatus, ReportView
 from meshpacs.json_xml.json_reader import Json
 from meshpacs.json_xml.keywords import attributes, items_in, text_in
-from meshpacs.query.coverage import is_coverage
+from meshpacs.query.reported_images import is_coverage
 
 BASIC_TEXT_SR = "1.2.840.10008.5.1.4.1.1.88.11"
 

@@ -11,7 +11,7 @@ from meshpacs.features.reports.views import ReportView
 from meshpacs.json_xml.json_reader import Json
 from meshpacs.json_xml.keywords import text_in
 from meshpacs.node.outgoing.gate import OpenStudy
-from meshpacs.query.coverage import NO_IMAGES, has_lost_images, late_images
+from meshpacs.query.reported_images import NO_IMAGES, has_lost_images, late_images
 
 
 class IncludedReports(Frozen, kw_only=True):

@@ -23,10 +23,10 @@ from meshpacs.features.reports.views import ReportState
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.search.sorted_page import FoundStudies
 from meshpacs.node.service import NodeService
-from meshpacs.query.coverage import NOT_READ, PRIOR_DAYS
 from meshpacs.query.merge import Match
 from meshpacs.query.order import NEWEST_FIRST, moment_of
 from meshpacs.query.query import NO_STUDY, OwnQuery, Query
+from meshpacs.query.reported_images import NOT_READ, PRIOR_DAYS
 from meshpacs.query.typed_search import TypedSearch
 
 MODALITIES = tag_of("ModalitiesInStudy")

@@ -57,10 +57,16 @@ from meshpacs.node.patients.patients import check_one_patient
 from meshpacs.node.readers.patient_naming import PatientNaming, without_names
 from meshpacs.node.search.finder import PATIENT_WAIT_S, Finder
 from meshpacs.node.search.match_pages import all_matches
-from meshpacs.query.coverage import NO_IMAGES, NOT_READ, NOTES, REPORT_MODALITIES, coverage_of
 from meshpacs.query.delivery import is_uid
 from meshpacs.query.merge import Match
 from meshpacs.query.query import Query, Status
+from meshpacs.query.reported_images import (
+    NO_IMAGES,
+    NOT_READ,
+    NOTES,
+    REPORT_MODALITIES,
+    coverage_of,
+)
 
 DELIVERY_S = 3.0
 """Seconds that a signer waits for the study's owner. Delivery then goes on in the background."""

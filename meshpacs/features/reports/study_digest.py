@@ -11,8 +11,8 @@ from meshpacs.dataset.attributes import (
     stripped_text,
     tag_of,
 )
-from meshpacs.query.coverage import NO_IMAGES
 from meshpacs.query.merge import Match, QueryResult
+from meshpacs.query.reported_images import NO_IMAGES
 
 MODALITY = tag_of("Modality")
 
@@ -44,7 +44,7 @@ def study_digest(instances: Collection[Match]) -> str:
 
 
 def series_and_modalities(instances: Iterable[Match]) -> list[tuple[str, str]]:
-    """Matches of instances, as `query/coverage.py` takes them."""
+    """Matches of instances, as `query/reported_images.py` takes them."""
     records = (each.record for each in instances)
     return [(stripped_text(e, SERIES_INSTANCE_UID), stripped_text(e, MODALITY)) for e in records]
 

@@ -37,8 +37,8 @@ from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.readers.access import ReadAccess
 from meshpacs.node.readers.patient_naming import without_names
 from meshpacs.node.signed_notes.exchange import NoteExchange
-from meshpacs.query.coverage import is_coverage
 from meshpacs.query.delivery import is_uid
+from meshpacs.query.reported_images import is_coverage
 
 ANSWER_S = 30.0
 

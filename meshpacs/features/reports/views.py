@@ -78,7 +78,7 @@ class ReportView(Frozen, kw_only=True):
     """Counts the reports of a study in the order in which they were stored."""
     key_views: KeyViews = ()
     coverage: str = ""
-    """The images that the report covers, as `query/coverage.py` writes them."""
+    """The images that the report covers, as `query/reported_images.py` writes them."""
     is_program_result: bool = False
     """Another program has made the document, and it is not final. So it is not the report."""
     program: str = ""

@@ -19,8 +19,8 @@ from meshpacs.node.erasure.views import ErasedPatient
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.search.finder import ask_everyone
 from meshpacs.node.study_state.lost_studies import RECORDS as LOST_RECORDS
-from meshpacs.query.coverage import NOT_READ
 from meshpacs.query.query import Query
+from meshpacs.query.reported_images import NOT_READ
 
 PERSON = attributes.PATIENT_ID, attributes.PATIENT_NAME, tag_of("PatientBirthDate")
 

@@ -23,7 +23,7 @@ from meshpacs.mesh.signed_notes.study_notes import Erasure, origin_of, parts_of
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.ownership.attribution import is_image
 from meshpacs.node.signed_notes.store import NoteStore
-from meshpacs.query.coverage import NOT_READ
+from meshpacs.query.reported_images import NOT_READ
 
 
 class OtherOwners(Frozen):

@@ -13,8 +13,8 @@ from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.worklist.entry_files import entry_files
 from meshpacs.node.worklist.performed_steps import PerformedSteps
 from meshpacs.node.worklist.practice_store import PracticeStore
-from meshpacs.query.coverage import NO_IMAGES
 from meshpacs.query.order import ACCESSION
+from meshpacs.query.reported_images import NO_IMAGES
 from meshpacs.query.same_person import Ids, compare
 
 

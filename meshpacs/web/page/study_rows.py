@@ -9,9 +9,9 @@ from meshpacs.dataset.attributes import PATIENT_NAME, stripped_text, tag_of
 from meshpacs.dataset.person_names import person_name, readable_names
 from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.patients.person import study_uid_of
-from meshpacs.query.coverage import NO_IMAGES
 from meshpacs.query.merge import Match
 from meshpacs.query.query import Snippet
+from meshpacs.query.reported_images import NO_IMAGES
 
 
 class Clinic(Frozen):

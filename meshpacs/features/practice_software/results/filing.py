@@ -34,8 +34,8 @@ from meshpacs.node.patients.person import patient_in
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.service import NodeService
 from meshpacs.node.worklist.practice_store import OrderNumbers, name_for
-from meshpacs.query.coverage import NO_IMAGES
 from meshpacs.query.order import ACCESSION
+from meshpacs.query.reported_images import NO_IMAGES
 
 RECENT_S = 7 * 24 * 3600
 """The age up to which a study without an order counts as an examination of this clinic."""

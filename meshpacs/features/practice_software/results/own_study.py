@@ -5,7 +5,7 @@ from meshpacs.dataset.attributes import Record, stripped_text, tag_of
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.patients.person import patient_in
 from meshpacs.node.patients.views import StudyPatient
-from meshpacs.query.coverage import NO_IMAGES
+from meshpacs.query.reported_images import NO_IMAGES
 
 
 class OwnStudy(Frozen):

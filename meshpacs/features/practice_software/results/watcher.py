@@ -27,8 +27,8 @@ from meshpacs.node.decisions.node_decisions import NodeDecisions
 from meshpacs.node.worklist.finished_studies import finishing_pause_us, steps_of_study
 from meshpacs.node.worklist.performed_steps import PerformedSteps
 from meshpacs.node.worklist.practice_store import PracticeStore
-from meshpacs.query.coverage import NO_IMAGES
 from meshpacs.query.order import moment_of
+from meshpacs.query.reported_images import NO_IMAGES
 
 BATCH = 100
 """Studies that are read at once, and that may fail before all others wait."""

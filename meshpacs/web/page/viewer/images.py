@@ -30,10 +30,10 @@ from meshpacs.node.core.routes import SendEvents
 from meshpacs.node.core.view_json import Json
 from meshpacs.node.patients.person import patient_id_in
 from meshpacs.node.search.match_pages import all_matches
-from meshpacs.query.coverage import REPORT_MODALITIES, late_images
 from meshpacs.query.delivery import is_uid
 from meshpacs.query.merge import Match, QueryResult, reading_order
 from meshpacs.query.query import Query
+from meshpacs.query.reported_images import REPORT_MODALITIES, late_images
 from meshpacs.web.admin_json import EventStream
 from meshpacs.web.page.study_rows import issuer_name
 from meshpacs.web.page.texts import Texts

@@ -21,9 +21,9 @@ from meshpacs.features.reports.views import DraftView, KeyImages, ReportView
 from meshpacs.json_xml.json_reader import Json
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.view_json import to_json
-from meshpacs.query.coverage import NO_IMAGES
 from meshpacs.query.order import NEWEST_FIRST
 from meshpacs.query.query import Query
+from meshpacs.query.reported_images import NO_IMAGES
 from meshpacs.web.page.study_rows import study_row
 from meshpacs.web.page.view_base import (
     HEADERS,

@@ -1,6 +1,6 @@
 """A report covers the images that its signer had, series by series."""
 
-from meshpacs.query.coverage import coverage_of, has_lost_images, is_coverage, late_images
+from meshpacs.query.reported_images import coverage_of, has_lost_images, is_coverage, late_images
 
 HAD = [("1.1", "CT"), ("1.1", "CT"), ("1.2", "CT"), ("1.3", "SR"), ("1.4", "XC")]
 
