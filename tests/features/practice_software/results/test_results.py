@@ -115,12 +115,19 @@ async def test_with_mpps_the_result_waits_for_all_listed_images(practice, monkey
     assert (await practice.settle(), len(practice.messages)) == ([], 1)
 
 
-async def test_images_of_a_wrong_entry_or_of_two_people_wait_for_a_user(practice):
+@pytest.mark.parametrize("images_first", [True, False])
+async def test_images_of_a_wrong_entry_or_of_two_people_wait_for_a_user(practice, images_first):
     await practice.set({"results.quiet_minutes": 10})
+    await practice.order(ONE)
+    if images_first:
+        await practice.store(ONE)
+        await practice.settle()
     async with modality(practice.node) as ct:
         await ct.create(begun(study=ONE))
         await ct.set(ended(f"{ONE}.1.1", status="DISCONTINUED", reason="110514"))
-    await practice.examine(ONE)
+    await practice.node.service.decisions.settled()  # gives the order another study
+    if not images_first:
+        await practice.store(ONE, StudyDate=today())  # without an order, it must be recent
     await practice.examine(TWO)
     await practice.store(TWO, 2, PatientID="8", SeriesInstanceUID="1.8")
     await practice.set({"results.quiet_minutes": 0})
