@@ -2,23 +2,25 @@
 
 import { ofFrame, pixelFormat, shutter, text } from "./attributes.js";
 import { drawShutter } from "./drawing.js";
-import { drawKeyImage, showAbsent, viewOf } from "./key_image.js";
+import { drawKeyImage, figuresIn, showAbsent, viewOf } from "./key_image.js";
 
+/** @param {import("./key_image.js").Figure} figure */
 function show(figure) {
-  const picture = figure.querySelector("img");
+  const picture = /** @type {HTMLImageElement & {dataset: {attributes: string}}} */ (figure.querySelector("img"));
   if (!picture.naturalWidth) return showAbsent(figure);
   const attributes = ofFrame(JSON.parse(picture.dataset.attributes), 1);
   const { columns, rows, photometric } = pixelFormat(attributes);
-  const context = new OffscreenCanvas(columns, rows).getContext("2d");
+  const context = /** @type {OffscreenCanvasRenderingContext2D} */ (new OffscreenCanvas(columns, rows).getContext("2d"));
   context.drawImage(picture, 0, 0, columns, rows);
   const isInverted = photometric === "MONOCHROME1" || (photometric === "MONOCHROME2" && text(attributes, "20500020") === "INVERSE"); // as in `greyscale.py`
   if (viewOf(figure, attributes).inverted !== isInverted) {
     Object.assign(context, { globalCompositeOperation: "difference", fillStyle: "#fff" }).fillRect(0, 0, columns, rows);
     context.globalCompositeOperation = "source-over";
   }
-  if (shutter(attributes)) drawShutter(shutter(attributes), context);
+  const displayShutter = shutter(attributes);
+  if (displayShutter) drawShutter(displayShutter, context);
   drawKeyImage(figure, context.canvas, attributes);
-  figure.parentNode.querySelector(".undrawn")?.remove();
+  figure.parentNode?.querySelector(".undrawn")?.remove();
 }
 
-addEventListener("load", () => document.querySelectorAll(".key-image").forEach(show));
+addEventListener("load", () => figuresIn(document).forEach(show));

@@ -3,11 +3,15 @@
 import { suggestedWindows } from "./attributes.js";
 import { fullWindow, render } from "./drawing.js";
 import { keyOf } from "./frames.js";
-import { drawKeyImage, showAbsent, viewOf } from "./key_image.js";
+import { drawKeyImage, figuresIn, showAbsent, viewOf } from "./key_image.js";
+
+/** @import { Frames } from "./frames.js" */
+/** @import { Figure, KeyView } from "./key_image.js" */
 
 const ELEMENTS = ["article", "h2", "p", "bdi", "figure", "figcaption", "div"];
 const ATTRIBUTES = ["class", "dir", "role", "aria-label", "data-series", "data-image", "data-frame", "data-view", "data-absent"];
 
+/** @type {Promise<Event> | null} */
 let styled = null;
 
 /** Load the style sheet of reports, once. */
@@ -18,21 +22,32 @@ export function loadStyle() {
   }));
 }
 
+/**
+ * @param {Node} node
+ * @returns {HTMLElement | string}
+ */
 function inertCopy(node) {
-  if (!ELEMENTS.includes(node.localName)) return node.textContent;
+  if (!(node instanceof Element) || !ELEMENTS.includes(node.localName)) return node.textContent ?? "";
   const copy = document.createElement(node.localName);
   for (const { name, value } of node.attributes) if (ATTRIBUTES.includes(name)) copy.setAttribute(name, value);
   copy.append(...[...node.childNodes].map(inertCopy));
   return copy;
 }
 
-/** The nodes of a report. A link's HTML is another clinic's, which must not put forms or links on this site. */
+/**
+ * The nodes of a report. A link's HTML is another clinic's, which must not put forms or links on this site.
+ * @param {string} html
+ */
 export const parseReport = (html) => [...new DOMParser().parseFromString(html, "text/html").body.childNodes].map(inertCopy);
 
-/** The frame as `Frames` has loaded it, or with its `error`. */
+/**
+ * The frame as `Frames` has loaded it, or with its `error`.
+ * @param {Frames} frames
+ * @param {{instance: {study: string, series: string, uid: string}, number: number, isSingle: boolean}} frame
+ */
 function load(frames, frame) {
   return frames.get(frame) ?? new Promise((resolve) => {
-    const stop = frames.onLoaded((key, loaded) => {
+    const stop = frames.onLoaded((/** @type {string} */ key, /** @type {object} */ loaded) => {
       if (key !== keyOf(frame)) return;
       stop();
       resolve(loaded);
@@ -41,8 +56,15 @@ function load(frames, frame) {
   });
 }
 
-/** Draw the key images in an element. With `showImage`, their captions are buttons that call it with UID, frame and view. */
+/**
+ * Draw the key images in an element. With `showImage`, their captions are buttons that call it with UID, frame and view.
+ * @param {Element} place
+ * @param {string} study
+ * @param {Frames} frames
+ * @param {(uid: string, frame: number, view: KeyView | null) => void} [showImage]
+ */
 export function showKeyImages(place, study, frames, showImage) {
+  /** @param {Figure} figure */
   const show = async (figure) => {
     const { series, image: uid, frame, view } = figure.dataset;
     if (showImage) {
@@ -56,5 +78,5 @@ export function showKeyImages(place, study, frames, showImage) {
     const window = chosen ?? suggestedWindows(loaded.document)[0] ?? fullWindow(loaded.pixels, loaded.look.modality);
     drawKeyImage(figure, render(loaded, { window, inverted }, new OffscreenCanvas(1, 1)), loaded.document);
   };
-  return Promise.all([...place.querySelectorAll(".key-image")].map((figure) => show(figure).catch(() => showAbsent(figure))));
+  return Promise.all(figuresIn(place).map((figure) => show(figure).catch(() => showAbsent(figure))));
 }
