@@ -201,7 +201,7 @@ def _named(name: str, inside: Attribute | Element | None) -> Attribute | Element
     near = [by_name[n].keyword for n in get_close_matches(name.lower(), by_name, n=3, cutoff=0.6)]
     where = f" inside {inside.keyword}" if inside else ""
     mend = f"Did you mean {' or '.join(near)}?" if near else EXAMPLES
-    raise LocalFault(f"Nothing can be asked for under {name!r}{where}.", mend)
+    raise LocalFault(f"Unknown search key {name!r}{where}.", mend)
 
 
 def _values(known: Attribute | Element, text: str) -> Value:

@@ -80,7 +80,7 @@ def test_arguments_are_parsed_to_keys(words: list[str], keys: object) -> None:
         ("StudyDate=20241231-20240101", "StudyDate ends before it begins", "earlier value first"),
         ("StudyTime=1200-0800", "StudyTime ends before it begins", "earlier value first"),
         ("PatientSex=female", "not a DICOM value for sex", "Write M, F or O"),
-        ("Meier", "under 'Meier'", "PatientName=Meier"),
+        ("Meier", "Unknown search key 'Meier'", "PatientName=Meier"),
         ("StudyInstanceUID=1.2.*", "not a UID", "no wild cards"),
         ("StudyInstanceUID=Meier", "not a UID", "meshpacs find"),
         ("PatientAge=34", "not an age", "034Y"),

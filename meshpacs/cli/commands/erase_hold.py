@@ -98,8 +98,13 @@ def erase(
 
     Exits with 1 if something is left to do for some clinic.
     """
-    if list_all + stop + approve + keep + (reason is not None) != 1 or not (study_uid or list_all):
-        raise click.UsageError("Give a study and --reason, --stop, --approve or --keep; or --list.")
+    actions = [reason is not None, stop, approve, keep, list_all].count(True)
+    if actions > 1:
+        raise click.UsageError("Use only one of --reason, --stop, --approve, --keep and --list.")
+    if not (study_uid or list_all):
+        raise click.UsageError("Give a Study Instance UID, or use --list.")
+    if not actions:
+        raise click.UsageError("Add --reason to erase this study.")
     if (series or instance) and reason is None:
         raise click.UsageError("--series and --instance need --reason. --stop takes an id.")
     client = Client(home)

@@ -562,5 +562,8 @@ def see_example(key: str) -> str:
     setting = next(each for each in SETTINGS.values() if each.key == key)
     table = f"[{setting.table}] " if setting.table else ""
     return phrase(
-        "See `{table}{name} = {example}`.", table=table, name=setting.name, example=setting.example
+        "Example: `{table}{name} = {example}`.",
+        table=table,
+        name=setting.name,
+        example=setting.example,
     )

@@ -9,6 +9,7 @@ from typing import Any
 
 from meshpacs.common.disk import disk_faults, locked, write_durably
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Frozen
 from meshpacs.common.text_files import parse_toml, read_text
 from meshpacs.node.core import config_file
@@ -129,9 +130,10 @@ def typed_value(key: str, text: str, members: Iterable[str] = ()) -> Value:
             return {"true": True, "false": False}[text.lower()]
         return int(text)
     except (KeyError, ValueError):
-        raise LocalFault("{key} cannot be {text!r}.", see_example(key)).format(
-            key=key, text=text
-        ) from None
+        remedy = see_example(key)
+        if type(default) is int:
+            remedy = phrase("Use a whole number, such as {number}.", number=SETTINGS[field].example)
+        raise LocalFault("{key} cannot be {text!r}.", remedy).format(key=key, text=text) from None
 
 
 def _with_values(text: str, values: Mapping[str, Value], file: str) -> str:

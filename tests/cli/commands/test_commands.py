@@ -672,6 +672,13 @@ def test_delete_shows_other_copies_and_asks_for_confirmation(node: Served) -> No
     assert len([what for what in node.mesh.asked if what[0] == "delete"]) == 4  # type: ignore[index]
 
 
+def test_erase_asks_only_for_the_argument_that_is_missing(node: Served) -> None:
+    assert "Add --reason" in str(node.run("erase", "1.2.3").exception)
+    assert "Give a Study Instance UID" in str(node.run("erase", "--stop").exception)
+    assert "only one of" in str(node.run("erase", "1.2.3", "--stop", "--keep").exception)
+    assert not node.mesh.asked
+
+
 def test_erase_says_what_happens_and_asks_for_confirmation(node: Served) -> None:
     declined = node.run("erase", "1.2.3", "--reason", "faulty", answer="n\n")
     assert declined.exception is not None

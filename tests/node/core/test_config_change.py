@@ -83,6 +83,19 @@ def test_an_invalid_change_writes_nothing(file, values, error):
     assert pending_changes(file.parent) == ()
 
 
+@pytest.mark.parametrize(
+    ("key", "remedy"),
+    [
+        ("copies.least", "Use a whole number, such as 2."),
+        ("copies.moves", "Example: `[copies] moves = "),
+    ],
+)
+def test_a_value_of_the_wrong_type_gets_an_example(key, remedy):
+    with pytest.raises(LocalFault) as refused:
+        typed_value(key, "two")
+    assert refused.value.mend.startswith(remedy)
+
+
 def test_a_table_in_braces_is_left_to_the_administrator(file):
     file.write_text('name = "North"\nlog = { level = "info" }\n', encoding="utf-8")
     with pytest.raises(LocalFault, match="in braces"):
