@@ -163,6 +163,7 @@ def commit_of(clone: Path) -> str:
     if not (clone / "sim" / "meshpacs_sim").is_dir() or not (clone / ".git").exists():
         return ""
     command = ["git", "-C", str(clone), "describe", "--always", "--abbrev=40", "--dirty=+"]
+    command.append("--exclude=*")  # otherwise a release's tag would replace the commit
     try:
         done = subprocess.run(  # noqa: S603 - git from the PATH, with fixed arguments
             command, capture_output=True, text=True, timeout=GIT_TIMEOUT_S, check=False
