@@ -12,8 +12,9 @@ from tempfile import TemporaryDirectory
 from platformdirs import user_cache_path
 
 from testbed.nodes import NodeProcess, NotHere, local_addresses
+from tests.releases import COMMITS
 
-RELEASE = "c5f31cd"
+RELEASE = COMMITS["0.1.0"]
 """The commit of release 0.1.0. Its nodes know neither copies nor erasures."""
 
 PROJECT = Path(__file__).parents[2]

@@ -31,10 +31,9 @@ from tests.canary.patients import (
     plant,
 )
 from tests.features.forwarding.receivers import storage_scp, webhook
+from tests.releases import PREVIOUS_RELEASE
 
 pytestmark = [pytest.mark.slow, pytest.mark.live, pytest.mark.timeout(900)]
-
-PREVIOUS_RELEASE = "da4731d3"
 
 FORBIDDEN = {
     "North": (ERASED, MERGED, CORRECTED, BLOCKED),
