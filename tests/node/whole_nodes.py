@@ -1,7 +1,7 @@
 """Whole nodes in one trio test: real homes, real archives, real sockets on loopback."""
 
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -27,8 +27,8 @@ from meshpacs.node.startup import open_node
 from meshpacs.query.merge import QueryResult
 from meshpacs.query.query import Query
 from testbed.nodes import free_ports
+from tests.campaigns.lifecycle.hosts import Host, Simulation, on
 from tests.mesh.fetching.fetch_nodes import instance
-from tests.repeatable import RepeatableFailures
 
 ANY_PORT = ("127.0.0.1:0",)
 ALL_STUDIES = Query(Level.STUDY)
@@ -77,7 +77,6 @@ class LocalNode:
 
     async def start(self) -> NodeService:
         self.closed = trio.Event()
-        RepeatableFailures.has_started_node = True
         node: NodeService = await self.nursery.start(self._run)
         self.running = node
         # After a restart it has the same address, as real nodes have.
@@ -130,11 +129,19 @@ class LocalNode:
 
 
 @asynccontextmanager
-async def local_mesh(folder: Path) -> AsyncIterator["LocalMesh"]:
-    """A mesh whose nodes all end with the context."""
-    async with trio.open_nursery() as nursery:
-        yield LocalMesh(folder, nursery)
-        nursery.cancel_scope.cancel()
+async def local_mesh(folder: Path, *, simulated: bool = False) -> AsyncIterator["LocalMesh"]:
+    """A mesh whose nodes all end with the context.
+
+    If it is `simulated`, the clock jumps whenever all tasks wait. It then has no threads, which
+    hides their races, and only trio's TCP clients in this process can reach it.
+    """
+    with ExitStack() as stack:
+        if simulated:
+            stack.enter_context(Simulation(1).installed())
+            stack.enter_context(on(Host()))
+        async with trio.open_nursery() as nursery:
+            yield LocalMesh(folder, nursery)
+            nursery.cancel_scope.cancel()
 
 
 @dataclass
@@ -179,6 +186,8 @@ async def wait_for_state(node: LocalNode, name: str, state: PeerState) -> PeerVi
             for peer in await node.service.status.peers():
                 if peer.name == name and peer.state is state:
                     return peer
+            if isinstance(trio.lowlevel.current_clock(), trio.testing.MockClock):
+                await trio.sleep(0.05)  # its time may stand still during the wait below
             with trio.move_on_after(0.1):  # some nodes always have something to do
                 await trio.testing.wait_all_tasks_blocked(0.01)
 

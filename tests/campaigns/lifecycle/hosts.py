@@ -17,6 +17,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from contextvars import ContextVar, copy_context
 from dataclasses import dataclass
 from functools import partial
+from itertools import count
 from pathlib import Path
 from queue import SimpleQueue
 from typing import Any, TypeVar
@@ -106,10 +107,28 @@ class Simulation(trio.abc.Instrument):
         self._clock = trio.testing.MockClock(autojump_threshold=0)
         self._start_s = EPOCH_S + start_s
         self._ports: dict[int, _Listener] = {}
+        self._free_ports = count(61_000)
         self._connections: list[tuple[Host, Host, trio.socket.SocketType]] = []
 
     def run(self, main: Callable[[], Awaitable[T]]) -> T:
-        """Run `main` with this clock and network in place of the system's."""
+        """Run `main` in an event loop of its own, in which every study gets a result."""
+
+        async def simulated() -> T:
+            with self.installed():
+                return await main()
+
+        with (
+            patch("meshpacs.features.practice_software.results.watcher.RECENT_S", EPOCH_S),
+            patch("meshpacs.features.practice_software.results.filing.RECENT_S", EPOCH_S),
+        ):
+            return trio.run(simulated)
+
+    @contextmanager
+    def installed(self) -> Iterator[None]:
+        """Replace the clock and the network of the running event loop.
+
+        The clock begins at 0, so do not set a deadline around this context.
+        """
         replacements = {
             "time.time_ns": self.wall_ns,
             "time.time": lambda: self.wall_ns() / 1e9,
@@ -130,17 +149,18 @@ class Simulation(trio.abc.Instrument):
             "meshpacs.archive.s3.threads.S3Threads.submit": lambda pool, job, **_: _submit(
                 pool, job
             ),
-            # Every study gets a result.
-            "meshpacs.features.practice_software.results.watcher.RECENT_S": EPOCH_S,
-            "meshpacs.features.practice_software.results.filing.RECENT_S": EPOCH_S,
             # As trio's own plug-in for Hypothesis does.
             "trio._core._run._ALLOW_DETERMINISTIC_SCHEDULING": True,
             "trio._core._run._r": self._random,
+            "trio._core._run.GLOBAL_RUN_CONTEXT.runner.clock": self._clock,
+            "trio._core._run.GLOBAL_RUN_CONTEXT.runner.clock_autojump_threshold": 0,
         }
         with ExitStack() as stack:
             for name, replacement in replacements.items():
                 stack.enter_context(patch(name, replacement))
-            return trio.run(main, clock=self._clock, instruments=[self])
+            trio.lowlevel.add_instrument(self)
+            stack.callback(trio.lowlevel.remove_instrument, self)
+            yield
 
     # ------------------------------------------------------------ time
 
@@ -203,7 +223,7 @@ class Simulation(trio.abc.Instrument):
     # ------------------------------------------------------------ network
 
     async def _listen(self, port: int, **_: object) -> list[_Listener]:
-        return [_Listener(self._ports, port)]
+        return [_Listener(self._ports, port or next(self._free_ports))]
 
     async def _connect(self, _address: str, port: int, **_: object) -> trio.SocketStream:
         await trio.lowlevel.checkpoint()

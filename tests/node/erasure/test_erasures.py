@@ -406,7 +406,7 @@ async def test_a_jump_of_the_clock_deletes_nothing(tmp_path, monkeypatch):
 
 @pytest.mark.expensive
 async def test_a_node_that_has_lost_its_notes_does_not_show_erased_studies(tmp_path):
-    async with local_mesh(tmp_path) as mesh:
+    async with local_mesh(tmp_path, simulated=True) as mesh:
         nord = await mesh.founder()
         sued = await mesh.member("Sued", nord)
         await nord.take_in(tmp_path / "in", FILES)

@@ -109,7 +109,7 @@ async def test_a_new_member_gets_an_address_that_was_not_yet_published(tmp_path,
 
 @pytest.mark.expensive
 async def test_a_node_with_new_keys_is_the_same_member_and_the_old_keys_are_refused(tmp_path):
-    async with local_mesh(tmp_path) as mesh:
+    async with local_mesh(tmp_path, simulated=True) as mesh:
         north = await mesh.founder()
         south = await mesh.member("Sued", north)
         await south.take_in(tmp_path / "files", {"a.dcm": study(1)})
