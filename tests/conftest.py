@@ -26,6 +26,7 @@ from tests.costs import CostReport, start_with_costly_files
 from tests.fork_server import close_servers, fork_or_execute
 from tests.repeatable import RepeatableFailures
 from tests.skips import SkippedTests
+from tests.stall_free_clock import StallFreeClock
 
 # How quick a machine is says nothing about a rule: no test may fail because another program took
 # the processor while its examples were drawn.
@@ -45,7 +46,7 @@ def pytest_addoption(parser):
         "--list-repeatable",
         type=Path,
         metavar="FILE",
-        help="list the failed tests in this file if each of them ran nodes in real time",
+        help="list the failed tests in this file if each of them has the marker `live`",
     )
     parser.addoption(
         "--list-skips",
@@ -200,8 +201,10 @@ def s3_store(tmp_path_factory):
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_protocol(item):
-    """Fork the nodes and workers of a test and its fixtures, unless a marker forbids it."""
+    """Give a test and its fixtures forked processes and a clock, unless a marker forbids it."""
     with pytest.MonkeyPatch.context() as patch:
+        if item.get_closest_marker("live") is None:
+            patch.setattr(trio._core._run, "SystemClock", StallFreeClock)
         if sys.platform == "linux" and item.get_closest_marker("no_fork") is None:
             patch.setattr(subprocess.Popen, "_execute_child", fork_or_execute)
         return (yield)

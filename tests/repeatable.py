@@ -6,27 +6,20 @@ import pytest
 
 
 class RepeatableFailures:
-    """A pytest plug-in that lists the failed tests, if each of them ran nodes in real time.
+    """A pytest plug-in that lists the failed tests, if each of them has the marker `live`.
 
-    Such nodes can miss a deadline of the protocol while the machine is busy. They are the processes
-    of a test with the marker `live`, and the whole nodes of `local_mesh`.
+    Real processes can miss a deadline while the host is busy. Nodes in the test's own process have
+    a `StallFreeClock`, so a second try would only hide a race.
     """
-
-    has_started_node = False
-    """Whether the running test has started a whole node in its own process."""
 
     def __init__(self, file: Path) -> None:
         self._file = file
         self._failed: list[pytest.TestReport | pytest.CollectReport] = []
 
-    def pytest_runtest_logstart(self) -> None:
-        RepeatableFailures.has_started_node = False
-
     @pytest.hookimpl(wrapper=True)
     def pytest_runtest_makereport(self, item: pytest.Item):
         report = yield
-        is_marked = item.get_closest_marker("live") is not None
-        report.live = is_marked or self.has_started_node  # xdist passes it on
+        report.live = item.get_closest_marker("live") is not None  # xdist passes it on
         return report
 
     def pytest_runtest_logreport(self, report: pytest.TestReport | pytest.CollectReport) -> None:

@@ -1,4 +1,4 @@
-"""Only tests with real nodes get a second chance."""
+"""Only tests with the marker `live` get a second chance."""
 
 import os
 import subprocess
@@ -31,12 +31,11 @@ def test_with_node(tmp_path):
         ("", "test_live.py::test_fails\n"),
         ("def test_fails(): assert False", None),
         ("raise ImportError", None),
-        (WITH_NODE, "test_live.py::test_fails\ntest_other.py::test_with_node\n"),
-        (WITH_NODE + "def test_fails(): assert False", None),
+        (WITH_NODE, None),
     ],
-    ids=["alone", "ordinary failure", "broken file", "whole node", "failure after a whole node"],
+    ids=["alone", "ordinary failure", "broken file", "whole node"],
 )
-def test_a_failure_is_repeatable_only_if_all_failed_tests_ran_nodes(tmp_path, other, listed):
+def test_a_failure_is_repeatable_only_if_all_failed_tests_are_live(tmp_path, other, listed):
     (tmp_path / "test_live.py").write_text(LIVE)
     (tmp_path / "test_other.py").write_text(other)
     plugins = ["-p", "xdist.plugin", "-p", "tests.conftest"]

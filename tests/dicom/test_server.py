@@ -328,7 +328,6 @@ async def test_a_protocol_error_aborts_only_its_own_association(
 async def test_a_silent_peer_is_disconnected_in_every_state(
     mock_clock: trio.testing.MockClock,
 ) -> None:
-    mock_clock.rate = 300  # ARTIM's 30 s in a tenth of a second
     async with running_server(FakeNodeService()) as server:
         for data in (
             b"",
@@ -336,9 +335,12 @@ async def test_a_silent_peer_is_disconnected_in_every_state(
             encode(REQUEST),
             encode(REQUEST) + data_pdu_header(1, command=True, last=False, size=4) + b"abcd",
         ):
+            mock_clock.rate = 0
             async with server.socket() as stream:
                 if data:
                     await stream.send_all(data)
+                await trio.testing.wait_all_tasks_blocked()  # closing with unread data is a reset
+                mock_clock.rate = 300  # ARTIM's 30 s in a tenth of a second
                 with trio.fail_after(3000):
                     while await stream.receive_some():
                         pass

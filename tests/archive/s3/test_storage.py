@@ -21,7 +21,7 @@ from testbed.seaweedfs import ACCESS_KEY, BUCKET, SECRET_KEY
 from tests.archive.versions.test_split_studies import as_of_earlier_release, never_split
 from tests.dataset.small_files import blobs, dataset, instance, store, take
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(240)]
+pytestmark = [pytest.mark.slow, pytest.mark.live, pytest.mark.timeout(240)]
 
 STUDY, ALL = "1.2.3.1", 1 << 50
 

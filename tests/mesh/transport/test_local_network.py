@@ -94,6 +94,7 @@ def hosts_in(message):
 
 
 @pytest.mark.slow
+@pytest.mark.live
 @pytest.mark.no_fork
 def test_a_node_of_the_same_mesh_is_found_until_it_stops(networks):
     with running("middle", "10.0.1.1", mesh="other", node="other") as other:
@@ -107,6 +108,7 @@ def test_a_node_of_the_same_mesh_is_found_until_it_stops(networks):
 
 
 @pytest.mark.slow
+@pytest.mark.live
 @pytest.mark.no_fork
 def test_a_node_probes_and_tells_each_local_network_only_its_address_there(networks):
     with (

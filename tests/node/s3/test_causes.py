@@ -18,7 +18,7 @@ from tests.node.s3.test_service import LOGIN, connect, exported, mesh, problems,
 from tests.node.whole_nodes import study
 from tests.waiting import HANG_S
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(240)]
+pytestmark = [pytest.mark.slow, pytest.mark.live, pytest.mark.timeout(240)]
 
 __all__ = ["mesh"]
 

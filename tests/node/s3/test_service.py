@@ -26,7 +26,7 @@ from tests.node.replication.test_replicator import COPYING, instances
 from tests.node.whole_nodes import local_mesh, study, uids
 from tests.waiting import HANG_S, until
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(240)]
+pytestmark = [pytest.mark.slow, pytest.mark.live, pytest.mark.timeout(240)]
 
 LOGIN = ACCESS_KEY, SECRET_KEY
 

@@ -11,7 +11,7 @@ from meshpacs.web.server import serve_http
 from tests.features.research.collections.lab import research
 from tests.web.page.browser import PASSWORD, Browser
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(180)]
+pytestmark = [pytest.mark.slow, pytest.mark.live, pytest.mark.timeout(180)]
 
 
 @pytest.fixture

@@ -4,7 +4,7 @@ from importlib.resources import files
 
 import pytest
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.live]
 
 A4_PX = 718
 
