@@ -72,7 +72,7 @@ class SenderSigns(Frozen, kw_only=True):
 
 
 def sender_of(signs: SenderSigns) -> Sender:
-    """The kind of a sender that is not shared. docs/connect-modalities.md lists these rules."""
+    """The kind of a sender that is not shared. docs/dicom.md lists these rules."""
     if signs.has_got_study:
         return Sender.WORKSTATION
     if signs.is_ae and signs.is_restricted and not signs.sends_image:
@@ -115,7 +115,7 @@ class Arrival(Frozen, kw_only=True):
 
 
 def attribute(arrival: Arrival) -> Attribution:
-    """Whose instance it is. The table in docs/connect-modalities.md has the same order."""
+    """Whose instance it is. The table in docs/dicom.md has the same order."""
     if arrival.is_own_study:
         return Attribution.OWN
     is_from_modality = arrival.sender in (Sender.MODALITY, Sender.LIKELY_MODALITY)
