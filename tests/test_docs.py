@@ -6,8 +6,10 @@ from pathlib import Path
 
 import click
 import pytest
+from markdown import markdown
 
 import update_references
+from manual.hooks import CommonMark, anchor_of
 from meshpacs.cli.main import meshpacs
 from meshpacs.cli.options import CommandWithOthers
 from meshpacs.mesh.protocol.messages import MESSAGES
@@ -34,7 +36,7 @@ def links_of(page: Path) -> list[tuple[Path, str]]:
 def anchors_of(page: Path) -> set[str]:
     """The anchors that GitHub makes of the headings, and those that are written as HTML."""
     headings = re.findall(r"^#+ (.+)$", prose_of(page), re.MULTILINE)
-    made = {re.sub(r"[^\w -]", "", each.lower()).replace(" ", "-") for each in headings}
+    made = set(map(anchor_of, headings))
     return made | set(re.findall(r'<a id="(.*?)">', prose_of(page)))
 
 
@@ -59,6 +61,19 @@ def test_links_lead_to_existing_files_and_headings(page: Path) -> None:
     for file, anchor in links_of(page):
         assert file.exists()
         assert not anchor or anchor in anchors_of(file), f"{file.name}#{anchor}"
+
+
+@pytest.mark.parametrize(
+    ("text", "html"),
+    [
+        ("To do:\n- a", "<p>To do:</p><ul><li>a</li></ul>"),
+        ("- a\n  - b", "<li>a<ul><li>b</li></ul></li>"),
+        ("1. a\n\n       b *c*", "<li><p>a</p><pre><code>b *c*</code></pre></li>"),
+        ("| a |\n|---|\n| `b\\|c` |", "<td><code>b|c</code></td>"),
+    ],
+)
+def test_the_site_reads_markdown_as_a_git_host_does(text: str, html: str) -> None:
+    assert html in markdown(text, extensions=["fenced_code", CommonMark()]).replace("\n", "")
 
 
 def test_the_index_links_to_every_page() -> None:
