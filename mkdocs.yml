@@ -13,7 +13,7 @@ theme:
 plugins:
   - search:
       min_search_length: 2  # AE, S3
-      separator: '[\s.=-]+'  # finds space_gib in copies.space_gib=200
+      separator: '[\s=-]+'  # finds health.share in health.share=founders
 
 markdown_extensions:
   - toc:
