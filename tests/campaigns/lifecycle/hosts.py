@@ -112,16 +112,12 @@ class Simulation(trio.abc.Instrument):
 
     def run(self, main: Callable[[], Awaitable[T]]) -> T:
         """Run `main` in an event loop of its own, in which every study gets a result."""
-
-        async def simulated() -> T:
-            with self.installed():
-                return await main()
-
         with (
+            self._in_place_of_system(),
             patch("meshpacs.features.practice_software.results.watcher.RECENT_S", EPOCH_S),
             patch("meshpacs.features.practice_software.results.filing.RECENT_S", EPOCH_S),
         ):
-            return trio.run(simulated)
+            return trio.run(main, clock=self._clock, instruments=[self])
 
     @contextmanager
     def installed(self) -> Iterator[None]:
@@ -129,6 +125,19 @@ class Simulation(trio.abc.Instrument):
 
         The clock begins at 0, so do not set a deadline around this context.
         """
+        runner = trio._core._run.GLOBAL_RUN_CONTEXT.runner
+        with (
+            self._in_place_of_system(),
+            patch.multiple(runner, clock=self._clock, clock_autojump_threshold=0),
+        ):
+            trio.lowlevel.add_instrument(self)
+            try:
+                yield
+            finally:
+                trio.lowlevel.remove_instrument(self)
+
+    @contextmanager
+    def _in_place_of_system(self) -> Iterator[None]:
         replacements = {
             "time.time_ns": self.wall_ns,
             "time.time": lambda: self.wall_ns() / 1e9,
@@ -152,14 +161,10 @@ class Simulation(trio.abc.Instrument):
             # As trio's own plug-in for Hypothesis does.
             "trio._core._run._ALLOW_DETERMINISTIC_SCHEDULING": True,
             "trio._core._run._r": self._random,
-            "trio._core._run.GLOBAL_RUN_CONTEXT.runner.clock": self._clock,
-            "trio._core._run.GLOBAL_RUN_CONTEXT.runner.clock_autojump_threshold": 0,
         }
         with ExitStack() as stack:
             for name, replacement in replacements.items():
                 stack.enter_context(patch(name, replacement))
-            trio.lowlevel.add_instrument(self)
-            stack.callback(trio.lowlevel.remove_instrument, self)
             yield
 
     # ------------------------------------------------------------ time
