@@ -25,7 +25,8 @@ class StallFreeClock(trio.abc.Clock):
     """Real time, less the time for which this process wanted to run and could not.
 
     Threads and sockets stay real, so races still show. A stall is known only afterwards; the clock
-    then stands still until it has made up for it.
+    then stands still until it has made up for it. Unix time goes on, so a test that compares the
+    two needs `local_mesh(simulated=True)`.
     """
 
     def __init__(self) -> None:

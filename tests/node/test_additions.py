@@ -31,6 +31,7 @@ from meshpacs.node.patients.person import patient_in
 from meshpacs.node.worklist.entry_files import write_entry
 from meshpacs.node.worklist.mpps_status import Order, PerformedStep
 from meshpacs.query.query import Query
+from tests.campaigns.lifecycle.hosts import with_threads
 from tests.mesh.fetching.fetch_nodes import CT, STUDY, instance
 from tests.node.erasure.test_erasure_plan import hidden
 from tests.node.erasure.test_erasures import held, pass_a_week
@@ -232,11 +233,12 @@ async def test_both_clinics_hear_of_own_images_in_a_withdrawn_study(tmp_path, wi
         receipts = (notes.receipt(each, south.context.node) for each in withdrawals)
         return any(each and each.note.reason == "own-part" for each in receipts)
 
-    async with local_mesh(tmp_path) as mesh:
+    async with local_mesh(tmp_path, simulated=True) as mesh:
         north, south = await two_clinics(mesh, with_copy=with_copy)
         await (erase(north) if is_erased else north.service.restrictions.restrict("7"))
         await until(lambda: not held(south))
-        await store(south, "CT2", instance(1, series="6"))
+        with with_threads():
+            await store(south, "CT2", instance(1, series="6"))
         await until(is_reported)
         assert (await levels(north), await levels(south)) == ([Health.FINE], [Health.DEGRADED])
         for node in north, south:

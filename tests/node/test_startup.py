@@ -121,7 +121,7 @@ async def test_a_clinic_can_join_through_a_member_while_the_founder_is_off(tmp_p
 
 
 async def test_a_query_reports_when_a_stopped_clinic_was_last_heard(tmp_path):
-    async with local_mesh(tmp_path) as mesh:
+    async with local_mesh(tmp_path, simulated=True) as mesh:
         nord = await mesh.founder()
         sued = await mesh.member("Sued", nord)
         assert (await nord.find()).complete

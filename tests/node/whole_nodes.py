@@ -1,5 +1,6 @@
 """Whole nodes in one trio test: real homes, real archives, real sockets on loopback."""
 
+import os
 from collections.abc import AsyncIterator
 from contextlib import ExitStack, asynccontextmanager
 from dataclasses import dataclass, field
@@ -133,11 +134,12 @@ async def local_mesh(folder: Path, *, simulated: bool = False) -> AsyncIterator[
     """A mesh whose nodes all end with the context.
 
     If it is `simulated`, the clock jumps whenever all tasks wait. It then has no threads, which
-    hides their races, and only trio's TCP clients in this process can reach it.
+    hides their races, and only trio's TCP clients in this process can reach it. Work that calls
+    the event loop, as receiving an addition does, needs `hosts.with_threads`.
     """
     with ExitStack() as stack:
         if simulated:
-            stack.enter_context(Simulation(1).installed())
+            stack.enter_context(Simulation(int(os.environ.get("SCHEDULE", "0"))).installed())
             stack.enter_context(on(Host()))
         async with trio.open_nursery() as nursery:
             yield LocalMesh(folder, nursery)

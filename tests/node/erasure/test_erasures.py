@@ -139,7 +139,7 @@ async def test_what_came_in_elsewhere_stays_after_the_index_was_lost(tmp_path):
 async def test_a_copy_with_unknown_owners_is_hidden_and_kept_until_they_are_known(
     tmp_path, monkeypatch
 ):
-    async with local_mesh(tmp_path) as mesh:
+    async with local_mesh(tmp_path, simulated=True) as mesh:
         nord = await mesh.founder()
         sued = await mesh.member("Sued", nord)
         west = await mesh.member("West", nord)
@@ -273,7 +273,7 @@ async def test_a_backup_from_before_the_erasure_does_not_bring_the_study_back(
 @pytest.mark.expensive
 async def test_too_many_erasures_wait_until_a_founder_approves_them(tmp_path, monkeypatch):
     monkeypatch.setattr("meshpacs.mesh.signed_notes.study_notes.ERASURES_AN_HOUR", 1)
-    async with local_mesh(tmp_path) as mesh:
+    async with local_mesh(tmp_path, simulated=True) as mesh:
         nord = await mesh.founder()
         sued = await mesh.member("Sued", nord)
         await sued.take_in(tmp_path / "in", FILES | {"8": study(8)})
@@ -329,7 +329,7 @@ async def test_a_corrected_study_is_copied_to_other_clinics(tmp_path):
 
 @pytest.mark.expensive
 async def test_a_promise_of_who_has_not_heard_of_the_erasure_does_not_count(tmp_path):
-    async with local_mesh(tmp_path) as mesh:
+    async with local_mesh(tmp_path, simulated=True) as mesh:
         nord = await mesh.founder(**COPYING)
         sued = await mesh.member("Sued", nord, **COPYING)
         await nord.take_in(tmp_path / "in", FILES)

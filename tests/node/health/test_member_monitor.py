@@ -19,7 +19,7 @@ pytestmark = pytest.mark.expensive
 @pytest.fixture
 async def chain(tmp_path):
     """A - B - C - D, which have all checked each other."""
-    async with local_mesh(tmp_path) as mesh:
+    async with local_mesh(tmp_path, simulated=True) as mesh:
         nodes = [await mesh.founder("A")]
         nodes += [await mesh.member(name, nodes[0]) for name in "BCD"]
         ids = [node.context.node for node in nodes]
@@ -54,10 +54,11 @@ async def test_a_member_is_missed_that_fails_together_with_all_its_neighbours(ch
 
 
 async def test_a_full_disk_and_its_end_are_known_far_away(chain):
-    a, _, _, d = chain
+    *others, d = chain
     for state, verdict in ((DiskState.FULL, Verdict.DISK_FULL), (DiskState.FINE, Verdict.ONLINE)):
         d.service.monitor._disk = type("Disk", (), {"state": state})
-        await has_verdict(a, "D", verdict)
+        for node in others:  # one that has missed the fault would not pass on its end
+            await has_verdict(node, "D", verdict)
 
 
 async def test_searches_that_do_not_finish_are_known_to_a_node_that_has_not_searched(chain):

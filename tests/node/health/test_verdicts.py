@@ -89,6 +89,7 @@ async def _cause(verdict, nord, sued, patch, released):
             await cut_power(sued)
         case Verdict.HUNG | Verdict.DISK_FULL | Verdict.DISK_FAILED:
             patch.setattr(Archive, "check_disk", check_disk)
+            patch.setattr("meshpacs.archive.disk_monitor.STUCK_S", 1)
             await sued.service._disk_monitor.check()
         case Verdict.WRONG_CLOCK:
             patch.setattr(clock, "_wall", lambda: nord.context.clock.wall() + 600 * SECOND)
