@@ -23,7 +23,7 @@ from anycorn.worker_context import WorkerContext
 from starlette.datastructures import Headers
 from starlette.requests import Request
 from starlette.responses import JSONResponse, RedirectResponse, Response
-from starlette.types import ASGIApp, Receive, Scope, Send
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from meshpacs.common import connection_limits
 from meshpacs.common.addresses import is_loopback, parse_address, write_address
@@ -38,7 +38,7 @@ from meshpacs.web.http_connection import (
 from meshpacs.web.http_requests import HttpRequests
 
 FINISH_S = 1.0
-"""Seconds that open requests may take once the node stops; the whole stop takes at most 5."""
+"""Seconds that open requests may take once the node stops."""
 
 WEBSOCKET_BYTES = 128 * 1024
 """Longest message of a WebSocket. Browsers that open links send up to 80 KiB."""
@@ -148,6 +148,7 @@ class _Server:
             sock = socket.socket(fileno=stream.socket.detach())
             with self._connection(sock, caller.scope) as connection:
                 if app := await self._begin(sock, connection):
+                    app = partial(_finish_downloads, app, caller.scope)
                     if self._stop_requests is not None:
                         app = partial(self._note_stop, app, connection, self._stop_requests.path)
                     state = ConnectionState({ON_TOKEN: partial(self._token_received, caller)})
@@ -233,6 +234,33 @@ class _Server:
     def _token_received(self, caller: connection_limits.LimitedConnection) -> None:
         self.callers.known(caller)
         caller.scope.deadline = float("inf")
+
+
+async def _finish_downloads(
+    app: ASGIApp, connection_scope: trio.CancelScope, scope: Scope, receive: Receive, send: Send
+) -> None:
+    """Run a request. The deadline for a connection's token waits for a successful response.
+
+    The viewers' scripts need no token, and take longer than that on a slow connection. The caller
+    remains unidentified, so newer ones displace it, and `send_s` ends a download that stalls.
+    """
+    if connection_scope.deadline == math.inf:
+        await app(scope, receive, send)
+        return
+    suspended_deadline: float | None = None
+
+    async def send_whole(message: Message) -> None:
+        nonlocal suspended_deadline
+        if message["type"] == "http.response.start" and message["status"] == 200:
+            suspended_deadline = connection_scope.deadline
+            connection_scope.deadline = math.inf
+        await send(message)
+
+    try:
+        await app(scope, receive, send_whole)
+    finally:
+        if suspended_deadline is not None:
+            connection_scope.deadline = suspended_deadline
 
 
 async def _if_for_this_host(app: ASGIApp, scope: Scope, receive: Receive, send: Send) -> None:

@@ -9,7 +9,7 @@ from functools import partial
 import pytest
 import trio
 import trio.testing
-from starlette.responses import FileResponse
+from starlette.responses import FileResponse, Response
 from starlette.types import Receive, Scope, Send
 from structlog.testing import capture_logs
 
@@ -95,6 +95,18 @@ async def test_a_slow_connection_without_the_token_is_closed(
         received, took = await answer_to_slow_request(address, first)
     assert received.startswith(answered)
     assert took <= ADMIN_TOKEN_TIMEOUT_S + 1
+
+
+async def test_a_slow_download_without_the_token_is_whole_and_then_closed(mock_clock, nursery):
+    script = bytes(20_000_000)
+    address = await nursery.start(serve_http, Response(script), "127.0.0.1:0", trio.Event())
+    async with await connect(address) as stream:
+        await stream.send_all(b"GET /viewer.js HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n")
+        received = bytearray(await stream.receive_some())
+        mock_clock.jump(2 * ADMIN_TOKEN_TIMEOUT_S)
+        async for part in stream:
+            received += part
+    assert len(received.partition(b"\r\n\r\n")[2]) == len(script)
 
 
 async def test_a_request_ends_if_its_body_arrives_too_slowly(
