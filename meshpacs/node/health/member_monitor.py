@@ -177,6 +177,8 @@ class MemberMonitor(Component):
         if condition is not record.condition:
             if condition is Condition.SILENT and record.condition not in (None, *ABSENT):
                 log.info("member_silent", peer=short(member.node))
+                if not record.was_dialled and self._witnesses(member.node, record):
+                    self._schedule(member.node, SOON_S)  # a firewall may refuse only this node
             if record.condition in ABSENT and condition not in ABSENT:
                 record.stopped_us = None
                 if record.fault or is_wrong_clock(record.offset_us):  # a restart may have fixed it
