@@ -43,6 +43,7 @@ TO_CHECK = """\
 Decisions made after {date} come back from the other clinics. If none is online, or there
 is none, check these after the start, and repeat what is missing:
   restricted patients       `meshpacs restrict --list`
+  opt-outs                  `meshpacs patient opt-out --list`
   erasures                  `meshpacs erase --list`
   legal holds               `meshpacs hold --list`
   corrections               `meshpacs conflicts`

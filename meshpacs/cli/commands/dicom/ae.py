@@ -108,7 +108,7 @@ def list_(home: Home) -> Output:
     shared = shared_by_others(home)
     yield from _answer(entries, home, shared=shared)
     if not entries:
-        yield "No AE is listed. Add one with `meshpacs dicom ae add TITLE HOST`."
+        yield "No AE is listed here. Add one with `meshpacs dicom ae add TITLE HOST`."
 
 
 def _answer(
