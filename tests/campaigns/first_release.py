@@ -1,9 +1,7 @@
 """Installs the first release, so that campaigns can run clinics that have not been updated."""
 
-import io
 import subprocess
 import sys
-import tarfile
 import venv
 from dataclasses import dataclass
 from pathlib import Path
@@ -12,12 +10,11 @@ from tempfile import TemporaryDirectory
 from platformdirs import user_cache_path
 
 from testbed.nodes import NodeProcess, NotHere, local_addresses
-from tests.releases import COMMITS
+from tests.releases import COMMITS, unpack
 
 RELEASE = COMMITS["0.1.0"]
 """The commit of release 0.1.0. Its nodes know neither copies nor erasures."""
 
-PROJECT = Path(__file__).parents[2]
 
 INTERPRETER = "Scripts/python.exe" if sys.platform == "win32" else "bin/python"
 """In the folder of a virtual environment."""
@@ -58,14 +55,8 @@ def install_release() -> Path:
     complete = folder / "complete"
     if complete.exists():
         return folder
-    packed = subprocess.run(
-        ["git", "archive", RELEASE], cwd=PROJECT, capture_output=True, check=False
-    )
-    if packed.returncode:
-        raise NotHere(f"It needs the repository's history with the commit {RELEASE}.")
     with TemporaryDirectory() as source:
-        with tarfile.open(fileobj=io.BytesIO(packed.stdout)) as files:
-            files.extractall(source, filter="data")
+        unpack(RELEASE, Path(source))
         venv.create(folder, clear=True, with_pip=True)
         constraints = str(Path(source) / "scripts" / "constraints.txt")
         python = str(folder / INTERPRETER)

@@ -18,7 +18,8 @@ from meshpacs.node.core.home import Home
 from testbed.nodes import NotHere, ending, up_all, wait_complete
 from tests.campaigns.acknowledged import Acknowledged, StudyFiles, write_study
 from tests.campaigns.campaign import Campaign, CampaignContext, Outcome, check_log
-from tests.campaigns.first_release import INTERPRETER, PROJECT, RELEASE, Clinic, install_release
+from tests.campaigns.first_release import INTERPRETER, RELEASE, Clinic, install_release
+from tests.releases import PROJECT
 
 NAMES = ("Alster", "Bille", "Dove", "Este", "Fuhle")
 

@@ -1,13 +1,11 @@
 """Two real nodes, used only through commands and the network, so that any release can run."""
 
 import http.client
-import io
 import json
 import shutil
 import socket
 import subprocess
 import sys
-import tarfile
 import threading
 import time
 from contextlib import closing, contextmanager, suppress
@@ -18,7 +16,8 @@ from urllib.parse import urlencode
 import pytest
 
 from meshpacs.node.core.home import Home
-from testbed.nodes import NodeProcess, ending, free_ports, wait_complete
+from testbed.nodes import NodeProcess, NotHere, ending, free_ports, wait_complete
+from tests.releases import unpack
 from tests.waiting import HANG_S
 
 PASSWORD = "plum kettle orbit window"
@@ -35,14 +34,10 @@ def wait_until(condition, limit_s=HANG_S):
 
 def unpack_release(commit, folder):
     """The folder with the package of a release. It runs with the present dependencies."""
-    project = Path(__file__).parents[2]
-    packed = subprocess.run(
-        ["git", "archive", commit, "meshpacs"], cwd=project, capture_output=True, check=False
-    )
-    if packed.returncode:
-        pytest.skip(f"It needs the repository's history with the commit {commit}.")
-    with tarfile.open(fileobj=io.BytesIO(packed.stdout)) as files:
-        files.extractall(folder / commit, filter="data")
+    try:
+        unpack(commit, folder / commit, "meshpacs")
+    except NotHere as missing:
+        pytest.skip(str(missing))
     return folder / commit
 
 
