@@ -54,7 +54,10 @@ def setup(home: Home) -> int:
     if not is_done:
         try:
             process.sessions, port = trio.run(serve_setup, home, show)
-        except* KeyboardInterrupt:
+        except (KeyboardInterrupt, BaseExceptionGroup) as error:
+            # Before Python 3.11.4, `except*` would put the `Abort` into a group.
+            if isinstance(error, BaseExceptionGroup) and not error.subgroup(KeyboardInterrupt):
+                raise
             print_lines(warning("\nInterrupted. `meshpacs setup` continues here."))
             raise click.Abort from None
         web = load_config(home.config).web_listen
