@@ -8,6 +8,7 @@ import sys
 import traceback
 import warnings
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -179,6 +180,17 @@ def _pynetdicom_gets_its_responses():
                 return get_msg(provider, block) if may_take else (None, None)
 
             patch.setattr(dimse.DIMSEServiceProvider, "get_msg", unless_paused)
+        yield
+
+
+@pytest.fixture(autouse=True, scope="session")
+def _s3_clients_share_their_models():
+    """Each new client of botocore would parse megabytes of JSON again."""
+    with pytest.MonkeyPatch.context() as patch:
+        with suppress(ImportError):  # without the extra `s3`
+            from botocore import session
+
+            patch.setattr(session, "create_loader", cache(session.create_loader))
         yield
 
 

@@ -1,7 +1,8 @@
-"""Orders the test files by their expected cost, and reports what tests and files have cost."""
+"""The cost of tests: samples of costly ones, the order of files, and a report."""
 
 import os
 from collections import Counter
+from collections.abc import Iterable
 
 import pytest
 
@@ -11,6 +12,14 @@ COSTLY = {"expensive", "journey", "slow"}
 
 def is_costly(item: pytest.Item) -> bool:
     return not COSTLY.isdisjoint(marker.name for marker in item.iter_markers())
+
+
+def sampled(seeds: Iterable[int], *, every: int) -> list[object]:
+    """Parameters of a test: each check runs a sample, and `scripts/check --release` the rest."""
+    return [
+        seed if at % every == 0 else pytest.param(seed, marks=pytest.mark.release)
+        for at, seed in enumerate(seeds)
+    ]
 
 
 def start_with_costly_files(items: list[pytest.Item]) -> None:

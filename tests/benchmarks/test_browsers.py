@@ -7,6 +7,7 @@ from benchmarks.measurement import BenchmarkContext, Unmeasurable
 from testbed.nodes import NotHere
 
 
+@pytest.mark.release
 @pytest.mark.slow
 @pytest.mark.no_fork
 @pytest.mark.live

@@ -7,6 +7,7 @@ from benchmarks.measurement import BenchmarkContext
 from testbed.nodes import NotHere
 
 
+@pytest.mark.release
 @pytest.mark.slow
 @pytest.mark.live
 @pytest.mark.timeout(240)

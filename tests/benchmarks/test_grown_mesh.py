@@ -85,6 +85,7 @@ def test_searches_are_covered_while_the_practices_are_off(practice: Practice) ->
     assert measured(absence.bench, practice)[absence.AT_HOLDER].goal == under(1.5)
 
 
+@pytest.mark.release
 def test_each_request_is_compared_with_a_lone_node_and_orthanc(practice: Practice) -> None:
     figures = measured(web.bench, practice)
     for row in (web.SERIES, web.METADATA, web.FRAME, web.JPEG):
@@ -98,6 +99,7 @@ def test_each_request_is_compared_with_a_lone_node_and_orthanc(practice: Practic
     assert figures["memory of the node"].median > 10
 
 
+@pytest.mark.release
 def test_each_transfer_is_compared_with_a_lone_node_and_orthanc(practice: Practice) -> None:
     figures = measured(dicom.bench, practice)
     assert figures[f"CT, {dicom.STORE}: node : bare archive"].median > 0

@@ -43,6 +43,7 @@ def test_without_the_program_for_namespaces_it_says_what_it_needs(tmp_path, monk
         wan.bench(BenchmarkContext(tmp_path, quick=True, rounds=1, seed=1, say=lambda _: None))
 
 
+@pytest.mark.release
 @pytest.mark.slow
 @pytest.mark.no_fork
 @pytest.mark.live

@@ -320,7 +320,9 @@ async def test_a_database_that_was_set_aside_stops_the_start_only_if_the_table_s
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("damage", DAMAGES)
+@pytest.mark.parametrize(
+    "damage", ["deleted", "garbage", pytest.param("cut short", marks=pytest.mark.release)]
+)
 @pytest.mark.parametrize("row", DAMAGEABLE, ids=lambda row: row.name)
 async def test_a_damaged_file_ends_as_the_table_says(templates, node, tmp_path, row, damage):
     path = node.home.folder / row.name

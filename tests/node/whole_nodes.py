@@ -30,6 +30,7 @@ from meshpacs.query.query import Query
 from testbed.nodes import free_ports
 from tests.campaigns.lifecycle.hosts import Host, Simulation, on
 from tests.mesh.fetching.fetch_nodes import instance
+from tests.one_processor import one_processor
 
 ANY_PORT = ("127.0.0.1:0",)
 ALL_STUDIES = Query(Level.STUDY)
@@ -141,6 +142,8 @@ async def local_mesh(folder: Path, *, simulated: bool = False) -> AsyncIterator[
         if simulated:
             stack.enter_context(Simulation(int(os.environ.get("SCHEDULE", "0"))).installed())
             stack.enter_context(on(Host()))
+        else:
+            stack.enter_context(one_processor())
         async with trio.open_nursery() as nursery:
             yield LocalMesh(folder, nursery)
             nursery.cancel_scope.cancel()

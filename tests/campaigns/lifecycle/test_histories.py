@@ -20,6 +20,7 @@ from meshpacs.node.restrictions.patient_studies import PatientStudies
 from tests.campaigns.lifecycle.histories import Runner
 from tests.campaigns.lifecycle.steps import read_steps
 from tests.campaigns.lifecycle.world import Rule
+from tests.costs import sampled
 
 pytestmark = pytest.mark.timeout(300)
 
@@ -41,7 +42,7 @@ def test_a_history_that_has_found_a_fault_holds(runner: Runner, rule: str) -> No
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [1, 2, 3, 4])
+@pytest.mark.parametrize("seed", sampled([1, 2, 3, 4], every=4))
 def test_the_rules_hold_in_a_random_history(tmp_path: Path, seed: int) -> None:
     history = Runner(tmp_path).random(seed, 40)
     assert history.violation is None, str(history)

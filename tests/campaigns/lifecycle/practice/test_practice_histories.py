@@ -11,6 +11,7 @@ from meshpacs.features.reports import versions
 from tests.campaigns.lifecycle.histories import Runner
 from tests.campaigns.lifecycle.steps import read_steps
 from tests.campaigns.lifecycle.world import Rule
+from tests.costs import sampled
 
 pytestmark = [pytest.mark.timeout(300), pytest.mark.slow]
 
@@ -25,7 +26,7 @@ def runner(tmp_path_factory):
     return Runner(tmp_path_factory.mktemp("histories"), subject="orders")
 
 
-@pytest.mark.parametrize("seed", [1, 2])
+@pytest.mark.parametrize("seed", sampled([1, 2], every=2))
 def test_the_rules_hold_in_a_random_history(runner, seed):
     history = runner.random(seed, 40)
     assert history.violation is None, str(history)

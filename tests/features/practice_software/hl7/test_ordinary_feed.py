@@ -9,7 +9,7 @@ from tests.features.practice_software.hl7.messages import ANNA, message, order, 
 
 @pytest.mark.parametrize(
     ("messages", "orders"),
-    [(150, 6), pytest.param(5000, 200, marks=[pytest.mark.slow, pytest.mark.timeout(600)])],
+    [(150, 6), pytest.param(5000, 200, marks=[pytest.mark.release, pytest.mark.timeout(600)])],
 )
 async def test_a_day_of_a_hospital_leaves_its_imaging_orders_and_no_work(clinic, messages, orders):
     await clinic.accept(*hospital_day(1, messages, orders))

@@ -10,6 +10,7 @@ from meshpacs.common import limits
 from meshpacs.common.disk import DiskFull
 from meshpacs.features.practice_software import waiting
 from meshpacs.node.worklist.practice_store import KEPT_S
+from tests.costs import sampled
 from tests.features.practice_software.hl7.messages import ANNA, message, order, result
 from tests.features.practice_software.hl7.test_order_attributes import whole_order
 
@@ -161,7 +162,7 @@ PIECES = (
 
 
 @pytest.mark.expensive
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", sampled(range(2), every=2))
 @pytest.mark.timeout(300)
 async def test_any_input_is_applied_or_refused_for_a_named_field(clinic, seed):
     await clinic.add_study()
