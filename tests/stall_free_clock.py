@@ -8,7 +8,7 @@ from time import perf_counter, process_time
 
 import trio
 
-SAMPLE_S = 0.01
+SAMPLE_S = 0.05
 """Seconds between two readings of the scheduler's statistics."""
 
 LONGEST_TURN_S = 0.1
