@@ -35,6 +35,7 @@ from meshpacs.node.backup.partial_restore import Backups, replaced_archive
 from meshpacs.node.backup.restored_home import RestoredHome, missing_decisions
 from meshpacs.node.backup.schedule import BackupSchedule
 from meshpacs.node.backup.set_back import SetBack
+from meshpacs.node.backup.unheard_members import UnheardMembers
 from meshpacs.node.core.checks import Check, Report
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.home import Home
@@ -478,8 +479,9 @@ class NodeParts:
             self.access_changes,
         )  # fmt: skip
         self.set_back = SetBack(context, exchange, audit)
+        self.unheard_members = UnheardMembers(context, exchange, audit, self._apply_notes)
         self._restored = RestoredHome(
-            context, exchange, self._apply_notes, self.list_notes.worker.wake
+            context, exchange, self.unheard_members, self._apply_notes, self.list_notes.worker.wake
         )
 
     def _connect_guards(self, context: NodeContext, notes: NoteStore) -> None:
@@ -547,7 +549,7 @@ class NodeParts:
         health(self.backup_schedule.problems, kind=ProblemKind.BACKUP_FAILED)
         health(self.notifier.problems, kind=ProblemKind.ALERTS)
         health(self.activity.problems, kind=ProblemKind.ACCESS)
-        health(self.set_back.problems, kind=ProblemKind.RESTORE)
+        health(self.set_back.problems, self.unheard_members.problems, kind=ProblemKind.RESTORE)
         health(self.absences.forecast)
         health(lambda: older_holders(context, self.copies.store), kind=ProblemKind.OLD_HOLDER)
         health(
@@ -585,7 +587,7 @@ class NodeParts:
             self.corrections, self.handovers, self.rejections,
             MetadataPreparation(context), self._text_indexing, self.performed_steps,
             self.scrubbing, self.image_repair, self.access_changes, self._restored,
-            self.linked_patients,
+            self.unheard_members, self.linked_patients,
             self.backup_schedule, self.activity, self.monitor, self.practice_store, self.decisions,
             self._statements, self.paths,
         ):  # fmt: skip

@@ -254,7 +254,16 @@ DAMAGES = {
 DAMAGEABLE = [
     row
     for row in HOME_FILES
-    if row not in {*AFTER_A_FAULT, *ELSEWHERE, H.locks, H.sqlite_logs, H.restored, H.s3_restored}
+    if row
+    not in {
+        *AFTER_A_FAULT,
+        *ELSEWHERE,
+        H.locks,
+        H.sqlite_logs,
+        H.restored,
+        H.s3_restored,
+        H.heard_since_restore,
+    }
 ]
 
 

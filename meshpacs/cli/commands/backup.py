@@ -40,8 +40,9 @@ COMMANDS = {
 }
 
 TO_CHECK = """\
-Decisions made after {date} come back from the other clinics. If none is online, or there
-is none, check these after the start, and repeat what is missing:
+Decisions made after {date} come back from the other clinics. The node shares no study
+until it has heard from all of them. If one stays off, or there is none, check these after the
+start, repeat what is missing, and run `meshpacs health --acknowledge`:
   restricted patients       `meshpacs restrict --list`
   opt-outs                  `meshpacs patient opt-out --list`
   erasures                  `meshpacs erase --list`

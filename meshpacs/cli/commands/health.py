@@ -17,7 +17,11 @@ COMMANDS = {
 
 
 @node_command()
-@click.option("--acknowledge", is_flag=True, help="Stop reporting that the node was set back.")
+@click.option(
+    "--acknowledge",
+    is_flag=True,
+    help="Stop reporting that the node was set back, or waiting for clinics after a restore.",
+)
 @click.option(
     "--all",
     "everyone",

@@ -273,6 +273,7 @@ def _finish(backup: BackupFolder, home: Home, record: BackupRecord) -> None:
     with suppress(LocalFault):  # a mistake in config.toml
         if folder := load_config(home.config, {}).backup_folder:
             disk.write_durably(home.inherited_backup, bytes(Path(folder)))
+    disk.write_durably(home.heard_since_restore, b"{}")
     disk.write_durably(home.restored, json.dumps(made).encode())
     if home.has_run:
         home.next_boot(restored=True)

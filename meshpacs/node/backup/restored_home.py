@@ -12,15 +12,10 @@ from meshpacs.common.disk import disk_faults
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Component
 from meshpacs.common.workers import UNTIL_WOKEN, Worker
+from meshpacs.node.backup.unheard_members import CONTACT_S, LOOK_S, UnheardMembers
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.outgoing.gate import CollectionReader, CopyHolder, OtherMember, Recipient
 from meshpacs.node.signed_notes.exchange import NoteExchange
-
-LOOK_S = 0.2
-"""Poll interval in seconds for the arrival of the notes."""
-
-CONTACT_S = 30.0
-"""Seconds until all members are asked again."""
 
 ANSWER_S = 3.0
 """Seconds that an answer waits for the notes."""
@@ -44,6 +39,7 @@ class RestoredHome(Component):
 
     _context: NodeContext
     _exchange: NoteExchange
+    _unheard: UnheardMembers
     _apply: Callable[[], Awaitable[None]]
     """Restricts the patients whom the notes name."""
     _on_current: Callable[[], object]
@@ -69,12 +65,17 @@ class RestoredHome(Component):
                 self._on_current()
 
     async def withheld(self, to: Recipient) -> Collection[str]:
-        """Withhold all studies from other clinics until the home has caught up with the notes."""
-        if not self._current.is_set() and isinstance(
-            to, OtherMember | CopyHolder | CollectionReader
-        ):
+        """Withhold all studies from other clinics until the home has caught up with the notes.
+
+        Raises:
+            Unavailable: it has the notes of some members, and waits for the others.
+        """
+        if not isinstance(to, OtherMember | CopyHolder | CollectionReader):
+            return ()
+        if not self._current.is_set():
             with trio.move_on_after(ANSWER_S):
                 await self._current.wait()
             if not self._current.is_set():
                 return await self._context.executor.read(self._context.archive.study_uids)
+        await self._unheard.check()
         return ()

@@ -2,6 +2,7 @@
 
 from meshpacs.node.backup.partial_restore import Backups
 from meshpacs.node.backup.set_back import SetBack
+from meshpacs.node.backup.unheard_members import UnheardMembers
 from meshpacs.node.core.routes import Routes, SendEvents, absolute_path
 
 ROUTES = Routes()
@@ -19,4 +20,8 @@ async def _restore(
     return await backups.restore(absolute_path(folder), study_uid, show)
 
 
-ROUTES.call("POST /v1/health/acknowledge", "set_back", SetBack.acknowledge, "acknowledged")
+@ROUTES.add("POST /v1/health/acknowledge")
+async def _acknowledge(set_back: SetBack, unheard_members: UnheardMembers) -> object:
+    was_set_back = await set_back.acknowledge()
+    was_waiting = await unheard_members.acknowledge()
+    return {"acknowledged": was_set_back or was_waiting}

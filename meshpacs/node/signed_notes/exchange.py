@@ -64,6 +64,8 @@ class NoteExchange:
         """Members that are being contacted, and whether they must be contacted again."""
         self.unsupporting: dict[NodeId, str] = {}
         """Members that do not support notes, and their software versions."""
+        self.compared: set[NodeId] = set()
+        """The members whose notes this node has had and applied since its start."""
         self._changed = trio.Event()
         """Set, and replaced, when a contact has ended."""
         self._caught_up_s = -math.inf
@@ -101,10 +103,10 @@ class NoteExchange:
         if self._count != len(table.notes):  # after a restore, own ones come from the others
             self._count, self._signed_s = len(table.notes), self._newest_withdrawal_s()
         if self._signed_s != before_s:
-            self.contact(n for n in self._members() if table.compared_s(n) < self._signed_s)
+            self.contact(n for n in self.members() if table.compared_s(n) < self._signed_s)
         if self._hour_s + HOUR_S <= trio.current_time():
             self._hour_s = trio.current_time()
-            members = self._members()
+            members = self.members()
             members.sort(key=lambda node: self._contacted_s.get(node, -math.inf))
             self.contact(members[:CONTACTS_AN_HOUR])
         self.contact(
@@ -128,7 +130,7 @@ class NoteExchange:
         """Compare notes with these members, or all, as soon as possible."""
         if not self.worker.is_running:
             return
-        members = self._members()
+        members = self.members()
         for node in members if nodes is None else [each for each in nodes if each in members]:
             running = node in self._contacting
             self._contacting[node] = True
@@ -152,7 +154,7 @@ class NoteExchange:
             while not self._contacting.keys().isdisjoint(holders):
                 await self._changed.wait()
         self._context.revision.advance()  # a cached answer may have their earlier rows
-        awaited = [node for node in self._members() if node in holders]
+        awaited = [node for node in self.members() if node in holders]
         return [node for node in awaited if node in self._contacting or compared_s(node) < now_s]
 
     async def _contact_repeatedly(self, node: NodeId) -> None:
@@ -169,7 +171,7 @@ class NoteExchange:
         self._changed.set()
         self._changed = trio.Event()
 
-    def _members(self) -> list[NodeId]:
+    def members(self) -> list[NodeId]:
         """The other members with an archive that may support notes.
 
         Empty if this node has no archive.
@@ -203,6 +205,7 @@ class NoteExchange:
         else:
             if peer not in self.unsupporting:
                 await self._note_caught_up(began_s)
+                self.compared.add(peer)
 
     async def _note_caught_up(self, at_s: float) -> None:
         """Record that this node had all notes of a member at `at_s`, and release `catch_up`.
@@ -273,7 +276,7 @@ class NoteExchange:
 
     # ------------------------------------------------------------ other members
 
-    async def answer(self, _peer: NodeId, message: Message) -> Message:
+    async def answer(self, peer: NodeId, message: Message) -> Message:
         """Answer a request about notes.
 
         Raises:
@@ -284,6 +287,7 @@ class NoteExchange:
         await self._apply_new(signed.note.act for signed in added)
         if isinstance(reply, messages.NoteNames) and not reply.groups:
             await self._note_caught_up(trio.current_time())
+            self.compared.add(peer)
         return reply
 
     async def catch_up(self) -> None:
@@ -312,14 +316,14 @@ class NoteExchange:
 
     def _can_tell(self, links: Iterable[Link]) -> bool:
         """Whether any neighbour may support notes."""
-        members = self._members()
+        members = self.members()
         return any(link.peer in members for link in links)
 
     @property
     def is_current(self) -> bool:
         """Whether this node has recently had the notes of a member, or is alone."""
         since_s = notes_needed_since(trio.current_time(), ())
-        return not self._members() or self._caught_up_s >= since_s
+        return not self.members() or self._caught_up_s >= since_s
 
     def overfull(self, signer: bytes) -> list[NodeId]:
         """The members whose older release accepts no further notes of a signer."""

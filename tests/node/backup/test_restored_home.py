@@ -3,12 +3,14 @@
 import pytest
 import trio
 
+from meshpacs.common.errors import MeshError
 from meshpacs.node.audit.audit_log import patient_of
 from meshpacs.node.backup import restored_home
 from meshpacs.node.outgoing.gate import LocalUser, OtherMember
 from meshpacs.node.signed_notes import exchange
+from meshpacs.query.query import Status
 from tests.node.backup.test_backup import lose_and_restore, save, uid
-from tests.node.whole_nodes import local_mesh, study
+from tests.node.whole_nodes import local_mesh, study, uids
 from tests.waiting import until
 
 pytestmark = pytest.mark.expensive
@@ -59,3 +61,48 @@ async def test_a_restored_node_learns_soon_that_all_have_heard_of_its_restrictio
         with trio.fail_after(60):
             while [each.waiting for each in await nord.service.restrictions.all()] != [()]:
                 await trio.sleep(0.05)
+
+
+async def restored_beside_an_uninformed_clinic(mesh):
+    """North has restricted its patient after the backup. Only South, which is off, knows that."""
+    north = await mesh.founder()
+    south, west = [await mesh.member(name, north) for name in ("South", "West")]
+    await north.take_in(mesh.folder / "in", {"a": study(1)})
+    await save(north, mesh.folder / "backup")
+    await west.stop()
+    await north.service.restrictions.restrict("7")
+    await until(lambda: south.service.erasures.is_restricted(uid(1)))
+    await south.stop()
+    await lose_and_restore(north, mesh.folder / "backup")
+    await west.start()
+    await until(lambda: not north.home.restored.exists())
+    return north, south, west
+
+
+async def test_a_clinic_that_has_missed_a_restriction_does_not_end_the_wait(tmp_path):
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        north, south, west = await restored_beside_an_uninformed_clinic(mesh)
+        found = await west.find()
+        statuses = {each.node: each.status for each in found.report.members}
+        assert (uids(found), statuses[north.context.node]) == ([], Status.FAILED)
+        with pytest.raises(MeshError):
+            await west.fetch(uid(1))
+        assert uids(await north.find()) == [uid(1)]
+
+        reader = OtherMember(west.context.node)
+        await west.stop()
+        await north.stop()
+        await north.start()
+        health = await north.service.health.report()
+        assert any("has heard from South, which" in each.what for each in health.troubles)
+        await south.start()
+        await until(lambda: not north.home.heard_since_restore.exists())
+        assert uid(1) in await north.service.gate.withheld(reader)
+
+
+async def test_an_administrator_ends_the_wait_for_a_clinic_that_stays_off(tmp_path):
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        north, _, west = await restored_beside_an_uninformed_clinic(mesh)
+        unheard = north.service.unheard_members
+        assert [await unheard.acknowledge(), await unheard.acknowledge()] == [True, False]
+        assert (uids(await west.find()), [*unheard.problems()]) == ([uid(1)], [])
