@@ -100,7 +100,7 @@ def retire(who: str, *, yes: bool, except_restricted: bool, home: Home) -> Outpu
     can_leave = is_copied and (except_restricted or not kept_inside)
     yield Answer(left, incomplete=not can_leave)
     name = left["name"]
-    yield f"{name} ({left['node'][:8]}) is retired."
+    yield f"{_with_id(left)} is retired."
     yield from _only_there_lines(left)
     yield _offer_handover(left)
     yield "Until it is revoked, it can delete other clinics' studies: meshpacs copies remove"
@@ -155,9 +155,15 @@ def revoke(who: str, *, yes: bool, home: Home) -> Output:
         ask(question, *_only_there_lines(look))
     revoked = client.post("/v1/revoke", {"who": who})
     yield Answer(revoked)
-    yield f"{revoked['name']} ({revoked['node'][:8]}) is no longer a member."
+    yield f"{_with_id(revoked)} is no longer a member."
     yield _offer_handover(revoked)
 
 
 def _offer_handover(member: Json) -> str:
     return f"To give its studies a new owner: meshpacs handover {member['node'][:8]} --to NEW"
+
+
+def _with_id(member: Json) -> str:
+    """A member's name and short id. A name that two members share has the id already."""
+    suffix = f" ({member['node'][:8]})"
+    return f"{member['name'].removesuffix(suffix)}{suffix}"

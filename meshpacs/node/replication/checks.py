@@ -291,6 +291,10 @@ def _owed(copies: CopiesView, absent: Collection[NodeId], *, alone: bool, settle
             "Ask that clinic to run `meshpacs status`.",
         ).format(problem=what, names=", ".join(failing))
     if spaces and max(spaces) <= 0 and copies.owed > copies.missing + copies.lost:
+        if off := [member.name for member in allowed if member not in asked]:
+            what = joined(
+                what, phrase("Any space at {names} is out of reach.", names=", ".join(off))
+            )
         remedy = (
             "Ask them to raise copies.space_gib in their config.toml. This node hears of it within "
             "an hour."

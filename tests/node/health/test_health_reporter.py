@@ -209,6 +209,17 @@ async def test_clinics_with_the_same_issuer_of_patient_numbers_are_named(tmp_pat
             Health.DEGRADED,
             "offer no more space",
         ),
+        (
+            replace(
+                OWED,
+                members=(
+                    replace(MEMBER, used_bytes=100 * GIB),
+                    replace(MEMBER, name="East", online=False),
+                ),
+            ),
+            Health.DEGRADED,
+            "Any space at East is out of reach.",
+        ),
     ],
 )
 def test_too_few_copies_are_a_problem_only_if_nothing_will_change_by_itself(copies, level, words):
