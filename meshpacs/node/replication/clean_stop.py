@@ -40,7 +40,9 @@ class CleanStop(Component):
                 await self._state(parts, FINISH_COPIES_S if is_readable else STATE_S)
                 self._uncopied = await self.finish_copies()
             deadline_s = trio.current_time() + STATE_S
-            await self._state(parts, STATE_S)
+            with trio.move_on_after(STATE_S / 2), suppress(MeshError):
+                await parts.maker.stop()
+            await self._state(parts, max(0, deadline_s - trio.current_time()))
             # On a busy line the statement is still in a buffer, which closing the link can discard.
             with trio.move_on_at(deadline_s):
                 await self._membership.wait_heard()

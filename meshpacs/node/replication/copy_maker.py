@@ -71,6 +71,7 @@ class CopyMaker(Component):
         """Set, and replaced, when a study was accepted or a copy has ended."""
         self._leased: dict[NodeId, dict[str, None]] = {}
         """By offerer, the studies whose leases are to be reported."""
+        self._is_stopping = False
         # A fault of the store restarts replication, which opens it again.
         self._copier = Worker("copies", self._start_copies, LOOK_S, fatal=(Damaged, Unavailable))
         self._reporter = Worker(
@@ -185,7 +186,7 @@ class CopyMaker(Component):
             uid = accepted.study.study_uid
             is_further = self._node not in accepted.holders and len(accepted.holders) >= least
             most = FURTHER_AT_ONCE if is_further else COPIES_AT_ONCE
-            if uid not in self._running and len(self._running) < most:
+            if uid not in self._running and len(self._running) < most and not self._is_stopping:
                 self._running[uid] = trio.CancelScope()
                 self._copier.start_soon(self._copy, accepted)
 
@@ -300,13 +301,26 @@ class CopyMaker(Component):
 
     # ------------------------------------------------------------ reports
 
+    async def stop(self) -> None:
+        """Make no more copies, and report the last leases. Copying resumes at the next start.
+
+        An owner cannot confirm a stopped node's statement if that has a lease it does not know.
+        """
+        self._is_stopping = True
+        while self._running:
+            for running in self._running.values():
+                running.cancel()
+            await self._wanted.wait()
+        await self._reporter.catch_up()
+
     def _report(self, offerer: NodeId, study_uid: str) -> None:
         if offerer != self._node:
             self._leased.setdefault(offerer, {})[study_uid] = None
             self._reporter.wake()
 
     async def _report_leases(self) -> None:
-        await trio.sleep(REPORT_S)
+        if not self._is_stopping:
+            await trio.sleep(REPORT_S)
         leased, self._leased = self._leased, {}
         async with trio.open_nursery() as nursery:
             for offerer, study_uids in leased.items():

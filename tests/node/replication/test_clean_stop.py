@@ -86,3 +86,16 @@ async def test_a_stop_publishes_the_hours_after_an_absence_in_which_summer_time_
         await node.membership.announce_absence((change_s + 10**5) * SECOND)
         await node.clean_stop.run()
         assert contacts.hours()[node.node] == 1 << 6
+
+
+async def test_a_holder_that_stops_right_after_making_a_copy_is_covered(tmp_path):
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        north = await mesh.founder("North", **COPYING)
+        south = await mesh.member("South", north, **COPYING)
+        await north.take_in(mesh.folder / "in", {"1": study(1)})
+        await north.service.copies.parts.watcher.record_all()
+        await until(lambda: south.service.copies.parts.maker._leased)
+        await south.service.clean_stop.run()
+        await south.stop()
+        _, gone = await absence(north)
+        assert gone.covered, gone.what
