@@ -50,10 +50,13 @@ def health(*, acknowledge: bool, everyone: bool, watch: bool, home: Home) -> Out
         yield Answer(view, incomplete=not view["complete"], code=EXIT_CODES[view["level"]])
         yield from clinics_lines(view)
         return
-    if acknowledge:
-        Client(home).post("/v1/health/acknowledge", {})
+    has_acknowledged = (
+        acknowledge and Client(home).post("/v1/health/acknowledge", {})["acknowledged"]
+    )
     view = Client(home).get("/v1/health")
     yield Answer(view, code=EXIT_CODES[view["level"]])
+    if has_acknowledged:
+        yield "Acknowledged. The node goes by the restrictions and erasures that it knows."
     yield from problem_lines(view)
     for note in view["notes"]:
         yield f"  {note['what']}"

@@ -42,7 +42,7 @@ from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.mesh.fetching.stage_writer import StageWriter
 from meshpacs.mesh.fetching.study_listing import list_study
 from meshpacs.mesh.fetching.viewing import Viewing
-from meshpacs.query.query import CompletenessReport
+from meshpacs.query.query import CompletenessReport, Status
 
 MANIFESTS_S = 10.0
 """Seconds to wait for the manifests of all holders. Then the fetch begins as soon as one holder has
@@ -520,7 +520,11 @@ class Fetch:
                 "It is restored from the other clinics: fetch again once all of them are online.",
                 silent=len(unlisted),
             ).format(uid=self.selection.study_uid, names=self._names(unlisted))
+        members = () if located.report is None else located.report.members
         silent = dict.fromkeys(located.unheard, "no answer") | self._sessions.unreached
+        for member in members:
+            if member.status is Status.FAILED and member.node in silent:
+                silent[member.node] = "online, but cannot search; `meshpacs health` there says why"
         if located.report is not None and located.report.withholding:
             return MayBeWithheld(
                 "No clinic shows the study {uid}. This clinic may not browse those of {names}.",
@@ -548,7 +552,6 @@ class Fetch:
             "No member that can be reached has the study {uid}; no answer from {names}.",
             uid=self.selection.study_uid, names=self._names(silent),
         )  # fmt: skip
-        members = () if located.report is None else located.report.members
         return NoHolderFound(
             joined(what, *(each.absence.what for each in members if each.absence)),
             "See `meshpacs peers`; fetch again when they are back.",

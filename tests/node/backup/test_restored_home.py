@@ -85,7 +85,7 @@ async def test_a_clinic_that_has_missed_a_restriction_does_not_end_the_wait(tmp_
         found = await west.find()
         statuses = {each.node: each.status for each in found.report.members}
         assert (uids(found), statuses[north.context.node]) == ([], Status.FAILED)
-        with pytest.raises(MeshError):
+        with pytest.raises(MeshError, match="online, but cannot search"):
             await west.fetch(uid(1))
         assert uids(await north.find()) == [uid(1)]
 
