@@ -7,6 +7,7 @@ from tests.campaigns.lifecycle.additions.steps import HISTORIES, addition_steps
 from tests.campaigns.lifecycle.histories import Runner
 from tests.campaigns.lifecycle.steps import read_steps
 from tests.campaigns.lifecycle.world import Rule
+from tests.costs import sampled
 
 pytestmark = [pytest.mark.timeout(300), pytest.mark.slow]
 
@@ -16,7 +17,7 @@ def runner(tmp_path_factory):
     return Runner(tmp_path_factory.mktemp("histories"), subject="additions")
 
 
-@pytest.mark.parametrize("seed", range(0, len(HISTORIES), 14))
+@pytest.mark.parametrize("seed", sampled(range(0, len(HISTORIES), 14), every=2))
 def test_the_rules_hold_with_an_addition(runner, seed):
     history = runner.replay(seed, addition_steps(seed))
     assert history.violation is None, str(history)

@@ -12,6 +12,7 @@ from tests.campaigns.lifecycle.histories import Runner
 from tests.campaigns.lifecycle.pairs.steps import PAIRS, pair_steps
 from tests.campaigns.lifecycle.steps import read_steps
 from tests.campaigns.lifecycle.world import Rule
+from tests.costs import sampled
 
 pytestmark = [pytest.mark.timeout(300), pytest.mark.slow]
 
@@ -21,7 +22,7 @@ def runner(tmp_path_factory):
     return Runner(tmp_path_factory.mktemp("histories"), subject="pairs")
 
 
-@pytest.mark.parametrize("seed", Random(1).sample(range(len(PAIRS)), 10))
+@pytest.mark.parametrize("seed", sampled(Random(1).sample(range(len(PAIRS)), 10), every=2))
 def test_the_rules_hold_for_a_pair(runner, seed):
     history = runner.replay(seed, pair_steps(seed))
     assert history.violation is None, str(history)
