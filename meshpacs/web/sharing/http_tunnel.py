@@ -8,6 +8,7 @@ A message is the number of its request (u32), its kind (u8) and its content.
 
 import struct
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from enum import IntEnum
 from typing import Any
 
@@ -124,8 +125,14 @@ class MessageRequests(Component):
         This is a separate task because cancelling a request must not interrupt a send: the other
         side could not decrypt any later message.
         """
-        async for message in self._ready:
-            await self._send(message)
+        with self._ready:  # or a request that shields its send would wait forever
+            async for message in self._ready:
+                await self._send(message)
+
+    async def _queue(self, message: bytes) -> None:
+        """Wait until `_send_ready` takes a message, or has ended with the channel."""
+        with suppress(trio.BrokenResourceError):
+            await self._outgoing.send(message)
 
     async def _answer(self, number: int, request: _Request) -> None:
         complete = False
@@ -145,15 +152,15 @@ class MessageRequests(Component):
                     for name, value in message.get("headers", ())
                 }
                 head = msgspec.json.encode({"status": message["status"], "headers": headers})
-                await self._outgoing.send(pack(Kind.RESPONSE, number, head))
+                await self._queue(pack(Kind.RESPONSE, number, head))
                 return
             data = memoryview(message.get("body", b""))
             for start in range(0, len(data), PIECE_BYTES):
                 piece = bytes(data[start : start + PIECE_BYTES])
-                await self._outgoing.send(pack(Kind.PIECE, number, piece))
+                await self._queue(pack(Kind.PIECE, number, piece))
             if not message.get("more_body", False):
                 complete = True
-                await self._outgoing.send(pack(Kind.END, number))
+                await self._queue(pack(Kind.END, number))
 
         path, _, query = request.path.partition("?")
         scope = {
@@ -183,7 +190,7 @@ class MessageRequests(Component):
         finally:
             del self._running[number]
         if not complete:
-            await self._outgoing.send(pack(Kind.CANCEL, number))
+            await self._queue(pack(Kind.CANCEL, number))
 
 
 def _read(content: bytes, kind: type[Any]) -> Any:

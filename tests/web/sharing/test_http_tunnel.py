@@ -179,3 +179,16 @@ async def test_a_channel_has_a_limited_number_of_requests() -> None:
         await side.ask(number, "/endless")
     with pytest.RaisesGroup(PeerFault, allow_unwrapped=True, flatten_subgroups=True):
         await side.requests.run(side.clinic_reads.receive)
+
+
+async def test_a_request_that_shields_its_response_ends_with_the_channel(autojump_clock):
+    async def app(scope, receive, send):
+        with trio.move_on_after(60, shield=True):
+            await side.to_clinic.aclose()
+            await trio.sleep(1)
+            await send({"type": "http.response.start", "status": 200})
+
+    side = Side(app)
+    await side.send(Kind.REQUEST, 1, json.dumps({"method": "GET", "path": "/"}).encode())
+    await side.run()
+    assert trio.current_time() == 1
