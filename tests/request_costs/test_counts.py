@@ -8,8 +8,10 @@ import os
 import sqlite3
 import tomllib
 from collections import Counter
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
+from weakref import WeakSet
 
 import pytest
 import trio
@@ -43,8 +45,8 @@ SEARCHES = {
     "a page of three years": "limit=25&StudyDate=20170101-20191231",
 }
 
-STEPS = 20
-"""Steps of SQLite's virtual machine that are counted at once."""
+SLACK_STEPS = 100
+"""Steps of SQLite's virtual machine by which small counts may differ."""
 
 
 class Meter:
@@ -52,11 +54,12 @@ class Meter:
 
     def __init__(self, monkeypatch):
         self.counts = counts = Counter()
+        self._connections = connections = WeakSet()
 
         class Connection(sqlite3.Connection):
             def __init__(self, *arguments, **options):
                 super().__init__(*arguments, **options)
-                self.set_progress_handler(partial(counts.update, steps=STEPS), STEPS)
+                connections.add(self)
 
             def execute(self, statement, *values):
                 counts.update(statements=1, syncs=statement == "COMMIT")
@@ -78,10 +81,17 @@ class Meter:
         sent = [each for node in nodes for each in node.service.status.counters()]
         return self.counts + Counter(messages=sum(each.messages_out for each in sent))
 
+    def _count_steps(self):
+        """Count single steps: in batches, a statement's remainder would depend on earlier runs."""
+        for connection in self._connections:
+            with suppress(sqlite3.ProgrammingError):  # it is closed
+                connection.set_progress_handler(partial(self.counts.update, steps=1), 1)
+
     async def cost(self, nodes, work):
         """The least of each count in some repetitions: a background task may run in one."""
         costs = []
         for _ in range(5):
+            self._count_steps()
             before = self._now(nodes)
             await work()
             await trio.sleep(0.05)  # the last messages of a query follow its answer
@@ -136,8 +146,8 @@ def test_costs_are_those_of_the_table_at_any_size_of_archive(tmp_path, monkeypat
     steps = {name: (small[name].pop("steps"), large[name].pop("steps")) for name in small}
     table = {name: dict(counts) for name, counts in TABLE["costs"].items()}
     expected_steps = {name: counts.pop("steps") for name, counts in table.items()}
-    assert not {name: each for name, each in steps.items() if each[1] > 1.3 * each[0] + 5 * STEPS}
+    assert not {name: each for name, each in steps.items() if each[1] > 1.3 * each[0] + SLACK_STEPS}
     assert small == large == table
     if sqlite3.sqlite_version == TABLE["sqlite"]:  # other versions compile other programs
         measured = {name: each[1] for name, each in steps.items()}
-        assert measured == pytest.approx(expected_steps, rel=0.1, abs=5 * STEPS)
+        assert measured == pytest.approx(expected_steps, rel=0.1, abs=SLACK_STEPS)
