@@ -450,11 +450,23 @@ class MemberMonitor(Component):
                 is_silent = await self._ask(node, AskCondition()) is NoAnswer.SILENT
             record.is_unconnected = is_silent and is_heard
             record.is_witnessed = record.is_unconnected or node in self._connector.through
+            if not is_silent and record.fault is None and record.told is Condition.FINE:
+                self._contradict_fault(node, record)
         finally:
             record.checking, record.checked_s = None, trio.current_time()
             record.is_disputed &= record.due_s < inf  # a hint has come during this check
             done.set()
             self.worker.wake()
+
+    def _contradict_fault(self, node: NodeId, record: _Record) -> None:
+        """Tell the neighbours that have hinted at a member's fault that a check has found none.
+
+        This node's view has not changed, so they would get no other hint at the fault's end.
+        """
+        for peer, condition in list(record.hinted.items()):
+            if condition in _OF_DISK.values():
+                del record.hinted[peer]
+                self._context.connections.post(peer, Hints((self._hint(node),)))
 
     async def _ask_witnesses(self, node: NodeId, record: _Record) -> bool:
         """Let up to two neighbours of a member ping it, as in SWIM; return whether one hears it."""

@@ -54,11 +54,21 @@ async def test_a_member_is_missed_that_fails_together_with_all_its_neighbours(ch
 
 
 async def test_a_full_disk_and_its_end_are_known_far_away(chain):
-    *others, d = chain
+    a, _, _, d = chain
     for state, verdict in ((DiskState.FULL, Verdict.DISK_FULL), (DiskState.FINE, Verdict.ONLINE)):
         d.service.monitor._disk = type("Disk", (), {"state": state})
-        for node in others:  # one that has missed the fault would not pass on its end
-            await has_verdict(node, "D", verdict)
+        await has_verdict(a, "D", verdict)
+
+
+async def test_the_end_of_a_brief_fault_passes_a_node_that_has_missed_the_fault(chain):
+    a, _, _, d = chain
+    await trio.sleep(60)  # the checks after the start are over
+    disk = d.service.monitor._disk = type("Disk", (), {"state": DiskState.FULL})
+    await a.service.monitor.survey(0, 5)
+    await has_verdict(a, "D", Verdict.DISK_FULL)
+    disk.state = DiskState.FINE
+    with trio.fail_after(30):
+        await has_verdict(a, "D", Verdict.ONLINE)
 
 
 async def test_searches_that_do_not_finish_are_known_to_a_node_that_has_not_searched(chain):
