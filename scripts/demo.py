@@ -261,6 +261,13 @@ def show_popular(clinics: Clinics) -> None:
         copies = owner.client().get(f"/v1/copies?study={study.uid}")["copies"]
         return [copy["name"] for copy in copies if copy["state"] in ("origin", "kept")]
 
+    stored_at = {RARE.uid: holders(RARE)}
+
+    def has_third_copy() -> bool:
+        """Remember the holders, too: their copies count as outdated while the report spreads."""
+        stored_at[PRIOR.uid] = holders(PRIOR)
+        return len(stored_at[PRIOR.uid]) == 3
+
     say("\n2. A popular study gains a copy, so a search with TTL 1 (one hop) finds it", "bold")
     say(f"  The older head CT is stored at {short_names(holders(PRIOR))}.")
     add_doctor(owner)
@@ -270,7 +277,7 @@ def show_popular(clinics: Clinics) -> None:
     users = LAKESIDE, OLD_TOWN, RIVERSIDE
     for name in users:
         clinics[name].ask("/v1/fetch", {"study_uid": PRIOR.uid})
-    took_s = expect("it has a third copy", lambda: len(holders(PRIOR)) == 3)
+    took_s = expect("it has a third copy", has_third_copy)
     say(f"  Doctors at {short_names(users)} open it; {took_s:.0f} s later it has 3 copies.")
     table = Table("Search from Harbour", "Stored at", "TTL 1", "Default (no TTL)")
     results = []
@@ -278,7 +285,7 @@ def show_popular(clinics: Clinics) -> None:
         key = f"StudyInstanceUID={study.uid}"
         hits = [study.uid in uids(find(clinics[HARBOUR], key, ttl=ttl)) for ttl in (1, None)]
         cells = (text("found", "green") if hit else text("missed", "yellow") for hit in hits)
-        table.add_row(label, short_names(holders(study)), *cells)
+        table.add_row(label, short_names(stored_at[study.uid]), *cells)
         results += hits
     print_table(table)
     if results != [True, True, False, True]:
