@@ -49,7 +49,7 @@ done
 """
 
 
-def run_script(folder, script, *, tests="", has_samples=True, javascript=0):
+def run_script(folder, script, *, tests="", has_samples=True, javascript=0, compat=0):
     """Run one of the checks in a project whose tools do nothing. `tests` stands in for pytest."""
     project = folder / "project"
     tools = ("python", "ruff", "mypy", "lint-imports", "coverage", "mkdocs")
@@ -60,7 +60,8 @@ def run_script(folder, script, *, tests="", has_samples=True, javascript=0):
     ):
         (project / name).parent.mkdir(parents=True, exist_ok=True)
         (project / name).write_text(
-            f'#!/bin/sh\n[ "$2" = pytest ] || exit 0\necho "1 passed in 1s"\n{tests}'
+            f'#!/bin/sh\n[ "$1" != ../shared/compat/check.py ] || exit {compat}\n'
+            f'[ "$2" = pytest ] || exit 0\necho "1 passed in 1s"\n{tests}'
         )
         (project / name).chmod(0o755)
     (project / "scripts/check-javascript").write_text(f"#!/bin/sh\nexit {javascript}")
@@ -84,6 +85,7 @@ def run_script(folder, script, *, tests="", has_samples=True, javascript=0):
         (".ci/run", {"has_samples": False}, 0, ["compatibility was not checked"]),
         (".ci/run", {"tests": SKIPS_TWO}, 1, ["== compat", "ci: failed; 2 tests did not run: no"]),
         (".ci/run", {"tests": SKIPS_TWO + "exit 1"}, 1, ["tests failed", "no node\ttwo"]),
+        (".ci/run", {"compat": 1}, 1, ["compatibility check exited with 1"]),
         (".ci/run quick", {"javascript": 77}, 1, ["did not run: node or npm"]),
         (".ci/run quick", {"javascript": 1}, 1, ["JavaScript failed"]),
         (".ci/run compat", {"has_samples": False}, 1, ["compat is missing"]),

@@ -40,8 +40,8 @@ LINK_S = 120.0
 STARTS_AT_ONCE = 4
 """Processes that start at the same time. They also wait for the disk, so more than the cores."""
 
-PORTS = range(20_000, 32_000)
-"""Below those that systems assign themselves: from 32768 on Linux, from 49152 elsewhere."""
+PORTS = range(20_000, 28_000)
+"""Below those of the compatibility check (from 28100), and those that systems assign themselves."""
 
 CLAIMED_PORTS = 100
 """How many of the ports that this process has got last are given to nobody else."""

@@ -59,12 +59,13 @@ def texts(*patterns):
     return [re.compile(each) for each in patterns]
 
 
-def test_each_of_300_slices_is_reached_one_by_one_by_any_input(show, tmp_path):
+@pytest.mark.parametrize("slices", [60, pytest.param(300, marks=pytest.mark.release)])
+def test_each_slice_is_reached_one_by_one_by_any_input(show, tmp_path, slices):
     study = Study(tmp_path)
-    study.stack("CT", range(300))
+    study.stack("CT", range(slices))
     page = show(study, has_touch=True)
     picture, device = page.get_by_label("Picture 1"), page.context.new_cdp_session(page)
-    picture.get_by_text("Image 150 of 300").wait_for()
+    picture.get_by_text(f"Image {slices // 2} of {slices}").wait_for()
     page.get_by_role("button", name="Scroll", exact=True).click()
     picture.hover()
     box = picture.bounding_box()
@@ -85,7 +86,7 @@ def test_each_of_300_slices_is_reached_one_by_one_by_any_input(show, tmp_path):
         if step % 40 == 0:
             touch("touchStart", 0)
         touch("touchMove", 8 * (step % 40 + 1))
-        if step % 40 == 39 or step == 298:
+        if step % 40 == 39 or step == slices - 2:
             touch("touchEnd")
 
     def touchpad(_):
@@ -100,12 +101,12 @@ def test_each_of_300_slices_is_reached_one_by_one_by_any_input(show, tmp_path):
     ):
         picture.press("Home")
         page.evaluate("window.seen = []")
-        for step in range(299):
+        for step in range(slices - 1):
             move(step)
-        picture.get_by_text("Image 300 of 300").wait_for()
-        assert page.evaluate("seen") == [*range(1, 300)]
+        picture.get_by_text(f"Image {slices} of {slices}").wait_for()
+        assert page.evaluate("seen") == [*range(1, slices)]
     page.get_by_role("slider").click(position={"x": 12, "y": 2})
-    picture.get_by_text("Image 1 of 300").wait_for()
+    picture.get_by_text(f"Image 1 of {slices}").wait_for()
 
 
 def test_missing_slices_are_named_and_late_ones_appear_in_their_place(show, clinics, tmp_path):
