@@ -14,6 +14,12 @@ SUBJECTS = frozenset((
 values, such as numbers, times and causes, may change while a problem lasts."""
 
 FIRST_WORDINGS = {
+    "This node was set back to an earlier state. Studies, orders, consents, users and audit "
+    "entries from {since} to {until} may be lost. Its erasures, restrictions and withdrawn rights "
+    "come back from the other clinics.":
+        "This node was set back to an earlier state. Studies, orders, consents, users and audit "
+        "entries from {since} to {until} may be lost. Its erasures, restrictions and withdrawn "
+        "rights have come back.",
     "This node has found {images} damaged so far.":
         "The disk has damaged {images} so far, as a check of all images has found.",
     "{name} still keeps {studies}, although copies.members or readers.blocked bars it.":

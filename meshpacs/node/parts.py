@@ -32,10 +32,9 @@ from meshpacs.node.audit.syslog import SyslogSender, unsent_entries
 from meshpacs.node.backup.backup import backup_age, image_sources
 from meshpacs.node.backup.old_home_import import OldHomeImport
 from meshpacs.node.backup.partial_restore import Backups, replaced_archive
-from meshpacs.node.backup.restored_home import RestoredHome, missing_decisions
+from meshpacs.node.backup.restored_home import RestoredHome
 from meshpacs.node.backup.schedule import BackupSchedule
 from meshpacs.node.backup.set_back import SetBack
-from meshpacs.node.backup.unheard_members import UnheardMembers
 from meshpacs.node.core.checks import Check, Report
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.home import Home
@@ -478,17 +477,16 @@ class NodeParts:
             self.consents, unreleased, self.patients, self.rejections, self.moves,
             self.access_changes,
         )  # fmt: skip
-        self.set_back = SetBack(context, exchange, audit)
-        self.unheard_members = UnheardMembers(context, exchange, audit, self._apply_notes)
-        self._restored = RestoredHome(
-            context, exchange, self.unheard_members, self._apply_notes, self.list_notes.worker.wake
+        self.restored_home = RestoredHome(
+            context, exchange, audit, self._apply_notes, self.list_notes.worker.wake
         )
+        self.set_back = SetBack(context, exchange, audit, self.restored_home)
 
     def _connect_guards(self, context: NodeContext, notes: NoteStore) -> None:
         """Set the `GUARDS`."""
         recipients, copies = self.recipients, self.copies
         self.gate.rules = Rules(
-            self._restored.withheld, recipients.withheld, copies.excluded.withheld
+            self.restored_home.withheld, recipients.withheld, copies.excluded.withheld
         )
         self.member_sources.may_copy = copies.offer_check.may_copy
         self.audit.may_name = partial(self.access.may_read, context.node, also_absent=True)
@@ -549,7 +547,7 @@ class NodeParts:
         health(self.backup_schedule.problems, kind=ProblemKind.BACKUP_FAILED)
         health(self.notifier.problems, kind=ProblemKind.ALERTS)
         health(self.activity.problems, kind=ProblemKind.ACCESS)
-        health(self.set_back.problems, self.unheard_members.problems, kind=ProblemKind.RESTORE)
+        health(self.set_back.problems, self.restored_home.problems, kind=ProblemKind.RESTORE)
         health(self.absences.forecast)
         health(lambda: older_holders(context, self.copies.store), kind=ProblemKind.OLD_HOLDER)
         health(
@@ -564,7 +562,7 @@ class NodeParts:
         )
         health(*of_context(damaged_images), kind=ProblemKind.DAMAGED_IMAGE)
         health(*of_context(backup_age), kind=ProblemKind.BACKUP)
-        health(*of_context(missing_decisions, replaced_archive), kind=ProblemKind.RESTORE)
+        health(*of_context(replaced_archive), kind=ProblemKind.RESTORE)
         health(*of_context(unsent_entries), kind=ProblemKind.SYSLOG, in_thread=True)
         health(*of_context(databases_on_share, two_patients), in_thread=True)
         # These take long in a large archive, and their alerts must not be left out.
@@ -586,8 +584,8 @@ class NodeParts:
             SyslogSender(context.home, lambda: context.config.config), self.emergencies,
             self.corrections, self.handovers, self.rejections,
             MetadataPreparation(context), self._text_indexing, self.performed_steps,
-            self.scrubbing, self.image_repair, self.access_changes, self._restored,
-            self.unheard_members, self.linked_patients,
+            self.scrubbing, self.image_repair, self.access_changes, self.restored_home,
+            self.linked_patients,
             self.backup_schedule, self.activity, self.monitor, self.practice_store, self.decisions,
             self._statements, self.paths,
         ):  # fmt: skip

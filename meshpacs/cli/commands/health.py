@@ -20,7 +20,7 @@ COMMANDS = {
 @click.option(
     "--acknowledge",
     is_flag=True,
-    help="Stop reporting that the node was set back, or waiting for clinics after a restore.",
+    help="Stop reporting that the node was set back, and stop waiting for all clinics.",
 )
 @click.option(
     "--all",

@@ -1,8 +1,8 @@
 """The route of the admin API that restores from a backup."""
 
 from meshpacs.node.backup.partial_restore import Backups
+from meshpacs.node.backup.restored_home import RestoredHome
 from meshpacs.node.backup.set_back import SetBack
-from meshpacs.node.backup.unheard_members import UnheardMembers
 from meshpacs.node.core.routes import Routes, SendEvents, absolute_path
 
 ROUTES = Routes()
@@ -21,7 +21,7 @@ async def _restore(
 
 
 @ROUTES.add("POST /v1/health/acknowledge")
-async def _acknowledge(set_back: SetBack, unheard_members: UnheardMembers) -> object:
+async def _acknowledge(set_back: SetBack, restored_home: RestoredHome) -> object:
     was_set_back = await set_back.acknowledge()
-    was_waiting = await unheard_members.acknowledge()
+    was_waiting = await restored_home.acknowledge()
     return {"acknowledged": was_set_back or was_waiting}

@@ -17,6 +17,7 @@ from meshpacs.common.structs import Component, Frozen
 from meshpacs.common.workers import logged
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
+from meshpacs.node.backup.restored_home import RestoredHome
 from meshpacs.node.core.checks import time_of
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.signed_notes.exchange import NoteExchange
@@ -33,6 +34,7 @@ class SetBack(Component):
     _context: NodeContext
     _exchange: NoteExchange
     _audit: AuditLog
+    _restored_home: RestoredHome
 
     def __post_init__(self) -> None:
         self._file, self._store = (
@@ -57,6 +59,7 @@ class SetBack(Component):
         """Record the lost period durably, before the note is stored. Runs in a worker thread."""
         known = self._file.now
         if signed_s > known.until_s and not self._context.home.restored.exists():
+            self._restored_home.begin_waiting()  # this member may not know all later decisions
             alive_s = max(self._last_compared_s(signed_s), min(self._compared_at_start_s, signed_s))
             until_s = max(self._store.now_s, signed_s)
             self._file.write(_Period(known.since_s or alive_s or signed_s, until_s))
@@ -70,7 +73,7 @@ class SetBack(Component):
                 Health.DEGRADED,
                 "This node was set back to an earlier state. Studies, orders, consents, users and "
                 "audit entries from {since} to {until} may be lost. Its erasures, restrictions and "
-                "withdrawn rights have come back.",
+                "withdrawn rights come back from the other clinics.",
                 "Run `meshpacs fetch --own`, and have the rest sent or entered again. Then run "
                 "`meshpacs health --acknowledge`.",
             ).format(since=since, until=until)

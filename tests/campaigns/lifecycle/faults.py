@@ -202,9 +202,6 @@ async def lose_host(world: World, member: Clinic) -> None:
         needs(not result.refused)
         world.model.restore(member, world.elsewhere(member))
         world.before[member].known &= world.model.known(member)
-    if member.home.heard_since_restore.exists():  # its administrator does not wait for the absent
-        await member.api("/v1/health/acknowledge", {})
-        await world.settle(*RECONNECT_S)
 
 
 @step(3)

@@ -216,6 +216,10 @@ class World:
     async def settle(self, *jumps_s: float) -> None:
         """Let the nodes work, look at each, and bring the model up to date."""
         await self.simulation.jump(*jumps_s, *SETTLE_S)
+        for clinic in self.running:
+            if clinic.home.heard_since_restore.exists():  # nobody here waits for absent clinics
+                await clinic.api("/v1/health/acknowledge", {})
+                await self.simulation.jump(*RECONNECT_S, *SETTLE_S)
         self.model.now_s = self.simulation.now_s
         for clinic in self.members.values():
             await self.look(clinic)

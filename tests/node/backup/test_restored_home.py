@@ -1,5 +1,7 @@
 """A restored node, before and after it has had the notes of a member."""
 
+import shutil
+
 import pytest
 import trio
 
@@ -17,7 +19,7 @@ pytestmark = pytest.mark.expensive
 
 
 async def test_members_get_nothing_until_later_restrictions_are_back(tmp_path, monkeypatch):
-    monkeypatch.setattr(restored_home, "ANSWER_S", 0)
+    monkeypatch.setattr(restored_home, "FIRST_ANSWER_S", 0)
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
         sued = await mesh.member("Sued", nord)
@@ -29,7 +31,8 @@ async def test_members_get_nothing_until_later_restrictions_are_back(tmp_path, m
         await sued.stop()
         await lose_and_restore(nord, tmp_path / "backup")
         assert not await nord.service.restrictions.all()
-        assert uid(1) in await nord.service.gate.withheld(member)
+        with pytest.raises(MeshError, match="waits for the other clinics"):
+            await nord.service.gate.withheld(member)
         assert not await nord.service.gate.withheld(LocalUser())
         health = await nord.service.health.report()
         assert any("has not heard from another clinic" in each.what for each in health.troubles)
@@ -38,7 +41,7 @@ async def test_members_get_nothing_until_later_restrictions_are_back(tmp_path, m
         await sued.start()
         await until(lambda: not nord.home.restored.exists())
         assert await nord.service.restrictions.all()
-        assert not [*restored_home.missing_decisions(nord.context)]
+        assert not [*nord.service.restored_home.problems()]
         assert uid(1) in await nord.service.gate.withheld(member)
 
 
@@ -103,6 +106,37 @@ async def test_a_clinic_that_has_missed_a_restriction_does_not_end_the_wait(tmp_
 async def test_an_administrator_ends_the_wait_for_a_clinic_that_stays_off(tmp_path):
     async with local_mesh(tmp_path, simulated=True) as mesh:
         north, _, west = await restored_beside_an_uninformed_clinic(mesh)
-        unheard = north.service.unheard_members
-        assert [await unheard.acknowledge(), await unheard.acknowledge()] == [True, False]
-        assert (uids(await west.find()), [*unheard.problems()]) == ([uid(1)], [])
+        restored = north.service.restored_home
+        assert [await restored.acknowledge(), await restored.acknowledge()] == [True, False]
+        assert (uids(await west.find()), [*restored.problems()]) == ([uid(1)], [])
+
+
+async def test_a_node_that_notices_a_snapshot_waits_for_all_clinics(tmp_path):
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        north = await mesh.founder()
+        south, west = [await mesh.member(name, north) for name in ("South", "West")]
+        await north.take_in(tmp_path / "in", {"a": study(1)})
+        await north.stop()
+        home, snapshot = north.home.folder, tmp_path / "snapshot"
+        shutil.copytree(home, snapshot, ignore=shutil.ignore_patterns("reserve"))
+        await trio.sleep(2)
+        await north.start()
+        await north.service.holds.hold(uid(1), "court")  # the sign of the snapshot
+        await until(lambda: west.service.holds.is_held(uid(1)))
+        await west.stop()
+        await north.service.restrictions.restrict("7")
+        await until(lambda: south.service.erasures.is_restricted(uid(1)))
+        await south.stop()
+        await north.stop()
+        shutil.rmtree(home)
+        snapshot.rename(home)
+
+        await north.start()
+        await west.start()
+        await until(west.context.connections.neighbours)
+        assert uids(await west.find()) == []
+        assert "has heard from South" in str((await north.service.health.report()).troubles)
+        await south.start()
+        await until(lambda: not north.home.heard_since_restore.exists())
+        found = await west.find()
+        assert (uids(found), found.complete) == ([], True)
