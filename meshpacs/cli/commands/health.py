@@ -20,7 +20,7 @@ COMMANDS = {
 @click.option(
     "--acknowledge",
     is_flag=True,
-    help="Stop reporting that the node was set back, and stop waiting for all clinics.",
+    help="Stop waiting for all clinics, or else stop reporting that the node was set back.",
 )
 @click.option(
     "--all",

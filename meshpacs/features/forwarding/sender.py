@@ -44,7 +44,7 @@ STUDY_RETRY_US = 120 * SECOND
 SOON_US, LATER_US = 2 * SECOND, 60 * SECOND
 """Poll intervals for what announces no change, such as the end of a procedure step."""
 
-RESTORED = phrase("This node was restored, and has not heard from another clinic since.")
+RESTORED = phrase("This node was restored, and waits for the other clinics.")
 
 REASONS = {
     State.WITHHELD: phrase("Studies that are restricted, unreleased or without consent stay here."),

@@ -524,7 +524,7 @@ class Fetch:
         silent = dict.fromkeys(located.unheard, "no answer") | self._sessions.unreached
         for member in members:
             if member.status is Status.FAILED and member.node in silent:
-                silent[member.node] = "online, but cannot search; `meshpacs health` there says why"
+                silent[member.node] = "online, but cannot search; its health report says why"
         if located.report is not None and located.report.withholding:
             return MayBeWithheld(
                 "No clinic shows the study {uid}. This clinic may not browse those of {names}.",

@@ -57,8 +57,7 @@ class RestoredHome(Component):
         self._contact_s = trio.current_time()
         self.worker = Worker("restored_home", self._catch_up, UNTIL_WOKEN)
 
-    @property
-    def _is_waiting(self) -> bool:
+    def is_waiting(self) -> bool:
         return self._awaits_first or self._awaits_all
 
     def begin_waiting(self) -> None:
@@ -73,14 +72,15 @@ class RestoredHome(Component):
 
     async def _catch_up(self) -> float | None:
         """Note who has answered, and ask the others again. Returns the next pause in seconds."""
-        if self._awaits_first and self._exchange.is_current:
-            await self._apply_and_remove(self._context.home.restored)
-            self._awaits_first = False
-            self._on_first_notes()
+        has_first_notes = self._awaits_first and self._exchange.is_current
         async with self._lock:
             if self._awaits_all:
                 await self._note_answers()
-        if not self._is_waiting:
+        if has_first_notes:
+            await self._apply_and_remove(self._context.home.restored)
+            self._awaits_first = False
+            self._on_first_notes()
+        if not self.is_waiting():
             return None
         if trio.current_time() >= self._contact_s:
             self._contact_s = trio.current_time() + CONTACT_S
@@ -118,9 +118,9 @@ class RestoredHome(Component):
         Raises:
             Unavailable: the node still waits for notes.
         """
-        if self._is_waiting and isinstance(to, OtherMember | CopyHolder | CollectionReader):
+        if self.is_waiting() and isinstance(to, OtherMember | CopyHolder | CollectionReader):
             deadline_s = trio.current_time() + (FIRST_ANSWER_S if self._awaits_first else ANSWER_S)
-            while self._is_waiting:
+            while self.is_waiting():
                 if trio.current_time() >= deadline_s:
                     raise Unavailable("This node was restored, and waits for the other clinics.")
                 await trio.sleep(LOOK_S)
@@ -141,6 +141,7 @@ class RestoredHome(Component):
                 Health.DEGRADED,
                 "This node was restored or set back. It neither shares nor copies studies until it "
                 "has heard from {names}, which may know of later restrictions and erasures.",
-                "Have those nodes started. Or repeat the decisions that are missing here, and run "
+                "Have those nodes started. Or ask those clinics which studies they have withdrawn, "
+                "delete your copies of these, repeat your own missing decisions, and run "
                 "`meshpacs health --acknowledge`.",
             ).format(names=", ".join(sorted(map(self._context.name_of, unheard))))

@@ -22,6 +22,5 @@ async def _restore(
 
 @ROUTES.add("POST /v1/health/acknowledge")
 async def _acknowledge(set_back: SetBack, restored_home: RestoredHome) -> object:
-    was_set_back = await set_back.acknowledge()
-    was_waiting = await restored_home.acknowledge()
-    return {"acknowledged": was_set_back or was_waiting}
+    # `health` reports a lost period only after the wait, so this ends what the user has seen.
+    return {"acknowledged": await restored_home.acknowledge() or await set_back.acknowledge()}

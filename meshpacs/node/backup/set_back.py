@@ -66,7 +66,8 @@ class SetBack(Component):
             log.warning("home_set_back")
 
     def problems(self) -> Iterator[Problem]:
-        if (period := self._file.now).since_s:
+        """Report the lost period, but not while its acknowledgement would end a wait for notes."""
+        if (period := self._file.now).since_s and not any(self._restored_home.problems()):
             now_us = self._context.clock.wall()
             since, until = (time_of(s * SECOND, now_us) for s in (period.since_s, period.until_s))
             yield Problem(

@@ -74,12 +74,17 @@ class NodeDecisions(Component):
         """A guard without a default: applies the notes that the exchange only stores."""
         self.wrong_entries: Callable[[], Awaitable[Collection[tuple[str, str]]]]
         """A guard without a default; see `PerformedSteps.wrong_entries`."""
+        self.awaits_notes: Callable[[], bool]
+        """A guard without a default: whether the node may lack decisions, as after a restore."""
         self.sent_results: Callable[[Collection[str]], Awaitable[SentResults]] = _nothing_sent
         """Lets a decision tell staff what it means for the patients' charts."""
         self.forwarded_to: Callable[[Collection[str]], Awaitable[tuple[str, ...]]] = _nowhere
         """Names the destinations of forwarding rules that have got any of these studies."""
         restored = self._context.home.restored
-        self._restored_us = restored.stat().st_mtime_ns // 1000 if restored.exists() else None
+        self._restored_us = (
+            restored.stat().st_mtime_ns // 1000 if restored.exists() else self._context.clock.wall()
+        )
+        """Rows up to this time may be from a backup or a snapshot."""
         self._started_s = trio.current_time()
         self.worker = Worker("decisions", self._keep_up, LOOK_S, delay_s=LOOK_S)
         self._exchange.on_new({*Act} - {*AUTOMATIC}, self._wake)
@@ -149,7 +154,7 @@ class NodeDecisions(Component):
         await self.apply_notes()
         if self._reconciled != self._context.revision.now():
             await self.worker.catch_up()
-        return True
+        return not self.is_from_backup(made_us)  # the notes may have revealed a snapshot
 
     async def hear_from(self, owner: NodeId) -> None:
         """Apply the decisions that a clinic has just made, if it answers at once."""
@@ -158,9 +163,8 @@ class NodeDecisions(Component):
         await self.apply_notes()
 
     def is_from_backup(self, made_us: Micros) -> bool:
-        """Whether a row has been restored, and no member has said since what was decided."""
-        restored_us = self._restored_us
-        return bool(restored_us and made_us <= restored_us) and self._context.home.restored.exists()
+        """Whether a row has been restored, and later decisions about it may still be missing."""
+        return made_us <= self._restored_us and self.awaits_notes()
 
     # ------------------------------------------------------------ passes
 

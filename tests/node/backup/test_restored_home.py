@@ -91,6 +91,7 @@ async def test_a_clinic_that_has_missed_a_restriction_does_not_end_the_wait(tmp_
         with pytest.raises(MeshError, match="online, but cannot search"):
             await west.fetch(uid(1))
         assert uids(await north.find()) == [uid(1)]
+        assert not await north.service.decisions.settled(made_us=0)
 
         reader = OtherMember(west.context.node)
         await west.stop()
@@ -135,8 +136,11 @@ async def test_a_node_that_notices_a_snapshot_waits_for_all_clinics(tmp_path):
         await west.start()
         await until(west.context.connections.neighbours)
         assert uids(await west.find()) == []
-        assert "has heard from South" in str((await north.service.health.report()).troubles)
+        troubles = str((await north.service.health.report()).troubles)
+        assert "has heard from South" in troubles
+        assert "earlier state" not in troubles  # its remedy would end the wait
         await south.start()
         await until(lambda: not north.home.heard_since_restore.exists())
         found = await west.find()
         assert (uids(found), found.complete) == ([], True)
+        assert "earlier state" in str((await north.service.health.report()).troubles)

@@ -167,7 +167,7 @@ async def test_a_snapshot_is_reported_until_it_is_acknowledged_and_a_restart_is_
         change()
         await nord.start()
         await wait_for_state(nord, "Sued", PeerState.LINKED)
-        assert await nord.service.decisions.settled()
+        await until(nord.service.decisions.settled)
 
     def put_back():
         shutil.rmtree(nord.home.folder)

@@ -4,6 +4,7 @@ import json
 import shutil
 
 import pytest
+import trio
 
 from meshpacs.dataset.attributes import PATIENT_ID, PATIENT_NAME
 from meshpacs.web.sharing.admin_routes import ShareBody, ShareRequests
@@ -11,7 +12,7 @@ from meshpacs.web.sharing.shares import Shares
 from tests.mesh.fetching.fetch_nodes import STUDY
 from tests.node.whole_nodes import local_mesh
 from tests.waiting import until
-from tests.web.sharing.clinic import file_of
+from tests.web.sharing.clinic import Clinic, file_of
 
 
 def links(node):
@@ -110,3 +111,19 @@ async def test_a_revocation_survives_the_return_to_an_older_home(mesh, node):
 
 def removals(node):
     return node.service.access_changes._store.table.notes.all("remove")
+
+
+async def test_an_older_link_waits_while_the_node_may_lack_its_revocation(tmp_path):
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        north = await mesh.founder()
+        south = await mesh.member("South", north)
+        await south.stop()
+        await north.stop()
+        north.home.heard_since_restore.touch()  # as the manual says after a snapshot
+        clinic = Clinic(await north.start(), tmp_path, mesh.nursery)
+        older = await clinic.share()
+        with pytest.raises(trio.TooSlowError), trio.fail_after(10):
+            await clinic.viewer(older)
+        await south.start()
+        await until(lambda: not north.service.restored_home.is_waiting())
+        assert (await clinic.viewer(older)).greeting["state"] == "open"
