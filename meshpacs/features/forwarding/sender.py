@@ -190,7 +190,9 @@ class RuleSender(Component):
             entries = tuple(each for each in entries if each.sop_uid in progress.rest_of_round)
             if not entries:
                 return Verdict(State.HELD, LOOP), ()
-        if self._node.decisions.is_from_backup(max(study.received_us, progress.released_us)):
+        # A restriction that a restore has lost would also keep new studies inside the clinic.
+        received_us = study.received_us if self.rule.inside_clinic else 0
+        if self._node.decisions.is_from_backup(max(received_us, progress.released_us)):
             self.cause = RESTORED
             return Verdict(State.WAITING, RESTORED, self._context.clock.wall() + LATER_US), ()
         return Verdict(State.WAITING), entries

@@ -67,6 +67,11 @@ class ShareRequests:
             raise LocalFault(
                 "The study is not in this clinic's archive.", f"First: `meshpacs fetch {study}`."
             )
+        if self._node.decisions.awaits_notes():
+            raise LocalFault(
+                "This node was restored, and waits for the other clinics.",
+                "No link opens until then. See `meshpacs health`.",
+            )
         why = await self._node.context.executor.read(
             self._node.recipients.why, LinkVisitor(), study
         )

@@ -430,12 +430,13 @@ async def test_a_restored_node_sends_only_once_it_knows_the_later_decisions(star
         shutil.rmtree(home.folder)
         await trio.to_thread.run_sync(restore, tmp_path / "backup", home, lambda *_: None)
         await north.node.start()
+        await north.store(changed(instance(1, study=f"{OTHER}9"), PatientID="8"))
         await north.rest()
         await north.rules.retry("ward")
-        assert (await north.rest(), scp.offered) == ({"waiting": 2}, [])
+        assert (await north.rest(), scp.offered) == ({"waiting": 3}, [])
         await south.start()
-        await until(lambda: not home.restored.exists())
-        assert (await north.rest(), offered(scp)) == ({"sent": 1, "withheld": 1}, ["1.1"])
+        await until(lambda: not north.service.decisions.awaits_notes())
+        assert (await north.rest(), offered(scp)) == ({"sent": 1, "withheld": 2}, ["1.1"])
         assert [each.name for each in await north.rules.views()] == ["ward"]
 
 

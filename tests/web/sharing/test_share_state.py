@@ -6,6 +6,7 @@ import shutil
 import pytest
 import trio
 
+from meshpacs.common.errors import LocalFault
 from meshpacs.dataset.attributes import PATIENT_ID, PATIENT_NAME
 from meshpacs.web.sharing.admin_routes import ShareBody, ShareRequests
 from meshpacs.web.sharing.shares import Shares
@@ -113,14 +114,17 @@ def removals(node):
     return node.service.access_changes._store.table.notes.all("remove")
 
 
-async def test_an_older_link_waits_while_the_node_may_lack_its_revocation(tmp_path):
+async def test_no_link_opens_or_is_made_while_the_node_may_lack_decisions(tmp_path):
     async with local_mesh(tmp_path, simulated=True) as mesh:
-        north = await mesh.founder()
+        north = await mesh.founder(sharing_meeting_place="https://images.example.org")
         south = await mesh.member("South", north)
+        await store(north)
         await south.stop()
         await north.stop()
         north.home.heard_since_restore.touch()  # as the manual says after a snapshot
         clinic = Clinic(await north.start(), tmp_path, mesh.nursery)
+        with pytest.raises(LocalFault, match="waits for the other clinics"):
+            await links(north).add(ShareBody(STUDY))
         older = await clinic.share()
         with pytest.raises(trio.TooSlowError), trio.fail_after(10):
             await clinic.viewer(older)
