@@ -21,7 +21,7 @@ from pydicom.filereader import read_file_meta_info
 from starlette.types import ASGIApp, Message
 
 from meshpacs.cli.main import run as run_command
-from meshpacs.common.errors import MeshError
+from meshpacs.common.errors import MeshError, Unavailable
 from meshpacs.common.ids import NodeId
 from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.core.config import Config
@@ -260,6 +260,10 @@ class Clinic:
                     opened = await self.service.gate.open(recipient, study_uid(study), None)
                 except Withheld:
                     continue
+                except Unavailable:
+                    if self.service.restored_home.is_waiting():
+                        continue
+                    raise
                 found[way] = {image_of(entry.sop_uid) for entry in opened.entries()}
         return found
 
