@@ -56,6 +56,17 @@ def test_forwarding_follows_a_random_history(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+def test_a_result_about_an_unreadable_study_does_not_fail_its_worker(tmp_path: Path) -> None:
+    steps = read_steps("""
+        limit_browsing South North; receive East 3 B2; require_consent East; erase East 3;
+        switch_off North; erase East 3; add_report East 3; receive_too South 3; fill_cache East 3;
+        back_up South; limit_browsing South North; limit_browsing South North; set_clock East -364;
+        reconnect; require_consent South; correct East 3; erase_expired East; fill_cache South 3""")
+    history = Runner(tmp_path, subject="forwarding").replay(6, steps)
+    assert history.violation is None, str(history)
+
+
+@pytest.mark.slow
 def test_a_cache_that_drops_without_asking_is_found(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -36,7 +36,7 @@ from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.study_changes import LOOK_S
 from meshpacs.node.decisions.node_decisions import NodeDecisions
-from meshpacs.node.outgoing.gate import Gate, LocalUser
+from meshpacs.node.outgoing.gate import Gate, LocalUser, Withheld
 from meshpacs.node.patients.person import patient_in
 from meshpacs.node.worklist.practice_store import name_for
 from meshpacs.query.order import moment_of
@@ -236,7 +236,11 @@ class Results(Component):
         withdrawals, _ = await self.outbox.doubt(uid)
         if study is None or not (study.examined or (row.report_uid and not withdrawals)):
             return None
-        if (part := (await self._gate.open(LocalUser(), uid, None, or_part=True)).part) is not None:
+        try:
+            part = (await self._gate.open(LocalUser(), uid, None, or_part=True)).part
+        except Withheld:
+            raise ResultRefused("The study's owner does not let this clinic read it.") from None
+        if part is not None:
             reports = [each for each in reports if any(each.uid == e.sop_uid for e in part)]
             if row.report_uid and row.report_uid not in (each.uid for each in reports):
                 raise ResultRefused("The report's file cannot be read.")
