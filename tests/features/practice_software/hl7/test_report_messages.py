@@ -94,7 +94,8 @@ async def test_the_document_numbers_decide_what_is_replaced(clinic, messages, ex
     for n, each in enumerate(messages.split()):
         event, number, parent, state = each.split(",")
         txa = segment("TXA", {12: number, 13: parent, 15: "A1", 17: state})
-        await clinic.accept(message(f"MDM^{event}", ANNA, txa, f"OBX|1|TX|||Text {n}"))
+        text, at = f"OBX|1|TX|||Text {n}", f"20261201120{n}30"
+        await clinic.accept(message(f"MDM^{event}", ANNA, txa, text, at=at))
     stored = await clinic.node.reports.stored("1.1")
     assert "".join("RAra"[e.is_addendum + 2 * e.is_replaced] for e in stored) == expected
     headings = map(_heading, msgspec.to_builtins(stored))
