@@ -161,11 +161,11 @@ class DeliveryService:
         Raises:
             DeliveryRefused: a study is restricted.
             DeliveryInterrupted: the connection was lost before the end.
-            Unavailable: the member cannot be reached.
+            Unavailable: the member cannot be reached, or a study waits after a restore.
             PeerFault: the member breaks the protocol.
         """
-        connections = self._context.connections
-        withheld = await self._gate.withheld(OtherMember(member, delivery=True))
+        connections, to = self._context.connections, OtherMember(member, delivery=True)
+        withheld = await self._gate.withheld(to)
         if restricted := [uid for uid in order.studies if uid in withheld]:
             raise DeliveryRefused(
                 "The study {restricted} is restricted, and {destination} is an AE of {name}. "
@@ -178,6 +178,8 @@ class DeliveryService:
                 destination=order.destination,
                 name=self._context.name_of(member),
             )
+        for study_uid in order.studies:
+            await self._gate.check_current(to, study_uid)
         await self._refer(member, order)
         log.info(
             "delivery_passed_on",

@@ -140,12 +140,15 @@ Step = Callable[[], Awaitable[None]]
 
 GUARDS = (
     "gate.rules",
+    "gate.check_current",
     "member_sources.may_copy",
     "audit.may_name",
     "patients.not_asked_about",
     "naming.kept_inside",
     "decisions.apply_notes",
+    "decisions.awaits_notes",
     "decisions.wrong_entries",
+    "_erased.awaits_notes",
     "_hidden.without_consent",
     "context.engine_driver.answering",
 )
@@ -355,7 +358,7 @@ class NodeParts:
             self.access.grants,
         )  # fmt: skip
         self.emergencies = Emergencies(
-            context, restrictions, recipients, exchange.store, erasures, audit, self.access
+            context, restrictions, recipients, exchange.store, erasures, audit, self.access, gate
         )
         self.corrections = Corrections(context, exchange, self.holds, ownership, self.access)
         of_instances = InstanceErasures(erasures, exchange.store)
@@ -478,7 +481,7 @@ class NodeParts:
             self.access_changes,
         )  # fmt: skip
         self.restored_home = RestoredHome(
-            context, exchange, audit, self._apply_notes, self.list_notes.worker.wake
+            context, exchange, self.ownership, audit, self._apply_notes, self.list_notes.worker.wake
         )
         self.set_back = SetBack(context, exchange, audit, self.restored_home)
 
@@ -488,12 +491,13 @@ class NodeParts:
         self.gate.rules = Rules(
             self.restored_home.withheld, recipients.withheld, copies.excluded.withheld
         )
+        self.gate.check_current = self.restored_home.check
         self.member_sources.may_copy = copies.offer_check.may_copy
         self.audit.may_name = partial(self.access.may_read, context.node, also_absent=True)
         self.patients.not_asked_about = recipients.not_asked_about
         self.naming.kept_inside = recipients.secret_patients
         self.decisions.apply_notes = self.corrections.apply_notes
-        self.decisions.awaits_notes = self.restored_home.is_waiting
+        self.decisions.awaits_notes = self._erased.awaits_notes = self.restored_home.is_waiting
         self.decisions.wrong_entries = self.performed_steps.wrong_entries
         self._hidden.without_consent = self.consents.lacking
         lost = LostStudies(context, notes, lambda: copies.lost, recipients.withholds)
@@ -571,7 +575,7 @@ class NodeParts:
         health(self.handovers.problems, kind=ProblemKind.HANDOVER, limit_s=inf)
         without_backup = partial(only_copies, context, self.ownership, self.recipients)
         health(self.consents.problems, without_backup, kind=ProblemKind.NO_BACKUP, limit_s=inf)
-        context.checks.add(Report.RISKS, without_backup)
+        context.checks.add(Report.RISKS, self.restored_home.risks, without_backup)
         health(self.opt_outs.problems, kind=ProblemKind.DECISIONS)
 
     def _workers(self) -> Iterator[Worker]:

@@ -6,6 +6,7 @@ from meshpacs.cli.client import FIND_S, Client
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import yes_option
 from meshpacs.cli.output import Json, ask
+from meshpacs.cli.restore_warning import restore_warning
 from meshpacs.cli.wording import count_studies, plural, size
 from meshpacs.node.core.home import Home
 
@@ -37,6 +38,7 @@ def delete(study_uid: str, *, even_if_last: bool, yes: bool, home: Home) -> Outp
         meshpacs delete 1.2.826.0.1.17
     """
     client = Client(home)
+    yield from restore_warning(home)
     body: Json = {"study_uid": study_uid, "even_if_last": even_if_last}
     if not yes:
         look = client.post("/v1/delete", body, answer_s=FIND_S)
@@ -86,6 +88,7 @@ def expired(*, erase: bool, yes: bool, home: Home) -> Output:
     studies stay, or wait for the founding clinic's approval.
     """
     client = Client(home)
+    yield from restore_warning(home)
     document = client.get("/v1/expired", may_take_long=True)  # the whole index is read
     if erase:
         yield from _erase_expired(client, document["studies"], yes=yes)

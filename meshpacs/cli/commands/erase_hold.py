@@ -8,6 +8,7 @@ from meshpacs.cli.client import FIND_S, Client
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import yes_option
 from meshpacs.cli.output import Json, Lines, ask, indented
+from meshpacs.cli.restore_warning import restore_warning
 from meshpacs.cli.typed_options import LIST
 from meshpacs.cli.wording import clock, day, labels, plural, size
 from meshpacs.dataset.person_names import person_name
@@ -108,6 +109,7 @@ def erase(
     if (series or instance) and reason is None:
         raise click.UsageError("--series and --instance need --reason. --stop takes an id.")
     client = Client(home)
+    yield from restore_warning(home)
     if reason is None:
         if list_all:
             document = client.get(
@@ -212,6 +214,7 @@ def hold(study_uid: str | None, *, reason: str, off: bool, list_all: bool, home:
     if (study_uid is None) != list_all:
         raise click.UsageError("Give a study, or only --list.")
     client = Client(home)
+    yield from restore_warning(home)
     if list_all:
         document = client.get("/v1/holds")
     else:

@@ -50,13 +50,15 @@ def health(*, acknowledge: bool, everyone: bool, watch: bool, home: Home) -> Out
         yield Answer(view, incomplete=not view["complete"], code=EXIT_CODES[view["level"]])
         yield from clinics_lines(view)
         return
-    has_acknowledged = (
-        acknowledge and Client(home).post("/v1/health/acknowledge", {})["acknowledged"]
-    )
+    result = Client(home).post("/v1/health/acknowledge", {}) if acknowledge else {}
     view = Client(home).get("/v1/health")
     yield Answer(view, code=EXIT_CODES[view["level"]])
-    if has_acknowledged:
-        yield "Acknowledged. The node goes by the restrictions and erasures that it knows."
+    if result.get("wait_ended"):
+        yield "Acknowledged. The node shares its own studies, by the decisions that it knows."
+    elif result.get("acknowledged"):
+        yield "Acknowledged. The period that may be lost is no longer reported."
+    elif acknowledge:
+        yield "There was nothing to acknowledge."
     yield from problem_lines(view)
     for note in view["notes"]:
         yield f"  {note['what']}"

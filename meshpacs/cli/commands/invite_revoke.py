@@ -6,6 +6,7 @@ from meshpacs.cli.client import FIND_S, Client
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import yes_option
 from meshpacs.cli.output import Json, Lines, ask, listed, warning
+from meshpacs.cli.restore_warning import restore_warning
 from meshpacs.cli.typed_options import DURATION
 from meshpacs.cli.wording import clock
 from meshpacs.common import quoting
@@ -149,6 +150,7 @@ def revoke(who: str, *, yes: bool, home: Home) -> Output:
     retire` has them copied first.
     """
     client = Client(home)
+    yield from restore_warning(home)
     if not yes:
         look = client.post("/v1/retire", {"who": who}, answer_s=FIND_S)
         question = f"Remove {who} from the mesh? It keeps the studies that it has fetched."

@@ -8,6 +8,7 @@ from meshpacs.cli.client import FIND_S, Client
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import yes_option
 from meshpacs.cli.output import Json, ask, indented
+from meshpacs.cli.restore_warning import restore_warning
 from meshpacs.cli.run_as_service import caller_name
 from meshpacs.cli.tables import Table
 from meshpacs.cli.typed_options import DAY
@@ -175,6 +176,7 @@ def opt_out(patient_id: str | None, *, off: bool, listing: bool, home: Home) -> 
     if listing == (patient_id is not None):
         raise click.UsageError("Give a PATIENT_ID, or --list.")
     client, body = Client(home), {"patient": patient_id, "off": off}
+    yield from restore_warning(home)
     if listing:
         found = client.get("/v1/patients/opt-outs", may_take_long=True)
     else:

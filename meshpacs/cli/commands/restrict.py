@@ -8,6 +8,7 @@ import click
 from meshpacs.cli.client import FIND_S, Client
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.output import Json, indented, print_lines
+from meshpacs.cli.restore_warning import restore_warning
 from meshpacs.cli.wording import clock, count_studies, day, plural
 from meshpacs.dataset.person_names import person_name
 from meshpacs.node.core.home import Home
@@ -68,6 +69,7 @@ def restrict(patient: str | None, *, off: bool, list_all: bool, home: Home) -> O
     if (patient is None) != list_all or (off and list_all):
         raise click.UsageError("Give a Patient ID, or only --list.")
     client = Client(home)
+    yield from restore_warning(home)
     if list_all:
         patients = client.get("/v1/restrictions")["patients"]
     else:

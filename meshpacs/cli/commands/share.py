@@ -18,6 +18,7 @@ STATES = {
     "expired": "has expired",
     "used": "has reached its limit of uses",
     "revoked": "was revoked",
+    "waiting": "waits after a restore",
     "guessed": "closed: too many wrong codes",
 }
 

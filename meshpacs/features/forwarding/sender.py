@@ -164,10 +164,13 @@ class RuleSender(Component):
         arrived = (each.sop_uid for each in archive.arrivals(study.uid))
         return [entries[uid] for uid in arrived if uid in due.sop_uids and uid in entries]
 
-    async def _withheld(self) -> Collection[str]:
+    @property
+    def _recipient(self) -> LocalUser | LinkVisitor:
         """A destination counts as outside the mesh, unless the administrator has said otherwise."""
-        to = LocalUser() if self.rule.inside_clinic else LinkVisitor()
-        return await self._node.gate.withheld(to)
+        return LocalUser() if self.rule.inside_clinic else LinkVisitor()
+
+    async def _withheld(self) -> Collection[str]:
+        return await self._node.gate.withheld(self._recipient)
 
     async def _judge(self, study: Study, due: _Due) -> tuple[Verdict, tuple[InstanceEntry, ...]]:
         """A study's state, and the instances to send now."""
@@ -190,9 +193,8 @@ class RuleSender(Component):
             entries = tuple(each for each in entries if each.sop_uid in progress.rest_of_round)
             if not entries:
                 return Verdict(State.HELD, LOOP), ()
-        # A restriction that a restore has lost would also keep new studies inside the clinic.
-        received_us = study.received_us if self.rule.inside_clinic else 0
-        if self._node.decisions.is_from_backup(max(received_us, progress.released_us)):
+        is_old = self._node.decisions.is_from_backup(max(study.received_us, progress.released_us))
+        if is_old or await self._node.restored_home.holds_back(self._recipient, study.uid):
             self.cause = RESTORED
             return Verdict(State.WAITING, RESTORED, self._context.clock.wall() + LATER_US), ()
         return Verdict(State.WAITING), entries

@@ -1,12 +1,15 @@
 """`RestoredHome`: a node that is out of date shares no study until it has every member's notes.
 
 After a restore or a snapshot, its restrictions and erasures are as old as that. The first member
-that answers may have been off when a patient was restricted, so the node waits for all. An
-administrator who has checked the decisions can end the wait for the others. In contrast, a node
-that was only switched off knows its own decisions, and answers even without notes.
+that answers may have been off when a patient was restricted, so the node waits for all. In
+contrast, a node that was only switched off knows its own decisions, and answers even without notes.
+
+An administrator who has checked this clinic's decisions can acknowledge the wait. Nobody here can
+check those of an absent member, so that member's studies wait until it answers or is revoked.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Iterator
+from functools import partial
 from pathlib import Path
 
 import trio
@@ -16,12 +19,21 @@ from meshpacs.common.errors import Unavailable
 from meshpacs.common.ids import NodeId
 from meshpacs.common.json_file import JsonFile
 from meshpacs.common.problems import Health, Problem
-from meshpacs.common.structs import Component, Frozen
+from meshpacs.common.structs import Component, Frozen, replace
 from meshpacs.common.workers import UNTIL_WOKEN, Worker
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.outgoing.gate import CollectionReader, CopyHolder, OtherMember, Recipient
+from meshpacs.node.outgoing.gate import (
+    CollectionReader,
+    CopyHolder,
+    LocalUser,
+    OtherMember,
+    Recipient,
+    Withheld,
+)
+from meshpacs.node.ownership.ownership import Ownership
+from meshpacs.node.restrictions.patient_studies import StudiesWhere
 from meshpacs.node.signed_notes.exchange import NoteExchange
 
 LOOK_S = 0.2
@@ -37,6 +49,15 @@ FIRST_ANSWER_S, ANSWER_S = 4.0, 1.0
 class _Heard(Frozen):
     members: frozenset[NodeId] = frozenset()
     """The members whose notes the node has had since it began to wait."""
+    is_acknowledged: bool = False
+    """Whether only the studies of unheard members still wait."""
+
+
+class AwaitsNotes(Unavailable):
+    """A study cannot leave yet, because this node may lack decisions about it."""
+
+    def __init__(self) -> None:
+        super().__init__("This node was restored, and waits for the other clinics.")
 
 
 class RestoredHome(Component):
@@ -44,6 +65,7 @@ class RestoredHome(Component):
 
     _context: NodeContext
     _exchange: NoteExchange
+    _ownership: Ownership
     _audit: AuditLog
     _apply: Callable[[], Awaitable[None]]
     """Restricts the patients whom the notes name."""
@@ -58,7 +80,8 @@ class RestoredHome(Component):
         self.worker = Worker("restored_home", self._catch_up, UNTIL_WOKEN)
 
     def is_waiting(self) -> bool:
-        return self._awaits_first or self._awaits_all
+        """Whether all studies wait, including this clinic's own."""
+        return (self._awaits_first or self._awaits_all) and not self._heard.now.is_acknowledged
 
     def begin_waiting(self) -> None:
         """Wait for the notes of all members, also after a restart. Runs in a worker thread."""
@@ -68,6 +91,8 @@ class RestoredHome(Component):
         self._loop.run_sync_soon(self.worker.wake)
 
     def _unheard(self) -> set[NodeId]:
+        if not self._awaits_all:
+            return set()
         return set(self._exchange.members()) - self._exchange.compared - self._heard.now.members
 
     async def _catch_up(self) -> float | None:
@@ -80,7 +105,7 @@ class RestoredHome(Component):
             await self._apply_and_remove(self._context.home.restored)
             self._awaits_first = False
             self._on_first_notes()
-        if not self.is_waiting():
+        if not (self._awaits_first or self._awaits_all):
             return None
         if trio.current_time() >= self._contact_s:
             self._contact_s = trio.current_time() + CONTACT_S
@@ -88,15 +113,12 @@ class RestoredHome(Component):
         return LOOK_S
 
     async def _note_answers(self) -> None:
-        heard = _Heard(self._heard.now.members | self._exchange.compared)
+        heard = replace(self._heard.now, members=self._heard.now.members | self._exchange.compared)
         if not self._unheard():
-            await self._stop_awaiting_all()
+            await self._apply_and_remove(self._heard.path)
+            self._awaits_all = False
         elif heard != self._heard.now:
             await trio.to_thread.run_sync(self._heard.write, heard)
-
-    async def _stop_awaiting_all(self) -> None:
-        await self._apply_and_remove(self._heard.path)
-        self._awaits_all = False
 
     async def _apply_and_remove(self, mark: Path) -> None:
         with disk_faults(mark):
@@ -104,27 +126,82 @@ class RestoredHome(Component):
             await trio.to_thread.run_sync(lambda: remove_file(mark, missing_ok=True))
 
     async def acknowledge(self) -> bool:
-        """Stop waiting for the remaining members. False if the node was not waiting for them."""
+        """Share all studies but those of unheard members. False if the node already does."""
         async with self._lock:
-            if not self._awaits_all:
+            if not self.is_waiting():
                 return False
-            await self._stop_awaiting_all()
+            await self._apply()
+            heard = replace(self._heard.now, is_acknowledged=True)
+            await trio.to_thread.run_sync(self._heard.write, heard)
+            self._awaits_all = True  # a restore by release 0.5.0 has not written that file
         self._audit.note(Event.CHANGED, detail="stopped waiting for the notes of all clinics")
         return True
 
+    # ------------------------------------------------------------ what may leave
+
     async def withheld(self, to: Recipient) -> Collection[str]:
-        """Refuse another clinic openly, since its search would not notice withheld studies.
+        """The copies of unheard members' studies. A search reports that those members are absent.
 
         Raises:
-            Unavailable: the node still waits for notes.
+            AwaitsNotes: all studies wait. Another clinic is refused openly, since its search would
+                not notice that this clinic's own studies are withheld.
         """
-        if self.is_waiting() and isinstance(to, OtherMember | CopyHolder | CollectionReader):
-            deadline_s = trio.current_time() + (FIRST_ANSWER_S if self._awaits_first else ANSWER_S)
-            while self.is_waiting():
-                if trio.current_time() >= deadline_s:
-                    raise Unavailable("This node was restored, and waits for the other clinics.")
-                await trio.sleep(LOOK_S)
-        return ()
+        if not isinstance(to, OtherMember | CopyHolder | CollectionReader):
+            return ()
+        deadline_s = trio.current_time() + (FIRST_ANSWER_S if self._awaits_first else ANSWER_S)
+        # Even after an acknowledgement, the first member to ask brings notes that are worth a wait.
+        while self.is_waiting() or (self._awaits_first and to.node):
+            if trio.current_time() >= deadline_s:
+                raise AwaitsNotes
+            await trio.sleep(LOOK_S)
+        if not _fetches(to) or not (unheard := self._unheard() - {to.node}):
+            return ()
+        return StudiesWhere(self._context.archive, partial(self._is_copy_from, unheard))
+
+    async def holds_back(self, to: Recipient, study_uid: str) -> bool:
+        """Whether a recipient must wait for a study's images.
+
+        Beside the `withheld` studies, that applies to those that this clinic owns jointly with an
+        unheard member, and to recipients outside the mesh.
+        """
+        if isinstance(to, LocalUser):
+            return False
+        if self.is_waiting():
+            return True
+        unheard = self._unheard()
+        if isinstance(to, OtherMember | CopyHolder):
+            unheard.discard(to.node)
+        return bool(unheard) and await self._context.executor.read(
+            self._may_belong_to, unheard, study_uid
+        )
+
+    async def check(self, to: Recipient, study_uid: str) -> None:
+        """Refuse a study for which its recipient must wait.
+
+        Raises:
+            Withheld: to a member that fetches, so that its link can go on with other studies.
+            AwaitsNotes: to anybody else, so that no share link or release ends for good.
+        """
+        if await self.holds_back(to, study_uid):
+            raise Withheld if _fetches(to) else AwaitsNotes
+
+    def _may_belong_to(self, members: Collection[NodeId], study_uid: str) -> bool:
+        """Whether one of the members owns a study, or its owner is unknown. For worker threads."""
+        archive = self._context.archive
+        if origins := archive.listed_origins(study_uid):
+            return any(self._ownership.owner_of(origin) in members for origin in origins)
+        is_here = not archive.absent_studies([study_uid])
+        return is_here and not self._ownership.owns(study_uid)
+
+    def _is_copy_from(self, members: Collection[NodeId], study_uid: str) -> bool:
+        """Like `_may_belong_to`, but false for a study of which this clinic has received a part."""
+        if not self._may_belong_to(members, study_uid):
+            return False
+        archive = self._context.archive
+        is_co_owned = any(map(self._ownership.is_ours, archive.listed_origins(study_uid)))
+        return not is_co_owned and not archive.own_entries(study_uid)
+
+    # ------------------------------------------------------------ reports
 
     def problems(self) -> Iterator[Problem]:
         if self._context.home.restored.exists():
@@ -136,12 +213,30 @@ class RestoredHome(Component):
                 "Keep it running: they come back when another clinic is online. If that takes "
                 "long, repeat them here.",
             )
-        if self._awaits_all and (unheard := self._unheard()):
+        yield from self.risks()
+        if self._unheard() and not self.is_waiting():
+            yield Problem(
+                Health.FINE,
+                "This node has not heard from {names} since it was restored or set back. Only its "
+                "own users get its copies of their studies, which may be restricted or erased.",
+                "That ends when those nodes are online, or are revoked.",
+            ).format(names=self._unheard_names())
+
+    def risks(self) -> Iterator[Problem]:
+        """The problem that `status` shows, too: no study is shared or copied."""
+        if self._unheard() and self.is_waiting():
             yield Problem(
                 Health.DEGRADED,
                 "This node was restored or set back. It neither shares nor copies studies until it "
                 "has heard from {names}, which may know of later restrictions and erasures.",
-                "Have those nodes started. Or ask those clinics which studies they have withdrawn, "
-                "delete your copies of these, repeat your own missing decisions, and run "
-                "`meshpacs health --acknowledge`.",
-            ).format(names=", ".join(sorted(map(self._context.name_of, unheard))))
+                "Have those nodes started. Or repeat this clinic's missing decisions, and run "
+                "`meshpacs health --acknowledge`: then only the studies of those clinics wait.",
+            ).format(names=self._unheard_names())
+
+    def _unheard_names(self) -> str:
+        return ", ".join(sorted(map(self._context.name_of, self._unheard())))
+
+
+def _fetches(to: Recipient) -> bool:
+    """Whether a recipient is a member that searches or fetches, and can turn to other holders."""
+    return isinstance(to, CopyHolder) or (isinstance(to, OtherMember) and not to.delivery)

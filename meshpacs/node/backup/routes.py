@@ -23,4 +23,5 @@ async def _restore(
 @ROUTES.add("POST /v1/health/acknowledge")
 async def _acknowledge(set_back: SetBack, restored_home: RestoredHome) -> object:
     # `health` reports a lost period only after the wait, so this ends what the user has seen.
-    return {"acknowledged": await restored_home.acknowledge() or await set_back.acknowledge()}
+    wait_ended = await restored_home.acknowledge()
+    return {"acknowledged": wait_ended or await set_back.acknowledge(), "wait_ended": wait_ended}

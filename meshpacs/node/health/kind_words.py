@@ -170,7 +170,7 @@ WORDS: dict[int, KindWords] = {
     ),
     ProblemKind.RESTORE: KindWords(
         phrase("restore"),
-        phrase("The node was restored or set back, and may lack data."),
+        phrase("The node was restored or set back. It may lack data, or share no study yet."),
         phrase("`meshpacs health` lists the remaining steps."),
     ),
     ProblemKind.ACCESS: KindWords(

@@ -198,6 +198,8 @@ class Gate:
         self._names = names
         self.rules: Rules
         """A guard without a default: until it is set, the gate opens nothing."""
+        self.check_current: Callable[[Recipient, str], Awaitable[None]]
+        """A guard without a default: raises while decisions about a study may be missing here."""
         self.pending: list[Callable[[str], Awaitable[None]]] = []
         """Callbacks that wait until a feature has hidden a study's erased or rejected images."""
 
@@ -247,12 +249,14 @@ class Gate:
 
         Raises:
             Withheld: the recipient must not get it.
+            Unavailable: this node was restored, and cannot tell yet.
         """
         if event is not None:  # hiding opens studies itself, also at other members
             await self.wait_hidden(study_uid)
         withheld = await self.withheld(to)  # a rule may look a study up in a file
         if bool(withheld) and await self._executor.read(contains, withheld, study_uid):
             raise Withheld
+        await self.check_current(to, study_uid)
         part = await self.check_reader(to, study_uid, or_part=or_part)
         if event is not None and isinstance(to, OtherMember) and self.activity is not None:
             self.activity.note_retrieval(to.node, study_uid, prefetch=to.prefetch)

@@ -29,6 +29,7 @@ from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.member_requests import NoAnswer, ask_members, request
 from meshpacs.node.erasure.erasures import Erasures
+from meshpacs.node.outgoing.gate import Gate, OtherMember
 from meshpacs.node.readers.access import ReadAccess
 from meshpacs.node.restrictions.emergency_file import BorrowedStudy, OpenedPatient, OpenEmergencies
 from meshpacs.node.restrictions.emergency_queries import (
@@ -88,6 +89,7 @@ class Emergencies(Component):
     _erasures: Erasures
     _audit: AuditLog
     _access: ReadAccess
+    _gate: Gate
 
     def __post_init__(self) -> None:
         self._context.requests.serve(DeclareEmergency, self.answer)
@@ -189,10 +191,12 @@ class Emergencies(Component):
 
         Raises:
             PeerFault: it has stated no reason.
+            Unavailable: this node was restored, and would serve nothing that it opens.
         """
         reason = " ".join(message.reason.split())
         if not reason or len(reason) > REASON_CHARACTERS:
             raise PeerFault("A request for emergency access has no reason.")
+        await self._gate.withheld(OtherMember(node))
         query, limits = message.query, self._access.lists.limits(node)
         is_limited = limits is not None and self._context.node not in limits.open_origins
         if not identifies(query, is_limited=is_limited):

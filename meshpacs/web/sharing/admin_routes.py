@@ -12,7 +12,7 @@ from meshpacs.node.restrictions.recipients import No
 from meshpacs.query.delivery import is_uid
 from meshpacs.web.sharing.share_state import present_state
 from meshpacs.web.sharing.share_url import link_address
-from meshpacs.web.sharing.shares import MOST_USES, NewShare, Share, Shares
+from meshpacs.web.sharing.shares import MOST_USES, NewShare, Share, Shares, ShareState
 
 ROUTES = Routes()
 
@@ -67,7 +67,7 @@ class ShareRequests:
             raise LocalFault(
                 "The study is not in this clinic's archive.", f"First: `meshpacs fetch {study}`."
             )
-        if self._node.decisions.awaits_notes():
+        if await self._node.restored_home.holds_back(LinkVisitor(), study):
             raise LocalFault(
                 "This node was restored, and waits for the other clinics.",
                 "No link opens until then. See `meshpacs health`.",
@@ -128,9 +128,15 @@ class ShareRequests:
     async def all(self) -> list[Json]:
         """All links, the newest first, without their secrets."""
         return [
-            self._json(share) | {"state": await present_state(self._node, self._shares, share)}
-            for share in self._shares.all()
+            self._json(share) | {"state": await self._state(share)} for share in self._shares.all()
         ]
+
+    async def _state(self, share: Share) -> ShareState:
+        restored = self._node.restored_home
+        state = await present_state(self._node, self._shares, share)
+        if state is ShareState.OPEN and await restored.holds_back(LinkVisitor(), share.study_uid):
+            return ShareState.WAITING
+        return state
 
     async def revoke(self, which: str) -> list[Json]:
         """Revoke one link, or all links of a study.

@@ -125,9 +125,14 @@ class SharedStudy:
         return await self._node.gate.open(LinkVisitor(), study_uid, Event.OPENED)
 
     async def _refuse(self, viewing: Viewing) -> Response | None:
-        """Refuse a browser whose link was revoked or has expired, even after it was opened."""
+        """Refuse a browser whose link was revoked or has expired, even after it was opened.
+
+        Raises:
+            Unavailable: a restored node does not know yet whether the link has ended.
+        """
         state = await present_state(self._node, self._shares, viewing.share)
         if state not in ENDED:
+            await self._node.gate.check_current(LinkVisitor(), viewing.share.study_uid)
             return None
         viewing.is_open = False
         return JSONResponse({"state": state}, 403)

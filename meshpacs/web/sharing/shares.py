@@ -46,6 +46,8 @@ class ShareState(StrEnum):
     REVOKED = "revoked"
     GUESSED = "guessed"
     """Somebody has typed too many wrong codes."""
+    WAITING = "waiting"
+    """Shown to staff instead of `OPEN`, while a restored node holds the link's study back."""
 
 
 ENDED = (ShareState.REVOKED, ShareState.EXPIRED)

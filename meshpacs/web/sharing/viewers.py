@@ -100,8 +100,6 @@ class Viewers:
         if shared is None:
             return
         share, sealed = shared
-        if self._node.decisions.awaits_notes():
-            return  # the link may have ended since; the browser keeps trying
         act_for(ActingUser(f"link {share.id}", address))
         retrieve_for(LinkVisitor())
         greeting = {

@@ -261,7 +261,7 @@ class Clinic:
                 except Withheld:
                     continue
                 except Unavailable:
-                    if self.service.restored_home.is_waiting():
+                    if self.home.heard_since_restore.exists():
                         continue
                     raise
                 found[way] = {image_of(entry.sop_uid) for entry in opened.entries()}

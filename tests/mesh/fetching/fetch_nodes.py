@@ -70,11 +70,16 @@ def instance(
     return out.getvalue()
 
 
+async def _is_current(_to, _study_uid):
+    """This node was never restored."""
+
+
 def member_sources(archive: Archive, manifests: ManifestStore) -> MemberSources:
     """What members read of an archive without restrictions, notes or audit log."""
     audit = SimpleNamespace(note=lambda *_, **__: None)
     gate = Gate(ArchiveExecutor(archive), None, audit, dict, access=None, activity=None)
     gate.rules = ()
+    gate.check_current = _is_current
     sources = MemberSources(gate, archive, manifests, trio.lowlevel.checkpoint)
     sources.may_copy = _is_offered
     return sources

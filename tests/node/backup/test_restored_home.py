@@ -5,12 +5,25 @@ import shutil
 import pytest
 import trio
 
+from meshpacs.cli.restore_warning import restore_warning
 from meshpacs.common.errors import MeshError
+from meshpacs.common.problems import Health
+from meshpacs.dataset.attributes import PATIENT_ID, Level
+from meshpacs.mesh.signed_notes import erasure_steps
 from meshpacs.node.audit.audit_log import patient_of
 from meshpacs.node.backup import restored_home
-from meshpacs.node.outgoing.gate import LocalUser, OtherMember
+from meshpacs.node.backup.restored_home import AwaitsNotes
+from meshpacs.node.core.checks import Report
+from meshpacs.node.outgoing.gate import (
+    CollectionReader,
+    CopyHolder,
+    LinkVisitor,
+    LocalUser,
+    OtherMember,
+    Withheld,
+)
 from meshpacs.node.signed_notes import exchange
-from meshpacs.query.query import Status
+from meshpacs.query.query import Query, Status
 from tests.node.backup.test_backup import lose_and_restore, save, uid
 from tests.node.whole_nodes import local_mesh, study, uids
 from tests.waiting import until
@@ -92,6 +105,8 @@ async def test_a_clinic_that_has_missed_a_restriction_does_not_end_the_wait(tmp_
             await west.fetch(uid(1))
         assert uids(await north.find()) == [uid(1)]
         assert not await north.service.decisions.settled(made_us=0)
+        assert "has not heard from all clinics" in str([*restore_warning(north.home)])
+        assert "has heard from South" in str(await north.context.checks.run(Report.RISKS))
 
         reader = OtherMember(west.context.node)
         await west.stop()
@@ -102,6 +117,7 @@ async def test_a_clinic_that_has_missed_a_restriction_does_not_end_the_wait(tmp_
         await south.start()
         await until(lambda: not north.home.heard_since_restore.exists())
         assert uid(1) in await north.service.gate.withheld(reader)
+        assert not [*restore_warning(north.home)]
 
 
 async def test_an_administrator_ends_the_wait_for_a_clinic_that_stays_off(tmp_path):
@@ -109,7 +125,82 @@ async def test_an_administrator_ends_the_wait_for_a_clinic_that_stays_off(tmp_pa
         north, _, west = await restored_beside_an_uninformed_clinic(mesh)
         restored = north.service.restored_home
         assert [await restored.acknowledge(), await restored.acknowledge()] == [True, False]
-        assert (uids(await west.find()), [*restored.problems()]) == ([uid(1)], [])
+        assert uids(await west.find()) == [uid(1)]
+        assert [each.level for each in restored.problems()] == [Health.FINE]
+
+
+async def test_an_acknowledgement_counts_before_any_clinic_has_answered(tmp_path):
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        north = await mesh.founder()
+        await (await mesh.member("South", north)).stop()
+        await north.take_in(tmp_path / "in", {"a": study(1)})
+        await save(north, tmp_path / "backup")
+        await lose_and_restore(north, tmp_path / "backup")
+        with pytest.raises(AwaitsNotes):
+            await north.service.gate.open(LinkVisitor(), uid(1), None)
+        assert await north.service.restored_home.acknowledge()
+        assert (await north.service.gate.open(LinkVisitor(), uid(1), None)).entries()
+        assert await north.service.decisions.settled(made_us=0)
+
+
+async def acknowledged_with_copies_of_an_absent_clinic(mesh):
+    """North has South's studies 1 and 2, its own study 3, and a part of South's study 4.
+
+    It has forgotten that South, which is off, has erased study 1. West has never known that.
+    """
+    north = await mesh.founder()
+    south, west = [await mesh.member(name, north) for name in ("South", "West")]
+    await west.stop()
+    await south.take_in(mesh.folder / "in", {str(n): study(n) for n in (1, 2, 4)})
+    await north.take_in(mesh.folder / "own", {str(n): study(n) for n in (3, 4)})
+    for number in (1, 2, 4):
+        await north.fetch(uid(number))
+    await save(north, mesh.folder / "backup")
+    await south.service.erasures.erase(uid(1), "wrong-patient", confirmed=True)
+    await south.stop()
+    await lose_and_restore(north, mesh.folder / "backup")
+    await north.service.restored_home.acknowledge()
+    await north.stop()
+    await north.start()
+    await west.start()
+    await until(lambda: not north.home.restored.exists() and west.context.connections.neighbours())
+    return north, south, west
+
+
+async def test_the_studies_of_an_unheard_clinic_wait_after_an_acknowledgement(tmp_path):
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        north, south, west = await acknowledged_with_copies_of_an_absent_clinic(mesh)
+        found, gate, reader = await west.find(), north.service.gate, west.context.node
+        assert (sorted(uids(found)), found.complete) == ([uid(3), uid(4)], False)
+        for to in (OtherMember(reader), CopyHolder(reader), LinkVisitor(), CollectionReader()):
+            assert (await gate.open(to, uid(3), None)).entries()
+            for number in (1, 2, 4):
+                with pytest.raises((Withheld, AwaitsNotes)):
+                    await gate.open(to, uid(number), None)
+        assert (await gate.open(LocalUser(), uid(2), None)).entries()
+        await south.start()
+        await until(lambda: not north.home.heard_since_restore.exists())
+        await south.stop()
+        assert sorted(uids(await west.find())) == [uid(2), uid(3), uid(4)]
+
+
+async def test_the_studies_of_a_revoked_clinic_wait_no_longer(tmp_path):
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        north, _, west = await acknowledged_with_copies_of_an_absent_clinic(mesh)
+        await north.service.membership.revoke("South")
+        await until(lambda: not north.home.heard_since_restore.exists())
+        assert uid(2) in uids(await west.find())
+
+
+async def test_a_waiting_node_opens_nothing_in_an_emergency(tmp_path):
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        north, _, west = await restored_beside_an_uninformed_clinic(mesh)
+        await north.service.restrictions.restrict("7")
+        patient = Query(Level.STUDY, ((PATIENT_ID, ("7",)),))
+        view = await west.service.emergencies.declare([patient], "unconscious")
+        assert (view.studies, view.silent) == (0, ("Nord", "South"))
+        await north.service.restored_home.acknowledge()
+        assert (await west.service.emergencies.declare([patient], "unconscious")).studies == 1
 
 
 async def test_a_node_that_notices_a_snapshot_waits_for_all_clinics(tmp_path):
@@ -144,3 +235,18 @@ async def test_a_node_that_notices_a_snapshot_waits_for_all_clinics(tmp_path):
         found = await west.find()
         assert (uids(found), found.complete) == ([], True)
         assert "earlier state" in str((await north.service.health.report()).troubles)
+
+
+async def test_a_waiting_node_deletes_no_erased_image(tmp_path, monkeypatch):
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        north, _, _ = await restored_beside_an_uninformed_clinic(mesh)
+        erasures, hidden = north.service.erasures, north.context.archive.hidden
+        await erasures.erase(uid(1), "wrong-patient", confirmed=True)
+        (name,) = hidden.names()
+        monkeypatch.setattr(erasure_steps, "delete_s", lambda *_: 0)  # the week has passed
+        await trio.sleep(60)  # a neighbour confirms the clock
+        await erasures.erased_copies.apply()
+        assert hidden.count(name) == 1
+        await north.service.restored_home.acknowledge()
+        await erasures.erased_copies.apply()
+        assert hidden.count(name) == 0

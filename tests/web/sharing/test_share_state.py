@@ -126,8 +126,27 @@ async def test_no_link_opens_or_is_made_while_the_node_may_lack_decisions(tmp_pa
         with pytest.raises(LocalFault, match="waits for the other clinics"):
             await links(north).add(ShareBody(STUDY))
         older = await clinic.share()
-        with pytest.raises(trio.TooSlowError), trio.fail_after(10):
-            await clinic.viewer(older)
+        viewer = await clinic.viewer(older)
+        assert (await viewer.open()).status == 503
         await south.start()
         await until(lambda: not north.service.restored_home.is_waiting())
-        assert (await clinic.viewer(older)).greeting["state"] == "open"
+        assert (await viewer.open()).status == 200
+        await south.stop()
+        await trio.to_thread.run_sync(north.service.restored_home.begin_waiting)
+        assert (await viewer.ask("/contents")).status == 503
+
+
+async def test_links_to_the_studies_of_an_unheard_clinic_wait_without_ending(tmp_path):
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        north = await mesh.founder(sharing_meeting_place="https://images.example.org")
+        south = await mesh.member("South", north)
+        await store(south)
+        await north.fetch(STUDY)
+        await links(north).add(ShareBody(STUDY))
+        await south.stop()
+        await trio.to_thread.run_sync(north.service.restored_home.begin_waiting)
+        await north.service.restored_home.acknowledge()
+        assert await states(north) == ["waiting"]
+        await south.start()
+        await until(lambda: not north.home.heard_since_restore.exists())
+        assert await states(north) == ["open"]
