@@ -200,6 +200,8 @@ async def lose_host(world: World, member: Clinic) -> None:
         result = await member.command("restore", member.backup)
         world.require(Rule.RECOVERABLE, not result.refused, f"{member}: {result.document}")
         needs(not result.refused)
+        world.seen[member].forgotten |= world.model.known(member)
+        world.seen[member].is_just_restored = True
         world.model.restore(member, world.elsewhere(member))
         world.before[member].known &= world.model.known(member)
 
@@ -218,6 +220,7 @@ async def go_back(world: World, member: Clinic) -> None:
     needs(world.model.has_backup(member, "snapshot"))
     async with stopped(world, member):
         _copy_home(member.folder / "snapshot", member.home.folder)
+        world.seen[member].forgotten.clear()  # the node cannot know that it is out of date
         world.model.restore(member, world.elsewhere(member), "snapshot")
         world.before[member].known &= world.model.known(member)
 

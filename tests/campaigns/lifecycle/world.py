@@ -1,7 +1,7 @@
 """The clinics of one history, the model beside them, and what is seen at each."""
 
 import shutil
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from enum import StrEnum
 from pathlib import Path
@@ -85,6 +85,9 @@ class Seen:
     readable: set[Image] = field(default_factory=set)
     """The part of `shown` that the owners' lists let its users find."""
     known: set[Fact] = field(default_factory=set)
+    forgotten: set[Fact] = field(default_factory=set)
+    """What it knew before it was restored from a backup, and has not heard again."""
+    is_just_restored: bool = False
 
 
 class World:
@@ -217,7 +220,10 @@ class World:
         """Let the nodes work, look at each, and bring the model up to date."""
         await self.simulation.jump(*jumps_s, *SETTLE_S)
         for clinic in self.running:
-            if clinic.home.heard_since_restore.exists():  # nobody here waits for absent clinics
+            if self.seen[clinic].is_just_restored:
+                self.seen[clinic].is_just_restored = False
+                await self.check_forgotten(clinic, self.members.values())
+            if clinic.service.restored_home.is_waiting():  # nobody here waits for absent clinics
                 await clinic.api("/v1/health/acknowledge", {})
                 await self.simulation.jump(*RECONNECT_S, *SETTLE_S)
         self.model.now_s = self.simulation.now_s
@@ -231,6 +237,24 @@ class World:
             await self.settle()
         self._tell()
         self._is_settled = True
+
+    async def check_forgotten(self, clinic: Clinic, awaited: Collection[Clinic] = ()) -> None:
+        """A restored clinic obeys a forgotten decision that an owner or `awaited` clinic knows."""
+        model, seen = self.model, self.seen[clinic]
+        seen.forgotten -= model.known(clinic)
+        roster = clinic.service.context.roster.members()
+        members = {each for each in self.members.values() if each.node in roster}
+        for receipt in model.receipts:
+            image, witnesses = receipt.image, members & {receipt.owner, *awaited}
+            for decision in seen.forgotten & {*receipt.erasures, *receipt.restrictions}:
+                if len(model.of(image)) > 1 or not any(map(decision.binds, witnesses)):
+                    seen.forgotten.discard(decision)
+                    continue
+                for other in members - {clinic} - model.owners(image.study):
+                    for way, images in (await clinic.leaving(image.study, other)).items():
+                        is_emergency = way == "fetch" and model.has_emergency_access(other)
+                        what = f"{clinic} was restored, and lets {image} out by {way}"
+                        self.require(Rule.STAYS_DECIDED, is_emergency or image not in images, what)
 
     async def end_step(self) -> None:
         if not self._is_settled:
