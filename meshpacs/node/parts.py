@@ -148,7 +148,6 @@ GUARDS = (
     "decisions.apply_notes",
     "decisions.awaits_notes",
     "decisions.wrong_entries",
-    "_erased.awaits_notes",
     "_hidden.without_consent",
     "context.engine_driver.answering",
 )
@@ -497,7 +496,7 @@ class NodeParts:
         self.patients.not_asked_about = recipients.not_asked_about
         self.naming.kept_inside = recipients.secret_patients
         self.decisions.apply_notes = self.corrections.apply_notes
-        self.decisions.awaits_notes = self._erased.awaits_notes = self.restored_home.is_waiting
+        self.decisions.awaits_notes = self.restored_home.is_waiting
         self.decisions.wrong_entries = self.performed_steps.wrong_entries
         self._hidden.without_consent = self.consents.lacking
         lost = LostStudies(context, notes, lambda: copies.lost, recipients.withholds)

@@ -54,7 +54,7 @@ def health(*, acknowledge: bool, everyone: bool, watch: bool, home: Home) -> Out
     view = Client(home).get("/v1/health")
     yield Answer(view, code=EXIT_CODES[view["level"]])
     if result.get("wait_ended"):
-        yield "Acknowledged. The node shares its own studies, by the decisions that it knows."
+        yield "Acknowledged. The node goes by the restrictions and erasures that it knows."
     elif result.get("acknowledged"):
         yield "Acknowledged. The period that may be lost is no longer reported."
     elif acknowledge:

@@ -326,6 +326,7 @@ class RuleSender(Component):
                 or {each.sop_uid for each in entries} - now.progress.sent - await self.unsent(uid)
                 or await read(context.archive.correction, uid) != correction
                 or await read(contains, await self._withheld(), uid)
+                or await node.restored_home.holds_back(self._recipient, uid)
             ):
                 return True
             known = newest

@@ -30,9 +30,11 @@ from meshpacs.mesh.protocol.messages import (
 )
 from meshpacs.mesh.signed_notes.study_notes import END_OF_TIME_S
 from meshpacs.mesh.transport.link import Link
+from meshpacs.node.backup.restored_home import RestoredHome
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.member_requests import NoAnswer, ask_members, request
 from meshpacs.node.decisions.node_decisions import NodeDecisions
+from meshpacs.node.outgoing.gate import OtherMember
 from meshpacs.node.readers.grants import GRANT_S
 from meshpacs.node.restrictions.confined import ConfinedStudies
 from meshpacs.query.delivery import is_uid
@@ -69,6 +71,7 @@ class QuestionExchange(Component):
     _submissions: Submissions
     _on_news: Callable[[], None]
     _decisions: NodeDecisions
+    _restored_home: RestoredHome
 
     def __post_init__(self) -> None:
         self.refusals: dict[bytes, QuestionRefusal] = {}
@@ -108,6 +111,13 @@ class QuestionExchange(Component):
             self.contact(old.peer)
 
     # ------------------------------------------------------------ sending
+
+    async def must_wait(self, peer: NodeId, study_uids: tuple[str, ...]) -> bool:
+        """Whether this node holds back one of a question's studies, because it was restored."""
+        for uid in study_uids:
+            if await self._restored_home.holds_back(OtherMember(peer), uid):
+                return True
+        return False
 
     async def _contact_due(self) -> None:
         context = self._context
@@ -169,6 +179,8 @@ class QuestionExchange(Component):
             if (is_late and not told.gives_grant) or self.is_blocked(told.peer):
                 await self._store.change(told.id, StoredQuestion.withdrawn)
                 self.contact(told.peer)
+                return
+            if await self.must_wait(told.peer, told.study_uids):
                 return
             message = SendQuestion(told.question, told.state, told.confined)
         noted = await request(link, message, QuestionNoted)

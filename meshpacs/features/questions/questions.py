@@ -119,6 +119,11 @@ class Questions(Component):
             raise LocalFault("A question needs 1 to {n} studies.").format(
                 n=limits.MAX_QUESTION_STUDIES
             )
+        if await self._exchange.must_wait(peer, uids):
+            raise LocalFault(
+                "This node was restored, and waits for the other clinics.",
+                "`meshpacs health` says for which.",
+            )
         person, *others = [await self._patients.person_of(uid) for uid in uids]
         if not all(person.has(each.study) for each in others):
             raise LocalFault(

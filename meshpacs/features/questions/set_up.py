@@ -18,8 +18,9 @@ def set_up(node: NodeService, reports: Reports) -> Questions:
     )
     arrivals = Arrivals(context, store, node.fetcher, node.audit, node.notifier.send)
     exchange = QuestionExchange(
-        context, store, rules, node.confined, reports.submissions, arrivals.wake, node.decisions
-    )
+        context, store, rules, node.confined, reports.submissions, arrivals.wake, node.decisions,
+        node.restored_home,
+    )  # fmt: skip
     questions = Questions(
         context, store, rules, exchange, arrivals, node.patients, reports,
         node.membership.find_member,

@@ -5,12 +5,14 @@ that answers may have been off when a patient was restricted, so the node waits 
 contrast, a node that was only switched off knows its own decisions, and answers even without notes.
 
 An administrator who has checked this clinic's decisions can acknowledge the wait. Nobody here can
-check those of an absent member, so that member's studies wait until it answers or is revoked.
+check those of an absent member, so that member's studies wait until it answers. If it is revoked
+instead, its last decisions are lost, and its studies wait for another acknowledgement.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Iterator
 from functools import partial
 from pathlib import Path
+from threading import Lock
 
 import trio
 
@@ -48,7 +50,9 @@ FIRST_ANSWER_S, ANSWER_S = 4.0, 1.0
 
 class _Heard(Frozen):
     members: frozenset[NodeId] = frozenset()
-    """The members whose notes the node has had since it began to wait."""
+    """The members whose notes the node has had since it began to wait, or has given up on."""
+    awaited: frozenset[NodeId] = frozenset()
+    """All who have been members since then."""
     is_acknowledged: bool = False
     """Whether only the studies of unheard members still wait."""
 
@@ -57,7 +61,10 @@ class AwaitsNotes(Unavailable):
     """A study cannot leave yet, because this node may lack decisions about it."""
 
     def __init__(self) -> None:
-        super().__init__("This node was restored, and waits for the other clinics.")
+        super().__init__(
+            "This node was restored, and waits for the other clinics.",
+            "`meshpacs health` says for which.",
+        )
 
 
 class RestoredHome(Component):
@@ -75,7 +82,9 @@ class RestoredHome(Component):
         self._heard = JsonFile(self._context.home.heard_since_restore, _Heard)
         self._awaits_first = self._context.home.restored.exists()
         self._awaits_all = self._heard.path.exists()
-        self._lock, self._loop = trio.Lock(), trio.lowlevel.current_trio_token()
+        self._first_members = frozenset(self._exchange.members())
+        """The members when the wait began, or the node started. Gossip may revoke one at once."""
+        self._writing, self._loop = Lock(), trio.lowlevel.current_trio_token()
         self._contact_s = trio.current_time()
         self.worker = Worker("restored_home", self._catch_up, UNTIL_WOKEN)
 
@@ -83,26 +92,47 @@ class RestoredHome(Component):
         """Whether all studies wait, including this clinic's own."""
         return (self._awaits_first or self._awaits_all) and not self._heard.now.is_acknowledged
 
+    def can_acknowledge(self) -> bool:
+        """Whether an acknowledgement would let further studies leave."""
+        return self.is_waiting() or bool(self._revoked())
+
     def begin_waiting(self) -> None:
         """Wait for the notes of all members, also after a restart. Runs in a worker thread."""
-        self._exchange.compared.clear()  # a snapshot may include the memory
-        self._heard.write(_Heard())
-        self._awaits_all = True
+        with self._writing:
+            self._exchange.compared.clear()  # a snapshot may include the memory
+            revoked, self._first_members = self._revoked(), frozenset(self._exchange.members())
+            self._heard.write(_Heard(awaited=self._first_members | revoked))
+            self._awaits_all = True
         self._loop.run_sync_soon(self.worker.wake)
 
+    def _progress(self) -> _Heard:
+        """The stored record, with what has happened since it was written."""
+        stored = self._heard.now
+        awaited = stored.awaited.union(self._first_members, self._exchange.members())
+        return replace(stored, members=stored.members | self._exchange.compared, awaited=awaited)
+
     def _unheard(self) -> set[NodeId]:
+        """The members whose notes are missing, including those that were revoked meanwhile."""
         if not self._awaits_all:
             return set()
-        return set(self._exchange.members()) - self._exchange.compared - self._heard.now.members
+        heard = self._progress()
+        revoked = {*heard.awaited} - self._context.roster.members().keys()
+        return revoked.union(self._exchange.members()) - heard.members
+
+    def _revoked(self) -> set[NodeId]:
+        return self._unheard() - self._context.roster.members().keys()
 
     async def _catch_up(self) -> float | None:
         """Note who has answered, and ask the others again. Returns the next pause in seconds."""
         has_first_notes = self._awaits_first and self._exchange.is_current
-        async with self._lock:
-            if self._awaits_all:
-                await self._note_answers()
+        if self._awaits_all and not self._unheard():
+            await self._apply()
+            await trio.to_thread.run_sync(self._stop_awaiting_all)
+        elif self._awaits_all and self._progress() != self._heard.now:
+            await trio.to_thread.run_sync(self._write_progress)
         if has_first_notes:
-            await self._apply_and_remove(self._context.home.restored)
+            await self._apply()
+            await trio.to_thread.run_sync(_remove, self._context.home.restored)
             self._awaits_first = False
             self._on_first_notes()
         if not (self._awaits_first or self._awaits_all):
@@ -112,30 +142,32 @@ class RestoredHome(Component):
             self._exchange.contact(None if self._awaits_first else self._unheard())
         return LOOK_S
 
-    async def _note_answers(self) -> None:
-        heard = replace(self._heard.now, members=self._heard.now.members | self._exchange.compared)
-        if not self._unheard():
-            await self._apply_and_remove(self._heard.path)
-            self._awaits_all = False
-        elif heard != self._heard.now:
-            await trio.to_thread.run_sync(self._heard.write, heard)
+    def _write_progress(self) -> None:
+        with self._writing:
+            self._heard.write(self._progress())
 
-    async def _apply_and_remove(self, mark: Path) -> None:
-        with disk_faults(mark):
-            await self._apply()
-            await trio.to_thread.run_sync(lambda: remove_file(mark, missing_ok=True))
+    def _stop_awaiting_all(self) -> None:
+        with self._writing:
+            if not self._unheard():  # the wait may have begun again
+                _remove(self._heard.path)
+                self._awaits_all = False
 
     async def acknowledge(self) -> bool:
-        """Share all studies but those of unheard members. False if the node already does."""
-        async with self._lock:
-            if not self.is_waiting():
-                return False
-            await self._apply()
-            heard = replace(self._heard.now, is_acknowledged=True)
-            await trio.to_thread.run_sync(self._heard.write, heard)
-            self._awaits_all = True  # a restore by release 0.5.0 has not written that file
+        """Share all studies but those of members that can still answer. False: nothing changes."""
+        if not self.can_acknowledge():
+            return False
+        await self._apply()
+        await trio.to_thread.run_sync(self._write_acknowledgement)
+        self.worker.wake()
         self._audit.note(Event.CHANGED, detail="stopped waiting for the notes of all clinics")
         return True
+
+    def _write_acknowledgement(self) -> None:
+        with self._writing:
+            heard = self._progress()
+            members = heard.members | self._revoked()
+            self._heard.write(replace(heard, members=members, is_acknowledged=True))
+            self._awaits_all = True  # a restore by release 0.5.0 has not written that file
 
     # ------------------------------------------------------------ what may leave
 
@@ -150,11 +182,13 @@ class RestoredHome(Component):
             return ()
         deadline_s = trio.current_time() + (FIRST_ANSWER_S if self._awaits_first else ANSWER_S)
         # Even after an acknowledgement, the first member to ask brings notes that are worth a wait.
-        while self.is_waiting() or (self._awaits_first and to.node):
+        while self.is_waiting() or (self._awaits_first and isinstance(to, OtherMember)):
             if trio.current_time() >= deadline_s:
                 raise AwaitsNotes
             await trio.sleep(LOOK_S)
-        if not _fetches(to) or not (unheard := self._unheard() - {to.node}):
+        if isinstance(to, CollectionReader) or (isinstance(to, OtherMember) and to.delivery):
+            return ()  # `check` refuses them with the true reason
+        if not (unheard := self._unheard() - {to.node}):
             return ()
         return StudiesWhere(self._context.archive, partial(self._is_copy_from, unheard))
 
@@ -179,27 +213,27 @@ class RestoredHome(Component):
         """Refuse a study for which its recipient must wait.
 
         Raises:
-            Withheld: to a member that fetches, so that its link can go on with other studies.
-            AwaitsNotes: to anybody else, so that no share link or release ends for good.
+            Withheld: to a holder, so that its link can go on with other studies.
+            AwaitsNotes: to anybody else, who must not take the refusal for a final one.
         """
         if await self.holds_back(to, study_uid):
-            raise Withheld if _fetches(to) else AwaitsNotes
+            raise Withheld if isinstance(to, CopyHolder) else AwaitsNotes
 
     def _may_belong_to(self, members: Collection[NodeId], study_uid: str) -> bool:
         """Whether one of the members owns a study, or its owner is unknown. For worker threads."""
         archive = self._context.archive
         if origins := archive.listed_origins(study_uid):
-            return any(self._ownership.owner_of(origin) in members for origin in origins)
+            owners = map(self._ownership.owner_of, origins)
+            return any(each in members for each in (*origins, *owners))
         is_here = not archive.absent_studies([study_uid])
         return is_here and not self._ownership.owns(study_uid)
 
     def _is_copy_from(self, members: Collection[NodeId], study_uid: str) -> bool:
-        """Like `_may_belong_to`, but false for a study of which this clinic has received a part."""
+        """Like `_may_belong_to`, but false for a study of which this clinic owns a part."""
         if not self._may_belong_to(members, study_uid):
             return False
-        archive = self._context.archive
-        is_co_owned = any(map(self._ownership.is_ours, archive.listed_origins(study_uid)))
-        return not is_co_owned and not archive.own_entries(study_uid)
+        study = self._context.archive.study_patients([study_uid]).get(study_uid)
+        return study is None or not (study.received or self._context.node in study.origins)
 
     # ------------------------------------------------------------ reports
 
@@ -214,29 +248,38 @@ class RestoredHome(Component):
                 "long, repeat them here.",
             )
         yield from self.risks()
-        if self._unheard() and not self.is_waiting():
+        if (absent := self._unheard() - self._revoked()) and not self.is_waiting():
             yield Problem(
                 Health.FINE,
                 "This node has not heard from {names} since it was restored or set back. Only its "
                 "own users get its copies of their studies, which may be restricted or erased.",
-                "That ends when those nodes are online, or are revoked.",
-            ).format(names=self._unheard_names())
+                "That ends when those nodes are online.",
+            ).format(names=self._names(absent))
 
     def risks(self) -> Iterator[Problem]:
-        """The problem that `status` shows, too: no study is shared or copied."""
-        if self._unheard() and self.is_waiting():
+        """The problems that need an administrator. `status` shows them, too."""
+        if (absent := self._unheard() - self._revoked()) and self.is_waiting():
             yield Problem(
                 Health.DEGRADED,
                 "This node was restored or set back. It neither shares nor copies studies until it "
                 "has heard from {names}, which may know of later restrictions and erasures.",
                 "Have those nodes started. Or repeat this clinic's missing decisions, and run "
                 "`meshpacs health --acknowledge`: then only the studies of those clinics wait.",
-            ).format(names=self._unheard_names())
+            ).format(names=self._names(absent))
+        if revoked := self._revoked():
+            yield Problem(
+                Health.DEGRADED,
+                "{names} left the mesh before this restored node heard from there. Restrictions "
+                "and erasures may be lost, so the studies concerned are held back.",
+                "Ask which studies were restricted or erased there, and delete your copies of "
+                "these. Repeat this clinic's missing decisions. Then run "
+                "`meshpacs health --acknowledge`.",
+            ).format(names=self._names(revoked))
 
-    def _unheard_names(self) -> str:
-        return ", ".join(sorted(map(self._context.name_of, self._unheard())))
+    def _names(self, members: Collection[NodeId]) -> str:
+        return ", ".join(sorted(map(self._context.name_of, members)))
 
 
-def _fetches(to: Recipient) -> bool:
-    """Whether a recipient is a member that searches or fetches, and can turn to other holders."""
-    return isinstance(to, CopyHolder) or (isinstance(to, OtherMember) and not to.delivery)
+def _remove(mark: Path) -> None:
+    with disk_faults(mark):
+        remove_file(mark, missing_ok=True)

@@ -77,8 +77,6 @@ class ErasedCopies(Component):
         self._store = self._exchange.store
         self._changes = StudyChanges(self._context.executor, self._hide_arrived)
         self._applying = trio.Lock()
-        self.awaits_notes: Callable[[], bool]
-        """A guard without a default: whether a restore may have lost a legal hold or a stop."""
         self._last_in_turn = b""
         self._applier = Worker(
             "erasures", self._apply_after_pause, UNTIL_WOKEN, delay_s=UNTIL_WOKEN
@@ -339,7 +337,8 @@ class ErasedCopies(Component):
         holds are checked again last, because one can arrive while other members are asked.
         """
         hidden, name = self._context.archive.hidden, study.hex()
-        is_current = self._exchange.is_current and not self.awaits_notes()
+        may_lack_holds = self._context.home.heard_since_restore.exists()
+        is_current = self._exchange.is_current and not may_lack_holds
         step = erasure_steps.hidden_step(
             self._store.table, study, self._store.now_s, is_current=is_current
         )

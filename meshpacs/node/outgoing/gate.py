@@ -38,6 +38,7 @@ from meshpacs.common.ids import Digest, NodeId, short
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import MAX_NAME_CHARACTERS
 from meshpacs.common.structs import Frozen
+from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, first_text
 from meshpacs.dataset.byte_stream import Read
 from meshpacs.node.audit.audit_log import SENT_TO, AuditLog
 from meshpacs.node.audit.messages import Event
@@ -45,6 +46,7 @@ from meshpacs.node.outgoing.data_set import DataSet, data_set_of, in_memory, nee
 from meshpacs.node.outgoing.frames import InstanceFrames, open_frames
 from meshpacs.node.readers.access import ReadAccess
 from meshpacs.node.readers.activity import MemberActivity
+from meshpacs.query.query import Query, Row
 from meshpacs.transcoding.worker_pool import Transcoder
 
 T = TypeVar("T")
@@ -217,6 +219,15 @@ class Gate:
         """The studies to omit from a member's search: withheld ones, and those it may not read."""
         withheld = await self.withheld(to)
         return withheld if self._access is None else self._access.filter(to.node, withheld)
+
+    async def check_rows(self, to: Recipient, query: Query, rows: Iterable[Row]) -> None:
+        """Apply `check_current` to the studies whose series, instances or text an answer shows.
+
+        A jointly owned study is listed after a restore, while its other owner's part must wait.
+        """
+        if query.level in (Level.SERIES, Level.IMAGE) or query.text is not None:
+            for study_uid in {first_text(row.record, STUDY_INSTANCE_UID) for row in rows}:
+                await self.check_current(to, study_uid)
 
     async def check_reader(
         self, to: Recipient, study_uid: str, *, or_part: bool = False

@@ -52,6 +52,7 @@ class ShareRequests:
 
         Raises:
             LocalFault: the study is not here or restricted, or no meeting place is known.
+            Unavailable: the study waits after a restore.
         """
         study, executor = body.study_uid.strip(), self._node.context.executor
         if not is_uid(study) or not any(map(str.isdigit, study)):
@@ -67,11 +68,7 @@ class ShareRequests:
             raise LocalFault(
                 "The study is not in this clinic's archive.", f"First: `meshpacs fetch {study}`."
             )
-        if await self._node.restored_home.holds_back(LinkVisitor(), study):
-            raise LocalFault(
-                "This node was restored, and waits for the other clinics.",
-                "No link opens until then. See `meshpacs health`.",
-            )
+        await self._node.gate.check_current(LinkVisitor(), study)
         why = await self._node.context.executor.read(
             self._node.recipients.why, LinkVisitor(), study
         )

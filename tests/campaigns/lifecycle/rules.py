@@ -278,9 +278,13 @@ def check_copied(world: World) -> None:
 
 
 def check_deleted(world: World) -> None:
-    """A week after it has heard of an erasure, a clinic that is not cut off has no file left."""
+    """A week after it has heard of an erasure, a clinic that is not cut off has no file left.
+
+    A restored clinic first hears from all others, as it may have forgotten a legal hold.
+    """
     for clinic in world.running:
-        if len(world.connected(clinic)) == 1:
+        may_lack_holds = clinic.home.heard_since_restore.exists() and not world.is_whole
+        if len(world.connected(clinic)) == 1 or may_lack_holds:
             continue
         seen = world.seen[clinic]
         seen.overdue = {each for each in world.patients if must_be_deleted(world, each, clinic)}

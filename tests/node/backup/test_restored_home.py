@@ -8,7 +8,7 @@ import trio
 from meshpacs.cli.restore_warning import restore_warning
 from meshpacs.common.errors import MeshError
 from meshpacs.common.problems import Health
-from meshpacs.dataset.attributes import PATIENT_ID, Level
+from meshpacs.dataset.attributes import PATIENT_ID, STUDY_INSTANCE_UID, Level
 from meshpacs.mesh.signed_notes import erasure_steps
 from meshpacs.node.audit.audit_log import patient_of
 from meshpacs.node.backup import restored_home
@@ -178,16 +178,28 @@ async def test_the_studies_of_an_unheard_clinic_wait_after_an_acknowledgement(tm
                 with pytest.raises((Withheld, AwaitsNotes)):
                     await gate.open(to, uid(number), None)
         assert (await gate.open(LocalUser(), uid(2), None)).entries()
+        with pytest.raises(MeshError, match="waits for the other clinics"):
+            await north.service.questions.send("West", (uid(2),), "Fracture?")
+        images = await west.find(Query(Level.IMAGE, ((STUDY_INSTANCE_UID, (uid(4),)),)))
+        statuses = {each.node: each.status for each in images.report.members}
+        assert (len(images.matches), statuses[north.context.node]) == (0, Status.FAILED)
         await south.start()
         await until(lambda: not north.home.heard_since_restore.exists())
         await south.stop()
         assert sorted(uids(await west.find())) == [uid(2), uid(3), uid(4)]
 
 
-async def test_the_studies_of_a_revoked_clinic_wait_no_longer(tmp_path):
+async def test_the_studies_of_a_revoked_clinic_wait_for_another_acknowledgement(tmp_path):
     async with local_mesh(tmp_path, simulated=True) as mesh:
         north, _, west = await acknowledged_with_copies_of_an_absent_clinic(mesh)
         await north.service.membership.revoke("South")
+        await trio.sleep(1)
+        await north.stop()
+        restored = (await north.start()).restored_home
+        await until(north.context.connections.neighbours)
+        assert sorted(uids(await west.find())) == [uid(3), uid(4)]
+        assert "South left the mesh" in str([*restored.risks()])
+        assert await restored.acknowledge()
         await until(lambda: not north.home.heard_since_restore.exists())
         assert uid(2) in uids(await west.find())
 
@@ -237,16 +249,18 @@ async def test_a_node_that_notices_a_snapshot_waits_for_all_clinics(tmp_path):
         assert "earlier state" in str((await north.service.health.report()).troubles)
 
 
-async def test_a_waiting_node_deletes_no_erased_image(tmp_path, monkeypatch):
+async def test_no_erased_image_is_deleted_until_all_clinics_are_heard(tmp_path, monkeypatch):
     async with local_mesh(tmp_path, simulated=True) as mesh:
-        north, _, _ = await restored_beside_an_uninformed_clinic(mesh)
+        north, south, _ = await restored_beside_an_uninformed_clinic(mesh)
         erasures, hidden = north.service.erasures, north.context.archive.hidden
         await erasures.erase(uid(1), "wrong-patient", confirmed=True)
         (name,) = hidden.names()
         monkeypatch.setattr(erasure_steps, "delete_s", lambda *_: 0)  # the week has passed
+        await north.service.restored_home.acknowledge()
         await trio.sleep(60)  # a neighbour confirms the clock
         await erasures.erased_copies.apply()
         assert hidden.count(name) == 1
-        await north.service.restored_home.acknowledge()
+        await south.start()
+        await until(lambda: not north.home.heard_since_restore.exists())
         await erasures.erased_copies.apply()
         assert hidden.count(name) == 0

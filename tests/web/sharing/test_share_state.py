@@ -6,7 +6,7 @@ import shutil
 import pytest
 import trio
 
-from meshpacs.common.errors import LocalFault
+from meshpacs.common.errors import Unavailable
 from meshpacs.dataset.attributes import PATIENT_ID, PATIENT_NAME
 from meshpacs.web.sharing.admin_routes import ShareBody, ShareRequests
 from meshpacs.web.sharing.shares import Shares
@@ -123,7 +123,7 @@ async def test_no_link_opens_or_is_made_while_the_node_may_lack_decisions(tmp_pa
         await north.stop()
         north.home.heard_since_restore.touch()  # as the manual says after a snapshot
         clinic = Clinic(await north.start(), tmp_path, mesh.nursery)
-        with pytest.raises(LocalFault, match="waits for the other clinics"):
+        with pytest.raises(Unavailable, match="waits for the other clinics"):
             await links(north).add(ShareBody(STUDY))
         older = await clinic.share()
         viewer = await clinic.viewer(older)
