@@ -318,7 +318,7 @@ class HomeLayout:
         "restored.json", "mark: restored, and no member heard yet", NO, UNREAD, NONE
     )
     heard_since_restore = HomeFile(
-        "restored-heard.json", "the members heard since a restore or snapshot", NO, ANEW, NONE
+        "restored-heard.json", "the members heard since a restore or snapshot", YES, ANEW, NONE
     )
     set_back = HomeFile("set-back.json", "the period that a snapshot has lost", NO, ANEW, NONE)
     logs = HomeFile("logs/", "the log of the Windows service, and of `setup`", NO, UNREAD, NONE)

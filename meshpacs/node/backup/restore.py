@@ -41,6 +41,7 @@ from meshpacs.node.backup.folder import (
     open_index,
     studies_of,
 )
+from meshpacs.node.backup.heard_members import mark_unheard
 from meshpacs.node.backup.partial_restore import (
     DAMAGED,
     RestoredImages,
@@ -273,7 +274,7 @@ def _finish(backup: BackupFolder, home: Home, record: BackupRecord) -> None:
     with suppress(LocalFault):  # a mistake in config.toml
         if folder := load_config(home.config, {}).backup_folder:
             disk.write_durably(home.inherited_backup, bytes(Path(folder)))
-    disk.write_durably(home.heard_since_restore, b"{}")
+    mark_unheard(home)
     disk.write_durably(home.restored, json.dumps(made).encode())
     if home.has_run:
         home.next_boot(restored=True)

@@ -6,7 +6,7 @@ contrast, a node that was only switched off knows its own decisions, and answers
 
 An administrator who has checked this clinic's decisions can acknowledge the wait. Nobody here can
 check those of an absent member, so that member's studies wait until it answers. If it is revoked
-instead, its last decisions are lost, and its studies wait for another acknowledgement.
+instead, its last decisions are lost, and the node waits for another acknowledgement.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Iterator
@@ -21,10 +21,11 @@ from meshpacs.common.errors import Unavailable
 from meshpacs.common.ids import NodeId
 from meshpacs.common.json_file import JsonFile
 from meshpacs.common.problems import Health, Problem
-from meshpacs.common.structs import Component, Frozen, replace
+from meshpacs.common.structs import Component, replace
 from meshpacs.common.workers import UNTIL_WOKEN, Worker
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
+from meshpacs.node.backup.heard_members import HeardMembers
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.outgoing.gate import (
     CollectionReader,
@@ -46,15 +47,6 @@ CONTACT_S = 30.0
 
 FIRST_ANSWER_S, ANSWER_S = 4.0, 1.0
 """Seconds that a request waits for the first member's notes, or else for those of the others."""
-
-
-class _Heard(Frozen):
-    members: frozenset[NodeId] = frozenset()
-    """The members whose notes the node has had since it began to wait, or has given up on."""
-    awaited: frozenset[NodeId] = frozenset()
-    """All who have been members since then."""
-    is_acknowledged: bool = False
-    """Whether only the studies of unheard members still wait."""
 
 
 class AwaitsNotes(Unavailable):
@@ -79,7 +71,7 @@ class RestoredHome(Component):
     _on_first_notes: Callable[[], object]
 
     def __post_init__(self) -> None:
-        self._heard = JsonFile(self._context.home.heard_since_restore, _Heard)
+        self._heard = JsonFile(self._context.home.heard_since_restore, HeardMembers)
         self._awaits_first = self._context.home.restored.exists()
         self._awaits_all = self._heard.path.exists()
         self._first_members = frozenset(self._exchange.members())
@@ -89,23 +81,25 @@ class RestoredHome(Component):
         self.worker = Worker("restored_home", self._catch_up, UNTIL_WOKEN)
 
     def is_waiting(self) -> bool:
-        """Whether all studies wait, including this clinic's own."""
-        return (self._awaits_first or self._awaits_all) and not self._heard.now.is_acknowledged
+        """Whether all studies wait, including this clinic's own.
 
-    def can_acknowledge(self) -> bool:
-        """Whether an acknowledgement would let further studies leave."""
-        return self.is_waiting() or bool(self._revoked())
+        They do again when an unheard member is revoked, because searches stop reporting its
+        absence, and would silently omit its studies.
+        """
+        if not (self._awaits_first or self._awaits_all):
+            return False
+        return not self._heard.now.is_acknowledged or bool(self._revoked())
 
     def begin_waiting(self) -> None:
         """Wait for the notes of all members, also after a restart. Runs in a worker thread."""
         with self._writing:
             self._exchange.compared.clear()  # a snapshot may include the memory
             revoked, self._first_members = self._revoked(), frozenset(self._exchange.members())
-            self._heard.write(_Heard(awaited=self._first_members | revoked))
+            self._heard.write(HeardMembers(awaited=self._first_members | revoked))
             self._awaits_all = True
         self._loop.run_sync_soon(self.worker.wake)
 
-    def _progress(self) -> _Heard:
+    def _progress(self) -> HeardMembers:
         """The stored record, with what has happened since it was written."""
         stored = self._heard.now
         awaited = stored.awaited.union(self._first_members, self._exchange.members())
@@ -154,7 +148,7 @@ class RestoredHome(Component):
 
     async def acknowledge(self) -> bool:
         """Share all studies but those of members that can still answer. False: nothing changes."""
-        if not self.can_acknowledge():
+        if not self.is_waiting():
             return False
         await self._apply()
         await trio.to_thread.run_sync(self._write_acknowledgement)
@@ -270,10 +264,10 @@ class RestoredHome(Component):
             yield Problem(
                 Health.DEGRADED,
                 "{names} left the mesh before this restored node heard from there. Restrictions "
-                "and erasures may be lost, so the studies concerned are held back.",
-                "Ask which studies were restricted or erased there, and delete your copies of "
-                "these. Repeat this clinic's missing decisions. Then run "
-                "`meshpacs health --acknowledge`.",
+                "and erasures may be lost, so it neither shares nor copies studies.",
+                "If decisions are missing, have those studies handed over to this clinic "
+                "(`meshpacs handover`), and import the old home or repeat the decisions here. "
+                "Repeat your own, too. Then run `meshpacs health --acknowledge`.",
             ).format(names=self._names(revoked))
 
     def _names(self, members: Collection[NodeId]) -> str:

@@ -67,7 +67,7 @@ class SetBack(Component):
 
     def problems(self) -> Iterator[Problem]:
         """Report the lost period, but not while its acknowledgement would end a wait for notes."""
-        if (period := self._file.now).since_s and not self._restored_home.can_acknowledge():
+        if (period := self._file.now).since_s and not self._restored_home.is_waiting():
             now_us = self._context.clock.wall()
             since, until = (time_of(s * SECOND, now_us) for s in (period.since_s, period.until_s))
             yield Problem(

@@ -223,7 +223,7 @@ class World:
             if self.seen[clinic].is_just_restored:
                 self.seen[clinic].is_just_restored = False
                 await self.check_forgotten(clinic, self.members.values())
-            if clinic.service.restored_home.can_acknowledge():  # nobody waits for absent clinics
+            if clinic.service.restored_home.is_waiting():  # nobody waits for absent clinics
                 await clinic.api("/v1/health/acknowledge", {})
                 await self.simulation.jump(*RECONNECT_S, *SETTLE_S)
         self.model.now_s = self.simulation.now_s

@@ -194,10 +194,12 @@ async def test_the_studies_of_a_revoked_clinic_wait_for_another_acknowledgement(
         north, _, west = await acknowledged_with_copies_of_an_absent_clinic(mesh)
         await north.service.membership.revoke("South")
         await trio.sleep(1)
-        await north.stop()
-        restored = (await north.start()).restored_home
-        await until(north.context.connections.neighbours)
-        assert sorted(uids(await west.find())) == [uid(3), uid(4)]
+        found = await west.find()
+        assert (uids(found), found.complete) == ([], False)
+        await save(north, tmp_path / "second backup")
+        await lose_and_restore(north, tmp_path / "second backup")
+        restored = north.service.restored_home
+        await until(lambda: not north.home.restored.exists())
         assert "South left the mesh" in str([*restored.risks()])
         assert await restored.acknowledge()
         await until(lambda: not north.home.heard_since_restore.exists())
