@@ -36,7 +36,7 @@ from meshpacs.mesh.fetching.bulk_server import COPY_STALL_S, STALL_S
 from meshpacs.mesh.fetching.fetch_plan import COPY_WINDOW_BYTES, WINDOW_BYTES, FetchPlan
 from meshpacs.mesh.fetching.fetch_services import FetchServices, Located
 from meshpacs.mesh.fetching.holder_sessions import HolderSessions, StudyTransfer
-from meshpacs.mesh.fetching.manifest import StudyManifests
+from meshpacs.mesh.fetching.manifest import StudyManifests, rejoined
 from meshpacs.mesh.fetching.manifest_store import VerifiedManifests, contents_of
 from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.mesh.fetching.stage_writer import StageWriter
@@ -271,13 +271,23 @@ class Fetch:
     async def _set_goal(self) -> None:
         answers = tuple(self._sessions.manifests.values())
         received = [m for _, each in answers for m in each.manifests]
+        from_origins = [
+            manifest
+            for holder, (_, verified) in self._sessions.manifests.items()
+            for manifest in verified.manifests
+            if manifest.origin == holder
+        ]
         self._late = {*self._located.holders} - self._sessions.manifests.keys()
         archive = self._services.archive
 
         def work() -> tuple[_Goal, tuple[int, int]]:
-            uid = self.selection.study_uid
-            self._services.manifest_store.recover_own(uid, [signed.signed for signed, _ in answers])
-            manifests = (*self._services.manifest_store.kept(uid), *received)
+            uid, store = self.selection.study_uid, self._services.manifest_store
+            store.recover_own(uid, [signed.signed for signed, _ in answers])
+            manifests = [*store.kept(uid), *received]
+            if not self.is_copy:  # a copy waits until the origin has signed a joined manifest
+                manifests += [rejoined(each, manifests) for each in from_origins]
+            elif any(map(store.would_forget, from_origins)):
+                raise Unavailable("Not all of its instances are available.")
             listing = list_study(self._services, self.selection, manifests)
             entries, others, missing = listing.entries, listing.others, listing.missing
             size = sum(entry.size_bytes for entry in entries)

@@ -45,6 +45,10 @@ from meshpacs.mesh.signed_notes.study_notes import Erasure
 
 T = TypeVar("T")
 
+MANIFESTS_AHEAD = 8
+"""Further manifest versions that an erasure covers, as some may be signed while it is written. The
+next version has a higher number."""
+
 CACHED_ENTRIES = 10_000
 """Maximum entries of decoded manifests in the cache: enough for the studies of one user.
 
@@ -337,26 +341,58 @@ class ManifestStore(Component):
                 self._archive.keep_manifest(study_uid, origin, manifest.version, packed)
         return tuple(forks.values())
 
-    def recover_own(self, study_uid: str, received: Iterable[Sequence[bytes]]) -> None:
+    def would_forget(self, newer: Manifest) -> bool:
+        """Whether storing a manifest would leave instances of its origin here unlisted.
+
+        That origin was restored, and needs the former version to list them again. In contrast, the
+        version after an erasure skips `MANIFESTS_AHEAD` numbers.
+        """
+        stored = self._archive.manifests(newer.study_uid).get(newer.origin)
+        if stored is None or not 0 < newer.version - stored[0] <= MANIFESTS_AHEAD:
+            return False
+        former = self._unerased(self._read(stored[1])[1])
+        own = _unmarked_series(former) - {each.series_uid for each in newer.additions or ()}
+        uids = {entry.sop_uid for entry in newer.entries}
+        dropped = {e for e in former.entries if e.sop_uid not in uids and e.series_uid in own}
+        return bool(dropped and dropped & {*self._archive.study_entries(newer.study_uid)})
+
+    def recover_own(
+        self,
+        study_uid: str,
+        received: Iterable[Sequence[bytes]],
+        held: Iterable[InstanceEntry] = (),
+    ) -> None:
         """Relist instances that this node's manifest lacks because its home was restored.
 
         Other nodes have manifests that it signed after the backup: newer, or with the same number.
+        One with a lower number counts only for unlisted instances that are `held` by its sender.
         """
         with self._lock:
             former = self._archive.manifests(study_uid).get(self._node)
             known = self._valid_own(study_uid, former)
+            uids = {entry.sop_uid for entry in known.entries} if known else set()
+            unlisted = {entry for entry in held if entry.sop_uid not in uids}
+            overtaken: set[InstanceEntry] = set()
             forgotten: list[tuple[SignedManifest, Manifest]] = []
             for packed in (each for several in received for each in several):
                 signed, manifest = self._read(packed)
                 if (
                     manifest.origin == self._node
-                    and (known is None or manifest.version >= known.version)
                     and manifest != known
                     and not self._is_void(manifest)
                     and self._is_signed(manifest, signed)
                 ):
-                    forgotten.append((signed, manifest))
+                    if known is None or manifest.version >= known.version:
+                        forgotten.append((signed, manifest))
+                    else:
+                        marked = {each.series_uid for each in known.additions or ()}
+                        own = _unmarked_series(manifest) - marked
+                        overtaken |= unlisted & {e for e in manifest.entries if e.series_uid in own}
             if not forgotten:
+                if known and overtaken:
+                    joined = self._next_version(study_uid, former, {*known.entries, *overtaken})
+                    assert joined is not None, "it has entries"
+                    self._archive.keep_manifest(study_uid, self._node, *joined)
                 return
             listed = [known]
             listed += (

@@ -35,7 +35,7 @@ async def ask_manifests(
         def work() -> VerifiedManifests:
             verified = store.check(study_uid, received, link.peer)
             signed = [each for each in received.signed if own or not store.is_own(each)]
-            store.recover_own(study_uid, [signed])
+            store.recover_own(study_uid, [signed], verified.held)
             store.keep(study_uid, [signed])
             return verified
 

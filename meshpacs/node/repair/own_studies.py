@@ -15,7 +15,7 @@ from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import StudyState
 from meshpacs.common.structs import Component, Frozen
 from meshpacs.mesh.fetching.fetch_services import FetchServices
-from meshpacs.mesh.fetching.manifest import StudyManifests
+from meshpacs.mesh.fetching.manifest import Manifest, StudyManifests
 from meshpacs.mesh.transport.link import Link
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.member_requests import NoAnswer, ask_members
@@ -97,9 +97,16 @@ class OwnStudies(Component):
         node = self._context.node
         stored = None if study in lost else archive.manifests(study).get(node)
         here = {entry.sop_uid for entry in archive.study_entries(study)}
+
+        def is_known(manifest: Manifest) -> bool:
+            if manifest.origin != node or stored is None:
+                return False
+            # After a restore, this node may have signed another manifest with the same number.
+            return manifest.version < stored[0] or manifest in store.kept(study, update_own=False)
+
         return any(
             self._ownership.is_ours(manifest.origin)
-            and (manifest.origin != node or stored is None or manifest.version > stored[0])
+            and not is_known(manifest)
             and any(entry.sop_uid not in here for entry in manifest.entries)
             for manifest in store.check(study, received, holder).manifests
         )

@@ -34,6 +34,7 @@ from meshpacs.mesh.transport.link import Link
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.replication.copy_maker import CopyMaker
 from meshpacs.node.replication.copy_store import CopyStore
+from meshpacs.node.replication.forgotten_instances import ForgottenInstances
 from meshpacs.node.replication.hourly_contacts import HourlyContacts
 from meshpacs.node.replication.moves import Moves
 from meshpacs.node.replication.storage_proofs import StorageProofs
@@ -58,6 +59,7 @@ class CopyServer(Component):
     _takeover: Takeover
     _demand: UsageReports
     _moves: Moves
+    _forgotten: ForgottenInstances
 
     async def serve(self, link: Link) -> None:
         """Answer one member until its link ends. Never raises for the member's faults."""
@@ -101,8 +103,11 @@ class CopyServer(Component):
             case _:
                 hours = self._contacts.current_hours()
                 answer = await self._store.call(self._answer_from_table, peer, message, hours)
-                if isinstance(message, Promises) and not message.groups:
-                    self._on_copied(sum(study.bytes for study, _ in message.studies))
+                if isinstance(message, Promises):
+                    leased = [study for study, _ in message.studies]
+                    await self._forgotten.note_leases(peer, leased)
+                    if not message.groups:
+                        self._on_copied(sum(study.bytes for study in leased))
                 return answer
 
     def _answer_from_table(

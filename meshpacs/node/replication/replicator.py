@@ -40,6 +40,7 @@ from meshpacs.node.replication.disks.disk_export import DiskExport
 from meshpacs.node.replication.disks.disk_import import DiskImport
 from meshpacs.node.replication.excluded_studies import ExcludedStudies
 from meshpacs.node.replication.fetched_cache import FetchedCache
+from meshpacs.node.replication.forgotten_instances import ForgottenInstances
 from meshpacs.node.replication.hourly_contacts import HourlyContacts
 from meshpacs.node.replication.intervals import Intervals
 from meshpacs.node.replication.last_copies import LastCopies
@@ -87,6 +88,7 @@ class ReplicationParts(Frozen):
     takeover: Takeover
     cache: FetchedCache
     moves: Moves
+    forgotten: ForgottenInstances
 
 
 class Replicator:
@@ -247,6 +249,7 @@ class Replicator:
             Worker("storage_proofs", parts.proofs.reread, times.hour_s),
             parts.offers.worker,
             parts.moves.worker,
+            parts.forgotten.worker,
             Worker("usage_reports", report_uses, times.uses_s, prepare=ready),
             Worker("cache", partial(parts.cache.keep_up, times), times.uses_s, prepare=ready),
             Worker("lost_studies", note_lost, times.look_s),
@@ -292,13 +295,14 @@ class Replicator:
                 contacts.renew_now(owner)
 
         takeover = Takeover(context, store, self._rules, recount)
+        forgotten = ForgottenInstances(context, store, self._manifests, watcher)
         server = CopyServer(
             context, store, maker, contacts, proofs, self._bulk_server, offers.note_copied,
-            self._rules, takeover, demand, moves,
+            self._rules, takeover, demand, moves, forgotten,
         )  # fmt: skip
         return ReplicationParts(
             store, watcher, offers, maker, contacts, demand, proofs, server, report, takeover,
-            cache, moves,
+            cache, moves, forgotten,
         )  # fmt: skip
 
     async def overview(self) -> CopiesView:

@@ -245,6 +245,7 @@ async def delete(world: World, holder: Clinic, study: int) -> None:
     if (await holder.command("delete", study_uid(study), "--yes")).code == 0:
         for receipt in world.model.owned(holder, study):
             receipt.deleted_s = world.model.now_s
+        world.model.decide("delete", holder, study, is_told=False)
         await world.look(holder)
         left = shown & _shown(world, holder, study)
         world.require(Rule.TRUE_REPORT, not left, f"{holder} still shows {sorted(left)}")

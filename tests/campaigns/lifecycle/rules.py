@@ -269,6 +269,7 @@ def check_copied(world: World) -> None:
             images = {each.image for each in receipts}
             if (
                 model.owners(study) == {owner}
+                and others - {each.by for each in model.decisions("delete", study)}
                 and all(each.is_certain and not each.erasures for each in receipts)
                 and images <= seen.stored & seen.shown.keys()
                 and not model.may_be_restricted(study, owner)
