@@ -102,6 +102,8 @@ class Fetch:
         """Called with the size of all contents before any is requested. An error ends the fetch."""
         self.window_bytes = COPY_WINDOW_BYTES if is_copy else WINDOW_BYTES
         """Bytes that are requested ahead from each holder."""
+        self.awaits_join = False
+        """Whether a copy fails rather than replace a manifest that its origin has forgotten."""
         self._services = services
         self._needs_query = located is None
         self._located = located or Located((), ())
@@ -283,10 +285,12 @@ class Fetch:
         def work() -> tuple[_Goal, tuple[int, int]]:
             uid, store = self.selection.study_uid, self._services.manifest_store
             store.recover_own(uid, [signed.signed for signed, _ in answers])
+            for _, verified in answers:
+                store.recover_overtaken(uid, verified)
             manifests = [*store.kept(uid), *received]
             if not self.is_copy:  # a copy waits until the origin has signed a joined manifest
                 manifests += [rejoined(each, manifests) for each in from_origins]
-            elif any(map(store.would_forget, from_origins)):
+            elif self.awaits_join and any(store.would_forget(uid, e.signed) for e, _ in answers):
                 raise Unavailable("Not all of its instances are available.")
             listing = list_study(self._services, self.selection, manifests)
             entries, others, missing = listing.entries, listing.others, listing.missing

@@ -341,58 +341,26 @@ class ManifestStore(Component):
                 self._archive.keep_manifest(study_uid, origin, manifest.version, packed)
         return tuple(forks.values())
 
-    def would_forget(self, newer: Manifest) -> bool:
-        """Whether storing a manifest would leave instances of its origin here unlisted.
-
-        That origin was restored, and needs the former version to list them again. In contrast, the
-        version after an erasure skips `MANIFESTS_AHEAD` numbers.
-        """
-        stored = self._archive.manifests(newer.study_uid).get(newer.origin)
-        if stored is None or not 0 < newer.version - stored[0] <= MANIFESTS_AHEAD:
-            return False
-        former = self._unerased(self._read(stored[1])[1])
-        own = _unmarked_series(former) - {each.series_uid for each in newer.additions or ()}
-        uids = {entry.sop_uid for entry in newer.entries}
-        dropped = {e for e in former.entries if e.sop_uid not in uids and e.series_uid in own}
-        return bool(dropped and dropped & {*self._archive.study_entries(newer.study_uid)})
-
-    def recover_own(
-        self,
-        study_uid: str,
-        received: Iterable[Sequence[bytes]],
-        held: Iterable[InstanceEntry] = (),
-    ) -> None:
+    def recover_own(self, study_uid: str, received: Iterable[Sequence[bytes]]) -> None:
         """Relist instances that this node's manifest lacks because its home was restored.
 
         Other nodes have manifests that it signed after the backup: newer, or with the same number.
-        One with a lower number counts only for unlisted instances that are `held` by its sender.
         """
         with self._lock:
             former = self._archive.manifests(study_uid).get(self._node)
             known = self._valid_own(study_uid, former)
-            uids = {entry.sop_uid for entry in known.entries} if known else set()
-            unlisted = {entry for entry in held if entry.sop_uid not in uids}
-            overtaken: set[InstanceEntry] = set()
             forgotten: list[tuple[SignedManifest, Manifest]] = []
             for packed in (each for several in received for each in several):
                 signed, manifest = self._read(packed)
                 if (
                     manifest.origin == self._node
+                    and (known is None or manifest.version >= known.version)
                     and manifest != known
                     and not self._is_void(manifest)
                     and self._is_signed(manifest, signed)
                 ):
-                    if known is None or manifest.version >= known.version:
-                        forgotten.append((signed, manifest))
-                    else:
-                        marked = {each.series_uid for each in known.additions or ()}
-                        own = _unmarked_series(manifest) - marked
-                        overtaken |= unlisted & {e for e in manifest.entries if e.series_uid in own}
+                    forgotten.append((signed, manifest))
             if not forgotten:
-                if known and overtaken:
-                    joined = self._next_version(study_uid, former, {*known.entries, *overtaken})
-                    assert joined is not None, "it has entries"
-                    self._archive.keep_manifest(study_uid, self._node, *joined)
                 return
             listed = [known]
             listed += (
@@ -416,6 +384,44 @@ class ManifestStore(Component):
             results = (root for one in listed if one for root in one.results or ())
             newer = replace(newer, results=tuple(results))
             self._archive.keep_manifest(study_uid, self._node, newer.version, self._sign(newer))
+
+    def overtaken(self, study_uid: str, theirs: VerifiedManifests) -> set[InstanceEntry]:
+        """A holder's instances that only an earlier version of this node's manifest lists.
+
+        This node has forgotten that version in a restore, and has signed more versions since.
+        """
+        earlier = next((each for each in theirs.manifests if each.origin == self._node), None)
+        if earlier is None:
+            return set()
+        known = self._valid_own(study_uid, self._archive.manifests(study_uid).get(self._node))
+        if known is None or earlier.version >= known.version:
+            return set()
+        return _dropped(earlier, known, theirs.manifests).intersection(theirs.held)
+
+    def recover_overtaken(self, study_uid: str, theirs: VerifiedManifests) -> None:
+        """Relist the `overtaken` instances, which `recover_own` cannot tell from deleted ones."""
+        with self._lock:
+            if not (entries := self.overtaken(study_uid, theirs)):
+                return
+            former = self._archive.manifests(study_uid)[self._node]
+            if known := self._valid_own(study_uid, former):
+                newest = self._next_version(study_uid, former, entries.union(known.entries))
+                assert newest is not None, "it has entries"
+                self._archive.keep_manifest(study_uid, self._node, *newest)
+
+    def would_forget(self, study_uid: str, received: Iterable[bytes]) -> bool:
+        """Whether storing verified manifests would leave instances here unlisted.
+
+        Their origin was then restored, and needs the former version to list them again. In
+        contrast, the version after an erasure skips `MANIFESTS_AHEAD` numbers.
+        """
+        kept = {each.origin: each for each in self.kept(study_uid, update_own=False)}
+        dropped: set[InstanceEntry] = set()
+        for _, newer in map(self._read, received):
+            former = kept.get(newer.origin)
+            if former and 0 < newer.version - former.version <= MANIFESTS_AHEAD:
+                dropped |= _dropped(former, newer, kept.values())
+        return bool(dropped and dropped.intersection(self._archive.study_entries(study_uid)))
 
     def list_held(self, study_uid: str) -> None:
         """Add to this node's manifest the fetched instances that no manifest lists any more.
@@ -480,6 +486,14 @@ class ManifestStore(Component):
 def _unmarked_series(manifest: Manifest) -> set[str]:
     marked = {each.series_uid for each in manifest.additions or ()}
     return {entry.series_uid for entry in manifest.entries} - marked
+
+
+def _dropped(former: Manifest, newer: Manifest, others: Iterable[Manifest]) -> set[InstanceEntry]:
+    """An origin's own entries that neither its newer manifest nor another origin's lists."""
+    listing = newer, *(each for each in others if each.origin != former.origin)
+    uids = {entry.sop_uid for manifest in listing for entry in manifest.entries}
+    own = _unmarked_series(former) - {each.series_uid for each in newer.additions or ()}
+    return {each for each in former.entries if each.sop_uid not in uids and each.series_uid in own}
 
 
 def _distinct(manifests: Iterable[Manifest]) -> list[InstanceEntry]:

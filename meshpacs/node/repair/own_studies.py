@@ -104,11 +104,12 @@ class OwnStudies(Component):
             # After a restore, this node may have signed another manifest with the same number.
             return manifest.version < stored[0] or manifest in store.kept(study, update_own=False)
 
-        return any(
+        verified = store.check(study, received, holder)
+        return bool(store.overtaken(study, verified)) or any(
             self._ownership.is_ours(manifest.origin)
             and not is_known(manifest)
             and any(entry.sop_uid not in here for entry in manifest.entries)
-            for manifest in store.check(study, received, holder).manifests
+            for manifest in verified.manifests
         )
 
 

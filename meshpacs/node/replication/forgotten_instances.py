@@ -26,7 +26,7 @@ class ForgottenInstances(Component):
     _watcher: ArchiveWatcher
 
     def __post_init__(self) -> None:
-        self._differing: dict[NodeId, set[tuple[str, Digest]]] = {}
+        self._differing: dict[NodeId, dict[str, Digest]] = {}
         """By holder, the UIDs and roots of the leases that are to be compared."""
         self.worker = Worker("forgotten_instances", self._ask_holders, UNTIL_WOKEN)
 
@@ -39,16 +39,17 @@ class ForgottenInstances(Component):
             return own.origin == self._context.node and own.root != study.root
 
         if found := await self._store.do(lambda _: [*filter(may_differ, studies)]):
-            self._differing.setdefault(holder, set()).update((e.study_uid, e.root) for e in found)
+            self._differing.setdefault(holder, {}).update((e.study_uid, e.root) for e in found)
             self.worker.wake()
 
     async def _ask_holders(self) -> object:
         for holder, leases in [*self._differing.items()]:
-            for uid, root in sorted(leases):
+            for uid, root in [*leases.items()]:
                 differs = await self._context.executor.read(self._has_other_state, uid, root)
                 if differs and not await self._ask(holder, uid):
+                    leases[uid] = leases.pop(uid)  # the other studies come first next time
                     break
-                leases.discard((uid, root))
+                del leases[uid]
             if not leases or holder not in self._context.roster.members():
                 del self._differing[holder]
         return RETRY if self._differing else None
