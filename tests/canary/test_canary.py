@@ -92,6 +92,11 @@ class Canary:
             clinic.request("GET", "/dicomweb/studies?limit=1")
         return {f"GET {route}" for route in places.routes()} - reached
 
+    def has_filed(self):
+        """Whether North has tried to send the erased patient's result, which waits its turn."""
+        tables = dict(places.tables(self.north.home / "results.sqlite"))
+        return ERASED.id.encode() in tables["filed"]
+
     def without_patient(self):
         """The files and tables that should follow decisions, but lack the erased patient."""
         marks = [each.encode() for each in ERASED.marks.values()]
@@ -240,6 +245,8 @@ def test_no_copy_of_a_patient_outlasts_a_decision(tmp_path):
         two_clinics(tmp_path, commit and unpack_release(commit, tmp_path)) as clinics,
     ):
         canary = Canary(*clinics, None if commit else Destinations(scp, hook))
+        if not commit:
+            wait_until(canary.has_filed)
         canary.stop()
         unreached = {*canary.without_patient()}
         for clinic in canary.clinics:

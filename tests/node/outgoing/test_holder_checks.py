@@ -62,7 +62,7 @@ async def test_a_difference_that_a_search_has_shown_is_waited_for(north, south):
 
 def test_a_difference_that_an_offer_has_shown_is_waited_for(tmp_path):
     async def work(north, south):
-        south.node.service.fetcher.copy = lambda *_: trio.sleep_forever()
+        south.node.service.fetcher.copy = lambda *_, **__: trio.sleep_forever()
         await north.receive(3)
         await trio.sleep(40)
         assert len(south.node.context.archive.study_entries(STUDY)) == 3

@@ -24,7 +24,7 @@ async def test_a_stop_that_is_cut_short_during_a_copy_is_clean_and_names_its_gap
         north, east, south = await three_clinics(mesh)
         own = south.context.node
         await south.take_in(mesh.folder / "in", {"1": study(1)})
-        east.service.fetcher.copy = lambda *_: trio.sleep_forever()
+        east.service.fetcher.copy = lambda *_, **__: trio.sleep_forever()
         monkeypatch.setattr(clean_stop, "FINISH_COPIES_S", 3600)
         south.service.clean_stop.finish_copies = trio.sleep_forever
         async with trio.open_nursery() as nursery:
