@@ -5,11 +5,13 @@ import logging
 import os
 import subprocess
 import sys
+import time
 import traceback
 import warnings
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import structlog
@@ -121,6 +123,13 @@ def _logging_as_before():
     root.setLevel(level)
     warnings.showwarning = show
     structlog.configure(**config)
+
+
+@pytest.fixture(autouse=True)
+def monotonic_peer_timeouts():
+    """pynetdicom times out by the wall clock, which jumps when a virtual machine is resumed."""
+    if timer := sys.modules.get("pynetdicom.timer"):
+        timer.time = SimpleNamespace(time=time.monotonic)
 
 
 @pytest.fixture(autouse=True)
