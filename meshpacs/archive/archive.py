@@ -789,10 +789,14 @@ class Archive:
 
     # Manifests and boot numbers
 
-    def keep_manifest(self, study_uid: str, origin: bytes, version: int, signed: bytes) -> bool:
-        """Store a signed manifest; returns False if the stored one is as new or newer."""
+    def keep_manifest(
+        self, study_uid: str, origin: bytes, version: int, signed: bytes, *, again: bool = False
+    ) -> bool:
+        """Store a signed manifest; see `save_manifest`."""
         manifest = NewManifest(origin, version, signed)
-        return self._storage.index.write(lambda tx: save_manifest(tx, study_uid, manifest))
+        return self._storage.index.write(
+            lambda tx: save_manifest(tx, study_uid, manifest, again=again)
+        )
 
     def manifests(self, study_uid: str) -> dict[bytes, tuple[int, bytes]]:
         """The latest manifest of each owner of a study: version and signed bytes."""

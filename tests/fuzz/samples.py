@@ -350,7 +350,9 @@ class ManifestsInMemory:
     def manifests(self, study_uid: str) -> Mapping[bytes, tuple[int, bytes]]:
         return self._manifests.get(study_uid, {})
 
-    def keep_manifest(self, study_uid: str, origin: bytes, version: int, signed: bytes) -> None:
+    def keep_manifest(
+        self, study_uid: str, origin: bytes, version: int, signed: bytes, *, again: bool = False
+    ) -> None:
         self._manifests.setdefault(study_uid, {})[origin] = version, signed
 
 

@@ -45,26 +45,39 @@ class _Mark(msgspec.Struct, array_like=True):
 
 
 class _Signed(msgspec.Struct, array_like=True):
+    """The encoding of `mesh.fetching.competing_manifests.write_stored`."""
+
     manifest: bytes
+    signature: bytes = b""
+    competing: tuple[bytes, ...] = ()
 
 
 def index_marks(con: sqlite3.Connection, study_uid: str, signer: bytes, signed: bytes) -> None:
-    """Add the rows of a manifest that has just been stored. Triggers remove the former ones."""
+    """Add the rows of a manifest that has just been stored. Triggers remove the former ones.
+
+    Each series has the mark of the newest version that lists or marks it.
+    """
     decode = msgspec.msgpack.decode
+    entries, found = list[InstanceEntry](), dict[str, _Mark]()
     try:
-        manifest = decode(decode(signed, type=_Signed).manifest, type=_Manifest)
-        if manifest.results:
-            mark_results(con, study_uid, manifest.results, signer)
-        if not manifest.additions:
+        newest = decode(signed, type=_Signed)
+        versions = newest, *(decode(each, type=_Signed) for each in newest.competing)
+        manifests = [decode(each.manifest, type=_Manifest) for each in versions]
+        if results := [root for each in manifests for root in each.results or ()]:
+            mark_results(con, study_uid, results, signer)
+        if not any(each.additions for each in manifests):
             return
-        entries = decode(manifest.entries, type=list[InstanceEntry])
+        for each in manifests:
+            known = {*found, *(entry.series_uid for entry in entries)}
+            found |= {e.series_uid: e for e in each.additions or () if e.series_uid not in known}
+            entries += decode(each.entries, type=list[InstanceEntry])
     except msgspec.DecodeError:
         return  # its readers report a damaged manifest
-    added = {mark.series_uid for mark in manifest.additions if mark.owners}
+    added = {mark.series_uid for mark in found.values() if mark.owners}
     is_all = bool(added) and all(entry.series_uid in added for entry in entries)
     rows = [
         (study_uid, signer, mark.series_uid, owner, is_all)
-        for mark in manifest.additions
+        for mark in found.values()
         for owner in dict(mark.owners) or [None]
     ]
     con.executemany("INSERT INTO added_series VALUES (?, ?, ?, ?, ?)", rows)

@@ -502,13 +502,18 @@ class NewManifest(Frozen):
     signed: bytes
 
 
-def save_manifest(tx: IndexTransaction, study_uid: str, manifest: NewManifest) -> bool:
-    """Store a manifest; returns False if the stored one is as new or newer."""
+def save_manifest(
+    tx: IndexTransaction, study_uid: str, manifest: NewManifest, *, again: bool = False
+) -> bool:
+    """Store a manifest; returns False if the stored one is as new or newer.
+
+    With `again`, one that is as new is replaced, since its competing versions may have changed.
+    """
     changed = tx.con.execute(
         "INSERT INTO manifests VALUES (?, ?, ?, ?) ON CONFLICT DO UPDATE"
         " SET version = excluded.version, signed = excluded.signed"
-        " WHERE excluded.version > version",
-        (study_uid, manifest.origin, manifest.version, manifest.signed),
+        " WHERE excluded.version > version OR (? AND excluded.version = version)",
+        (study_uid, manifest.origin, manifest.version, manifest.signed, again),
     )
     if changed.rowcount:
         index_marks(tx.con, study_uid, manifest.origin, manifest.signed)

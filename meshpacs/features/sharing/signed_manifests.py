@@ -8,6 +8,7 @@ from collections.abc import Collection, Mapping
 
 from meshpacs.common.ids import MeshId, NodeId, short
 from meshpacs.common.structs import Component, Frozen
+from meshpacs.mesh.fetching.competing_manifests import read_stored
 from meshpacs.mesh.fetching.manifest_store import ManifestStore
 from meshpacs.mesh.membership.keys import StatementChain
 from meshpacs.mesh.protocol.codec import pack
@@ -47,7 +48,9 @@ class SignedManifests(Component):
             return None
         valid = self._store.signed(study_uid)  # also updates this node's own
         signers = []
-        for origin, (_, manifest) in context.archive.manifests(study_uid).items():
+        stored = context.archive.manifests(study_uid).items()
+        versions = [(origin, each) for origin, (_, row) in stored for each in read_stored(row)]
+        for origin, manifest in versions:
             keys = context.roster.keys(NodeId(origin))
             is_listed = not series or any(uid.encode() in manifest for uid in series)
             if manifest in valid and keys is not None and is_listed:

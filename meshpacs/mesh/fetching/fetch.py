@@ -36,7 +36,7 @@ from meshpacs.mesh.fetching.bulk_server import COPY_STALL_S, STALL_S
 from meshpacs.mesh.fetching.fetch_plan import COPY_WINDOW_BYTES, WINDOW_BYTES, FetchPlan
 from meshpacs.mesh.fetching.fetch_services import FetchServices, Located
 from meshpacs.mesh.fetching.holder_sessions import HolderSessions, StudyTransfer
-from meshpacs.mesh.fetching.manifest import StudyManifests, rejoined
+from meshpacs.mesh.fetching.manifest import StudyManifests
 from meshpacs.mesh.fetching.manifest_store import VerifiedManifests, contents_of
 from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.mesh.fetching.stage_writer import StageWriter
@@ -102,8 +102,6 @@ class Fetch:
         """Called with the size of all contents before any is requested. An error ends the fetch."""
         self.window_bytes = COPY_WINDOW_BYTES if is_copy else WINDOW_BYTES
         """Bytes that are requested ahead from each holder."""
-        self.awaits_join = False
-        """Whether a copy fails rather than replace a manifest that its origin has forgotten."""
         self._services = services
         self._needs_query = located is None
         self._located = located or Located((), ())
@@ -272,26 +270,13 @@ class Fetch:
 
     async def _set_goal(self) -> None:
         answers = tuple(self._sessions.manifests.values())
-        received = [m for _, each in answers for m in each.manifests]
-        from_origins = [
-            manifest
-            for holder, (_, verified) in self._sessions.manifests.items()
-            for manifest in verified.manifests
-            if manifest.origin == holder
-        ]
         self._late = {*self._located.holders} - self._sessions.manifests.keys()
         archive = self._services.archive
 
         def work() -> tuple[_Goal, tuple[int, int]]:
-            uid, store = self.selection.study_uid, self._services.manifest_store
-            store.recover_own(uid, [signed.signed for signed, _ in answers])
-            for _, verified in answers:
-                store.recover_overtaken(uid, verified)
-            manifests = [*store.kept(uid), *received]
-            if not self.is_copy:  # a copy waits until the origin has signed a joined manifest
-                manifests += [rejoined(each, manifests) for each in from_origins]
-            elif self.awaits_join and any(store.would_forget(uid, e.signed) for e, _ in answers):
-                raise Unavailable("Not all of its instances are available.")
+            uid = self.selection.study_uid
+            self._services.manifest_store.recover_own(uid, answers)
+            manifests = self._services.manifest_store.kept_with(uid, answers)
             listing = list_study(self._services, self.selection, manifests)
             entries, others, missing = listing.entries, listing.others, listing.missing
             size = sum(entry.size_bytes for entry in entries)
@@ -415,7 +400,8 @@ class Fetch:
             # Store the manifests before the instances become visible. After a crash in between they
             # list instances that are not here, which is allowed, while other nodes could not count
             # instances that no manifest lists.
-            for fork in self._services.manifest_store.keep(uid, received) if received else ():
+            store = self._services.manifest_store
+            for fork in store.keep(uid, received, coming=goal.entries) if received else ():
                 log.warning("manifest_forked", origin=short(fork.origin), version=fork.version)
                 trio.from_thread.run_sync(self._services.report_fault, fork.origin, fork.what)
             conflicts = 0

@@ -198,15 +198,13 @@ class FetchManager:
         links: Bulk,
         on_size: Callable[[int], Awaitable[None]] | None = None,
         window_bytes: int = COPY_WINDOW_BYTES,
-        *,
-        awaits_join: bool = False,
     ) -> FetchDone:
         """Fetch a study for replication, at the lowest priority (PROTOCOL 9.4).
 
         `links` dials the links for copies. If a user fetches the study meanwhile, that fetch takes
         over the staged instances, and this one waits. It also waits for a copy of the study over
-        other links, which has other limits and audit entries. The last three arguments are
-        attributes of `Fetch`.
+        other links, which has other limits and audit entries. `on_size` and `window_bytes` are
+        those of `Fetch`.
 
         Raises:
             MeshError: it cannot be fetched now. What has come stays staged for the next call.
@@ -217,7 +215,6 @@ class FetchManager:
                 await other.ended.wait()
             with self._joined(selection, Located(tuple(holders)), links) as fetch:
                 fetch.on_size, fetch.window_bytes = on_size, window_bytes
-                fetch.awaits_join = awaits_join
                 await fetch.ended.wait()
                 if not fetch.scope.cancel_called:
                     return await FetchHandle(fetch).end()

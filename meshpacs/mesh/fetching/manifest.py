@@ -222,24 +222,6 @@ class MergedManifest(Frozen):
     """The origins and the versions used, sorted by node id."""
 
 
-def rejoined(present: Manifest, known: Iterable[Manifest]) -> Manifest:
-    """Join the manifest that its origin has just sent with a version that it has forgotten.
-
-    A restored origin uses version numbers again, so a forgotten version would hide its new
-    instances. The result is unsigned, and outranks both in a `union`.
-    """
-    forgotten = [
-        each
-        for each in known
-        if each.origin == present.origin and each.version >= present.version and each != present
-    ]
-    if not forgotten:
-        return present
-    newest = max(forgotten, key=lambda each: (each.version, each.entries))
-    entries = {entry.sop_uid: entry for entry in (*present.entries, *newest.entries)}
-    return replace(newest, version=newest.version + 1, entries=tuple(sorted(entries.values())))
-
-
 def union(manifests: Iterable[Manifest]) -> MergedManifest:
     """Merge the latest manifest of each origin into one list of the study's instances.
 

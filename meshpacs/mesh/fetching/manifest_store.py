@@ -13,8 +13,9 @@ erased instances stay listed, so that the erasure can be stopped, and are left o
 Additions are withdrawn with the manifests of their owners, and not with their signer's.
 """
 
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Container, Iterable, Mapping, Sequence
 from hashlib import sha256
+from itertools import chain
 from threading import Lock
 from typing import Protocol, TypeVar
 
@@ -23,6 +24,15 @@ from meshpacs.common.errors import PeerFault
 from meshpacs.common.ids import SECOND, Digest, NodeId, short
 from meshpacs.common.instances import Content, InstanceEntry
 from meshpacs.common.structs import Component, Frozen, replace
+from meshpacs.mesh.fetching.competing_manifests import (
+    competing_entries,
+    competing_parts,
+    counting_parts,
+    joined,
+    newest_versions,
+    read_stored,
+    write_stored,
+)
 from meshpacs.mesh.fetching.manifest import (
     MANIFEST_CONTEXT,
     AddedSeries,
@@ -44,10 +54,6 @@ from meshpacs.mesh.membership.authentication import RosterCrypto
 from meshpacs.mesh.signed_notes.study_notes import Erasure
 
 T = TypeVar("T")
-
-MANIFESTS_AHEAD = 8
-"""Further manifest versions that an erasure covers, as some may be signed while it is written. The
-next version has a higher number."""
 
 CACHED_ENTRIES = 10_000
 """Maximum entries of decoded manifests in the cache: enough for the studies of one user.
@@ -77,8 +83,10 @@ class ManifestArchive(Protocol):
     def manifests(self, study_uid: str) -> Mapping[bytes, tuple[int, bytes]]:
         """A study's stored manifests by origin, each with its version number."""
 
-    def keep_manifest(self, study_uid: str, origin: bytes, version: int, signed: bytes) -> object:
-        """Store a manifest durably, unless there is one with a higher version."""
+    def keep_manifest(
+        self, study_uid: str, origin: bytes, version: int, signed: bytes, *, again: bool = False
+    ) -> object:
+        """Store a manifest durably if it is newer. With `again`, the same version is replaced."""
 
 
 class VerifiedManifests(Frozen):
@@ -90,6 +98,10 @@ class VerifiedManifests(Frozen):
     """The instances in the holder's archive."""
     strangers: int = 0
     """Number of ignored manifests, whose origins are not in the roster."""
+
+
+HolderAnswer = tuple[StudyManifests, VerifiedManifests]
+"""A holder's manifests of a study, as they were received and as `check` has returned them."""
 
 
 class ManifestStore(Component):
@@ -116,29 +128,65 @@ class ManifestStore(Component):
         """All manifests of a study, after updating this node's own."""
         signed = self.signed(study_uid)
         here = contents_of(self._archive.study_entries(study_uid))
-        entries = _distinct(self._read(each)[1] for each in signed)
-        return StudyManifests(signed, _bits([(e.sop_uid, e.content) in here for e in entries]))
+        return self.with_bits(signed, lambda entry: (entry.sop_uid, entry.content) in here)
+
+    def with_bits(
+        self, signed: tuple[bytes, ...], is_held: Callable[[InstanceEntry], bool]
+    ) -> StudyManifests:
+        """Signed manifests, with the bits that say which of their instances are held here."""
+        return StudyManifests(signed, _bits([*map(is_held, _distinct(self._decoded(signed)))]))
 
     def signed(self, study_uid: str, *, update_own: bool = True) -> tuple[bytes, ...]:
         """The manifests of `known`, without the bits that say which instances are held here."""
+        versions = self._versions(study_uid, update_own=update_own)
+        return tuple(each for each in versions if not self._is_void(self._read(each)[1]))
+
+    def _versions(self, study_uid: str, *, update_own: bool) -> list[bytes]:
+        """A study's signed manifests, including withdrawn ones. An origin's newest comes first."""
         with self._lock:
             stored = dict(self._archive.manifests(study_uid))
             own = self._update_own(study_uid, stored.get(self._node)) if update_own else None
             if own is not None:
                 stored[self._node] = own
-        return tuple(
-            stored[origin][1]
-            for origin in sorted(stored)
-            if not self._is_void(self._read(stored[origin][1])[1])
-        )
+        return [each for origin in sorted(stored) for each in read_stored(stored[origin][1])]
 
     def kept(self, study_uid: str, *, update_own: bool = True) -> tuple[Manifest, ...]:
-        """The manifests of `known`, decoded, without erased instances.
+        """The manifests of `known`, decoded, one for each origin, and without erased instances.
 
         Without `update_own` nothing is written, so the newest own instances may not be listed.
         """
-        signed = self.signed(study_uid, update_own=update_own)
-        return tuple(self._unerased(self._read(each)[1]) for each in signed)
+        return self._in_force(self._decoded(self._versions(study_uid, update_own=update_own)))
+
+    def kept_with(self, study_uid: str, answers: Iterable[HolderAnswer]) -> tuple[Manifest, ...]:
+        """Like `kept`, but also from the manifests that the study's holders have sent."""
+        manifests = self._decoded(self._versions(study_uid, update_own=True))
+        held: list[InstanceEntry] = []
+        for received, verified in answers:
+            members = {each.origin for each in verified.manifests}
+            manifests += (e for e in self._decoded(received.signed) if e.origin in members)
+            held += verified.held
+        # Of two versions with one number the larger is the newer, whichever holder was first.
+        manifests.sort(key=lambda each: each.entries, reverse=True)
+        return self._in_force(manifests, self._held(study_uid, manifests, held))
+
+    def _held(
+        self, study_uid: str, manifests: Sequence[Manifest], elsewhere: Iterable[InstanceEntry]
+    ) -> set[InstanceEntry]:
+        """The argument for `competing_parts`. The archive is read only if a version may compete."""
+        if not competing_parts(manifests):
+            return set()
+        return {*elsewhere, *self._archive.study_entries(study_uid)}
+
+    def _in_force(
+        self, manifests: Sequence[Manifest], held: Container[InstanceEntry] | None = None
+    ) -> tuple[Manifest, ...]:
+        """Each origin's newest manifest with its competing versions, without erased instances."""
+        found: dict[NodeId, Manifest] = {}
+        for each in counting_parts(manifests, held):
+            if not self._is_void(each):
+                part, newest = self._unerased(each), found.get(each.origin)
+                found[each.origin] = joined(newest, part) if newest else part
+        return tuple(found.values())
 
     def _unerased(self, manifest: Manifest) -> Manifest:
         parts = [(each, self._erased(each.study_uid, each.origin)) for each in shares(manifest)]
@@ -154,9 +202,12 @@ class ManifestStore(Component):
         return replace(manifest, entries=tuple(e for e in manifest.entries if e in left))
 
     def stored(self, study_uid: str) -> tuple[Manifest, ...]:
-        """All stored manifests of a study, including withdrawn ones. No new version is signed."""
+        """All stored manifests of a study, including withdrawn ones. No new version is signed.
+
+        After the newest of each origin come the parts that only competing versions list.
+        """
         stored = self._archive.manifests(study_uid).values()
-        return tuple(self._read(signed)[1] for _, signed in stored)
+        return counting_parts(self._decoded(e for _, row in stored for e in read_stored(row)))
 
     def is_own(self, signed: bytes) -> bool:
         """Whether this node is the origin of a signed manifest."""
@@ -231,6 +282,7 @@ class ManifestStore(Component):
         former: tuple[int, bytes] | None,
         entries: Iterable[InstanceEntry],
         marks: tuple[AddedSeries, ...] | None = None,
+        results: tuple[Digest, ...] = (),
     ) -> tuple[int, bytes] | None:
         """A new signed version, or the former one if it has the same entries and no new `marks`."""
         wanted = tuple(sorted(entries))
@@ -250,7 +302,7 @@ class ManifestStore(Component):
         if newer.version <= withdrawn:  # this home was restored; others know higher versions
             previous = newer.previous if after else digest(b"")
             newer = replace(newer, version=withdrawn + 1, previous=previous)
-        return newer.version, self._sign(newer)
+        return newer.version, self._sign(replace(newer, results=results))
 
     def withdraw(
         self,
@@ -308,49 +360,77 @@ class ManifestStore(Component):
         return VerifiedManifests(tuple(verified), held, strangers)
 
     def keep(
-        self, study_uid: str, received: Iterable[Sequence[bytes]], *, withdrawn: bool = False
+        self,
+        study_uid: str,
+        received: Iterable[Sequence[bytes]],
+        *,
+        withdrawn: bool = False,
+        coming: Iterable[InstanceEntry] = (),
     ) -> tuple[Forked, ...]:
         """Store each origin's newest manifest, and return the forks found.
 
-        If two manifests have the same version number, the first one stays. Withdrawn manifests are
-        stored only if `withdrawn` is set.
+        If two manifests have the same version number, the first one stays the newest. Another
+        version is stored with it if it competes for instances that are here or are `coming`.
+        Withdrawn manifests are stored only if `withdrawn` is set.
         """
         forks: dict[tuple[NodeId, int], Forked] = {}
         with self._lock:
-            stored = {
-                origin: self._read(signed)
-                for origin, (_, signed) in self._archive.manifests(study_uid).items()
-            }
-            for packed in (each for several in received for each in several):
-                signed, manifest = self._read(packed)
-                origin = manifest.origin
-                if not self._is_signed(manifest, signed) or (
-                    not withdrawn and self._is_void(manifest)
+            stored = self._archive.manifests(study_uid)
+            versions = [self._read(e) for _, row in stored.values() for e in read_stored(row)]
+            before = [manifest for _, manifest in versions]
+            for signed, manifest in (self._read(each) for several in received for each in several):
+                if (
+                    all(manifest != known for _, known in versions)
+                    and self._is_signed(manifest, signed)
+                    and (withdrawn or not self._is_void(manifest))
                 ):
-                    continue
-                if origin in stored:
-                    former_signed, former = stored[origin]
-                    try:
-                        newer = follows(manifest, former, digest(former_signed.manifest))
-                    except Forked as fork:
+                    if fork := _fork(manifest, versions):
                         forks[fork.origin, fork.version] = fork
-                        newer = manifest.version > former.version
-                    if not newer:
-                        continue
-                stored[origin] = signed, manifest
-                self._archive.keep_manifest(study_uid, origin, manifest.version, packed)
+                    versions.append((signed, manifest))
+            if len(versions) > len(before):
+                # A competing version stays while its instances are only hidden, or on a lost disk.
+                rows = self._rows(study_uid, versions, chain(coming, competing_entries(before)))
+                for origin, row in rows.items():
+                    if row != stored.get(origin):
+                        self._archive.keep_manifest(study_uid, origin, *row, again=True)
         return tuple(forks.values())
 
-    def recover_own(self, study_uid: str, received: Iterable[Sequence[bytes]]) -> None:
+    def _rows(
+        self,
+        study_uid: str,
+        versions: Iterable[tuple[SignedManifest, Manifest]],
+        coming: Iterable[InstanceEntry],
+    ) -> dict[NodeId, tuple[int, bytes]]:
+        """What `keep` stores of each origin. This node's own versions are for `recover_own`."""
+        packed = {manifest: write_signed(signed) for signed, manifest in versions}
+        competing = competing_parts([*packed], self._held(study_uid, [*packed], coming))
+        rows = {}
+        for origin, newest in newest_versions(packed).items():
+            others = [e for e in competing if e.origin == origin and origin != self._node]
+            if not self._is_void(newest):  # else all count again when a restriction ends
+                others = [each for each in others if not self._is_void(each)]
+            rows[origin] = newest.version, write_stored(packed[newest], [packed[e] for e in others])
+        return rows
+
+    def keep_stored(
+        self, study_uid: str, stored: Iterable[bytes], *, withdrawn: bool = False
+    ) -> None:
+        """Like `keep`, for manifests as an archive has stored them, with competing versions."""
+        versions = [each for row in stored for each in read_stored(row)]
+        coming = competing_entries(self._decoded(versions))
+        self.keep(study_uid, [versions], withdrawn=withdrawn, coming=coming)
+
+    def recover_own(self, study_uid: str, answers: Collection[HolderAnswer]) -> None:
         """Relist instances that this node's manifest lacks because its home was restored.
 
-        Other nodes have manifests that it signed after the backup: newer, or with the same number.
+        Other nodes have manifests that it signed after the backup: newer, with the same number, or
+        `overtaken`.
         """
         with self._lock:
             former = self._archive.manifests(study_uid).get(self._node)
             known = self._valid_own(study_uid, former)
-            forgotten: list[tuple[SignedManifest, Manifest]] = []
-            for packed in (each for several in received for each in several):
+            forgotten: list[tuple[int, bytes]] = []
+            for packed in (each for received, _ in answers for each in received.signed):
                 signed, manifest = self._read(packed)
                 if (
                     manifest.origin == self._node
@@ -359,69 +439,38 @@ class ManifestStore(Component):
                     and not self._is_void(manifest)
                     and self._is_signed(manifest, signed)
                 ):
-                    forgotten.append((signed, manifest))
-            if not forgotten:
+                    forgotten.append((manifest.version, packed))
+            overtaken = [e for _, verified in answers for e in self.overtaken(study_uid, verified)]
+            if not (forgotten or overtaken):
                 return
-            listed = [known]
-            listed += (
-                self._valid_own(study_uid, (m.version, write_signed(s))) for s, m in forgotten
-            )
-            marks = {e.series_uid: e for one in listed if one for e in one.additions or ()}
-            for one in filter(None, listed):  # ownership comes first
+            newer = (self._valid_own(study_uid, each) for each in sorted(forgotten))
+            listed = [each for each in (*overtaken, known, *newer) if each]
+            marks = {e.series_uid: e for one in listed for e in one.additions or ()}
+            for one in listed:  # ownership comes first
                 for series in _unmarked_series(one):
                     marks.pop(series, None)
-            entries = {entry.sop_uid: entry for one in listed if one for entry in one.entries}
-            signed, newest = max(forgotten, key=lambda one: one[1].version)
-            after = newest, digest(signed.manifest)
-            newer = draft(
-                self._node,
+            newest = self._next_version(
                 study_uid,
-                entries.values(),
-                roster_head=self._roster_head(),
-                after=after,
+                max(forgotten, default=former),
+                {entry.sop_uid: entry for one in listed for entry in one.entries}.values(),
+                tuple(marks[series] for series in sorted(marks)),
+                results=tuple(root for one in listed for root in one.results or ()),
             )
-            newer = replace(newer, additions=tuple(marks[e] for e in sorted(marks)) or None)
-            results = (root for one in listed if one for root in one.results or ())
-            newer = replace(newer, results=tuple(results))
-            self._archive.keep_manifest(study_uid, self._node, newer.version, self._sign(newer))
+            assert newest is not None, "it has a former version"
+            self._archive.keep_manifest(study_uid, self._node, *newest)
 
-    def overtaken(self, study_uid: str, theirs: VerifiedManifests) -> set[InstanceEntry]:
-        """A holder's instances that only an earlier version of this node's manifest lists.
+    def overtaken(self, study_uid: str, theirs: VerifiedManifests) -> list[Manifest]:
+        """The parts of a holder's copy that only lower versions of this node's manifest list.
 
-        This node has forgotten that version in a restore, and has signed more versions since.
+        This node has forgotten those versions in a restore, and has signed more versions since.
         """
-        earlier = next((each for each in theirs.manifests if each.origin == self._node), None)
-        if earlier is None:
-            return set()
+        if all(each.origin != self._node for each in theirs.manifests):
+            return []
         known = self._valid_own(study_uid, self._archive.manifests(study_uid).get(self._node))
-        if known is None or earlier.version >= known.version:
-            return set()
-        return _dropped(earlier, known, theirs.manifests).intersection(theirs.held)
-
-    def recover_overtaken(self, study_uid: str, theirs: VerifiedManifests) -> None:
-        """Relist the `overtaken` instances, which `recover_own` cannot tell from deleted ones."""
-        with self._lock:
-            if not (entries := self.overtaken(study_uid, theirs)):
-                return
-            former = self._archive.manifests(study_uid)[self._node]
-            if known := self._valid_own(study_uid, former):
-                newest = self._next_version(study_uid, former, entries.union(known.entries))
-                assert newest is not None, "it has entries"
-                self._archive.keep_manifest(study_uid, self._node, *newest)
-
-    def would_forget(self, study_uid: str, received: Iterable[bytes]) -> bool:
-        """Whether storing verified manifests would leave instances here unlisted.
-
-        Their origin was then restored, and needs the former version to list them again. In
-        contrast, the version after an erasure skips `MANIFESTS_AHEAD` numbers.
-        """
-        kept = {each.origin: each for each in self.kept(study_uid, update_own=False)}
-        dropped: set[InstanceEntry] = set()
-        for _, newer in map(self._read, received):
-            former = kept.get(newer.origin)
-            if former and 0 < newer.version - former.version <= MANIFESTS_AHEAD:
-                dropped |= _dropped(former, newer, kept.values())
-        return bool(dropped and dropped.intersection(self._archive.study_entries(study_uid)))
+        if known is None:
+            return []
+        parts = competing_parts([known, *theirs.manifests], {*theirs.held}).values()
+        return [e for e in parts if e.origin == self._node and e.version < known.version]
 
     def list_held(self, study_uid: str) -> None:
         """Add to this node's manifest the fetched instances that no manifest lists any more.
@@ -473,6 +522,9 @@ class ManifestStore(Component):
             manifest.origin, MANIFEST_CONTEXT, signed.manifest, signed.signature
         )
 
+    def _decoded(self, signed: Iterable[bytes]) -> list[Manifest]:
+        return [self._read(each)[1] for each in signed]
+
     def _read(self, packed: bytes) -> tuple[SignedManifest, Manifest]:
         signed = read_signed(packed)
         key = sha256(signed.manifest).digest()
@@ -483,17 +535,19 @@ class ManifestStore(Component):
         return signed, manifest
 
 
+def _fork(new: Manifest, known: Iterable[tuple[SignedManifest, Manifest]]) -> Forked | None:
+    """The fork that a new manifest reveals, if it does not continue its origin's known versions."""
+    try:
+        for signed, former in known:
+            follows(new, former, digest(signed.manifest))
+    except Forked as fork:
+        return fork
+    return None
+
+
 def _unmarked_series(manifest: Manifest) -> set[str]:
     marked = {each.series_uid for each in manifest.additions or ()}
     return {entry.series_uid for entry in manifest.entries} - marked
-
-
-def _dropped(former: Manifest, newer: Manifest, others: Iterable[Manifest]) -> set[InstanceEntry]:
-    """An origin's own entries that neither its newer manifest nor another origin's lists."""
-    listing = newer, *(each for each in others if each.origin != former.origin)
-    uids = {entry.sop_uid for manifest in listing for entry in manifest.entries}
-    own = _unmarked_series(former) - {each.series_uid for each in newer.additions or ()}
-    return {each for each in former.entries if each.sop_uid not in uids and each.series_uid in own}
 
 
 def _distinct(manifests: Iterable[Manifest]) -> list[InstanceEntry]:

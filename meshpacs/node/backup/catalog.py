@@ -19,7 +19,8 @@ from meshpacs.archive.index.reader import image_of
 from meshpacs.archive.writers.restoring import SavedCorrection, SavedInstance
 from meshpacs.common.ids import SECOND, Digest, NodeId
 from meshpacs.common.structs import Component, Frozen, Mutable, field, replace
-from meshpacs.mesh.fetching.manifest import added_entries, read_body, read_signed, shares
+from meshpacs.mesh.fetching.competing_manifests import counting_parts, read_stored
+from meshpacs.mesh.fetching.manifest import Manifest, added_entries, read_body, read_signed, shares
 from meshpacs.mesh.signed_notes.note_table import NoteTable
 from meshpacs.mesh.signed_notes.study_notes import Act, Erasure, StudyNotes, notes_key, study_digest
 from meshpacs.node.backup.folder import INDEX, BackupFolder, BackupRecord, open_index
@@ -82,10 +83,15 @@ class SavedStudy(Mutable):
     correction: SavedCorrection | None = None
 
     def add_manifests(self, rows: Iterable[tuple[bytes, int, bytes]]) -> None:
-        """Add manifests that are newer than those here."""
+        """Add manifests that are not older than those here."""
         for origin, version, signed in rows:
-            if version > self.manifests.get(origin, (0, b""))[0]:
+            if version >= self.manifests.get(origin, (0, b""))[0]:
                 self.manifests[origin] = version, signed
+
+    def decoded_manifests(self) -> tuple[Manifest, ...]:
+        """The study's manifests, as `ManifestStore.stored` returns them."""
+        signed = (each for _, row in self.manifests.values() for each in read_stored(row))
+        return counting_parts([read_body(read_signed(each).manifest) for each in signed])
 
 
 class Decisions(Frozen):
@@ -136,7 +142,7 @@ class Decisions(Frozen):
         if not self.notes.erasures(self.digest(study.uid)):
             return set()
         own = self.erasure(study.uid, self.node)
-        manifests = [read_body(read_signed(e).manifest) for _, e in study.manifests.values()]
+        manifests = study.decoded_manifests()
         added = {
             e.sop_uid for each in manifests if each.origin == self.node for e in added_entries(each)
         }

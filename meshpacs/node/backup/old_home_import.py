@@ -185,7 +185,7 @@ class OldHomeImport(Component):
         """
         manifests, store = self._services.manifest_store, self._store
         if home is not None:
-            manifests.keep(uid, [home.manifests(uid)])
+            manifests.keep_stored(uid, home.manifests(uid))
         origins: dict[Digest, set[NodeId]] = {}
         for manifest in (share for each in manifests.stored(uid) for share in shares(each)):
             is_old = self._is_old(home, manifest.origin)

@@ -22,7 +22,7 @@ from meshpacs.archive.writers.restoring import SavedInstance
 from meshpacs.common.errors import Refused
 from meshpacs.common.ids import SECOND
 from meshpacs.common.structs import Frozen, Mutable, field, replace
-from meshpacs.mesh.fetching.manifest import read_body, read_signed, shares
+from meshpacs.mesh.fetching.manifest import shares
 from meshpacs.mesh.signed_notes.study_notes import (
     STOPPABLE_S,
     Act,
@@ -259,7 +259,7 @@ class Review(Mutable):
         if image.instance.name.fetched:
             done.add(node)
         for origin in pending.intersection(study.manifests) - {node}:
-            manifests = (read_body(read_signed(e).manifest) for _, e in study.manifests.values())
+            manifests = study.decoded_manifests()
             owned = (s for each in manifests for s in shares(each) if s.origin == origin)
             entries = (entry for share in owned for entry in share.entries)
             if all(entry.sop_uid != sop_uid for entry in entries):  # it owns other images

@@ -31,6 +31,7 @@ from meshpacs.mesh.signed_notes.study_notes import (
     WITHDRAWALS,
     Act,
     Erasure,
+    SignedNote,
     origin_of,
     parts_of,
 )
@@ -354,7 +355,7 @@ class ErasedCopies(Component):
             if study_uid and not self._context.archive.manifests(study_uid):  # the index is new
                 with suppress(PeerFault):  # the file is damaged
                     store = self._services.manifest_store
-                    store.keep(study_uid, [hidden.manifests(name)], withdrawn=True)
+                    store.keep_stored(study_uid, hidden.manifests(name), withdrawn=True)
             if step is erasure_steps.HiddenStep.RESTORE:
                 return hidden.restore(name)
             # Only some of the erasures may be stopped, or another clinic owns the instances, too.
@@ -475,12 +476,17 @@ class ErasedCopies(Component):
             lambda: {study for study, uid in uids.items() if self._ownership.additions(uid)}
         )
 
-    def _patients_wishes(self, study: Digest) -> list[Digest]:
-        """The other clinics' notes that restrict a study, or erase it at its patient's request."""
+    def _patients_wishes(self, study: Digest) -> list[SignedNote]:
+        """The other clinics' notes that restrict a study, or erase it at its patient's request.
+
+        A predecessor's erasure is one of them. Its restriction is not, as this clinic adopts that.
+        """
         return [
-            each.digest
+            each
             for each in self._store.table.notes.erasures(study)
-            if is_patients_wish(each) and not self._ownership.is_ours(origin_of(each.note))
+            if is_patients_wish(each)
+            if not self._ownership.is_ours(origin_of(each.note))
+            or (each.note.act == Act.ERASE and each.note.by != self._context.node)
         ]
 
     def _unmet_wishes(self, erased: Mapping[str, Digest]) -> set[Digest]:
@@ -488,10 +494,15 @@ class ErasedCopies(Component):
 
         Runs in a worker thread.
         """
-        wishes = {uid: self._patients_wishes(study) for uid, study in erased.items()}
-        owned = [uid for uid in wishes if wishes[uid] and self._ownership.owns(uid)]
-        kept_inside = self._kept_inside() if owned else ()
-        return {each for uid in owned if uid not in kept_inside for each in wishes[uid]}
+        ownership = self._ownership
+        unmet = {
+            each.digest: uid
+            for uid, study in erased.items()
+            for each in self._patients_wishes(study)
+            if any(map(ownership.is_ours, ownership.origins(uid).keys() - {origin_of(each.note)}))
+        }
+        kept_inside = self._kept_inside() if unmet else ()
+        return {wish for wish, uid in unmet.items() if uid not in kept_inside}
 
     async def _sign_receipts(
         self, erased: Mapping[str, Digest], postponed: Collection[Digest]

@@ -12,7 +12,6 @@ from meshpacs.common.ids import SECOND
 from meshpacs.common.logger import log
 from meshpacs.common.structs import Component, replace
 from meshpacs.mesh.fetching.fetch_services import FetchServices
-from meshpacs.mesh.fetching.manifest_store import MANIFESTS_AHEAD
 from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.mesh.signed_notes.batches import PREFIX_BYTES, erasures_in
 from meshpacs.mesh.signed_notes.erasure_steps import ERASE_OFFSET_S
@@ -50,6 +49,11 @@ from meshpacs.node.erasure.views import EraseView, ErasureView
 from meshpacs.node.ownership.holder_manifests import ask_manifests
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.signed_notes.exchange import NoteExchange
+
+MANIFESTS_AHEAD = 10_000
+"""Further manifest versions that an erasure covers. The next version has a higher number.
+
+Some may be signed while the erasure is written, and a restored node may have forgotten many."""
 
 
 class Erasures(Component):

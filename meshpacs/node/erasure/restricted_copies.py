@@ -20,6 +20,7 @@ from meshpacs.common.limits import MAX_FILE_META_BYTES, MIB
 from meshpacs.common.logger import log
 from meshpacs.common.structs import Component
 from meshpacs.common.workers import Worker, logged
+from meshpacs.mesh.fetching.competing_manifests import read_stored
 from meshpacs.mesh.fetching.manifest import Manifest, StudyManifests, shares
 from meshpacs.mesh.fetching.manifest_store import ManifestStore
 from meshpacs.mesh.protocol.codec import pack, unpack
@@ -49,6 +50,9 @@ LOOK_S = 5.0
 
 AGAIN_S = 3600.0
 """Seconds until a holder is asked again for a study that is still not whole here."""
+
+NONE_HELD = b"\0"
+"""Replaces the `held` bits that releases up to 0.5.0 omit here, whichever instances they have."""
 
 WITHOUT_CONSENT = Digest(bytes(32))
 """A study digest with a special meaning in a request.
@@ -131,8 +135,8 @@ class RestrictedCopies(Component):
             return HiddenPart("", b"")
         if not message.root:
             own = await read(self._manifests_for, peer, study_uid)
-            packed = pack(StudyManifests(tuple(own)))[offset : offset + PART_BYTES]
-            return HiddenPart(study_uid, packed) if own else HiddenPart("", b"")
+            packed = pack(own)[offset : offset + PART_BYTES]
+            return HiddenPart(study_uid, packed) if own.signed else HiddenPart("", b"")
         owned = await read(lambda: self._ownership.parts(study_uid).get(peer, ()))
         if all(entry.root != message.root for entry in owned):
             return HiddenPart("", b"")
@@ -141,7 +145,7 @@ class RestrictedCopies(Component):
         )
         return HiddenPart(study_uid, data)
 
-    def _manifests_for(self, owner: NodeId, study_uid: str) -> list[bytes]:
+    def _manifests_for(self, owner: NodeId, study_uid: str) -> StudyManifests:
         """The signed manifests that list a member's part of a study, or additions to it."""
         self._manifests.signed(study_uid)  # lists the newest additions
         signers = {
@@ -149,8 +153,13 @@ class RestrictedCopies(Component):
             for each in self._manifests.stored(study_uid)
             if any(self._ownership.owner_of(share.origin) == owner for share in shares(each))
         }
-        stored = self._context.archive.manifests(study_uid)
-        return [signed for origin, (_, signed) in stored.items() if origin in signers]
+        archive = self._context.archive
+        stored = archive.manifests(study_uid)
+        rows = (row for origin, (_, row) in stored.items() if origin in signers)
+        signed = tuple(each for row in rows for each in read_stored(row))
+        roots = {entry.root for entry in archive.study_entries(study_uid)}
+        roots.update(archive.hidden.files(self._store.digest(study_uid).hex()))
+        return self._manifests.with_bits(signed, lambda entry: entry.root in roots)
 
     async def _withheld_from(self, peer: NodeId) -> bytes:
         """The digests of the studies that lack consent here and are partly owned by a member."""
@@ -215,6 +224,9 @@ class RestrictedCopies(Component):
             asked_s, compared_s = self._asked.get((study, holder), (-inf, 0))
             receipts = self._receipts_with_additions(study, holder)
             has_news = not receipts <= self._followed.get((study, holder), set())
+            if self._context.connections.unreachable_since(holder) is None:
+                # Each copy is compared once: after a restore, equal counts prove nothing.
+                has_news |= (study, holder) not in self._followed
             if trio.current_time() < asked_s + AGAIN_S and table.compared_s(holder) == compared_s:
                 continue
             if study in uids and not has_news:  # its manifests are read again only after a change
@@ -343,7 +355,8 @@ class RestrictedCopies(Component):
         study_uid = parts[0].study_uid
         if self._store.digest(study_uid) != study:
             raise PeerFault("It has sent a hidden copy of another study.")
-        return study_uid, unpack(StudyManifests, b"".join(part.data for part in parts))
+        found = unpack(StudyManifests, b"".join(part.data for part in parts))
+        return study_uid, StudyManifests(found.signed, found.held or NONE_HELD)
 
     async def _fetch(self, study: Digest, link: Link) -> int:
         """Get a holder's manifests and then the missing instances; return how many arrived."""
@@ -352,9 +365,9 @@ class RestrictedCopies(Component):
         study_uid, received = found
 
         def keep() -> list[InstanceEntry]:
-            self._manifests.check(study_uid, received, link.peer)
-            self._manifests.recover_own(study_uid, [received.signed])
-            self._manifests.keep(study_uid, [received.signed])
+            verified = self._manifests.check(study_uid, received, link.peer)
+            self._manifests.recover_own(study_uid, [(received, verified)])
+            self._manifests.keep(study_uid, [received.signed], coming=verified.held)
             self._correct(study_uid, self._context.archive.listed_origins(study_uid))
             return self._lacking(study_uid)
 

@@ -35,9 +35,8 @@ async def ask_manifests(
         def work() -> VerifiedManifests:
             verified = store.check(study_uid, received, link.peer)
             signed = [each for each in received.signed if own or not store.is_own(each)]
-            store.recover_own(study_uid, [signed])
             if own:
-                store.recover_overtaken(study_uid, verified)
+                store.recover_own(study_uid, [(received, verified)])
             store.keep(study_uid, [signed])
             return verified
 

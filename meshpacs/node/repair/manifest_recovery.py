@@ -95,6 +95,5 @@ async def _ask(services: FetchServices, studies: Sequence[str], link: Link) -> N
 
 def _keep(services: FetchServices, member: NodeId, study: str, received: StudyManifests) -> None:
     store = services.manifest_store
-    store.check(study, received, member)
-    store.recover_own(study, [received.signed])
+    store.recover_own(study, [(received, store.check(study, received, member))])
     store.keep(study, [received.signed])

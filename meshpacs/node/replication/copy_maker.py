@@ -47,10 +47,6 @@ LOOK_S = 15.0
 REPORT_S = 0.5
 """Seconds in which leases are collected for one report."""
 
-JOIN_ATTEMPTS = 6
-"""Attempts, about a quarter of an hour, for which a copy waits for `ForgottenInstances` at a
-restored owner. An owner with an older release never joins its manifests."""
-
 
 class OfferedSpaceUsed(Unavailable):
     """A study is larger than the space that is left for the studies of others."""
@@ -244,8 +240,7 @@ class CopyMaker(Component):
         if from_disk:  # it cannot have grown since it was offered
             done = await copy(window_bytes=WINDOW_BYTES)
         else:
-            reserve = partial(self._reserve, study.study_uid)
-            done = await copy(reserve, awaits_join=accepted.attempts < JOIN_ATTEMPTS)
+            done = await copy(partial(self._reserve, study.study_uid))
         held = await trio.to_thread.run_sync(self._held, accepted, done)
         if held is None:
             raise Unavailable("Not all of its instances are available.")

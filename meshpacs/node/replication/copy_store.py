@@ -226,6 +226,15 @@ class CopyStore(SqliteStore):
         )
         return dict(rows)
 
+    def differing_copies(self) -> list[tuple[NodeId, str, Digest]]:
+        """Holder, study UID and root of the copies of own studies that differ from the one here."""
+        return self._con.execute(
+            "SELECT theirs.holder, study_uid, theirs.root"
+            " FROM studies JOIN copies ours USING (study) JOIN copies theirs USING (study)"
+            " WHERE origin = ?1 AND ours.holder = ?1 AND theirs.root != ours.root",
+            (self._node,),
+        ).fetchall()
+
     def partners(self) -> tuple[NodeId, ...]:
         """The members with listed copies, and the owners of listed studies."""
         rows = self._con.execute(

@@ -28,7 +28,15 @@ class ForgottenInstances(Component):
     def __post_init__(self) -> None:
         self._differing: dict[NodeId, dict[str, Digest]] = {}
         """By holder, the UIDs and roots of the leases that are to be compared."""
-        self.worker = Worker("forgotten_instances", self._ask_holders, UNTIL_WOKEN)
+        self.worker = Worker(
+            "forgotten_instances", self._ask_holders, UNTIL_WOKEN, prepare=self._resume
+        )
+
+    async def _resume(self) -> None:
+        """Note the leases that were reported before the node's start. No holder repeats them."""
+        await self._watcher.wait_compared()
+        for holder, uid, root in await self._store.call(self._store.differing_copies):
+            self._differing.setdefault(holder, {}).setdefault(uid, root)
 
     async def note_leases(self, holder: NodeId, studies: Iterable[LeasedStudy]) -> None:
         """Note the leases on this node's studies that may be for another state than its own."""

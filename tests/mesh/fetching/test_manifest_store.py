@@ -61,8 +61,11 @@ class SampleArchive:
     def program_results(self, entries):
         return ()
 
-    def keep_manifest(self, study_uid: str, origin: bytes, version: int, signed: bytes) -> bool:
-        if origin in self.kept and self.kept[origin][0] >= version:
+    def keep_manifest(
+        self, study_uid: str, origin: bytes, version: int, signed: bytes, *, again=False
+    ) -> bool:
+        stored, _ = self.kept.get(origin, (0, b""))
+        if stored > version or (stored == version and not again):
             return False
         self.writes += 1
         self.kept[origin] = version, signed
@@ -90,11 +93,14 @@ class Node:
         body = write_body(manifest)
         return write_signed(SignedManifest(body, self.crypto.sign(MANIFEST_CONTEXT, body)))
 
+    def answer_of(self, other: "Node"):
+        known = other.known()
+        return known, self.store.check(STUDY, known, other.node)
+
     def take(self, other: "Node") -> None:
         """Get manifests and instances of another node, as a fetch does."""
-        known = other.known()
-        checked = self.store.check(STUDY, known, other.node)
-        self.store.keep(STUDY, [known.signed])
+        known, checked = self.answer_of(other)
+        self.store.keep(STUDY, [known.signed], coming=checked.held)
         self.archive.fetched = tuple(sorted({*self.archive.fetched, *checked.held}))
 
 
@@ -290,12 +296,12 @@ def test_a_restored_node_lists_again_what_others_have_of_its_newer_manifests(
     bert.take(anna)  # version 2
     anna.archive.kept, anna.archive.own = old, (entry(1), entry(3))
     anna.known()  # another version 2
-    anna.store.recover_own(STUDY, [bert.known().signed])
+    anna.store.recover_own(STUDY, [anna.answer_of(bert)])
     (manifest,) = anna.manifests()
     assert (manifest.version, manifest.entries) == (3, (entry(1), entry(2), entry(3)))
     assert bert.store.keep(STUDY, [anna.known().signed]) == ()  # no fork
     writes = anna.archive.writes
-    anna.store.recover_own(STUDY, [bert.known().signed])
+    anna.store.recover_own(STUDY, [anna.answer_of(bert)])
     assert anna.archive.writes == writes
 
 
@@ -309,7 +315,7 @@ def test_what_was_erased_is_not_listed_again_after_a_backup_was_restored(member:
     anna.archive.since = anna.archive.own = (entry(2),)  # the corrected instance
     bert.take(anna)
     anna.archive.kept, anna.archive.own, anna.archive.since = dict(old), (entry(1),), ()
-    anna.store.recover_own(STUDY, [bert.known().signed])
+    anna.store.recover_own(STUDY, [anna.answer_of(bert)])
     (manifest,) = anna.manifests()
     assert (manifest.version, manifest.entries) == (11, (entry(2),))
     anna.archive.kept = old

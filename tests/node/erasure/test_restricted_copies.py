@@ -62,7 +62,12 @@ async def test_a_whole_study_is_not_read_again_at_every_look(tmp_path, monkeypat
         copies, read = copies_of(nord), []
         await until(copies._hidden_elsewhere)
         monkeypatch.setattr(copies._store.table, "compared_s", lambda _: 0)
-        await copies.get_back()
+
+        async def is_found_whole():
+            await copies.get_back()
+            return copies._whole
+
+        await until(is_found_whole)
         monkeypatch.setattr(copies, "_is_whole", lambda *study: read.append(study))
         await copies.get_back()
         assert not read

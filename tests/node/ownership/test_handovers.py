@@ -99,3 +99,23 @@ async def test_a_handover_can_be_stopped_for_seven_days_by_founder_and_successor
         assert await handovers.problems() == []
         with pytest.raises(LocalFault, match="became final"):
             await handovers.stop("Sued")
+
+
+async def test_a_successor_reports_its_own_part_of_a_study_that_its_predecessor_erased(tmp_path):
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        nord = await mesh.founder()
+        sued = await mesh.member("Sued", nord)
+        for number, node in enumerate((nord, sued), 1):
+            await node.take_in(tmp_path / str(number), {"a": instance(number)})
+        await sued.service.erasures.erase(STUDY, "requested", confirmed=True)
+
+        async def is_reported():
+            await nord.service.erasures.erased_copies.apply()
+            return "still shares its own part" in (await said(nord))[0]
+
+        await until(is_reported)
+        await nord.service.departures.retire("Sued", confirmed=True)
+        await nord.service.handovers.offer("Sued", "Nord")
+        assert await is_reported()
+        await nord.service.erasures.erase(STUDY, "requested", confirmed=True)
+        assert not await is_reported()

@@ -4,7 +4,8 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from meshpacs.node.replication import copy_maker
+from meshpacs.node.audit.audit_log import patient_of
+from meshpacs.node.replication.copy_maker import CopyMaker
 from meshpacs.node.replication.forgotten_instances import ForgottenInstances
 from tests.node.backup.test_backup import lose_and_restore, save, uid
 from tests.node.whole_nodes import instance, local_mesh
@@ -12,9 +13,21 @@ from tests.waiting import until
 
 pytestmark = pytest.mark.expensive
 
+COPIES = {"copies_least": 2, "copies_space_gib": 1}
+
 
 def count(node):
     return len(node.context.archive.study_entries(uid(1)))
+
+
+def listed(node):
+    (manifest,) = node.service.manifest_store.kept(uid(1))
+    return len(manifest.entries)
+
+
+async def has_differing_copy(node):
+    parts = node.service.copies._parts
+    return parts and await parts.store.call(parts.store.differing_copies)
 
 
 async def grow(node, folder, number):
@@ -23,7 +36,7 @@ async def grow(node, folder, number):
     node.service.manifest_store.signed(uid(1))
 
 
-async def diverged(mesh, forgotten, new, **flags):
+async def diverged(mesh, forgotten, new, *, is_holder_off=False, **flags):
     north = await mesh.founder(**flags)
     south = await mesh.member("South", north, **flags)
     await grow(north, mesh.folder, 1)
@@ -38,26 +51,27 @@ async def diverged(mesh, forgotten, new, **flags):
     await lose_and_restore(north, mesh.folder / "backup")
     for number in range(new):
         await grow(north, mesh.folder, 20 + number)
-    await south.start()
-    await until(lambda: not north.service.restored_home.is_waiting())
+    if not is_holder_off:
+        await south.start()
+        await until(lambda: not north.service.restored_home.is_waiting())
     return north, south
 
 
 @pytest.mark.parametrize(("forgotten", "new"), [(1, 1), (2, 1), (1, 2)])
 async def test_owner_and_holder_get_each_others_instances(tmp_path, forgotten, new):
     async with local_mesh(tmp_path, simulated=True) as mesh:
-        both = await diverged(mesh, forgotten, new, copies_least=2, copies_space_gib=1)
+        both = await diverged(mesh, forgotten, new, **COPIES)
         await until(lambda: all(count(each) == 1 + forgotten + new for each in both), limit_s=300)
-        for each in both:
-            (manifest,) = each.service.manifest_store.kept(uid(1))
-            assert len(manifest.entries) == 1 + forgotten + new
+        assert [*map(listed, both)] == [1 + forgotten + new] * 2
 
 
-@pytest.mark.parametrize("forgotten", [1, 2])
-async def test_a_fetch_gets_new_instances_in_spite_of_a_forgotten_manifest(tmp_path, forgotten):
+@pytest.mark.parametrize(("forgotten", "new"), [(1, 1), (2, 1), (1, 2), (1, 12)])
+async def test_a_holders_fetch_leaves_all_instances_listed(tmp_path, forgotten, new):
     async with local_mesh(tmp_path, simulated=True) as mesh:
-        _, south = await diverged(mesh, forgotten, new=1)
-        assert (await south.fetch(uid(1))).instances == 2 + forgotten
+        north, south = await diverged(mesh, forgotten, new)
+        assert (await south.fetch(uid(1))).instances == listed(south) == 1 + forgotten + new
+        assert (await north.service.own_studies.lacking()).studies == (uid(1),)
+        assert (await north.fetch(uid(1))).instances == listed(north) == 1 + forgotten + new
 
 
 @pytest.mark.parametrize(("forgotten", "new"), [(1, 1), (2, 1), (1, 2)])
@@ -70,12 +84,43 @@ async def test_an_owner_fetches_forgotten_instances_from_a_cache(tmp_path, forgo
         assert count(north) == 1 + forgotten + new
 
 
-async def test_new_instances_get_their_copy_although_the_owner_never_joins(tmp_path, monkeypatch):
-    monkeypatch.setattr(copy_maker, "JOIN_ATTEMPTS", 2)
-    monkeypatch.setattr(ForgottenInstances, "note_leases", AsyncMock())  # as in older releases
+async def test_a_third_clinic_gets_all_instances_of_a_cached_copy_and_of_the_owner(tmp_path):
     async with local_mesh(tmp_path, simulated=True) as mesh:
-        _, south = await diverged(mesh, 1, 2, copies_least=2, copies_space_gib=1)
-        await until(lambda: count(south) == 4, limit_s=300)
+        north, _ = await diverged(mesh, forgotten=1, new=2)
+        east = await mesh.member("East", north)
+        assert (await east.fetch(uid(1))).instances == listed(east) == 4
+
+
+async def test_an_owner_asks_an_outdated_holder_after_a_restart(tmp_path, monkeypatch):
+    monkeypatch.setattr(ForgottenInstances, "note_leases", AsyncMock())  # it stops before it asks
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        north, south = await diverged(mesh, 1, 2, is_holder_off=True, **COPIES)
+        monkeypatch.setattr(CopyMaker, "_start_copies", AsyncMock())  # the copy stays outdated
+        await south.start()
+        await until(lambda: has_differing_copy(north), limit_s=300)
+        await north.stop()
+        await north.start()
+        await until(lambda: listed(north) == 4, limit_s=300)
+
+
+@pytest.mark.parametrize(("new", "has_fetched"), [(1, False), (2, False), (2, True)])
+async def test_an_owner_gets_forgotten_instances_from_a_restricted_copy(tmp_path, new, has_fetched):
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        north, south = await diverged(mesh, 1, new)
+        if has_fetched:
+            await south.fetch(uid(1))
+        patient = patient_of(north.context.archive, uid(1)).number
+        await north.service.restrictions.restrict(patient)
+        await until(lambda: count(south) == 0)
+        await until(lambda: count(north) == 2 + new, limit_s=300)
+
+
+async def test_an_erasure_covers_the_versions_that_its_owner_has_forgotten(tmp_path):
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        north, south = await diverged(mesh, forgotten=12, new=1, is_holder_off=True)
+        await north.service.erasures.erase(uid(1), "wrong-patient", confirmed=True)
+        await south.start()
+        await until(lambda: count(south) == 0)
 
 
 async def test_a_deleted_instance_that_another_clinic_has_received_is_not_relisted(tmp_path):

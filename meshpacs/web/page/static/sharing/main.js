@@ -55,7 +55,7 @@ function offer({ until_us: until, code }) {
 
 /** Say who has signed the images, if that is known of all that were loaded. */
 function showSigners(signers) {
-  const names = signers.map((signer) => signer?.name).join(", ");
+  const names = [...new Set(signers.map((signer) => signer?.name))].join(", ");
   const text = signers.every((signer) => signer?.isOwn) ? "signed" : "signed_elsewhere";
   part("signed").textContent = signers.every(Boolean) ? write(text, { clinic, names }) : "";
 }

@@ -1,0 +1,124 @@
+"""A version that its restored origin has forgotten counts for the instances that only it lists."""
+
+import pytest
+
+from meshpacs.archive.archive import Archive
+from meshpacs.mesh.fetching.competing_manifests import read_stored, write_stored
+from meshpacs.mesh.fetching.manifest import AddedSeries, read_signed
+from meshpacs.mesh.fetching.manifest_store import ManifestStore
+from meshpacs.mesh.signed_notes.study_notes import Erasure
+from tests.mesh.fetching.fetch_nodes import STUDY
+from tests.mesh.fetching.test_manifest_store import Node, entry
+from tests.mesh.membership.sample_mesh import mesh_of
+
+RESULT = entry(7)._replace(series_uid="1.7")
+
+
+@pytest.fixture
+def nodes():
+    mesh = mesh_of("bert", "carl")
+    return [Node(name, mesh) for name in ("anna", "bert", "carl")]
+
+
+def grow(node, *entries):
+    for each in entries:
+        node.archive.own += (each,)
+        node.known()
+
+
+def forget_all(node):
+    node.archive.own, node.archive.kept = (), {}
+
+
+def diverge(owner, holder):
+    """The holder has instance 1 by a forgotten version, and 2 and 3 by the owner's present one."""
+    grow(owner, entry(1))
+    holder.take(owner)
+    forget_all(owner)
+    grow(owner, entry(2), entry(3))
+    holder.take(owner)
+
+
+def listed(manifests):
+    return [int(each.sop_uid[-1]) for manifest in manifests for each in manifest.entries]
+
+
+def learn(node, origin, erasure):
+    def erased(_study, of):
+        return erasure if of == origin.node else None
+
+    node.store = ManifestStore(node.node, node.archive, node.crypto, node.roster.head, erased)
+
+
+def test_a_competing_version_is_passed_on_until_its_origin_has_joined_it(nodes):
+    anna, bert, carl = nodes
+    diverge(anna, bert)
+    carl.take(bert)
+    assert listed(carl.store.kept(STUDY)) == [1, 2, 3]
+    anna.store.recover_own(STUDY, [anna.answer_of(carl)])
+    carl.take(anna)
+    assert carl.manifests() == anna.manifests()
+    assert listed(carl.manifests()) == [1, 2, 3]
+
+
+def test_a_former_version_does_not_count_for_an_instance_that_nobody_has(nodes):
+    anna, bert, carl = nodes
+    grow(anna, entry(1), entry(2))
+    bert.store.keep(STUDY, [anna.known().signed])
+    anna.archive.own = (entry(2),)
+    anna.store.withdraw(STUDY, [entry(1)], lambda new: anna.archive.kept.update({anna.node: new}))
+    assert listed(carl.store.kept_with(STUDY, map(carl.answer_of, (anna, bert)))) == [2]
+    bert.take(anna)
+    assert listed(bert.store.stored(STUDY)) == [2]
+
+
+def test_an_erasure_that_arrives_after_the_next_version_withdraws_the_former(nodes):
+    anna, bert, _ = nodes
+    diverge(anna, bert)
+    learn(bert, anna, Erasure(1, at_s=1))
+    assert listed(bert.store.kept(STUDY)) == listed(bert.manifests()) == [2, 3]
+
+
+def test_a_competing_version_stays_while_its_instances_are_hidden(nodes):
+    anna, bert, carl = nodes
+    diverge(anna, bert)
+    learn(bert, anna, Erasure(9, at_s=1))
+    bert.archive.fetched = ()
+    grow(carl, entry(4))
+    bert.take(carl)
+    learn(bert, anna, None)
+    assert sorted(listed(bert.store.kept(STUDY))) == [1, 2, 3, 4]
+
+
+def test_older_releases_read_the_newest_version_from_the_archive(nodes):
+    anna, bert, _ = nodes
+    diverge(anna, bert)
+    _, stored = bert.archive.kept[anna.node]
+    assert len(read_stored(stored)) == 2
+    assert read_signed(stored) == read_signed(*anna.known().signed)
+
+
+def test_unverified_versions_cannot_come_inside_a_received_manifest(nodes):
+    anna, bert, _ = nodes
+    grow(anna, entry(1))
+    bert.store.keep(STUDY, [[write_stored(*anna.known().signed, [b"not signed"])]])
+    assert bert.archive.kept == anna.archive.kept
+
+
+def test_a_forgotten_addition_keeps_its_mark(nodes, tmp_path):
+    anna, bert, carl = nodes
+    mark = AddedSeries(RESULT.series_uid, ((carl.node, 1),))
+    anna.store.mark(STUDY, [mark], hidden=[RESULT])
+    grow(anna, RESULT)
+    bert.take(anna)
+    forget_all(anna)
+    grow(anna, entry(2), entry(3))
+    bert.take(anna)
+    with Archive.open(tmp_path) as archive:
+        store = ManifestStore(bert.node, archive, bert.crypto, bert.roster.head)
+        store.keep(STUDY, [anna.known().signed])
+        store.keep_stored(STUDY, [bert.archive.kept[anna.node][1]])
+        assert archive.marks(STUDY, anna.node).added == {RESULT.series_uid}
+        assert {*archive.listed_origins(STUDY)} == {anna.node, carl.node}
+    anna.store.recover_own(STUDY, [anna.answer_of(bert)])
+    assert [each.additions for each in anna.manifests()] == [(mark,)]
