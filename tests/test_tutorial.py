@@ -6,13 +6,15 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 
 import pytest
 import trio
 
+from meshpacs.node.health.health_sharing import ASSESS_S
 from testbed.nodes import NodeProcess, free_ports
-from tests.waiting import until
+from tests.waiting import HANG_S, until
 
 pytestmark = [
     pytest.mark.expensive,
@@ -90,6 +92,10 @@ def east_has_the_copy() -> bool:
     return NodeProcess("East", Path("east").absolute()).client().get("/v1/copies")["held"] == 1
 
 
+def shows_a_last_image(health: str) -> bool:
+    return bool(re.search(r"^South .* min\b", run(health), re.MULTILINE))
+
+
 @pytest.mark.live
 def test_three_nodes_print_what_the_tutorial_shows(tmp_path: Path) -> None:
     written = set(PORT.findall(PAGE))
@@ -100,6 +106,8 @@ def test_three_nodes_print_what_the_tutorial_shows(tmp_path: Path) -> None:
         for commands, shown in steps:
             if commands.startswith("meshpacs copies"):
                 trio.run(until, east_has_the_copy)
+            if commands.startswith("meshpacs health") and "Last" in shown:
+                trio.run(until, partial(shows_a_last_image, commands), HANG_S + ASSESS_S)
             if commands.endswith("&\n"):
                 lines = [nodes.enter_context(started(each)) for each in commands.splitlines()]
                 assert_shown("".join(lines), shown)
