@@ -235,7 +235,14 @@ class NodeParts:
         """Create the parts that most others use: ownership, fetches, audit log and gate."""
         network = self.network
         archive, roster, connections = context.archive, context.roster, context.connections
-        manifests = ManifestStore(context.node, archive, network.crypto, roster.head, notes.erased)
+        manifests = ManifestStore(
+            context.node,
+            archive,
+            network.crypto,
+            roster.head,
+            notes.erased,
+            lambda uid: archive.hidden.files(notes.digest(uid).hex()),
+        )
         self.manifest_store = manifests
         self.ownership = Ownership(context, manifests, notes)
         self.codecs = Codecs(lambda: network.nursery)

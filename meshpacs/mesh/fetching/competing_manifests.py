@@ -13,8 +13,11 @@ from meshpacs.common.structs import Frozen, OmittedIfNone, replace
 from meshpacs.mesh.fetching.manifest import Manifest, SignedManifest, read_signed, write_signed
 from meshpacs.mesh.protocol.codec import pack, unpack
 
+MAX_FORGOTTEN = 5_000
+"""Maximum versions of one manifest that a restore is expected to lose. An erasure skips more."""
+
 MAX_COMPETING = 8
-"""Maximum stored competing versions of one manifest. Each takes a restore of its origin."""
+"""Maximum stored competing versions of one manifest. Each takes a restore or an erasure."""
 
 
 class _StoredManifest(Frozen):
@@ -49,6 +52,12 @@ def newest_versions(manifests: Iterable[Manifest]) -> dict[NodeId, Manifest]:
     return newest
 
 
+def since_last_erasure(manifests: Sequence[Manifest]) -> list[Manifest]:
+    """Leave out the versions whose numbers show that an erasure has followed them."""
+    newest = newest_versions(manifests)
+    return [e for e in manifests if newest[e.origin].version - e.version <= MAX_FORGOTTEN]
+
+
 def competing_parts(
     manifests: Sequence[Manifest], held: Container[InstanceEntry] | None = None
 ) -> dict[Manifest, Manifest]:
@@ -78,11 +87,6 @@ def competing_parts(
             marks = tuple(each for each in other.additions or () if each.series_uid in series)
             parts[other] = replace(other, entries=entries, additions=marks or None)
     return parts
-
-
-def competing_entries(manifests: Sequence[Manifest]) -> list[InstanceEntry]:
-    """A study's instances that only competing versions list."""
-    return [entry for part in competing_parts(manifests).values() for entry in part.entries]
 
 
 def counting_parts(

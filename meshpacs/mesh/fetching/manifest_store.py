@@ -13,7 +13,7 @@ erased instances stay listed, so that the erasure can be stopped, and are left o
 Additions are withdrawn with the manifests of their owners, and not with their signer's.
 """
 
-from collections.abc import Callable, Collection, Container, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from hashlib import sha256
 from itertools import chain
 from threading import Lock
@@ -25,12 +25,12 @@ from meshpacs.common.ids import SECOND, Digest, NodeId, short
 from meshpacs.common.instances import Content, InstanceEntry
 from meshpacs.common.structs import Component, Frozen, replace
 from meshpacs.mesh.fetching.competing_manifests import (
-    competing_entries,
     competing_parts,
     counting_parts,
     joined,
     newest_versions,
     read_stored,
+    since_last_erasure,
     write_stored,
 )
 from meshpacs.mesh.fetching.manifest import (
@@ -108,7 +108,8 @@ class ManifestStore(Component):
     """This node's manifests and the received ones. Call all methods in worker threads.
 
     New versions are signed by `_crypto` and contain the current `_roster_head`. `_erased` returns
-    the part of a study that an origin has erased.
+    the part of a study that an origin has erased, and `_hidden` the roots of a study's hidden
+    files.
     """
 
     _node: NodeId
@@ -116,6 +117,7 @@ class ManifestStore(Component):
     _crypto: RosterCrypto
     _roster_head: Callable[[], Digest]
     _erased: Callable[[str, NodeId], Erasure | None] = lambda _study, _origin: None
+    _hidden: Callable[[str], Collection[Digest]] = lambda _study: ()
 
     def __post_init__(self) -> None:
         self._lock = Lock()
@@ -155,7 +157,8 @@ class ManifestStore(Component):
 
         Without `update_own` nothing is written, so the newest own instances may not be listed.
         """
-        return self._in_force(self._decoded(self._versions(study_uid, update_own=update_own)))
+        versions = self._versions(study_uid, update_own=update_own)
+        return self._in_force(study_uid, self._decoded(versions))
 
     def kept_with(self, study_uid: str, answers: Iterable[HolderAnswer]) -> tuple[Manifest, ...]:
         """Like `kept`, but also from the manifests that the study's holders have sent."""
@@ -167,22 +170,28 @@ class ManifestStore(Component):
             held += verified.held
         # Of two versions with one number the larger is the newer, whichever holder was first.
         manifests.sort(key=lambda each: each.entries, reverse=True)
-        return self._in_force(manifests, self._held(study_uid, manifests, held))
+        return self._in_force(study_uid, since_last_erasure(manifests), held)  # notes can be late
 
     def _held(
         self, study_uid: str, manifests: Sequence[Manifest], elsewhere: Iterable[InstanceEntry]
     ) -> set[InstanceEntry]:
-        """The argument for `competing_parts`. The archive is read only if a version may compete."""
+        """The instances for which a version can compete: copies here, even hidden, or `elsewhere`.
+
+        The archive is read only if a version lists something that the newest ones lack.
+        """
         if not competing_parts(manifests):
             return set()
-        return {*elsewhere, *self._archive.study_entries(study_uid)}
+        roots = self._hidden(study_uid)
+        hidden = (entry for each in manifests for entry in each.entries if entry.root in roots)
+        held = {*elsewhere, *hidden, *self._archive.study_entries(study_uid)}
+        return held.difference(self.received(study_uid))
 
     def _in_force(
-        self, manifests: Sequence[Manifest], held: Container[InstanceEntry] | None = None
+        self, study_uid: str, manifests: Sequence[Manifest], elsewhere: Iterable[InstanceEntry] = ()
     ) -> tuple[Manifest, ...]:
         """Each origin's newest manifest with its competing versions, without erased instances."""
         found: dict[NodeId, Manifest] = {}
-        for each in counting_parts(manifests, held):
+        for each in counting_parts(manifests, self._held(study_uid, manifests, elsewhere)):
             if not self._is_void(each):
                 part, newest = self._unerased(each), found.get(each.origin)
                 found[each.origin] = joined(newest, part) if newest else part
@@ -387,9 +396,10 @@ class ManifestStore(Component):
                     if fork := _fork(manifest, versions):
                         forks[fork.origin, fork.version] = fork
                     versions.append((signed, manifest))
-            if len(versions) > len(before):
-                # A competing version stays while its instances are only hidden, or on a lost disk.
-                rows = self._rows(study_uid, versions, chain(coming, competing_entries(before)))
+            if len(versions) > len(stored):
+                # A valid competing version stays even if its instances are lost for a while.
+                valid = (e for e in competing_parts(before).values() if not self._is_void(e))
+                rows = self._rows(study_uid, versions, chain(coming, *(e.entries for e in valid)))
                 for origin, row in rows.items():
                     if row != stored.get(origin):
                         self._archive.keep_manifest(study_uid, origin, *row, again=True)
@@ -406,10 +416,8 @@ class ManifestStore(Component):
         competing = competing_parts([*packed], self._held(study_uid, [*packed], coming))
         rows = {}
         for origin, newest in newest_versions(packed).items():
-            others = [e for e in competing if e.origin == origin and origin != self._node]
-            if not self._is_void(newest):  # else all count again when a restriction ends
-                others = [each for each in others if not self._is_void(each)]
-            rows[origin] = newest.version, write_stored(packed[newest], [packed[e] for e in others])
+            others = [packed[e] for e in competing if e.origin == origin and origin != self._node]
+            rows[origin] = newest.version, write_stored(packed[newest], others)
         return rows
 
     def keep_stored(
@@ -417,8 +425,13 @@ class ManifestStore(Component):
     ) -> None:
         """Like `keep`, for manifests as an archive has stored them, with competing versions."""
         versions = [each for row in stored for each in read_stored(row)]
-        coming = competing_entries(self._decoded(versions))
+        parts = competing_parts(self._decoded(versions)).values()
+        coming = (entry for part in parts for entry in part.entries)
         self.keep(study_uid, [versions], withdrawn=withdrawn, coming=coming)
+
+    def remove_erased_versions(self, study_uid: str) -> None:
+        """Remove the withdrawn competing versions whose instances have been deleted here."""
+        self.keep(study_uid, ())
 
     def recover_own(self, study_uid: str, answers: Collection[HolderAnswer]) -> None:
         """Relist instances that this node's manifest lacks because its home was restored.

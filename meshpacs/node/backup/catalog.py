@@ -83,9 +83,10 @@ class SavedStudy(Mutable):
     correction: SavedCorrection | None = None
 
     def add_manifests(self, rows: Iterable[tuple[bytes, int, bytes]]) -> None:
-        """Add manifests that are not older than those here."""
+        """Add manifests that are newer than those here, or have more competing versions."""
         for origin, version, signed in rows:
-            if version >= self.manifests.get(origin, (0, b""))[0]:
+            known_version, known = self.manifests.get(origin, (0, b""))
+            if (version, len(signed)) > (known_version, len(known)):
                 self.manifests[origin] = version, signed
 
     def decoded_manifests(self) -> tuple[Manifest, ...]:

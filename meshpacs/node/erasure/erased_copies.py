@@ -338,8 +338,8 @@ class ErasedCopies(Component):
         holds are checked again last, because one can arrive while other members are asked.
         """
         hidden, name = self._context.archive.hidden, study.hex()
-        may_lack_holds = self._context.home.heard_since_restore.exists()
-        is_current = self._exchange.is_current and not may_lack_holds
+        may_lack_notes = self._context.home.heard_since_restore.exists()
+        is_current = self._exchange.is_current and not may_lack_notes
         step = erasure_steps.hidden_step(
             self._store.table, study, self._store.now_s, is_current=is_current
         )
@@ -362,6 +362,8 @@ class ErasedCopies(Component):
             listed = {entry.root for entry in self._listed(study_uid)} if study_uid else set()
             if not (roots := listed & hidden.files(name).keys()):
                 return 0
+            if may_lack_notes:  # as own instances they would look newer than a forgotten erasure
+                return hidden.restore(name, dict.fromkeys(roots, False))
             own = {e.root for e in self._ownership.origins(study_uid).get(self._context.node, ())}
             own |= {entry.root for entry in self._ownership.additions(study_uid)}
             return hidden.restore(name, {root: root in own for root in roots})
@@ -442,6 +444,7 @@ class ErasedCopies(Component):
             if origin_of(note) != node and not parts_of(note):
                 version = note.number if note.act == Act.ERASE else ALL_VERSIONS
                 archive.remove_manifests(study_uid, origin_of(note), version)
+        store.remove_erased_versions(study_uid)
         archive.forget_correction(study_uid)
         return count + archive.hidden.delete(name)
 

@@ -11,6 +11,7 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import SECOND
 from meshpacs.common.logger import log
 from meshpacs.common.structs import Component, replace
+from meshpacs.mesh.fetching.competing_manifests import MAX_FORGOTTEN
 from meshpacs.mesh.fetching.fetch_services import FetchServices
 from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.mesh.signed_notes.batches import PREFIX_BYTES, erasures_in
@@ -46,11 +47,11 @@ from meshpacs.node.erasure.reasons import EraseReason
 from meshpacs.node.erasure.restricted_copies import RestrictedCopies
 from meshpacs.node.erasure.retention import Retention
 from meshpacs.node.erasure.views import EraseView, ErasureView
-from meshpacs.node.ownership.holder_manifests import ask_manifests
+from meshpacs.node.ownership.holder_manifests import MANIFESTS_S, ask_manifests
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.signed_notes.exchange import NoteExchange
 
-MANIFESTS_AHEAD = 10_000
+MANIFESTS_AHEAD = 2 * MAX_FORGOTTEN
 """Further manifest versions that an erasure covers. The next version has a higher number.
 
 Some may be signed while the erasure is written, and a restored node may have forgotten many."""
@@ -95,7 +96,32 @@ class Erasures(Component):
                 the clock is wrong.
             Unavailable: the mesh could not be asked, or the disk is failing.
         """
-        is_part = bool(series or instances)
+        selection = Selection(study_uid, frozenset(series), frozenset(instances))
+        executor, archive = self._context.executor, self._context.archive
+        was_listed = self._context.node in await executor.read(archive.manifests, study_uid)
+        try:
+            return await self._erase(selection, reason, rejected=rejected, confirmed=confirmed)
+        finally:
+            if not was_listed:
+                with trio.move_on_after(MANIFESTS_S, shield=True):
+                    await executor.read(self._forget_own_manifest, study_uid)
+
+    def _forget_own_manifest(self, study_uid: str) -> None:
+        """Remove this node's valid manifest of an absent study, which a holder has just sent.
+
+        After a restore, that manifest would make the study seem to have been deleted here.
+        """
+        archive, node = self._context.archive, self._context.node
+        if any(uid == study_uid for _, uid, _ in archive.hidden.stages()):
+            return  # it is being fetched
+        own = archive.manifests(study_uid).get(node)
+        if own and archive.absent_studies([study_uid]) and self._ownership.owns(study_uid):
+            archive.remove_manifests(study_uid, node, own[0])
+
+    async def _erase(
+        self, selection: Selection, reason: str, *, rejected: bool, confirmed: bool
+    ) -> EraseView:
+        study_uid, is_part = selection.study_uid, not selection.whole
         if not (rejected or is_part):
             self._holds.check_not_held(study_uid)
         located = await self._services.locate(study_uid)
@@ -106,7 +132,6 @@ class Erasures(Component):
         seen = [manifest for each in answers.values() for manifest in each.manifests]
         if is_part and not rejected:
             seen += await self._hidden.holders_manifests(study_uid)
-        selection = Selection(study_uid, frozenset(series), frozenset(instances))
         plan = await self._context.executor.read(
             lambda: plan_erasure(self._context, self._ownership, selection, seen, rejected=rejected)
         )

@@ -52,7 +52,7 @@ AGAIN_S = 3600.0
 """Seconds until a holder is asked again for a study that is still not whole here."""
 
 NONE_HELD = b"\0"
-"""Replaces the `held` bits that releases up to 0.5.0 omit here, whichever instances they have."""
+"""`StudyManifests.held` without any bit set."""
 
 WITHOUT_CONSENT = Digest(bytes(32))
 """A study digest with a special meaning in a request.
@@ -356,7 +356,13 @@ class RestrictedCopies(Component):
         if self._store.digest(study_uid) != study:
             raise PeerFault("It has sent a hidden copy of another study.")
         found = unpack(StudyManifests, b"".join(part.data for part in parts))
-        return study_uid, StudyManifests(found.signed, found.held or NONE_HELD)
+        # `delete` does not count hidden copies, so they must not relist a deleted study.
+        is_absent = await self._context.executor.read(
+            self._context.archive.absent_studies, [study_uid]
+        )
+        if is_absent or not found.held:  # releases up to 0.5.0 do not say what they hold
+            return study_uid, StudyManifests(found.signed, NONE_HELD)
+        return study_uid, found
 
     async def _fetch(self, study: Digest, link: Link) -> int:
         """Get a holder's manifests and then the missing instances; return how many arrived."""

@@ -91,11 +91,13 @@ class OwnStudies(Component):
         """Whether a manifest of this node or a predecessor lists images that are not here.
 
         A manifest of this node that is already known here does not count, because a user has then
-        deleted the images. The exception is a study of which the disk has `lost` images.
+        deleted the images. The exceptions are a study of which the disk has `lost` images, and one
+        that is partly here.
         """
         store, archive = self._services.manifest_store, self._context.archive
         node = self._context.node
-        stored = None if study in lost else archive.manifests(study).get(node)
+        is_wanted = study in lost or self._ownership.is_incomplete(study)
+        stored = None if is_wanted else archive.manifests(study).get(node)
         here = {entry.sop_uid for entry in archive.study_entries(study)}
 
         def is_known(manifest: Manifest) -> bool:

@@ -7,6 +7,7 @@ from meshpacs.mesh.fetching.competing_manifests import read_stored, write_stored
 from meshpacs.mesh.fetching.manifest import AddedSeries, read_signed
 from meshpacs.mesh.fetching.manifest_store import ManifestStore
 from meshpacs.mesh.signed_notes.study_notes import Erasure
+from meshpacs.node.erasure.erasures import MANIFESTS_AHEAD
 from tests.mesh.fetching.fetch_nodes import STUDY
 from tests.mesh.fetching.test_manifest_store import Node, entry
 from tests.mesh.membership.sample_mesh import mesh_of
@@ -43,11 +44,18 @@ def listed(manifests):
     return [int(each.sop_uid[-1]) for manifest in manifests for each in manifest.entries]
 
 
-def learn(node, origin, erasure):
+def learn(node, origin, erasure, hidden=()):
     def erased(_study, of):
         return erasure if of == origin.node else None
 
-    node.store = ManifestStore(node.node, node.archive, node.crypto, node.roster.head, erased)
+    node.store = ManifestStore(
+        node.node,
+        node.archive,
+        node.crypto,
+        node.roster.head,
+        erased,
+        lambda _: {each.root for each in hidden},
+    )
 
 
 def test_a_competing_version_is_passed_on_until_its_origin_has_joined_it(nodes):
@@ -77,16 +85,47 @@ def test_an_erasure_that_arrives_after_the_next_version_withdraws_the_former(nod
     diverge(anna, bert)
     learn(bert, anna, Erasure(1, at_s=1))
     assert listed(bert.store.kept(STUDY)) == listed(bert.manifests()) == [2, 3]
+    bert.archive.fetched = (entry(2), entry(3))
+    bert.store.remove_erased_versions(STUDY)
+    assert bert.archive.kept == anna.archive.kept
+
+
+def test_erased_instances_are_not_fetched_with_their_replacements_while_the_note_is_late(nodes):
+    anna, bert, carl = nodes
+    grow(anna, entry(1))
+    bert.take(anna)
+    learn(anna, anna, Erasure(1 + MANIFESTS_AHEAD, at_s=1))
+    anna.archive.own = anna.archive.since = (entry(2),)
+    bert.take(anna)
+    assert listed(carl.store.kept_with(STUDY, [carl.answer_of(bert)])) == [2]
+
+
+def test_a_competing_version_lists_no_instance_that_is_no_longer_here(nodes):
+    anna, bert, _ = nodes
+    diverge(anna, bert)
+    bert.archive.fetched = (entry(2),)
+    assert listed(bert.store.kept(STUDY)) == [2, 3]
+
+
+def test_no_version_competes_for_an_instance_that_was_received_here(nodes):
+    anna, bert, _ = nodes
+    grow(anna, entry(1))
+    bert.store.keep(STUDY, [anna.known().signed])
+    forget_all(anna)
+    grow(anna, entry(2), entry(3))
+    bert.archive.own = (entry(1),)
+    bert.take(anna)
+    assert bert.archive.kept == anna.archive.kept
 
 
 def test_a_competing_version_stays_while_its_instances_are_hidden(nodes):
     anna, bert, carl = nodes
     diverge(anna, bert)
-    learn(bert, anna, Erasure(9, at_s=1))
+    learn(bert, anna, Erasure(9, at_s=1), hidden=[entry(1)])
     bert.archive.fetched = ()
     grow(carl, entry(4))
     bert.take(carl)
-    learn(bert, anna, None)
+    learn(bert, anna, None, hidden=[entry(1)])
     assert sorted(listed(bert.store.kept(STUDY))) == [1, 2, 3, 4]
 
 

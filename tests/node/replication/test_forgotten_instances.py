@@ -8,6 +8,7 @@ from meshpacs.node.audit.audit_log import patient_of
 from meshpacs.node.replication.copy_maker import CopyMaker
 from meshpacs.node.replication.forgotten_instances import ForgottenInstances
 from tests.node.backup.test_backup import lose_and_restore, save, uid
+from tests.node.erasure.test_restricted_copies import copies_of, restricted_at_two
 from tests.node.whole_nodes import instance, local_mesh
 from tests.waiting import until
 
@@ -136,3 +137,41 @@ async def test_a_deleted_instance_that_another_clinic_has_received_is_not_relist
         await grow(south, tmp_path, 2)
         assert (await north.fetch(uid(1))).instances == 2
         assert len(north.service.ownership.parts(uid(1))[north.context.node]) == 1
+
+
+async def test_a_stopped_erasure_brings_back_forgotten_instances_beside_new_ones(tmp_path):
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        north, south = await diverged(mesh, 2, 0, is_holder_off=True, **COPIES)
+        await north.service.erasures.erase(uid(1), "faulty", confirmed=True)
+        await south.start()
+        await until(lambda: count(south) == 0)
+        await grow(north, tmp_path, 20)
+        await until(lambda: count(south) == 1, limit_s=300)
+        await north.service.erasures.stop(uid(1))
+        await until(lambda: count(north) == 4, limit_s=300)
+
+
+@pytest.mark.parametrize("is_in_backup", [True, False])
+async def test_a_dry_run_of_an_erasure_hides_no_study_from_its_owner(tmp_path, is_in_backup):
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        north = await mesh.founder()
+        south = await mesh.member("South", north)
+        if is_in_backup:
+            await grow(north, tmp_path, 1)
+        await save(north, tmp_path / "backup")
+        await grow(north, tmp_path, 2)
+        await south.fetch(uid(1))
+        await lose_and_restore(north, tmp_path / "backup")
+        await until(north.context.connections.neighbours)
+        assert (await north.service.erasures.erase(uid(1), "faulty")).instances == count(south)
+        assert (await north.service.own_studies.lacking()).studies == (uid(1),)
+
+
+async def test_a_hidden_copy_does_not_bring_back_a_deleted_study(tmp_path):
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        north, _ = await restricted_at_two(mesh, tmp_path)
+        await until(copies_of(north)._hidden_elsewhere)
+        (study,) = north.context.archive.study_uids()
+        await north.service.deletion.delete(study, even_if_last=True, confirmed=True)
+        await copies_of(north).get_back()
+        assert not north.context.archive.study_uids()
