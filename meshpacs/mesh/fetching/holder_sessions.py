@@ -17,6 +17,7 @@ from meshpacs.common.ids import Digest, NodeId, short
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import MAX_PARALLEL_LINKS
 from meshpacs.common.logger import log
+from meshpacs.common.phrases import joined, phrase
 from meshpacs.common.structs import Mutable, field
 from meshpacs.compression.codecs import Buffer, Undecodable
 from meshpacs.compression.compressor import Codecs
@@ -39,6 +40,9 @@ FIRST_PAUSE_S = 0.5
 """Seconds until a lost holder is dialled again. Doubled each time."""
 
 LONGEST_PAUSE_S = 4.0
+
+MAY_HOLD_BACK = phrase("If that node was restored, it may hold the study back: see its health.")
+"""For a holder that closes the link without a manifest. The protocol has no temporary refusal."""
 
 
 class StudyTransfer(Mutable):
@@ -186,6 +190,8 @@ class HolderSessions:
                 break
             except Unavailable as lost:
                 why = lost.what
+                if holder in self._connected and holder not in self.manifests:
+                    why = joined(why, MAY_HOLD_BACK)
                 may_return = holder in self._connected or isinstance(lost, RelayBusy)
                 if holder in self._connected and holder not in self._failed:
                     self._failed.add(holder)

@@ -549,10 +549,12 @@ class ManifestStore(Component):
 
 
 def _fork(new: Manifest, known: Iterable[tuple[SignedManifest, Manifest]]) -> Forked | None:
-    """The fork that a new manifest reveals, if it does not continue its origin's known versions."""
+    """The fork that a new manifest reveals, if it does not continue its origin's newest version."""
+    if not (versions := [each for each in known if each[1].origin == new.origin]):
+        return None
+    signed, newest = max(versions, key=lambda each: each[1].version)
     try:
-        for signed, former in known:
-            follows(new, former, digest(signed.manifest))
+        follows(new, newest, digest(signed.manifest))
     except Forked as fork:
         return fork
     return None

@@ -161,3 +161,13 @@ def test_a_forgotten_addition_keeps_its_mark(nodes, tmp_path):
         assert {*archive.listed_origins(STUDY)} == {anna.node, carl.node}
     anna.store.recover_own(STUDY, [anna.answer_of(bert)])
     assert [each.additions for each in anna.manifests()] == [(mark,)]
+
+
+def test_a_fork_that_its_origin_has_joined_is_not_reported(nodes):
+    anna, bert, carl = nodes
+    for number, holder in enumerate((bert, carl), 1):
+        forget_all(anna)
+        grow(anna, entry(number))
+        holder.take(anna)
+    anna.store.recover_own(STUDY, [anna.answer_of(bert)])
+    assert anna.store.keep(STUDY, [bert.known().signed, carl.known().signed]) == ()

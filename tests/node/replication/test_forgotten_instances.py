@@ -4,6 +4,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from meshpacs.common.errors import Unavailable
 from meshpacs.node.audit.audit_log import patient_of
 from meshpacs.node.replication.copy_maker import CopyMaker
 from meshpacs.node.replication.forgotten_instances import ForgottenInstances
@@ -175,3 +176,19 @@ async def test_a_hidden_copy_does_not_bring_back_a_deleted_study(tmp_path):
         await north.service.deletion.delete(study, even_if_last=True, confirmed=True)
         await copies_of(north).get_back()
         assert not north.context.archive.study_uids()
+
+
+async def test_a_fetch_says_that_a_restored_owner_may_hold_a_joint_study_back(tmp_path):
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        north = await mesh.founder()
+        south, east = await mesh.member("South", north), await mesh.member("East", north)
+        await grow(north, tmp_path, 1)
+        await grow(south, tmp_path, 2)
+        await north.fetch(uid(1))
+        await save(north, tmp_path / "backup")
+        await south.stop()
+        await lose_and_restore(north, tmp_path / "backup")
+        await north.service.restored_home.acknowledge()
+        await until(north.context.connections.neighbours)
+        with pytest.raises(Unavailable, match="may hold the study back"):
+            await east.fetch(uid(1))
