@@ -5,6 +5,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from meshpacs.common.errors import Unavailable
+from meshpacs.mesh.fetching.manifest_store import ManifestStore
 from meshpacs.node.audit.audit_log import patient_of
 from meshpacs.node.replication.copy_maker import CopyMaker
 from meshpacs.node.replication.forgotten_instances import ForgottenInstances
@@ -192,3 +193,11 @@ async def test_a_fetch_says_that_a_restored_owner_may_hold_a_joint_study_back(tm
         await until(north.context.connections.neighbours)
         with pytest.raises(Unavailable, match="may hold the study back"):
             await east.fetch(uid(1))
+
+
+async def test_new_instances_get_their_copy_although_the_owner_never_joins(tmp_path, monkeypatch):
+    monkeypatch.setattr(ManifestStore, "overtaken", lambda *_: [])  # as in older releases
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        _, south = await diverged(mesh, 1, 2, **COPIES)
+        await until(lambda: count(south) == 4, limit_s=300)
+        assert listed(south) == 4
