@@ -53,6 +53,7 @@ _STEP = Decimal("0.000001")
 
 _NOT = phrase("Write NOT to exclude a word, or put the text in quotes.")
 _NUMBER = phrase("Write a number without a unit, or a range as 1..5.")
+_SIGNS_IN_LIST = phrase("Separate conditions by spaces, and put values with signs in quotes.")
 _NO_ATTRIBUTE = phrase("A comparison needs an attribute, as in PatientAge:>60. Put text in quotes.")
 
 
@@ -75,12 +76,24 @@ def clean_text(typed: str) -> str:
     """
     text = unicodedata.normalize("NFKC", typed[: MAX_VALUE_CHARACTERS + 1]).translate(_PLAIN)
     places = [*range(len(text) + 1)]
+    first_change = 0
     for start, end, written in reversed([*_changes(text)]):
         if written != text[start:end]:
             text = text[:start] + written + text[end:]
             places[start:end] = [start] * len(written)
+            first_change = start
     syntax.parse_text(typed if typed[MAX_VALUE_CHARACTERS:] else text, places)
+    if not _is_final(text):
+        raise syntax.error_at(first_change, _SIGNS_IN_LIST)
     return text
+
+
+def _is_final(text: str) -> bool:
+    """Whether a rewritten query keeps its meaning when the node rewrites it after the command."""
+    try:
+        return all(written == text[start:end] for start, end, written in _changes(text))
+    except LocalFault:
+        return False
 
 
 def _changes(text: str) -> Iterator[tuple[int, int, str]]:
@@ -135,7 +148,7 @@ def _value(tag: int, text: str, place: int) -> str:
         return f"({' OR '.join(values)})" if values[1:] else values[0]
     if (vr not in NUMBER_VRS and vr not in ("AS", "DA", "TM")) or text.endswith("*"):
         return text
-    text = text.replace("...", "..").rstrip(",;")
+    text = re.sub(r"\.{3,}", "..", text).rstrip(",;")
     if ".." in text:
         return "..".join(_single(vr, each) or each for each in text.split("..", 1))
     if single := _single(vr, text):
