@@ -75,6 +75,7 @@ def test_a_query_in_the_syntax_stays_as_it_is(text):
         ("Rows:>secret", "without a unit"),
         ("Modality:CT,Rows>5", "character 10. Separate conditions"),
         ("Modality:secret,>5", "character 10. Separate conditions"),
+        ("Modality:CT,PatientAge:secret", "character 10. Separate conditions"),
         ("PatientID:>5", "has text"),
         ("StudyDate:1/2/2020", "Write a date as"),
         ("StudyDate:>2021-02-31", "Write a date as"),
