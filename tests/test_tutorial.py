@@ -92,8 +92,8 @@ def east_has_the_copy() -> bool:
     return NodeProcess("East", Path("east").absolute()).client().get("/v1/copies")["held"] == 1
 
 
-def shows_a_last_image(health: str) -> bool:
-    return bool(re.search(r"^South .* min\b", run(health), re.MULTILINE))
+def shows_import_and_copy(health: str) -> bool:
+    return bool(re.search(r"^South .* 0 +\d+ min\b", run(health), re.MULTILINE))
 
 
 @pytest.mark.live
@@ -107,7 +107,7 @@ def test_three_nodes_print_what_the_tutorial_shows(tmp_path: Path) -> None:
             if commands.startswith("meshpacs copies"):
                 trio.run(until, east_has_the_copy)
             if commands.startswith("meshpacs health") and "Last" in shown:
-                trio.run(until, partial(shows_a_last_image, commands), HANG_S + ASSESS_S)
+                trio.run(until, partial(shows_import_and_copy, commands), HANG_S + ASSESS_S)
             if commands.endswith("&\n"):
                 lines = [nodes.enter_context(started(each)) for each in commands.splitlines()]
                 assert_shown("".join(lines), shown)

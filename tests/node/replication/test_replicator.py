@@ -52,14 +52,16 @@ async def test_each_study_is_copied_to_another_clinic_unless_it_is_erased(tmp_pa
         await nord.take_in(tmp_path / "in", {str(n): study(n) for n in range(12)})
         await until(lambda: kept(nord) == dict.fromkeys(STUDIES, 2))
         assert all(sorted(instances(others, uid)) == [0, 1] for uid in STUDIES)
+        (third,) = (node for node in others if STUDIES[0] not in kept(node))
+        (holder,) = (node for node in others if node is not third)
         await nord.service.erasures.erase(STUDIES[0], "wrong-patient", confirmed=True)
         left = set(STUDIES[1:])
         await until(lambda: kept(nord).keys() == left)
         await until(lambda: STUDIES[0] not in kept(others[0]).keys() | kept(others[1]).keys())
+        await third.stop()  # it could be offered the study before the holder reports its lease
         await nord.service.erasures.stop(STUDIES[0])
-        await until(lambda: STUDIES[0] in kept(others[0]).keys() | kept(others[1]).keys())
+        await until(lambda: STUDIES[0] in kept(holder))
         await until(lambda: kept(nord).get(STUDIES[0]) == 2)
-        (holder,) = (node for node in others if STUDIES[0] in kept(node))
         fetched = holder.service.copies.store._con.execute("SELECT study_uid FROM fetched")
         assert fetched.fetchall() == [(STUDIES[0],)], "it is never removed to make space"
 
