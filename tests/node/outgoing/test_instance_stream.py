@@ -1,5 +1,7 @@
 """Instances are given to a C-GET or C-MOVE while others arrive; leaves are read ahead."""
 
+from unittest.mock import patch
+
 import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
@@ -8,6 +10,7 @@ from meshpacs.common.errors import Damaged
 from meshpacs.common.fetch_results import NoHolderFound
 from meshpacs.common.ids import Digest
 from meshpacs.common.instances import InstanceEntry, leaf_count
+from meshpacs.mesh.fetching.stage_writer import StageWriter
 from meshpacs.node.outgoing.instance_stream import AHEAD_CHUNKS, ReadAhead
 from tests.dataset.small_files import dataset, store, without_originals
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
@@ -236,9 +239,10 @@ async def test_a_viewer_gets_the_image_it_shows_first_and_then_the_whole_series(
 
         await view(5)
         assert len(archive.study_entries(STUDY)) == 1, "It may be only for a thumbnail."
-        fetch = await view(37)
-        # Images that come at the same time are written by several threads, in any order.
-        assert f"{STUDY}.1.37" in [entry.sop_uid for entry in fetch.stored[:4]]
+        # Several threads store the images, so only their arrival has a fixed order.
+        with patch.object(StageWriter, "add", autospec=True, side_effect=StageWriter.add) as add:
+            fetch = await view(37)
+        assert add.call_args_list[0].args[1].sop_uid == f"{STUDY}.1.37"
         with trio.fail_after(60):
             await fetch.ended.wait()
         assert len(archive.study_entries(STUDY)) == 40
