@@ -135,6 +135,11 @@ class Member:
         """Whether the member's release sends and takes health reports (PROTOCOL 2.9)."""
         return self._is_at_least(0, 6)
 
+    @property
+    def knows_competing_manifests(self) -> bool:
+        """Whether the member's release keeps manifests that their origin has forgotten (9.2)."""
+        return self._is_at_least(0, 6)
+
     def _is_at_least(self, *release: int) -> bool:
         """Whether the member runs this release or a later one. An unknown version counts as new."""
         return not () < version_number(self.version) < release

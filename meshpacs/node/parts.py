@@ -242,6 +242,7 @@ class NodeParts:
             roster.head,
             notes.erased,
             lambda uid: archive.hidden.files(notes.digest(uid).hex()),
+            context.knows_competing_manifests,
         )
         self.manifest_store = manifests
         self.ownership = Ownership(context, manifests, notes)

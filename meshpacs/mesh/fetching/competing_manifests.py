@@ -5,7 +5,7 @@ the highest number may then lack instances that another one lists. Such a *compe
 for those instances, and is stored with the newest until the origin signs one that joins both.
 """
 
-from collections.abc import Container, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 
 from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import InstanceEntry
@@ -15,6 +15,9 @@ from meshpacs.mesh.protocol.codec import pack, unpack
 
 MAX_FORGOTTEN = 5_000
 """Maximum versions of one manifest that a restore is expected to lose. An erasure skips more."""
+
+SKIPPED_BY_OLDER_ERASURES = 8
+"""Versions that an erasure skips in releases up to 0.5.0."""
 
 MAX_COMPETING = 8
 """Maximum stored competing versions of one manifest. Each takes a restore or an erasure."""
@@ -52,10 +55,18 @@ def newest_versions(manifests: Iterable[Manifest]) -> dict[NodeId, Manifest]:
     return newest
 
 
-def since_last_erasure(manifests: Sequence[Manifest]) -> list[Manifest]:
-    """Leave out the versions whose numbers show that an erasure has followed them."""
-    newest = newest_versions(manifests)
-    return [e for e in manifests if newest[e.origin].version - e.version <= MAX_FORGOTTEN]
+def since_last_erasure(
+    manifests: Sequence[Manifest], is_updated: Callable[[NodeId], bool]
+) -> list[Manifest]:
+    """Leave out the versions whose numbers suggest that an erasure has followed them.
+
+    `is_updated` says whether an origin is known to run a release after 0.5.0.
+    """
+    oldest = {}
+    for origin, newest in newest_versions(manifests).items():
+        largest_gap = MAX_FORGOTTEN if is_updated(origin) else SKIPPED_BY_OLDER_ERASURES
+        oldest[origin] = newest.version - largest_gap
+    return [each for each in manifests if each.version >= oldest[each.origin]]
 
 
 def competing_parts(

@@ -109,7 +109,7 @@ class ManifestStore(Component):
 
     New versions are signed by `_crypto` and contain the current `_roster_head`. `_erased` returns
     the part of a study that an origin has erased, and `_hidden` the roots of a study's hidden
-    files.
+    files. `_is_updated` says whether an origin is known to run a release after 0.5.0.
     """
 
     _node: NodeId
@@ -118,6 +118,7 @@ class ManifestStore(Component):
     _roster_head: Callable[[], Digest]
     _erased: Callable[[str, NodeId], Erasure | None] = lambda _study, _origin: None
     _hidden: Callable[[str], Collection[Digest]] = lambda _study: ()
+    _is_updated: Callable[[NodeId], bool] = lambda _origin: False
 
     def __post_init__(self) -> None:
         self._lock = Lock()
@@ -170,7 +171,8 @@ class ManifestStore(Component):
             held += verified.held
         # Of two versions with one number the larger is the newer, whichever holder was first.
         manifests.sort(key=lambda each: each.entries, reverse=True)
-        return self._in_force(study_uid, since_last_erasure(manifests), held)  # notes can be late
+        unerased = since_last_erasure(manifests, self._is_updated)  # notes can be late
+        return self._in_force(study_uid, unerased, held)
 
     def _held(
         self, study_uid: str, manifests: Sequence[Manifest], elsewhere: Iterable[InstanceEntry]

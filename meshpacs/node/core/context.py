@@ -99,6 +99,11 @@ class NodeContext(Mutable):
         """The members whose release is older than `members.CURRENT_SINCE`."""
         return {node for node, member in self.roster.members().items() if member.outdated}
 
+    def knows_competing_manifests(self, node: NodeId) -> bool:
+        """Whether a node is a member whose release keeps forgotten manifests (PROTOCOL 9.2)."""
+        member = self.roster.members().get(node)
+        return member is not None and member.knows_competing_manifests
+
     def issuers(self) -> dict[NodeId, str]:
         """Each member's Issuer of Patient ID. A clinic that rejoins keeps its old node's issuer."""
         issuers, members = self.roster.issuers, self.roster.members()

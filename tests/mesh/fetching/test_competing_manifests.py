@@ -90,11 +90,15 @@ def test_an_erasure_that_arrives_after_the_next_version_withdraws_the_former(nod
     assert bert.archive.kept == anna.archive.kept
 
 
-def test_erased_instances_are_not_fetched_with_their_replacements_while_the_note_is_late(nodes):
+@pytest.mark.parametrize(("skipped", "is_updated"), [(MANIFESTS_AHEAD, True), (8, False)])
+def test_erased_instances_are_not_fetched_with_their_replacements_while_the_note_is_late(
+    nodes, skipped, is_updated
+):
     anna, bert, carl = nodes
+    carl.store._is_updated = lambda _: is_updated
     grow(anna, entry(1))
     bert.take(anna)
-    learn(anna, anna, Erasure(1 + MANIFESTS_AHEAD, at_s=1))
+    learn(anna, anna, Erasure(1 + skipped, at_s=1))
     anna.archive.own = anna.archive.since = (entry(2),)
     bert.take(anna)
     assert listed(carl.store.kept_with(STUDY, [carl.answer_of(bert)])) == [2]
