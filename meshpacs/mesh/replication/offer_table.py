@@ -152,6 +152,7 @@ class OfferTable:
         is_too_old: Callable[[Candidate, LeasedStudy, int], bool] = lambda *_: False,
         *,
         places_overdue: bool = False,
+        postponed: Collection[str] = (),
     ) -> dict[NodeId, tuple[StudyHolders, ...]]:
         """Choose holders for the studies that lack copies; return what to offer to each member now.
 
@@ -160,7 +161,8 @@ class OfferTable:
         `others` are not partners, and get only studies that they use, or a needed copy that fits
         nowhere. They include the members that are full. A member for which a study `is_too_old`
         gets it only if no other can. With `places_overdue`, the default policy places the needed
-        copies that this table's policy defers for too long, also at `others`.
+        copies that this table's policy defers for too long, also at `others`. The `postponed`
+        studies are not offered.
         """
         self._end_offers(now_s)
         open_offers = Counter[NodeId]()
@@ -175,8 +177,10 @@ class OfferTable:
         offers: dict[NodeId, list[StudyHolders]] = {}
         unplaced = []
         deferred: dict[str, int] = {}
-        for owed in self._table.owed(ROUND_STUDIES + open_offers.total()):
+        for owed in self._table.owed(ROUND_STUDIES + open_offers.total() + len(postponed)):
             study = owed.study
+            if study.study_uid in postponed:
+                continue
             offered = {
                 NodeId(holder): (root, due_s, refused)
                 for holder, root, due_s, refused in self._con.execute(

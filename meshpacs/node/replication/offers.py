@@ -32,6 +32,9 @@ FIRST_ANSWERS_S = 10.0
 Otherwise the fastest member would get all studies.
 """
 
+FORMER_HOLDERS_S = 10.0
+"""Seconds in which the holders of a study that is back can report their copies."""
+
 PAUSE_S = 0.5
 """Shortest time in seconds between two rounds, as leases arrive one after another."""
 
@@ -51,6 +54,8 @@ class Offers(Component):
         self._clock = self._context.clock
         self._copied: deque[tuple[float, int]] = deque(maxlen=REPORTS_KEPT)
         """Time and size of the copies that other members have made."""
+        self._postponed: dict[str, float] = {}
+        """By study UID, the time until which it is not offered."""
         self.contacts: HourlyContacts
         """Set before the worker runs; the contacts wake it."""
         self.worker = Worker("offers", self._offer_owed, self._times.offer_s, prepare=self._prepare)
@@ -58,6 +63,11 @@ class Offers(Component):
     def note_copied(self, size: int) -> None:
         """Record that another member has copied `size` bytes."""
         self._copied.append((trio.current_time(), size))
+        self.worker.wake()
+
+    def await_former_holders(self, study_uid: str) -> None:
+        """Postpone the offers of a study that is back, because its former copies may return."""
+        self._postponed[study_uid] = trio.current_time() + FORMER_HOLDERS_S
         self.worker.wake()
 
     def speed(self) -> float:
@@ -76,12 +86,14 @@ class Offers(Component):
         with trio.move_on_after(FIRST_ANSWERS_S):
             await self.contacts.ready.wait()
 
-    async def _offer_owed(self) -> None:
+    async def _offer_owed(self) -> float | None:
+        """Make one round of offers. Returns the next pause in seconds, if studies are postponed."""
         contacts = self.contacts
         candidates = await contacts.candidates()
         hours, now_s = contacts.hours(), self._clock.wall_s()
         others, current = contacts.online().values(), contacts.current_hours()
         store, config = self._store, self._context.config.config
+        postponed = self._still_postponed()
 
         def plan() -> tuple[_ByHolder, _ByHolder]:
             store.moves.configure(is_on=config.copies_moves, most=config.copies_most)
@@ -93,6 +105,7 @@ class Offers(Component):
                 others,
                 store.moves.is_too_old,
                 places_overdue=store.has_own_policy,
+                postponed=postponed,
             )
             moving = store.moves.plan_moves(others, current, now_s)
             return self._with_origins(owed), self._with_origins(moving)
@@ -103,6 +116,12 @@ class Offers(Component):
         for holder, studies in moving.items():
             self.worker.start_soon(partial(self._offer, holder, studies, are_moves=True))
         await trio.sleep(PAUSE_S)
+        return self._times.look_s if postponed else None
+
+    def _still_postponed(self) -> frozenset[str]:
+        now_s = trio.current_time()
+        self._postponed = {uid: end_s for uid, end_s in self._postponed.items() if end_s > now_s}
+        return frozenset(self._postponed)
 
     def _with_origins(self, offers: _ByHolder) -> _ByHolder:
         """Name the true origin of studies with additions, so that holders follow its rules."""

@@ -526,6 +526,7 @@ class Replicator:
             # A user here may have fetched it: then it must not be removed to make space.
             parts.store.note_fetched(study_uid)
 
+        parts.offers.await_former_holders(study_uid)
         with logged("copy_not_promised", study=study_uid):
             copy = await self._context.executor.read(read)
             if copy is not None:

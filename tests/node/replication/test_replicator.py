@@ -52,18 +52,39 @@ async def test_each_study_is_copied_to_another_clinic_unless_it_is_erased(tmp_pa
         await nord.take_in(tmp_path / "in", {str(n): study(n) for n in range(12)})
         await until(lambda: kept(nord) == dict.fromkeys(STUDIES, 2))
         assert all(sorted(instances(others, uid)) == [0, 1] for uid in STUDIES)
-        (third,) = (node for node in others if STUDIES[0] not in kept(node))
-        (holder,) = (node for node in others if node is not third)
         await nord.service.erasures.erase(STUDIES[0], "wrong-patient", confirmed=True)
         left = set(STUDIES[1:])
         await until(lambda: kept(nord).keys() == left)
         await until(lambda: STUDIES[0] not in kept(others[0]).keys() | kept(others[1]).keys())
-        await third.stop()  # it could be offered the study before the holder reports its lease
         await nord.service.erasures.stop(STUDIES[0])
-        await until(lambda: STUDIES[0] in kept(holder))
+        await until(lambda: STUDIES[0] in kept(others[0]).keys() | kept(others[1]).keys())
         await until(lambda: kept(nord).get(STUDIES[0]) == 2)
+        (holder,) = (node for node in others if STUDIES[0] in kept(node))
         fetched = holder.service.copies.store._con.execute("SELECT study_uid FROM fetched")
         assert fetched.fetchall() == [(STUDIES[0],)], "it is never removed to make space"
+
+
+@pytest.mark.expensive
+@pytest.mark.parametrize("is_holder_back", [True, False])
+async def test_a_stopped_erasure_gives_the_holder_time_before_a_new_copy(tmp_path, is_holder_back):
+    flags = {"copies_least": 2, "copies_space_gib": 1}
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        nord = await mesh.founder(**flags)
+        holder = await mesh.member("Sued", nord, **flags)
+        await nord.take_in(tmp_path / "in", {"0": instance(0)})
+        await until(lambda: kept(nord) == {STUDY: 2}, limit_s=300)
+        third = await mesh.member("West", nord, **flags)
+        await nord.service.erasures.erase(STUDY, "faulty", confirmed=True)
+        await until(lambda: not kept(holder))
+        await holder.stop()
+        await trio.sleep(120)
+        await nord.service.erasures.stop(STUDY)
+        await trio.sleep(6)
+        if is_holder_back:
+            await holder.start()
+        await trio.sleep(120)
+        assert kept(nord) == {STUDY: 2}
+        assert instances([third], STUDY) == [0 if is_holder_back else 1]
 
 
 @pytest.mark.expensive
