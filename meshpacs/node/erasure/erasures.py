@@ -104,7 +104,7 @@ class Erasures(Component):
         finally:
             if not was_listed:
                 with trio.move_on_after(MANIFESTS_S, shield=True):
-                    await executor.read(self._forget_own_manifest, study_uid)
+                    await executor.write(self._forget_own_manifest, study_uid)
 
     def _forget_own_manifest(self, study_uid: str) -> None:
         """Remove this node's valid manifest of an absent study, which a holder has just sent.
