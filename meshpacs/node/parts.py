@@ -101,6 +101,7 @@ from meshpacs.node.repair.scrubbing import Scrubbing, damaged_images
 from meshpacs.node.replication.absences import Absences
 from meshpacs.node.replication.checks import holders_without_archive, older_holders, unknown_members
 from meshpacs.node.replication.clean_stop import CleanStop
+from meshpacs.node.replication.endangered_manifests import EndangeredManifests
 from meshpacs.node.replication.intervals import Intervals
 from meshpacs.node.replication.replicator import Replicator
 from meshpacs.node.replication.statements import Statements
@@ -491,6 +492,9 @@ class NodeParts:
             context, exchange, self.ownership, audit, self._apply_notes, self.list_notes.worker.wake
         )
         self.set_back = SetBack(context, exchange, audit, self.restored_home)
+        self.member_sources.before_manifests = EndangeredManifests(
+            context, self.manifest_store, self.set_back.was_restored, self.copies.compare
+        ).ask_first
 
     def _connect_guards(self, context: NodeContext, notes: NoteStore) -> None:
         """Set the `GUARDS`."""

@@ -126,15 +126,24 @@ def _fetch_own(client: Client) -> Output:
         else:
             if done["partial"]:
                 partial.append(study_uid)
-    yield Answer(found | {"partial": partial}, incomplete=partial or not found["complete"])
+    unlisted = found.get("unlisted", ())
+    incomplete = partial or unlisted or not found["complete"]
+    yield Answer(found | {"partial": partial}, incomplete=incomplete)
     if studies:
         fetched = count_studies(len(studies) - len(partial))
         yield f"{fetched} fetched that this clinic owns and only others had."
-    elif found["complete"]:
+    elif not incomplete:
         yield "No other clinic shows a study that this clinic owns and lacks."
     if partial:
         yield warning("These could not be fetched completely. Repeat the command later:")
         yield from listed(partial, err=True)
+    if unlisted:
+        yield warning(
+            "These copies have images that cannot be fetched, as can happen after a restore. "
+            "Unless they were erased (`meshpacs erase --list`), have that clinic run "
+            "`meshpacs fetch STUDY_UID --to FOLDER`, and import the folder here:"
+        )
+        yield from listed([f"{e['study_uid']} at {e['holder']}" for e in unlisted], err=True)
     if not found["complete"]:
         silent = ", ".join(found["unheard"]) or "some clinics"
         yield warning(f"No complete answer from {silent}. Repeat the command later.")

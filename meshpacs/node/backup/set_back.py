@@ -13,7 +13,7 @@ from meshpacs.common.ids import SECOND
 from meshpacs.common.json_file import JsonFile
 from meshpacs.common.logger import log
 from meshpacs.common.problems import Health, Problem
-from meshpacs.common.structs import Component, Frozen
+from meshpacs.common.structs import Component, Frozen, replace
 from meshpacs.common.workers import logged
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
@@ -28,6 +28,8 @@ class _Period(Frozen):
     """The beginning of the period that may be lost; 0 once that is acknowledged."""
     until_s: int = 0
     """Its end. The node expects own notes up to this time to come back."""
+    was_restored: bool = False
+    """Whether the home was ever restored or set back."""
 
 
 class SetBack(Component):
@@ -46,10 +48,18 @@ class SetBack(Component):
 
     async def start(self) -> None:
         """Expect the own notes back if a restore or a damaged file explains their absence."""
-        if self._store.is_new or self._context.home.restored.exists():
-            period = _Period(self._file.now.since_s, self._store.now_s)
+        home, period = self._context.home, self._file.now
+        if self._store.is_new or home.restored.exists():
+            period = replace(period, until_s=self._store.now_s)
+        if home.restored.exists() or home.heard_since_restore.exists():
+            period = replace(period, was_restored=True)
+        if period != self._file.now:
             with logged("set_back_not_noted"):
                 await trio.to_thread.run_sync(self._file.write, period)
+
+    def was_restored(self) -> bool:
+        """Whether this node was ever restored or set back, as far as it knows."""
+        return self._file.now.was_restored
 
     def _last_compared_s(self, before_s: int) -> int:
         times = map(self._store.table.compared_s, self._context.other_archives())
@@ -62,7 +72,8 @@ class SetBack(Component):
             self._restored_home.begin_waiting()  # this member may not know all later decisions
             alive_s = max(self._last_compared_s(signed_s), min(self._compared_at_start_s, signed_s))
             until_s = max(self._store.now_s, signed_s)
-            self._file.write(_Period(known.since_s or alive_s or signed_s, until_s))
+            since_s = known.since_s or alive_s or signed_s
+            self._file.write(_Period(since_s, until_s, was_restored=True))
             log.warning("home_set_back")
 
     def problems(self) -> Iterator[Problem]:
@@ -83,6 +94,6 @@ class SetBack(Component):
         """Stop reporting the lost period. False if there is none."""
         if not (period := self._file.now).since_s:
             return False
-        await trio.to_thread.run_sync(self._file.write, _Period(0, period.until_s))
+        await trio.to_thread.run_sync(self._file.write, replace(period, since_s=0))
         self._audit.note(Event.CHANGED, detail="acknowledged that the node was set back")
         return True

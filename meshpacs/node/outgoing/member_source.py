@@ -70,6 +70,8 @@ class MemberSources(Component):
         self._links = 0
         self.may_copy: Callable[[NodeId, str], Awaitable[bool]]
         """Says whether a study was offered to a member. A guard without a default."""
+        self.before_manifests: Callable[[NodeId, str], Awaitable[None]] | None = None
+        """Runs before a member gets a study's manifests over a link."""
 
     @contextmanager
     def open(
@@ -157,8 +159,11 @@ class MemberSource:
         self._studies = known
 
     async def manifests(self, study: str) -> StudyManifests:
-        opened = await self._open(study, None)
-        return StudyManifests(()) if opened is None else await self._shared.manifests(opened)
+        if (opened := await self._open(study, None)) is None:
+            return StudyManifests(())
+        if self._shared.before_manifests is not None:
+            await self._shared.before_manifests(self._peer, study)
+        return await self._shared.manifests(opened)
 
     async def rows(self, query: Query, after: Position) -> PackedPage:
         """Search the next matches after a position, and pack them."""

@@ -22,6 +22,7 @@ async def ask_manifests(
     holders: Collection[NodeId],
     *,
     own: bool = True,
+    within_s: float = MANIFESTS_S,
 ) -> dict[NodeId, VerifiedManifests]:
     """Store the holders' manifests; return those of each holder that has answered.
 
@@ -42,5 +43,5 @@ async def ask_manifests(
 
         return await trio.to_thread.run_sync(work)
 
-    found = await ask_members(context.connections, holders, ask, MANIFESTS_S, "holder_silent")
+    found = await ask_members(context.connections, holders, ask, within_s, "holder_silent")
     return {node: each for node, each in found.items() if isinstance(each, VerifiedManifests)}

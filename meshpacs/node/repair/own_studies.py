@@ -29,6 +29,17 @@ CHECKED_S = 0.1
 """Poll interval in seconds for the end of the archive's check after the start."""
 
 
+class UnlistedImages(Frozen):
+    """A holder has images of this clinic's study that none of its manifests lists.
+
+    They cannot be fetched. `node/replication/endangered_manifests.py` says how that happens.
+    """
+
+    study_uid: str
+    holder: str
+    """The holder's name."""
+
+
 class OwnStudiesView(Frozen):
     """This clinic's studies of which only other members still have some images."""
 
@@ -37,6 +48,7 @@ class OwnStudiesView(Frozen):
     """Whether all members have answered."""
     unheard: tuple[str, ...] = ()
     """The names of the members that have not answered."""
+    unlisted: tuple[UnlistedImages, ...] = ()
 
 
 class OwnStudies(Component):
@@ -53,8 +65,8 @@ class OwnStudies(Component):
             await read(archive.check_folder)
             await trio.sleep(CHECKED_S)
         lost = await read(partial(archive.lost_studies, 0))
-        held: dict[NodeId, dict[str, None]] = {}
-        """For each member, the studies of which it has different images than this node."""
+        held: dict[NodeId, dict[str, int]] = {}
+        """For each member, its number of images of each study that differs from the one here."""
         unheard: set[NodeId] = set()
 
         def collect(rows: Rows, statuses: Statuses) -> bool:
@@ -64,26 +76,36 @@ class OwnStudies(Component):
                 if holder != self._context.node:
                     for uid, state in _states(rows, holder).items():
                         if uid not in here or here[uid].root != state.root:
-                            held.setdefault(holder, {})[uid] = None
+                            held.setdefault(holder, {})[uid] = state.count
             return True
 
         complete = await ask_for_all_studies(self._ask, collect)
         found: set[str] = set()
+        unlisted: set[tuple[str, str]] = set()
 
         async def ask(link: Link) -> None:
-            shown = received_manifests(link, [*held.get(link.peer, ())])
+            counts = held.get(link.peer, {})
+            shown = received_manifests(link, [*counts])
             for source in (shown, self._hidden.own_manifests(link)):
                 async with aclosing(source) as manifests:
                     async for study, received in manifests:
                         is_newer = partial(self._is_newer, link.peer, study, received, lost)
                         if study not in found and await trio.to_thread.run_sync(is_newer):
                             found.add(study)
+                        lists_fewer = source is shown and _lists_fewer(received, counts[study])
+                        if lists_fewer and await read(self._ownership.owns, study):
+                            unlisted.add((study, self._context.name_of(link.peer)))
 
         connections, members = self._context.connections, self._context.other_archives()
         asked = await ask_members(connections, members, ask, inf, "own_studies_not_compared")
         unheard.update(n for n, why in asked.items() if why and why is not NoAnswer.UNSUPPORTED)
         names = tuple(sorted(map(self._context.name_of, unheard)))
-        return OwnStudiesView(tuple(sorted(found)), complete and not unheard, names)
+        return OwnStudiesView(
+            studies=tuple(sorted(found)),
+            complete=complete and not unheard,
+            unheard=names,
+            unlisted=tuple(UnlistedImages(*each) for each in sorted(unlisted)),
+        )
 
     def _is_newer(
         self, holder: NodeId, study: str, received: StudyManifests, lost: Container[str]
@@ -113,6 +135,11 @@ class OwnStudies(Component):
             and any(entry.sop_uid not in here for entry in manifest.entries)
             for manifest in verified.manifests
         )
+
+
+def _lists_fewer(received: StudyManifests, count: int) -> bool:
+    """Whether a holder's manifests list fewer of its images than the `count` that it has."""
+    return bool(received.held) and int.from_bytes(received.held).bit_count() < count
 
 
 def _states(rows: Rows, node: NodeId) -> dict[str, StudyState]:

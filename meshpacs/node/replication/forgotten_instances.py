@@ -5,7 +5,7 @@ after the loss, the holder's copy only looks outdated, and two manifests compete
 the manifests of each holder whose lease is for another state, and signs one that joins both.
 """
 
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 
 from meshpacs.common.ids import Digest, NodeId
 from meshpacs.common.instances import study_root
@@ -14,9 +14,33 @@ from meshpacs.common.workers import RETRY, UNTIL_WOKEN, Worker
 from meshpacs.mesh.fetching.manifest_store import ManifestStore
 from meshpacs.mesh.protocol.messages import LeasedStudy
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.ownership.holder_manifests import ask_manifests
+from meshpacs.node.ownership.holder_manifests import MANIFESTS_S, ask_manifests
 from meshpacs.node.replication.archive_watcher import ArchiveWatcher
 from meshpacs.node.replication.copy_store import CopyStore
+
+OnRelisted = Callable[[Sequence[str]], Awaitable[None]]
+"""Gets the UIDs of studies that have turned out to be incomplete here, so that they are fetched."""
+
+
+async def relist_forgotten(
+    context: NodeContext,
+    store: ManifestStore,
+    study_uid: str,
+    holder: NodeId,
+    on_relisted: OnRelisted,
+    within_s: float = MANIFESTS_S,
+) -> bool:
+    """Add to this node's manifest the instances that only a holder's version of it lists.
+
+    Returns whether the holder has answered.
+    """
+    await context.executor.read(store.signed, study_uid)  # with the newest instances
+    before = await context.executor.read(context.archive.manifests, study_uid)
+    answers = await ask_manifests(context, store, study_uid, [holder], within_s=within_s)
+    after = await context.executor.read(context.archive.manifests, study_uid)
+    if before.get(context.node) != after.get(context.node):
+        await on_relisted([study_uid])
+    return holder in answers
 
 
 class ForgottenInstances(Component):
@@ -68,12 +92,5 @@ class ForgottenInstances(Component):
         return bool(entries) and study_root(entries) != root
 
     async def _ask(self, holder: NodeId, study_uid: str) -> bool:
-        """Relist the instances that a holder's manifest has. False: it has not answered."""
-        context = self._context
-        await context.executor.read(self._manifests.signed, study_uid)  # with the newest instances
-        before = await context.executor.read(context.archive.manifests, study_uid)
-        answers = await ask_manifests(context, self._manifests, study_uid, [holder])
-        after = await context.executor.read(context.archive.manifests, study_uid)
-        if before.get(context.node) != after.get(context.node):
-            await self._watcher.compare([study_uid])  # it is incomplete now, and is fetched
-        return holder in answers
+        compare = self._watcher.compare
+        return await relist_forgotten(self._context, self._manifests, study_uid, holder, compare)

@@ -370,6 +370,11 @@ class Replicator:
         await self._catch_up(parts)
         return await parts.report.leases(study_uid)
 
+    async def compare(self, study_uids: Sequence[str]) -> None:
+        """Record the present state of these studies, if replication is on."""
+        if (parts := self._parts) is not None:
+            await parts.watcher.compare(study_uids)
+
     def absent_hours(self, node: NodeId) -> int:
         """The usual hours that a member has missed since it was last online."""
         known = self._parts.contacts.attendance.get(node) if self._parts else None

@@ -25,6 +25,7 @@ from meshpacs.node.erasure.views import ExpiredView
 from meshpacs.node.health.verdicts import Observation, judge
 from meshpacs.node.health.views import PeerState, Verdict
 from meshpacs.node.membership.views import InviteView
+from meshpacs.node.repair.own_studies import OwnStudiesView, UnlistedImages
 from meshpacs.node.study_state.views import ReceiptState
 from meshpacs.query.merge import Match, QueryResult
 from meshpacs.query.query import CompletenessReport, MemberAnswer, Snippet, Status
@@ -252,6 +253,14 @@ def test_own_studies_are_fetched_together(node: Served) -> None:
     assert (result.return_value, json.loads(result.stdout)["partial"]) == (1, [STUDY])
     assert isinstance(node.run("fetch").exception, UsageError)
     assert isinstance(node.run("fetch", STUDY, "--own").exception, UsageError)
+
+
+def test_own_images_that_cannot_be_fetched_are_reported(node: Served) -> None:
+    view = OwnStudiesView((), complete=True, unlisted=(UnlistedImages(STUDY, "Süd"),))
+    node.mesh.own_studies.lacking = AsyncMock(return_value=view)
+    result = node.run("fetch", "--own")
+    assert (result.return_value, result.stdout) == (1, "")
+    assert f"{STUDY} at Süd" in result.stderr
 
 
 def test_a_second_fetch_says_that_the_study_is_here(node: Served) -> None:
