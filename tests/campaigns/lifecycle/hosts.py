@@ -151,6 +151,7 @@ class Simulation(trio.abc.Instrument):
             "trio.open_tcp_listeners": self._listen,
             "trio.open_tcp_stream": self._connect,
             "trio.to_thread.run_sync": self._run_in_task,
+            "trio._path.run_sync": self._run_in_task,  # `trio.Path` has imported that function
             "trio.from_thread.run_sync": _run_in_loop,
             "trio.from_thread.run": lambda *call: _call_loop.get()(partial(*call)),
             "trio.from_thread.check_cancelled": lambda: None,

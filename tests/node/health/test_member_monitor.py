@@ -1,5 +1,7 @@
 """A node knows the condition of members that are not its neighbours."""
 
+from functools import partial
+
 import pytest
 import trio
 
@@ -91,14 +93,15 @@ async def test_searches_that_do_not_finish_are_known_to_a_node_that_has_not_sear
 async def test_a_member_that_cannot_be_connected_is_not_silent_while_its_neighbour_hears_it(chain):
     a, _, _, d = chain
     await a.stop()
-    connections = (await a.start()).context.connections
+    await a.start()
 
-    async def dial(member, purpose, real=connections._dial_link):
-        if member.name == "D":
+    async def dial(real, member, purpose):
+        if member.name in ("A", "D"):
             raise Unavailable("A firewall refuses.")
         return await real(member, purpose)
 
-    connections._dial_link = dial
+    for connections in (a.context.connections, d.context.connections):
+        connections._dial_link = partial(dial, connections._dial_link)
     await until(lambda: a.service.monitor._record(d.context.node).is_witnessed)
     await has_verdict(a, "D", Verdict.NO_TRANSFERS)
     await cut_power(d)

@@ -1,6 +1,7 @@
 """Invites, published records, admissions and revocations."""
 
 import shutil
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -18,6 +19,7 @@ from meshpacs.mesh.roster_store import RosterLog
 from meshpacs.node.core.config_file import default_toml, load_config
 from meshpacs.node.health.views import PeerState
 from meshpacs.node.membership.membership import ENGINE_S
+from meshpacs.node.replication.hourly_contacts import HourlyContacts
 from tests.mesh.fetching.fetch_nodes import instance
 from tests.node.whole_nodes import ALL_STUDIES, local_mesh, wait_for_state
 from tests.waiting import until
@@ -230,7 +232,11 @@ async def test_an_absence_must_end_in_the_near_future(tmp_path):
                 await nord.service.membership.announce_absence(until_us)
 
 
-async def test_usual_hours_stay_published_until_they_are_read_or_copies_are_off(tmp_path):
+async def test_usual_hours_stay_published_until_they_are_read_or_copies_are_off(
+    tmp_path, monkeypatch
+):
+    monkeypatch.setattr(HourlyContacts, "publish_hours", AsyncMock())  # they are not read yet
+
     def published():
         return nord.context.roster.members()[nord.service.node].hours
 
