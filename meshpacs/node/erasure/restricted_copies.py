@@ -43,6 +43,9 @@ PART_BYTES = MIB
 
 MANIFESTS_BYTES = 64 * MIB
 
+MAX_READS = 4
+"""Maximum times that an answer is read because it changes between its parts."""
+
 ANSWER_S = 60.0
 
 LOOK_S = 5.0
@@ -302,8 +305,8 @@ class RestrictedCopies(Component):
         await ask_members(context.connections, members, self._ask_unconsented, inf, "holder_silent")
 
     async def _ask_unconsented(self, link: Link) -> None:
-        async with aclosing(_parts(link, WITHOUT_CONSENT, b"", MANIFESTS_BYTES)) as coming:
-            data, size = b"".join([part.data async for part in coming]), len(WITHOUT_CONSENT)
+        parts = await _consistent_parts(link, WITHOUT_CONSENT)
+        data, size = b"".join(part.data for part in parts), len(WITHOUT_CONSENT)
         digests = (data[at : at + size] for at in range(0, len(data), size))
         self._unconsented[link.peer] = {*map(Digest, digests)}
 
@@ -348,9 +351,7 @@ class RestrictedCopies(Component):
 
     async def _manifests_at(self, link: Link, study: Digest) -> tuple[str, StudyManifests] | None:
         """A restricted study's UID, and this clinic's manifests of it that a holder has."""
-        async with aclosing(_parts(link, study, b"", MANIFESTS_BYTES)) as coming:
-            parts = [part async for part in coming]
-        if not parts:
+        if not (parts := await _consistent_parts(link, study)):
             return None
         study_uid = parts[0].study_uid
         if self._store.digest(study_uid) != study:
@@ -398,6 +399,21 @@ class RestrictedCopies(Component):
                     await write(partial(writer.write, part.data))
                     came = True
             return came and await write(partial(writer.commit_as, entry))
+
+
+async def _consistent_parts(link: Link, study: Digest) -> list[HiddenPart]:
+    """Read a study's manifests, or the list of studies `WITHOUT_CONSENT`.
+
+    A holder computes them again for each part, so several parts count only if two reads agree.
+    """
+    previous = None
+    for _ in range(MAX_READS):
+        async with aclosing(_parts(link, study, b"", MANIFESTS_BYTES)) as coming:
+            parts = [part async for part in coming]
+        if len(parts) <= 1 or parts == previous:
+            return parts
+        previous = parts
+    raise Unavailable("A member's hidden copy keeps changing.")
 
 
 async def _parts(

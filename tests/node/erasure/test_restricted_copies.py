@@ -2,7 +2,9 @@
 
 import pytest
 
+from meshpacs.mesh.fetching.manifest import StudyManifests
 from meshpacs.mesh.protocol.messages import ConfirmHeld, ReadHidden
+from meshpacs.node.erasure import restricted_copies
 from tests.mesh.fetching.fetch_nodes import STUDY
 from tests.node.erasure.test_erasure_plan import hidden
 from tests.node.erasure.test_erasures import FILES, held, pass_a_week
@@ -25,6 +27,21 @@ async def restricted_at_two(mesh, folder):
 
 def copies_of(node):
     return node.service.erasures.erased_copies._hidden_copies
+
+
+@pytest.mark.parametrize("part_bytes", [restricted_copies.PART_BYTES, 50])
+async def test_manifests_that_change_between_two_parts_are_read_again(
+    tmp_path, monkeypatch, part_bytes
+):
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        nord, sued = await restricted_at_two(mesh, tmp_path)
+        await until(lambda: copies_of(nord)._followed)
+        monkeypatch.setattr(restricted_copies, "PART_BYTES", part_bytes)
+        first = iter([StudyManifests((bytes(80),))])
+        later = copies_of(sued)._manifests_for(nord.context.node, STUDY)
+        copies_of(sued)._manifests_for = lambda *_: next(first, later)
+        (manifest,) = await copies_of(nord).holders_manifests(STUDY)
+        assert len(manifest.entries) == 3
 
 
 async def test_the_last_copy_is_kept_until_the_owner_has_got_it_back(tmp_path, monkeypatch):
