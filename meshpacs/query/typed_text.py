@@ -43,6 +43,8 @@ _VALUE = re.compile(r"""(?P<word>(?![<>=\['‘‚])[^\s()"]+)""")
 _FURTHER = re.compile(r"(?<=,)\s*([\w-]+)(?:,|(?![^\s)]))")
 """A word after a comma."""
 
+_CONDITION_IN_LIST = re.compile(rf"[,;](?P<name>{syntax.ATTRIBUTE})[:=]", re.IGNORECASE)
+
 _OPERATORS = {
     "or": "OR", "oder": "OR", "|": "OR", "||": "OR", "and": "AND", "und": "AND", "not": "NOT",
     "nicht": "NOT",
@@ -53,6 +55,7 @@ _STEP = Decimal("0.000001")
 
 _NOT = phrase("Write NOT to exclude a word, or put the text in quotes.")
 _NUMBER = phrase("Write a number without a unit, or a range as 1..5.")
+_NUMBER_LIST = phrase("Write whole numbers without commas, and several as (64 OR 128).")
 _SIGNS_IN_LIST = phrase("Separate conditions by spaces, and put values with signs in quotes.")
 _NO_ATTRIBUTE = phrase("A comparison needs an attribute, as in PatientAge:>60. Put text in quotes.")
 
@@ -141,6 +144,10 @@ def _changes(text: str) -> Iterator[tuple[int, int, str]]:
 def _value(tag: int, text: str, place: int) -> str:
     """Rewrite an attribute's value: lists, ranges, dates and modalities as members read them."""
     vr = syntax.vr_of(tag)
+    if any(syntax.tag_named(each["name"]) for each in _CONDITION_IN_LIST.finditer(text)):
+        raise syntax.error_at(place, _SIGNS_IN_LIST)
+    if vr in _WHOLE_VRS and re.fullmatch(r"\d+,0*[1-9][\d,]*", text):
+        raise syntax.error_at(place, _NUMBER_LIST)
     if vr == "CS":
         values = re.findall(r"[^\s,;\\]+" if tag in ATTRIBUTES else "[^,;]+", text) or [text]
         if tag in ATTRIBUTES:
