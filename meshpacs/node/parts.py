@@ -368,7 +368,9 @@ class NodeParts:
         self.emergencies = Emergencies(
             context, restrictions, recipients, exchange.store, erasures, audit, self.access, gate
         )
-        self.corrections = Corrections(context, exchange, self.holds, ownership, self.access)
+        self.corrections = Corrections(
+            context, exchange, self.holds, ownership, self.access, self.manifest_store
+        )
         of_instances = InstanceErasures(erasures, exchange.store)
         self.rejections = Rejections(context, ownership, of_instances, gate, audit)
         self.moves = SeriesMoves(
@@ -598,7 +600,7 @@ class NodeParts:
         for part in (
             self._disk_monitor, self.membership, self.copies, self.audit,
             SyslogSender(context.home, lambda: context.config.config), self.emergencies,
-            self.corrections, self.handovers, self.rejections,
+            self.corrections, self.corrections.signers, self.handovers, self.rejections,
             MetadataPreparation(context), self._text_indexing, self.performed_steps,
             self.scrubbing, self.image_repair, self.access_changes, self.restored_home,
             self.linked_patients,
