@@ -321,6 +321,7 @@ class HomeLayout:
         "restored-heard.json", "the members heard since a restore or snapshot", YES, ANEW, NONE
     )
     set_back = HomeFile("set-back.json", "the period that a snapshot has lost", NO, ANEW, NONE)
+    unlisted = HomeFile("unlisted.json", "where `fetch --own` left images", NO, ANEW, NONE)
     logs = HomeFile("logs/", "the log of the Windows service, and of `setup`", NO, UNREAD, NONE)
     running_file = HomeFile("running.json", "process and addresses of the node", NO, ANEW, NONE)
     lock_path = HomeFile("lock", "locked by the process that uses the home", NO, UNREAD, NONE)

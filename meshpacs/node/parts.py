@@ -566,6 +566,7 @@ class NodeParts:
         health(self.notifier.problems, kind=ProblemKind.ALERTS)
         health(self.activity.problems, kind=ProblemKind.ACCESS)
         health(self.set_back.problems, self.restored_home.problems, kind=ProblemKind.RESTORE)
+        health(self.own_studies.problems, kind=ProblemKind.RESTORE)
         health(self.absences.forecast)
         health(lambda: older_holders(context, self.copies.store), kind=ProblemKind.OLD_HOLDER)
         health(

@@ -64,7 +64,7 @@ H = HomeLayout
 AFTER_A_FAULT = {
     H.temporary, H.damaged_stores, H.former, H.unconfirmed_key, H.torn_roster, H.next_viewer,
     H.replaced, H.restoring, H.damaged_unreleased, H.inherited_backup, H.backup_work,
-    H.damaged_decisions, H.unreadable, H.backup_failure,
+    H.damaged_decisions, H.unreadable, H.backup_failure, H.unlisted,
 }  # fmt: skip
 """Rows of which a home has no file while all goes well."""
 

@@ -140,8 +140,8 @@ def _fetch_own(client: Client) -> Output:
     if unlisted:
         yield warning(
             "These copies have images that cannot be fetched, as can happen after a restore. "
-            "Unless they were erased (`meshpacs erase --list`), have that clinic run "
-            "`meshpacs fetch STUDY_UID --to FOLDER`, and import the folder here:"
+            "Unless they were erased (`meshpacs erase --list`), have that clinic use the command "
+            "`fetch STUDY_UID --to FOLDER`, and import the folder here:"
         )
         yield from listed([f"{e['study_uid']} at {e['holder']}" for e in unlisted], err=True)
     if not found["complete"]:

@@ -4,7 +4,7 @@ That happens after a restore: the others have manifests that this node signed af
 After a handover they have those of its predecessors.
 """
 
-from collections.abc import Container
+from collections.abc import Container, Iterator
 from contextlib import aclosing
 from functools import partial
 from math import inf
@@ -13,7 +13,10 @@ import trio
 
 from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import StudyState
+from meshpacs.common.json_file import JsonFile
+from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Component, Frozen
+from meshpacs.common.workers import logged
 from meshpacs.mesh.fetching.fetch_services import FetchServices
 from meshpacs.mesh.fetching.manifest import Manifest, StudyManifests
 from meshpacs.mesh.transport.link import Link
@@ -51,12 +54,34 @@ class OwnStudiesView(Frozen):
     unlisted: tuple[UnlistedImages, ...] = ()
 
 
+class _UnlistedAt(Frozen):
+    holders: frozenset[NodeId] = frozenset()
+    """The members that had `UnlistedImages` when they last answered."""
+
+
 class OwnStudies(Component):
     _context: NodeContext
     _services: FetchServices
     _ask: Ask
     _ownership: Ownership
     _hidden: RestrictedCopies
+
+    def __post_init__(self) -> None:
+        self._unlisted_at = JsonFile(self._context.home.unlisted, _UnlistedAt)
+
+    def problems(self) -> Iterator[Problem]:
+        if holders := self._unlisted_at.now.holders.intersection(self._context.other_archives()):
+            yield Problem(
+                Health.DEGRADED,
+                "The last `meshpacs fetch --own` found images that it cannot fetch from {names}.",
+                "Repeat that command, and follow its advice until it gives no warning.",
+            ).format(names=", ".join(sorted(map(self._context.name_of, holders))))
+
+    async def _note_unlisted(self, holders: set[NodeId], unheard: set[NodeId]) -> None:
+        before = self._unlisted_at.now
+        if (now := _UnlistedAt((before.holders & unheard) | holders)) != before:
+            with logged("unlisted_images_not_noted"):
+                await trio.to_thread.run_sync(self._unlisted_at.write, now)
 
     async def lacking(self) -> OwnStudiesView:
         """This clinic's studies of which only other members still have some images."""
@@ -81,7 +106,7 @@ class OwnStudies(Component):
 
         complete = await ask_for_all_studies(self._ask, collect)
         found: set[str] = set()
-        unlisted: set[tuple[str, str]] = set()
+        unlisted: set[tuple[str, NodeId]] = set()
 
         async def ask(link: Link) -> None:
             counts = held.get(link.peer, {})
@@ -94,17 +119,18 @@ class OwnStudies(Component):
                             found.add(study)
                         lists_fewer = source is shown and _lists_fewer(received, counts[study])
                         if lists_fewer and await read(self._ownership.owns, study):
-                            unlisted.add((study, self._context.name_of(link.peer)))
+                            unlisted.add((study, link.peer))
 
         connections, members = self._context.connections, self._context.other_archives()
         asked = await ask_members(connections, members, ask, inf, "own_studies_not_compared")
         unheard.update(n for n, why in asked.items() if why and why is not NoAnswer.UNSUPPORTED)
-        names = tuple(sorted(map(self._context.name_of, unheard)))
+        await self._note_unlisted({holder for _, holder in unlisted}, unheard)
+        name_of = self._context.name_of
         return OwnStudiesView(
             studies=tuple(sorted(found)),
             complete=complete and not unheard,
-            unheard=names,
-            unlisted=tuple(UnlistedImages(*each) for each in sorted(unlisted)),
+            unheard=tuple(sorted(map(name_of, unheard))),
+            unlisted=tuple(UnlistedImages(uid, name_of(node)) for uid, node in sorted(unlisted)),
         )
 
     def _is_newer(

@@ -181,8 +181,8 @@ def missing_studies(
             Health.DEGRADED,
             "Images of {studies} of this clinic may be lost: not here, and no other clinic is "
             "known to keep them: {names}.",
-            "Restore the study from a backup, or send it again. `meshpacs erase STUDY_UID "
-            "--instance UID --reason other` gives an image up.",
+            "Run `meshpacs fetch --own`, restore the study from a backup, or send it again. "
+            "`meshpacs erase STUDY_UID --instance UID --reason other` gives an image up.",
         ).format(
             studies=counted(len(incomplete), "study", "studies"),
             names=", ".join(incomplete[:SHOWN]),

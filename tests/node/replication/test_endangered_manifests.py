@@ -55,8 +55,17 @@ async def test_unlisted_instances_are_reported_until_the_owner_has_imported_them
         await south.fetch(uid(1))
         found = await north.service.own_studies.lacking()
         assert found.unlisted == (UnlistedImages(uid(1), "South"),)
+        for each in (south, north):
+            await each.stop()
+        await north.start()
+        assert not (await north.service.own_studies.lacking()).complete
+        (problem,) = north.service.own_studies.problems()
+        assert "cannot fetch from South" in problem.what
+        await south.start()
+        await until(north.context.connections.neighbours)
         await grow(north, tmp_path, 10)
         assert not (await north.service.own_studies.lacking()).unlisted
+        assert not [*north.service.own_studies.problems()]
 
 
 async def test_an_owner_that_was_never_restored_does_not_ask(tmp_path, monkeypatch):
