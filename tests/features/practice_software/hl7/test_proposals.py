@@ -372,7 +372,7 @@ async def test_merges_rejections_and_dismissals_survive_a_restore(clinic, tmp_pa
         await clinic.node.note_exchange.compare_now(sued.service.node)
         again = await restarted(clinic, put_back)
         await wait_for_state(again.local, "Sued", PeerState.LINKED)
-        await again.node.decisions.settled()
+        await until(again.node.decisions.settled)
         await until(lambda: again.node.patients.people_in("1.3"))  # Sued answers queries
         await again.node.linked_patients.worker.catch_up()
         return again
