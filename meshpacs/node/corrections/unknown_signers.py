@@ -47,10 +47,10 @@ class UnknownSigners(Component):
         """Ask a signer about its pending studies; return whether it has answered for all."""
         context, uids = self._context, self._pending[signer]
         while uids:
-            uid = min(uids)
+            uid = uids.pop()
             if not await context.executor.read(context.archive.absent_studies, [uid]):
                 if not await ask_manifests(context, self._manifests, uid, [signer], own=False):
+                    uids.add(uid)
                     return False
                 await context.executor.write(self._apply, uid)
-            uids.remove(uid)
         return True
