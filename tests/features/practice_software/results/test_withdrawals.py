@@ -323,7 +323,9 @@ async def test_a_result_has_no_number_of_another_patient_or_clinic(practice):
     await send(practice.node, image("1.5", AccessionNumber="X", IssuerOfPatientID="CD"), title="")
     await practice.node.service.reports.sign("1.5", "As before.", signer="Dr. A")
     await practice.settle()
-    assert (sent(practice, "OBR", 18), sent(practice, "PID", 3, 4)) == (["", ""], ["", "NORD"])
+    assert sent(practice, "OBR", 18) == ["", ""]
+    patients = zip(sent(practice, "PID", 3), sent(practice, "PID", 3, 4), strict=True)
+    assert sorted(patients) == [("7", "NORD"), ("8", "")]
 
 
 async def test_each_order_that_a_modality_has_grouped_gets_its_result(practice):
