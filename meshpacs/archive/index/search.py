@@ -107,9 +107,11 @@ ORIGINS_OF_STUDY = "SELECT origin FROM studies JOIN origins USING (study_uid) WH
 ORIGINS_OF_PATIENT = "SELECT origin FROM studies JOIN origins USING (study_uid) WHERE patient = ?"
 """An SQL query for the owners of a patient's studies, according to their manifests."""
 
-SERIES_OF_STUDY = (
-    "SELECT series_uid FROM studies JOIN series USING (study) WHERE study_uid = ? AND patient = ?"
+INSTANCES_OF_ROW = (
+    f"SELECT sop_uid FROM {INSTANCES} WHERE study_uid = ?1 AND patient = ?2"  # noqa: S608
+    " AND (?3 IS NULL OR series_uid = ?3)"
 )
+"""An SQL query for one patient's instances in a study, or in one of its series."""
 
 NUMBERS = "t.study IN (SELECT study FROM studies t WHERE {})"
 """A condition that makes SQLite sort only the row numbers of the studies in a date range.
@@ -494,10 +496,10 @@ class Search:
             return self._is_left_out(study_uid)
         if self._match_level is Level.IMAGE:
             return _uid(candidate, Level.IMAGE) not in part.sop_uids
-        if self._match_level is Level.SERIES:
-            return _uid(candidate, Level.SERIES) not in part.series
-        series = self._con.execute(SERIES_OF_STUDY, (study_uid, patient))
-        return not any(uid in part.series for (uid,) in series)
+        # The instances decide, because another patient's row can have the same series UID.
+        series = _uid(candidate, Level.SERIES) if self._match_level is Level.SERIES else None
+        instances = self._con.execute(INSTANCES_OF_ROW, (study_uid, patient, series))
+        return part.sop_uids.isdisjoint(uid for (uid,) in instances)
 
     def _row(self, number: int, study: tuple[int, str, int], candidate: Record) -> Row:
         other = self._query.level is Level.PATIENT and self._match_level is not Level.PATIENT

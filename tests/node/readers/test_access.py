@@ -170,7 +170,11 @@ async def test_names_past_the_daily_limit_are_refused_whether_they_match_or_not(
 async def test_a_file_with_a_known_uid_does_not_open_the_rest_of_the_study(three):
     for node in (three.nord, three.sued):
         await receive(node, image(STUDY, ("PatientName=Any^Body",), "1", number=2))
-        assert "Muster" not in str((await search(node)).matches)
+        node.service.manifest_store.signed(STUDY)  # as replication does a moment later
+        for level in (Level.PATIENT, Level.STUDY, Level.SERIES, Level.IMAGE):
+            found = str((await search(node, level=level)).matches)
+            assert "Muster" not in found
+            assert "Any^Body" in found or level is Level.PATIENT
     with pytest.raises(MeshError):
         await three.nord.fetch(STUDY)
     assert "Muster" in str((await search(three.west)).matches)
