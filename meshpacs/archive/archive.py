@@ -10,6 +10,7 @@ instances), search.py, recovery.py (what a start repairs), schema.sql (the index
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager, nullcontext, suppress
+from functools import partial
 from pathlib import Path
 from sqlite3 import Connection
 from typing import BinaryIO, Concatenate, ParamSpec, Self, TypeVar
@@ -82,6 +83,7 @@ from meshpacs.archive.versions.reindexing import (
     count_unfilled,
     fill_new_attributes,
     late_marked_studies,
+    read_record,
     reindex_additions,
     reindex_all_additions,
 )
@@ -476,7 +478,8 @@ class Archive:
         issuers = self._all_issuers()
         matching = nullcontext() if query.text is None else self.text.matching(query.text)
         with matching as text, self._storage.index.reading() as con:
-            yield Search(con, query, self._states, issuers, withheld, text, self.unread)
+            read = partial(read_record, self._storage, con)
+            yield Search(con, query, self._states, issuers, read, withheld, text, self.unread)
 
     def scrub_index(self) -> None:
         """Overwrite the names of removed studies in the index's file and in its log."""

@@ -9,7 +9,7 @@ import heapq
 import json
 import re
 import sqlite3
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from itertools import groupby, islice
 from operator import itemgetter
 from typing import Protocol
@@ -33,7 +33,7 @@ from meshpacs.archive.index.reports import IS_REPORTED, READING
 from meshpacs.archive.index.sort_keys import sorted_studies
 from meshpacs.archive.index.substrings import FEW, few_candidates, listed
 from meshpacs.archive.index.unread_studies import IS_NO_PRIOR, MOST_CANDIDATES, WAITS, UnreadStudies
-from meshpacs.archive.index.writer import NOT_COMPARABLE, SEPARATOR
+from meshpacs.archive.index.writer import NOT_COMPARABLE, PATIENT_TAGS, SEPARATOR
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import StudyState, study_root
@@ -216,6 +216,7 @@ class Search:
         query: Query,
         states: StudyStateCache,
         issuers: Issuers,
+        read_record: Callable[[str], Record],
         withheld: Collection[str] = (),
         text: TextMatches | None = None,
         unread: UnreadStudies | None = None,
@@ -223,7 +224,9 @@ class Search:
         """Prepare the search. The result must reveal nothing about the `withheld` studies.
 
         `text` has the matches of the query's text. `unread` speeds up a search for unread studies.
+        `read_record` returns the attributes in an instance's own file, by its SOP Instance UID.
         """
+        self._read_record = read_record
         if text is not None and query.level is not Level.STUDY:
             raise LocalFault("A text query lists studies.", "Leave out the level.")
         self._text = text
@@ -234,7 +237,7 @@ class Search:
         self._states = states
         self._match_level = search_level(query, query.rules)
         """The level whose records are matched. Relational queries have keys of lower levels."""
-        self._matcher = Matcher(query, query.rules)
+        self._matches: Callable[[Record], bool] = Matcher(query, query.rules).matches
         keys = {tag for tag, _ in query.keys}
         offered = {attribute.tag for attribute in attributes_to(query.level)}
         always = {attributes.UNIQUE_KEYS[level] for level in levels_to(query.level)} | {
@@ -248,6 +251,8 @@ class Search:
         """The study that `_reader` was last asked about, and whether it may be shown."""
         self._part: ReadablePart | None = None
         """The readable part of the study that was left out last."""
+        self._own_records: dict[tuple[str, int], Record | None] = {}
+        """The results of `_own_record`, by study UID and patient."""
         if self._reader is not None and is_for_upkeep(query):
             self._reader, self._tags = None, {attributes.STUDY_INSTANCE_UID}
         self._last: dict[str, tuple[int, Record]] = {}
@@ -269,7 +274,7 @@ class Search:
         rows: list[Row] = []
         seen: set[int] = set()
         for (_, number), study, candidate in self._candidates():
-            if number in seen or not self._matcher.matches(candidate):
+            if number in seen or not self._matches(candidate):
                 continue
             if self._hides(study, candidate):
                 continue
@@ -283,9 +288,10 @@ class Search:
     def _sorted(self, order: Order, limit: int) -> SearchResult:
         """The next matches of a sorted list. Two rows of one study stay together."""
         conditions, selective = self._sorted_conditions(order)
-        matches = self._matcher.matches if order.column == AGE else folding_matcher(self._query)
+        if order.column != AGE:
+            self._matches = folding_matcher(self._query)
         rows: list[Row] = []
-        last = "", ""
+        last, may_end = ("", ""), True
         state_columns = f"{READING}, {self._issuers.is_owned}, {NEEDS_REPORT}"
         if order.column == AGE:  # QIDO-RS has no use for them
             state_columns = "0, NULL, NULL, 0, NULL"
@@ -295,12 +301,14 @@ class Search:
                 continue
             row = self._con.execute(reading, (study,)).fetchone()
             record, state = self._study(row), (row[2], uid, row[3])
-            if not matches(record) or self._hides(state, record):
+            if not self._matches(record) or self._hides(state, record):
                 continue
-            if len(rows) >= limit or (len(rows) >= order.count and (key, uid) != last):
+            if len(rows) >= limit or (len(rows) >= order.count and (key, uid) != last and may_end):
                 return SearchResult(tuple(rows), truncated=True)
             last = key, uid
             found = self._row(study, state, record)
+            # The asker continues after the last row, which `_with_own_patient` must not have moved.
+            may_end = self._readable_part(uid) is None or position_of(found.record, order) == last
             reported, additions, covered, owned, need = row[-5:]
             if owned and self._readable_part(uid) is None:
                 needs_report = None if need is None else bool(need)
@@ -319,7 +327,7 @@ class Search:
             matches = (
                 (position, self._row(number, study, record))
                 for (_, number), study, record in self._candidates(studies=studies)
-                if self._matcher.matches(record)
+                if self._matches(record)
                 and not self._hides(study, record)
                 and comes_after(position := position_of(record, order), order.after, order)
             )
@@ -429,7 +437,7 @@ class Search:
         for position, study, candidate in self._candidates(after):
             if (
                 position == last
-                or not self._matcher.matches(candidate)
+                or not self._matches(candidate)
                 or self._hides(study, candidate)  # also in `end`, which names a row
             ):
                 continue
@@ -448,7 +456,8 @@ class Search:
         instances, tags = "SELECT record FROM instances WHERE series = ?", self._tags
         for series in self._con.execute(all_series, (study_uid,)).fetchall():
             above = self._study(series) | self._series(series)
-            above |= {} if part is None else _counts_of(part, above)
+            if part is not None:
+                above = self._with_own_patient(part, series[2], above) | _counts_of(part, above)
             shared = {tag: value for tag, value in above.items() if tag in tags}
             for (packed,) in self._con.execute(instances, (series[9],)).fetchall():
                 record = unpack(packed)
@@ -494,6 +503,8 @@ class Search:
             return any(u in self._withheld for u in uids) or all(map(self._is_left_out, deciding))
         if (part := self._readable_part(study_uid)) is None:
             return self._is_left_out(study_uid)
+        if not self._matches(self._with_own_patient(part, patient, candidate)):
+            return True
         if self._match_level is Level.IMAGE:
             return _uid(candidate, Level.IMAGE) not in part.sop_uids
         # The instances decide, because another patient's row can have the same series UID.
@@ -501,11 +512,33 @@ class Search:
         instances = self._con.execute(INSTANCES_OF_ROW, (study_uid, patient, series))
         return part.sop_uids.isdisjoint(uid for (uid,) in instances)
 
+    def _with_own_patient(self, part: ReadablePart, patient: int, record: Record) -> Record:
+        """A record with only the patient data that the reader's own instance has.
+
+        A file without a name joins the row of its study's patient, and must not reveal that person.
+        """
+        key = part.study_uid, patient
+        if key not in self._own_records:
+            self._own_records[key] = self._own_record(part, patient)
+        if (own := self._own_records[key]) is None:
+            return record
+        personal = PATIENT_TAGS - {attributes.ISSUER_OF_PATIENT_ID}
+        others = {tag: value for tag, value in record.items() if tag not in personal}
+        return others | {tag: value for tag, value in own.items() if tag in personal}
+
+    def _own_record(self, part: ReadablePart, patient: int) -> Record | None:
+        """The attributes of the reader's first instance in a row; None if it owns the whole row."""
+        rows = self._con.execute(INSTANCES_OF_ROW, (part.study_uid, patient, None))
+        uids = {uid for (uid,) in rows}
+        if (own := uids & part.sop_uids) == uids:
+            return None
+        return self._read_record(min(own)) if own else {}
+
     def _row(self, number: int, study: tuple[int, str, int], candidate: Record) -> Row:
         other = self._query.level is Level.PATIENT and self._match_level is not Level.PATIENT
         record = self._patient(number) if other else candidate
         if (part := self._readable_part(study[1])) is not None:
-            record = record | _counts_of(part, record)
+            record = self._with_own_patient(part, study[0], record) | _counts_of(part, record)
         kept = {tag: value for tag, value in record.items() if tag in self._tags}
         snippet = None if self._text is None else self._text.snippet(number, study[1])
         return Row(kept, self._study_states(*study), self._origin, snippet)

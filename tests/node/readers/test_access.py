@@ -28,7 +28,7 @@ from meshpacs.node.search.all_studies import _query as upkeep_query
 from meshpacs.node.search.finder import ask_everyone
 from meshpacs.query.delivery import DeliveryOrder, DeliveryResult, SubOperationCounts
 from meshpacs.query.parser import parse_query
-from meshpacs.query.query import Status
+from meshpacs.query.query import Order, Query, Status
 from meshpacs.query.typed_search import read_search
 from meshpacs.web.admin_json import query_json
 from tests.node.outgoing.test_gate import Clinics
@@ -178,6 +178,30 @@ async def test_a_file_with_a_known_uid_does_not_open_the_rest_of_the_study(three
     with pytest.raises(MeshError):
         await three.nord.fetch(STUDY)
     assert "Muster" in str((await search(three.west)).matches)
+
+
+@pytest.mark.parametrize("patient_id", ["", "Muster-7"])
+async def test_a_nameless_file_with_a_known_uid_does_not_reveal_the_patient(three, patient_id):
+    nord = three.nord
+    await receive(nord, image(STUDY, ("PatientName=",), patient_id, number=2))
+    await until(lambda: len(three.west.context.archive.study_entries(STUDY)) == 2)
+    readable = nord.service.access.filter(nord.context.node)
+    found = [nord.context.archive.instance_rows(STUDY, (), readable)]
+    levels = Level.STUDY, Level.SERIES, Level.IMAGE
+    found += [(await search(nord, level=level)).matches for level in levels]
+    assert all(found)
+    assert "Anna" not in str(found)
+    assert "19700214" not in str(found)
+    assert not await listed(nord, "PatientName=Mu*")
+
+
+async def test_a_page_by_name_does_not_end_with_a_patient_whose_name_is_withheld(three):
+    nord, later = three.nord, [f"{OWN}.{number}" for number in (1, 2)]
+    nameless = image(STUDY, ("PatientName=",), "", number=2)
+    await receive(nord, nameless, *(image(uid, OTTO, "8") for uid in later))
+    query = Query(Level.STUDY, order=Order("patient", descending=False, count=1))
+    page = nord.context.archive.search(query, nord.service.access.filter(nord.context.node))
+    assert [row.studies[0].study_uid for row in page.rows] == [STUDY, later[0]]
 
 
 async def test_an_attachment_of_an_open_clinic_opens_nothing_to_a_third(three):
