@@ -368,9 +368,7 @@ class NodeParts:
         self.emergencies = Emergencies(
             context, restrictions, recipients, exchange.store, erasures, audit, self.access, gate
         )
-        self.corrections = Corrections(
-            context, exchange, self.holds, ownership, self.access, self.manifest_store
-        )
+        self.corrections = Corrections(context, exchange, self.holds, ownership, self.access)
         of_instances = InstanceErasures(erasures, exchange.store)
         self.rejections = Rejections(context, ownership, of_instances, gate, audit)
         self.moves = SeriesMoves(
@@ -601,7 +599,7 @@ class NodeParts:
         for part in (
             self._disk_monitor, self.membership, self.copies, self.audit,
             SyslogSender(context.home, lambda: context.config.config), self.emergencies,
-            self.corrections, self.corrections.signers, self.handovers, self.rejections,
+            self.corrections, self.handovers, self.rejections,
             MetadataPreparation(context), self._text_indexing, self.performed_steps,
             self.scrubbing, self.image_repair, self.access_changes, self.restored_home,
             self.linked_patients,

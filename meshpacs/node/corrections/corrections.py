@@ -20,11 +20,9 @@ from meshpacs.common.logger import log
 from meshpacs.common.phrases import phrase
 from meshpacs.common.workers import Worker
 from meshpacs.dataset.attributes import Record, Value, attribute_by_tag
-from meshpacs.mesh.fetching.manifest_store import ManifestStore
 from meshpacs.mesh.signed_notes.study_notes import SIGNER_BYTES, Act, SignedNote
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.study_changes import Changed, StudyChanges
-from meshpacs.node.corrections.unknown_signers import UnknownSigners
 from meshpacs.node.corrections.views import ConflictView, DifferenceView, VersionsView
 from meshpacs.node.erasure.legal_holds import LegalHolds
 from meshpacs.node.ownership.ownership import Ownership
@@ -55,7 +53,6 @@ class Corrections:
         holds: LegalHolds,
         ownership: Ownership,
         access: ReadAccess,
-        manifests: ManifestStore,
     ) -> None:
         self._access = access
         self.ownership = ownership
@@ -74,7 +71,6 @@ class Corrections:
         """
         exchange.on_new((Act.CORRECT, Act.END, Act.HANDOVER, Act.ACCEPT), self._use_soon)
         self.worker = Worker("corrections", self._keep_up, LOOK_S)
-        self.signers = UnknownSigners(context, manifests, self._use_valid_notes)
 
     async def _use_soon(self) -> None:
         self._due_s = -math.inf
@@ -198,14 +194,6 @@ class Corrections:
                 self._use_notes_about(study_uid)
 
     def _use_notes_about(self, study_uid: str) -> None:
-        """Apply a study's valid notes, and have the signers of the others asked for manifests."""
-        owners, owner_of = self._use_valid_notes(study_uid), self.ownership.owner_of
-        notes = (each for each, _ in _rules(self._store, study_uid, owners))
-        signers = {owner_of(NodeId(each.note.by)) for each in notes if not each.by_founder}
-        self.signers.ask_soon(signers - owners, study_uid)
-
-    def _use_valid_notes(self, study_uid: str) -> set[NodeId]:
-        """Apply a study's valid notes; return the members whose corrections of it count here."""
         archive, node = self._context.archive, self._context.node
         origins = archive.listed_origins(study_uid)
         if origins:
@@ -214,7 +202,6 @@ class Corrections:
             self._without_manifests.add(study_uid)
         if use_notes(archive, self._store, node, self.ownership.owner_of, study_uid, origins):
             self._context.revision.advance()
-        return {self.ownership.owner_of(each) for each in (node, *origins)}
 
     def _is_ours(self, signed: SignedNote) -> bool:
         """Whether this node or a predecessor has signed a note."""
