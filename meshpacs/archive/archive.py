@@ -84,6 +84,7 @@ from meshpacs.archive.versions.reindexing import (
     fill_new_attributes,
     late_marked_studies,
     read_record,
+    read_series_records,
     reindex_additions,
     reindex_all_additions,
 )
@@ -97,7 +98,7 @@ from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.ids import Digest, Micros, NodeId
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import LEAF_BYTES
-from meshpacs.dataset.attributes import Level
+from meshpacs.dataset.attributes import Level, Record
 from meshpacs.dataset.character_sets import default_codec
 from meshpacs.query.query import Query, Row
 from meshpacs.transcoding.patient_issuer import with_issuer
@@ -570,6 +571,10 @@ class Archive:
         self.compare_study(study_uid)
         with self._storage.index.reading() as con:
             return index_reader.entries(con, study_uid, series_uid=series_uid)
+
+    def series_records(self, study_uid: str, sop_uids: Collection[str]) -> list[Record]:
+        """The attributes in the files of these instances, one for each series and patient."""
+        return read_series_records(self._storage, study_uid, sop_uids)
 
     def arrivals(self, study_uid: str) -> list[index_reader.InstanceArrival]:
         """The arrivals of a study's visible instances, the earliest first."""

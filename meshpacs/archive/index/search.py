@@ -64,6 +64,9 @@ STUDY_SERIES = tag_of("NumberOfStudyRelatedSeries")
 STUDY_INSTANCES = tag_of("NumberOfStudyRelatedInstances")
 SERIES_INSTANCES = tag_of("NumberOfSeriesRelatedInstances")
 
+PERSONAL = PATIENT_TAGS - {attributes.ISSUER_OF_PATIENT_ID}
+"""The tags that describe a patient. The issuer may be a clinic's default."""
+
 FROM = {
     Level.PATIENT: "FROM patients p",
     Level.STUDY: "FROM studies t",
@@ -482,7 +485,7 @@ class Search:
     def _readable_part(self, study_uid: str) -> ReadablePart | None:
         """The reader's own instances in a study that is left out, if it has any.
 
-        Patients and the results of a text search have no parts: they draw on whole studies.
+        The results of a text search draw on whole studies. For patients see `_is_own_patient`.
         """
         if self._reader is None or self._text is not None or self._query.level is Level.PATIENT:
             return None
@@ -500,7 +503,10 @@ class Search:
         patient, study_uid, _ = study
         if self._query.level is Level.PATIENT and (uids := self._studies_of(patient)):
             deciding = [study_uid] if study_uid else uids
-            return any(u in self._withheld for u in uids) or all(map(self._is_left_out, deciding))
+            return any(uid in self._withheld for uid in uids) or not any(
+                not self._is_left_out(uid) or self._is_own_patient(uid, patient, candidate)
+                for uid in deciding
+            )
         if (part := self._readable_part(study_uid)) is None:
             return self._is_left_out(study_uid)
         if not self._matches(self._with_own_patient(part, patient, candidate)):
@@ -509,8 +515,20 @@ class Search:
             return _uid(candidate, Level.IMAGE) not in part.sop_uids
         # The instances decide, because another patient's row can have the same series UID.
         series = _uid(candidate, Level.SERIES) if self._match_level is Level.SERIES else None
-        instances = self._con.execute(INSTANCES_OF_ROW, (study_uid, patient, series))
-        return part.sop_uids.isdisjoint(uid for (uid,) in instances)
+        return part.sop_uids.isdisjoint(self._instances_of(study_uid, patient, series))
+
+    def _is_own_patient(self, study_uid: str, patient: int, candidate: Record) -> bool:
+        """Whether the reader's own instance in a study has all that a patient's record shows."""
+        if self._reader is None or self._match_level is not Level.PATIENT:
+            return False
+        if not (readable := self._reader.part(study_uid).sop_uids):
+            return False
+        if not (own := self._instances_of(study_uid, patient) & readable):
+            return False
+        return _personal(candidate).items() <= _personal(self._read_record(min(own))).items()
+
+    def _instances_of(self, study_uid: str, patient: int, series: str | None = None) -> set[str]:
+        return {uid for (uid,) in self._con.execute(INSTANCES_OF_ROW, (study_uid, patient, series))}
 
     def _with_own_patient(self, part: ReadablePart, patient: int, record: Record) -> Record:
         """A record with only the patient data that the reader's own instance has.
@@ -522,14 +540,11 @@ class Search:
             self._own_records[key] = self._own_record(part, patient)
         if (own := self._own_records[key]) is None:
             return record
-        personal = PATIENT_TAGS - {attributes.ISSUER_OF_PATIENT_ID}
-        others = {tag: value for tag, value in record.items() if tag not in personal}
-        return others | {tag: value for tag, value in own.items() if tag in personal}
+        return {tag: value for tag, value in record.items() if tag not in PERSONAL} | _personal(own)
 
     def _own_record(self, part: ReadablePart, patient: int) -> Record | None:
         """The attributes of the reader's first instance in a row; None if it owns the whole row."""
-        rows = self._con.execute(INSTANCES_OF_ROW, (part.study_uid, patient, None))
-        uids = {uid for (uid,) in rows}
+        uids = self._instances_of(part.study_uid, patient)
         if (own := uids & part.sop_uids) == uids:
             return None
         return self._read_record(min(own)) if own else {}
@@ -703,6 +718,10 @@ def was_received_first(con: sqlite3.Connection, study_uid: str, node: NodeId) ->
     """Whether a study was received here before any of its instances was fetched."""
     first = con.execute("SELECT min(study) FROM studies WHERE study_uid = ?", (study_uid,))
     return con.execute(FIRST_IS_OWN, (*first.fetchone(), node)).fetchone() is not None
+
+
+def _personal(record: Record) -> Record:
+    return {tag: value for tag, value in record.items() if tag in PERSONAL and value}
 
 
 def _uid(record: Record, level: Level) -> str:

@@ -137,6 +137,20 @@ def read_record(storage: Storage, con: sqlite3.Connection, sop_uid: str) -> Reco
     return {} if header is None else corrected_header(con, header).record
 
 
+def read_series_records(
+    storage: Storage, study_uid: str, sop_uids: Collection[str]
+) -> list[Record]:
+    """Run `read_record` for one of these instances in each series of each of a study's patients."""
+    with storage.index.reading() as con:
+        rows = con.execute(
+            "SELECT series, sop_uid FROM studies JOIN series USING (study)"
+            " JOIN instances USING (series) WHERE study_uid = ?",
+            (study_uid,),
+        )
+        chosen = {series: sop_uid for series, sop_uid in rows if sop_uid in sop_uids}
+        return [read_record(storage, con, sop_uid) for sop_uid in chosen.values()]
+
+
 def _indexed_header(records: Iterable[bytes]) -> Header:
     return header_of({tag: value for record in records for tag, value in unpack(record).items()})
 

@@ -17,11 +17,13 @@ from meshpacs.common.acting_user import ActingUser
 from meshpacs.common.ids import Digest, NodeId
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.structs import Component
+from meshpacs.dataset.attributes import PATIENT_NAME, Record, stripped_text
 from meshpacs.dataset.person_names import fold_name
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import NAMED, Event
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.ownership.ownership import Ownership
+from meshpacs.node.patients.person import BIRTH_DATE
 from meshpacs.node.readers.grants import Grants, Reason, Subject
 from meshpacs.node.readers.lists import Limits, ReaderLists
 from meshpacs.query.delivery import is_uid
@@ -111,7 +113,8 @@ class ReadAccess(Component):
         Anybody becomes an owner by attaching a file, or by storing one with a known UID, so
         owning a part gives only `own_part`. There are two exceptions, so that nobody can lock a
         clinic out of its own examination. It reads the attachments of others. And its users read
-        a study that it has received first, unless an owner of other images has blocked it.
+        a study that it has received first, unless an owner of other images has blocked it, or
+        those images are another patient's.
         """
         archive, uid = self._context.archive, patients[0].study_uid
         origins = self._ownership.origins(uid)
@@ -129,8 +132,25 @@ class ReadAccess(Component):
             if _has_examination({*origins[origin]}.difference(own))
         } - {reader}
         if reader == self.node and archive.was_received_first(uid, self.node):
-            return examining.isdisjoint(limits.blocked_by)
+            others = {entry for owner in examining for entry in parts.get(owner, ())}
+            return examining.isdisjoint(limits.blocked_by) and self._are_of_known_patients(
+                uid, others.difference(own), set(own)
+            )
         return not examining and len({(e.birth_day, fold_name(e.name)) for e in patients}) == 1
+
+    def _are_of_known_patients(
+        self, study_uid: str, others: Collection[InstanceEntry], own: Collection[InstanceEntry]
+    ) -> bool:
+        """Whether the `others` in a study have only patients that the `own` instances have, too.
+
+        The index cannot tell, because a file without a name joins another file's patient there.
+        """
+        archive = self._context.archive
+        theirs = archive.series_records(study_uid, {each.sop_uid for each in others})
+        ours = archive.series_records(study_uid, {each.sop_uid for each in own}) if theirs else []
+        return all(
+            record and any(_adds_no_identity(record, known) for known in ours) for record in theirs
+        )
 
     def own_part(self, reader: NodeId, study_uid: str) -> tuple[InstanceEntry, ...]:
         """The instances here that a clinic owns, and so may always read. For worker threads."""
@@ -225,6 +245,13 @@ class ReadAccess(Component):
             for uid in sorted(await self._context.executor.read(opened, new) if new else ()):
                 self._audit.note(event, uid, clinic=clinic, user=acting, detail=detail)
         return new is not None
+
+
+def _adds_no_identity(record: Record, known: Record) -> bool:
+    """Whether a record's name and birth date are each empty, or those of a known record."""
+    name, known_name = (fold_name(stripped_text(each, PATIENT_NAME)) for each in (record, known))
+    born, known_born = (stripped_text(each, BIRTH_DATE) for each in (record, known))
+    return name in ("", known_name) and born in ("", known_born)
 
 
 def _has_examination(entries: Iterable[InstanceEntry]) -> bool:

@@ -195,6 +195,26 @@ async def test_a_nameless_file_with_a_known_uid_does_not_reveal_the_patient(thre
     assert not await listed(nord, "PatientName=Mu*")
 
 
+@pytest.mark.parametrize(
+    ("patient", "patient_id"),
+    [(OTTO, "1"), (("PatientName=",), ""), (("PatientName=Unknown",), ""), (ANNA, "1")],
+)
+async def test_a_study_that_was_received_first_opens_only_the_same_patients_images(
+    three, patient, patient_id
+):
+    west, sued = three.west, three.sued
+    await receive(sued, image(STUDY, patient, patient_id, number=2))
+    await three.change(west, browse=("*",))
+    for node in (sued, west):
+        await node.fetch(STUDY)  # as replication may do
+    for node in (sued, west):
+        await three.change(node, browse=())
+    assert sued.service.access.may_read(sued.context.node, STUDY) == (patient == ANNA)
+    for level in (Level.PATIENT, Level.STUDY, Level.SERIES, Level.IMAGE):
+        assert ("Muster" in str((await search(sued, level=level)).matches)) == (patient == ANNA)
+        assert "Muster" in str((await search(west, level=level)).matches)
+
+
 async def test_a_page_by_name_does_not_end_with_a_patient_whose_name_is_withheld(three):
     nord, later = three.nord, [f"{OWN}.{number}" for number in (1, 2)]
     nameless = image(STUDY, ("PatientName=",), "", number=2)
