@@ -14,6 +14,12 @@ SAMPLE_S = 0.05
 LONGEST_TURN_S = 0.1
 """A longer turn of the event loop is a stall: a suspended process, an import, a compilation."""
 
+MOST_STARVED = 0.9
+"""The largest share of the time that counts as starvation.
+
+Threads that poll, as pynetdicom's do, nearly always wait on a busy host, and would stop the clock.
+"""
+
 TICK_S = 1e-6
 """The least difference between two readings of the clock."""
 
@@ -55,9 +61,10 @@ class StallFreeClock(trio.abc.Clock):
         """Seconds since the last sample in which threads waited for a processor, and none ran."""
         processor_s, queued_s = process_time(), run_queue_times()
         waited_s = sum(total_s - self._queued_s.get(each, 0) for each, total_s in queued_s.items())
-        not_running_s = (real_s - self._sampled_s) - (processor_s - self._processor_s)
+        elapsed_s = real_s - self._sampled_s
+        not_running_s = elapsed_s - (processor_s - self._processor_s)
         self._sampled_s, self._processor_s, self._queued_s = real_s, processor_s, queued_s
-        return min(waited_s, not_running_s)
+        return min(waited_s, not_running_s, MOST_STARVED * elapsed_s)
 
 
 def run_queue_times() -> dict[int, float]:

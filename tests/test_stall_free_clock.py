@@ -25,6 +25,7 @@ def host(monkeypatch):
         pytest.param(3, 3, {}, 3, id="a thread works"),
         pytest.param(3, 0, {1: 2}, 1, id="a thread is starved"),
         pytest.param(3, 1, {1: 2, 2: 2}, 1, id="two are starved at once"),
+        pytest.param(3, 0, {1: 2, 2: 2}, 0.3, id="polling threads do not stop it"),
         pytest.param(0, 0, {}, LONGEST_TURN_S, id="suspended"),
     ],
 )
