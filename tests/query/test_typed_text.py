@@ -75,6 +75,7 @@ def test_a_query_in_the_syntax_stays_as_it_is(text):
         ("Rows:>secret", "without a unit"),
         ("Modality:CT,Rows>5", "character 10. Separate conditions"),
         ("Modality:CT,Rows:64", "character 10. Separate conditions"),
+        ("Modality:secret,not,CT", "character 10. Separate conditions"),
         ("PatientID:secret;Modality:MR", "character 11. Separate conditions"),
         ("Rows:64,128", "character 6. Write whole numbers"),
         ("Modality:secret,>5", "character 10. Separate conditions"),
