@@ -90,13 +90,16 @@ async def test_searches_that_do_not_finish_are_known_to_a_node_that_has_not_sear
         await has_verdict(node, "D", Verdict.ONLINE)
 
 
-async def test_a_member_that_cannot_be_connected_is_not_silent_while_its_neighbour_hears_it(chain):
+@pytest.mark.parametrize("firewalled", ["D", "AD"])
+async def test_a_member_that_cannot_be_connected_is_not_silent_while_its_neighbour_hears_it(
+    chain, firewalled
+):
     a, _, _, d = chain
     await a.stop()
     await a.start()
 
     async def dial(real, member, purpose):
-        if member.name in ("A", "D"):
+        if member.name in firewalled:
             raise Unavailable("A firewall refuses.")
         return await real(member, purpose)
 
