@@ -10,7 +10,6 @@ instances), search.py, recovery.py (what a start repairs), schema.sql (the index
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager, nullcontext, suppress
-from functools import partial
 from pathlib import Path
 from sqlite3 import Connection
 from typing import BinaryIO, Concatenate, ParamSpec, Self, TypeVar
@@ -22,7 +21,7 @@ from meshpacs.archive.erased_instances import ErasedInstances, knows_erasure
 from meshpacs.archive.files.blob_store import BlobStore
 from meshpacs.archive.files.folder_id import ArchiveMissing, FolderId
 from meshpacs.archive.files.image_folders import ImageFolders
-from meshpacs.archive.index import added_series, reader_filter, substrings
+from meshpacs.archive.index import added_series, reader_filter, study_values, substrings
 from meshpacs.archive.index import reader as index_reader
 from meshpacs.archive.index.database import (
     IndexDatabase,
@@ -83,8 +82,6 @@ from meshpacs.archive.versions.reindexing import (
     count_unfilled,
     fill_new_attributes,
     late_marked_studies,
-    read_record,
-    read_series_records,
     reindex_additions,
     reindex_all_additions,
 )
@@ -98,7 +95,7 @@ from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.ids import Digest, Micros, NodeId
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import LEAF_BYTES
-from meshpacs.dataset.attributes import Level, Record
+from meshpacs.dataset.attributes import Level
 from meshpacs.dataset.character_sets import default_codec
 from meshpacs.query.query import Query, Row
 from meshpacs.transcoding.patient_issuer import with_issuer
@@ -479,8 +476,7 @@ class Archive:
         issuers = self._all_issuers()
         matching = nullcontext() if query.text is None else self.text.matching(query.text)
         with matching as text, self._storage.index.reading() as con:
-            read = partial(read_record, self._storage, con)
-            yield Search(con, query, self._states, issuers, read, withheld, text, self.unread)
+            yield Search(con, query, self._states, issuers, withheld, text, self.unread)
 
     def scrub_index(self) -> None:
         """Overwrite the names of removed studies in the index's file and in its log."""
@@ -499,6 +495,7 @@ class Archive:
     origins_of = _on_index(reader_filter.origins_of)
     count_by_origins = _on_index(reader_filter.count_by_origins)
     indexed_patients = _on_index(reader_filter.indexed_patients)
+    patients_of = _on_index(study_values.patients_of)
     was_received_first = _on_index(was_received_first)
     listed_origins = _on_index(added_series.listed_origins)
     studies_added_by = _on_index(added_series.studies_added_by)
@@ -571,10 +568,6 @@ class Archive:
         self.compare_study(study_uid)
         with self._storage.index.reading() as con:
             return index_reader.entries(con, study_uid, series_uid=series_uid)
-
-    def series_records(self, study_uid: str, sop_uids: Collection[str]) -> list[Record]:
-        """The attributes in the files of these instances, one for each series and patient."""
-        return read_series_records(self._storage, study_uid, sop_uids)
 
     def arrivals(self, study_uid: str) -> list[index_reader.InstanceArrival]:
         """The arrivals of a study's visible instances, the earliest first."""

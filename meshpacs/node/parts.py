@@ -299,7 +299,7 @@ class NodeParts:
             context.executor, self.transcoder, self.audit, context.names, self.access, self.activity
         )
         local_studies = LocalStudies(context, self._services, self.fetcher.wait_unblocked)
-        checks = HolderChecks(self.finder, local_studies, lambda: network.nursery)
+        checks = HolderChecks(self.finder, local_studies, self.access, lambda: network.nursery)
         self.retrievals = Retrievals(self.finder, self.gate, self.fetcher, local_studies, checks)
         self.performed_steps = PerformedSteps(context, notes, self.audit, self.gate.wait_hidden)
         self.practice_store = PracticeStore(context)

@@ -114,6 +114,11 @@ class Reason(Enum):
         return self.is_same or (self.verdict is Verdict.DOUBTFUL and self in accepted)
 
     @property
+    def is_identified(self) -> bool:
+        """Same by both name and birth date. This is needed to read another practice's images."""
+        return self in (Reason.EQUAL, Reason.SPELLING)
+
+    @property
     def is_consistent(self) -> bool:
         """Same, or one unidentified patient under one ID. This is enough to file and send."""
         return self.is_same_or(Reason.UNIDENTIFIED)

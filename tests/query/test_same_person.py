@@ -15,6 +15,7 @@ def test_each_pair_of_the_manual_has_its_verdict_and_reason(pair):
     assert (reason.verdict.value, reason.text) == (pair.verdict, pair.reason)
     assert reason.is_probable == (pair.prior == "certain")
     assert reason.is_id_confirmed == (reason.is_probable or reason is Reason.GIVEN_NAME)
+    assert reason.is_identified == (reason.is_same and reason is not Reason.INCOMPLETE)
     records = ({tag_of(k): (v,) for k, v in keywords(e).items()} for e in (pair.other, pair.one))
     assert compare_records(*records, Ids.ONE_ISSUER) is reason
 

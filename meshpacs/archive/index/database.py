@@ -22,10 +22,11 @@ from pathlib import Path
 from typing import Any, Generic, TypeVar
 
 from meshpacs.archive.index import interruption
-from meshpacs.archive.index.added_series import index_earlier_marks, index_marks
+from meshpacs.archive.index.added_series import index_earlier_marks, index_marks, listed_origins
 from meshpacs.archive.index.reports import REPORT_INDEX
 from meshpacs.archive.index.sort_keys import SEVERAL_INDEX, add_missing_sort_keys
 from meshpacs.archive.index.study_ids import STUDY_ID_INDEX
+from meshpacs.archive.index.study_values import add_missing_columns
 from meshpacs.common.disk import FULL_FLUSH, IndexDamaged, disk_fault
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.structs import Frozen, Mutable, field
@@ -198,6 +199,7 @@ class IndexDatabase:
         indexes = f"{REPORT_INDEX}\n{SEVERAL_INDEX}\n{STUDY_ID_INDEX}"
         self._writer.executescript(f"BEGIN IMMEDIATE;\n{schema}\n{indexes}\nCOMMIT;")
         add_missing_sort_keys(self._writer)
+        add_missing_columns(self._writer)
         index_earlier_marks(self._writer)
         self._writer.execute(f"PRAGMA user_version = {version or SCHEMA_VERSION}")
         (self._transactions,) = self._writer.execute(
@@ -517,4 +519,9 @@ def save_manifest(
     )
     if changed.rowcount:
         index_marks(tx.con, study_uid, manifest.origin, manifest.signed)
+        if len(listed_origins(tx.con, study_uid)) > 1:
+            tx.con.execute(
+                "INSERT OR IGNORE INTO joint_studies SELECT study FROM studies WHERE study_uid = ?",
+                (study_uid,),
+            )
     return changed.rowcount > 0

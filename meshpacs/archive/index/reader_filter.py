@@ -15,7 +15,8 @@ from meshpacs.archive.index.instance_header import unpack
 from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.structs import Frozen
-from meshpacs.dataset.attributes import PATIENT_ID, PATIENT_NAME, stripped_text
+from meshpacs.dataset.attributes import PATIENT_ID, PATIENT_NAME, Record, stripped_text
+from meshpacs.query.naming import BIRTH_DATE, birth_day
 
 FEW_STUDIES = 1_000
 """If a clinic may read fewer studies, selecting them is faster than reading a sort order."""
@@ -39,15 +40,13 @@ class IndexedPatient(NamedTuple):
     name: str
     patient_id: str
 
-
-class ReadablePart(NamedTuple):
-    """The instances that a clinic owns in a study whose other instances it may not read."""
-
-    study_uid: str
-    entries: Sequence[InstanceEntry]
-    series: Counter[str]
-    """The number of these instances in each series."""
-    sop_uids: set[str]
+    def described_by(self, record: Record) -> "IndexedPatient":
+        """This row with the patient of a record."""
+        return self._replace(
+            birth_day=birth_day(stripped_text(record, BIRTH_DATE)) or 0,
+            name=stripped_text(record, PATIENT_NAME),
+            patient_id=stripped_text(record, PATIENT_ID),
+        )
 
 
 class ReaderFilter(Frozen):
@@ -84,26 +83,30 @@ class ReaderFilter(Frozen):
         origins = origins_of(con, study_uid, self.node)
         return bool(origins and origins <= self.open_origins) or self.may_read(study_uid)
 
-    def part(self, study_uid: str) -> "ReadablePart":
-        """The part of a study that the clinic reads even if `shows` is false."""
-        entries = () if study_uid in self.withheld else self.own_part(study_uid)
-        series = Counter(each.series_uid for each in entries)
-        return ReadablePart(study_uid, entries, series, {each.sop_uid for each in entries})
-
     def condition(self) -> Condition:
         """A test of each study `t` that the other conditions select."""
+        is_granted = "+t.study IN (SELECT value FROM json_each(?))"
+        test = f"({self._has_origin(is_open=True)} OR {is_granted})"
+        return test, (json.dumps([*self.granted()]),)
+
+    def partly_open(self) -> str:
+        """SQL: the study `t` may have origins both in and outside `open_origins`."""
+        return f"({self._has_origin(is_open=False)}) AND ({self._has_origin(is_open=True)})"
+
+    def _has_origin(self, *, is_open: bool) -> str:
+        among = f"{'IN' if is_open else 'NOT IN'} ({self._origins()})"
         signed = (
             "EXISTS (SELECT 1 FROM manifests m INDEXED BY manifests_study"  # noqa: S608
-            f" WHERE m.study_uid = t.study_uid AND +origin IN ({self._origins()}))"
+            f" WHERE m.study_uid = t.study_uid AND +origin {among})"
         )
         added = (
             "EXISTS (SELECT 1 FROM added_series a"  # noqa: S608
-            f" WHERE a.study_uid = t.study_uid AND owner IN ({self._origins()}))"
+            f" WHERE a.study_uid = t.study_uid AND owner {among})"
         )
-        tests = [signed, added, "+t.study IN (SELECT value FROM json_each(?))"]
-        if self.node in self.open_origins:
+        tests = [signed, added]
+        if (self.node in self.open_origins) == is_open:
             tests.insert(0, "+t.study IN received_studies")
-        return f"({' OR '.join(tests)})", (json.dumps([*self.granted()]),)
+        return " OR ".join(tests)
 
     def selection(self, con: sqlite3.Connection) -> Condition | None:
         """A condition that selects the candidates by itself; None unless they are few."""

@@ -9,10 +9,11 @@ import heapq
 import json
 import re
 import sqlite3
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from functools import partial
 from itertools import groupby, islice
 from operator import itemgetter
-from typing import Protocol
+from typing import Any, NamedTuple, Protocol
 
 from meshpacs.archive.index.added_series import INSTANCES, IS_OWNED
 from meshpacs.archive.index.conditions import (
@@ -26,17 +27,26 @@ from meshpacs.archive.index.conditions import (
     is_exact,
 )
 from meshpacs.archive.index.instance_header import unpack
+from meshpacs.archive.index.readable_parts import (
+    SERIES_INSTANCES,
+    STUDY_INSTANCES,
+    STUDY_SERIES,
+    ReadableParts,
+    SeriesPart,
+    StudyPart,
+)
 from meshpacs.archive.index.reader import StudyStateCache
-from meshpacs.archive.index.reader_filter import ReadablePart, ReaderFilter
+from meshpacs.archive.index.reader_filter import ReaderFilter
 from meshpacs.archive.index.report_needs import NEEDS_REPORT, is_owned
 from meshpacs.archive.index.reports import IS_REPORTED, READING
-from meshpacs.archive.index.sort_keys import sorted_studies
+from meshpacs.archive.index.sort_keys import SortedStudy, sorted_studies, with_records
+from meshpacs.archive.index.study_values import patient_attributes
 from meshpacs.archive.index.substrings import FEW, few_candidates, listed
 from meshpacs.archive.index.unread_studies import IS_NO_PRIOR, MOST_CANDIDATES, WAITS, UnreadStudies
-from meshpacs.archive.index.writer import NOT_COMPARABLE, PATIENT_TAGS, SEPARATOR
+from meshpacs.archive.index.writer import NOT_COMPARABLE, SEPARATOR
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import NodeId
-from meshpacs.common.instances import StudyState, study_root
+from meshpacs.common.instances import StudyState
 from meshpacs.common.limits import MAX_ROWS_PER_HOLDER, MAX_VALUES_PER_KEY, ROWS_PER_PAGE
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset import attributes
@@ -52,6 +62,7 @@ from meshpacs.query.order import (
     comes_after,
     folding_matcher,
     position_of,
+    sort_key,
 )
 from meshpacs.query.order import COLUMNS as SORT_COLUMNS
 from meshpacs.query.query import Order, OwnQuery, Query, Row, Snippet
@@ -60,12 +71,6 @@ PATIENT_COUNTS = tuple(map(tag_of, (
     "NumberOfPatientRelatedStudies", "NumberOfPatientRelatedSeries",
     "NumberOfPatientRelatedInstances",
 )))  # fmt: skip
-STUDY_SERIES = tag_of("NumberOfStudyRelatedSeries")
-STUDY_INSTANCES = tag_of("NumberOfStudyRelatedInstances")
-SERIES_INSTANCES = tag_of("NumberOfSeriesRelatedInstances")
-
-PERSONAL = PATIENT_TAGS - {attributes.ISSUER_OF_PATIENT_ID}
-"""The tags that describe a patient. The issuer may be a clinic's default."""
 
 FROM = {
     Level.PATIENT: "FROM patients p",
@@ -83,6 +88,9 @@ COLUMNS = {
     Level.SERIES: f"{STUDY_COLUMNS}, s.series, s.record, s.instance_count",
     Level.IMAGE: f"{STUDY_COLUMNS}, s.series, s.record, s.instance_count, i.instance, i.record",
 }
+NUMBER_COLUMNS = {Level.PATIENT: 2, Level.STUDY: 0, Level.SERIES: 9, Level.IMAGE: 12}
+"""The place of each level's row number among the `COLUMNS` of a study, series or instance."""
+
 ORDER = {
     Level.PATIENT: "p.patient", Level.STUDY: "t.study", Level.SERIES: "s.series",
     Level.IMAGE: "i.instance",
@@ -109,12 +117,6 @@ FIRST_IS_OWN = (
 ORIGINS_OF_STUDY = "SELECT origin FROM studies JOIN origins USING (study_uid) WHERE study = ?"
 ORIGINS_OF_PATIENT = "SELECT origin FROM studies JOIN origins USING (study_uid) WHERE patient = ?"
 """An SQL query for the owners of a patient's studies, according to their manifests."""
-
-INSTANCES_OF_ROW = (
-    f"SELECT sop_uid FROM {INSTANCES} WHERE study_uid = ?1 AND patient = ?2"  # noqa: S608
-    " AND (?3 IS NULL OR series_uid = ?3)"
-)
-"""An SQL query for one patient's instances in a study, or in one of its series."""
 
 NUMBERS = "t.study IN (SELECT study FROM studies t WHERE {})"
 """A condition that makes SQLite sort only the row numbers of the studies in a date range.
@@ -207,7 +209,25 @@ class TextMatches(Protocol):
     @property
     def as_json(self) -> str: ...
 
+    @property
+    def has_negation(self) -> bool: ...
+
     def snippet(self, study: int, study_uid: str) -> Snippet | None: ...
+
+    def matches_part(self, study: int, study_uid: str, series: Iterable[SeriesPart]) -> bool: ...
+
+
+class _Source(NamedTuple):
+    """The rows that a candidate comes from. A patient's has no study, and a study's no series."""
+
+    patient: int
+    study: int = 0
+    study_uid: str = ""
+    changed: int = 0
+    series: int = 0
+
+
+_Candidate = tuple[Position, _Source, Record]
 
 
 class Search:
@@ -219,7 +239,6 @@ class Search:
         query: Query,
         states: StudyStateCache,
         issuers: Issuers,
-        read_record: Callable[[str], Record],
         withheld: Collection[str] = (),
         text: TextMatches | None = None,
         unread: UnreadStudies | None = None,
@@ -227,9 +246,7 @@ class Search:
         """Prepare the search. The result must reveal nothing about the `withheld` studies.
 
         `text` has the matches of the query's text. `unread` speeds up a search for unread studies.
-        `read_record` returns the attributes in an instance's own file, by its SOP Instance UID.
         """
-        self._read_record = read_record
         if text is not None and query.level is not Level.STUDY:
             raise LocalFault("A text query lists studies.", "Leave out the level.")
         self._text = text
@@ -250,14 +267,9 @@ class Search:
         self._counts_patients = bool((self._tags | keys) & {*PATIENT_COUNTS})
         self._withheld = withheld
         self._reader = withheld if isinstance(withheld, ReaderFilter) else None
-        self._readable = "", False
-        """The study that `_reader` was last asked about, and whether it may be shown."""
-        self._part: ReadablePart | None = None
-        """The readable part of the study that was left out last."""
-        self._own_records: dict[tuple[str, int], Record | None] = {}
-        """The results of `_own_record`, by study UID and patient."""
         if self._reader is not None and is_for_upkeep(query):
             self._reader, self._tags = None, {attributes.STUDY_INSTANCE_UID}
+        self._parts = None if self._reader is None else ReadableParts(con, self._reader)
         self._last: dict[str, tuple[int, Record]] = {}
         """The study and the series decoded last, which the next row probably has, too."""
         self._origin: NodeId | None = None
@@ -276,7 +288,7 @@ class Search:
             return self._sorted_within_studies(order, limit)
         rows: list[Row] = []
         seen: set[int] = set()
-        for (_, number), study, candidate in self._candidates():
+        for (_, number), study, candidate in self._candidates(self._displaced()):
             if number in seen or not self._matches(candidate):
                 continue
             if self._hides(study, candidate):
@@ -294,29 +306,28 @@ class Search:
         if order.column != AGE:
             self._matches = folding_matcher(self._query)
         rows: list[Row] = []
-        last, may_end = ("", ""), True
+        last, displaced = ("", ""), self._displaced(partial(sort_key, column=order.column))
         state_columns = f"{READING}, {self._issuers.is_owned}, {NEEDS_REPORT}"
         if order.column == AGE:  # QIDO-RS has no use for them
             state_columns = "0, NULL, NULL, 0, NULL"
         reading = f"SELECT {STUDY_COLUMNS}, {state_columns} FROM studies t WHERE study = ?"  # noqa: S608
-        for key, uid, study in sorted_studies(self._con, order, conditions, selective=selective):
-            if self._text is not None and study not in self._text.studies:
-                continue
+        found_by_sql = sorted_studies(self._con, order, conditions, selective=selective)
+        if self._text is not None:
+            found_by_sql = (each for each in found_by_sql if each[2] in self._text.studies)
+        for key, uid, study in self._with_displaced(found_by_sql, order, displaced):
             row = self._con.execute(reading, (study,)).fetchone()
-            record, state = self._study(row), (row[2], uid, row[3])
+            record, state = self._study(row), _Source(row[2], study, uid, row[3])
             if not self._matches(record) or self._hides(state, record):
                 continue
-            if len(rows) >= limit or (len(rows) >= order.count and (key, uid) != last and may_end):
+            if len(rows) >= limit or (len(rows) >= order.count and (key, uid) != last):
                 return SearchResult(tuple(rows), truncated=True)
             last = key, uid
             found = self._row(study, state, record)
-            # The asker continues after the last row, which `_with_own_patient` must not have moved.
-            may_end = self._readable_part(uid) is None or position_of(found.record, order) == last
             reported, additions, covered, owned, need = row[-5:]
-            if owned and self._readable_part(uid) is None:
+            if owned and self._part(study, uid) is None:
                 needs_report = None if need is None else bool(need)
                 found = replace(found, owned=True, needs_report=needs_report)
-            if (reported or additions) and self._readable_part(uid) is None:
+            if (reported or additions) and self._part(study, uid) is None:
                 verdict = None if reported is None else bool(reported)
                 found = replace(found, reported=verdict, additions=additions, covered=covered)
             rows.append(found)
@@ -325,11 +336,11 @@ class Search:
     def _sorted_within_studies(self, order: Order, limit: int) -> SearchResult:
         """The next series or instances of a sorted list. Rows of one position stay together."""
         rows: list[Row] = []
-        last = None
-        for studies in self._studies_by_age(order):
+        last, displaced = None, self._displaced(partial(sort_key, column=AGE))
+        for studies in self._studies_by_age(order, displaced):
             matches = (
                 (position, self._row(number, study, record))
-                for (_, number), study, record in self._candidates(studies=studies)
+                for (_, number), study, record in self._candidates(displaced, studies=studies)
                 if self._matches(record)
                 and not self._hides(study, record)
                 and comes_after(position := position_of(record, order), order.after, order)
@@ -341,7 +352,9 @@ class Search:
                 rows.append(row)
         return SearchResult(tuple(rows), truncated=False)
 
-    def _studies_by_age(self, order: Order) -> Iterator[list[int]]:
+    def _studies_by_age(
+        self, order: Order, displaced: Mapping[int, StudyPart]
+    ) -> Iterator[list[int]]:
         """The rows of the studies in which a list of series or instances continues, in batches.
 
         The batches grow: one study may fill the page, or thousands may have no match.
@@ -357,10 +370,29 @@ class Search:
             conditions.append(few or within)
             selective = few is not None
         found = sorted_studies(self._con, by_age, conditions, selective=selective)
+        found = self._with_displaced(found, by_age, displaced)
         studies, count = groupby(found, itemgetter(0, 1)), 1  # a study has a row for each patient
         while batch := [study for _, rows in islice(studies, count) for _, _, study in rows]:
             yield batch
             count = min(2 * count, STUDIES_TOGETHER)
+
+    def _displaced(self, sort_key: Callable[[Record], str] | None = None) -> dict[int, StudyPart]:
+        """The parts of studies that this search must select and sort without SQL, by their rows."""
+        if self._parts is None:
+            return {}
+        if self._text is not None and self._text.has_negation:
+            return self._parts.all_parts()
+        return self._parts.displaced(self._query, sort_key)
+
+    def _with_displaced(
+        self, found: Iterator[SortedStudy], order: Order, displaced: Mapping[int, StudyPart]
+    ) -> Iterator[SortedStudy]:
+        """Put the displaced parts in their places among the studies that SQL has sorted."""
+        if not displaced:
+            return found
+        conditions = [(IN_STUDIES, (json.dumps([*displaced]),)), *self._report_conditions()]
+        rows = sorted_studies(self._con, replace(order, after=None), conditions, selective=True)
+        return with_records(found, order, {study: displaced[study].record for *_, study in rows})
 
     def _has_candidate(self) -> Condition | None:
         """The condition that a study has a series or instance that may match; None: any may."""
@@ -399,19 +431,22 @@ class Search:
             readable = None if selective else self._reader.selection(con)
             conditions.append(readable or self._reader.condition())
             selective = selective or readable is not None
+        day = parse_da(self._query.priors_before or "")
+        if day and not selective and (few := self._few_unread(day.first_us // DAY_US)):
+            conditions.append(few)
+            selective = True
+        return [*conditions, *self._report_conditions()], selective
+
+    def _report_conditions(self) -> Iterator[Condition]:
+        """Yield the conditions of a list of reported or unread studies."""
         if self._query.reported is not None:
-            conditions.append((f"{IS_REPORTED} = ?", (self._query.reported,)))
+            yield f"{IS_REPORTED} = ?", (self._query.reported,)
         if isinstance(self._query, OwnQuery):
-            conditions.append((self._issuers.is_owned, ()))
+            yield self._issuers.is_owned, ()
         if day := parse_da(self._query.priors_before or ""):
-            first_day = day.first_us // DAY_US
-            if not selective and (few := self._few_unread(first_day)):
-                conditions.append(few)
-                selective = True
-            conditions.append((WAITS, ()))
+            yield WAITS, ()
             if not isinstance(self._query, OwnQuery):
-                conditions.append((f"({IS_RECENT} OR {IS_NO_PRIOR})", (first_day,)))
-        return conditions, selective
+                yield f"({IS_RECENT} OR {IS_NO_PRIOR})", (day.first_us // DAY_US,)
 
     def _few_unread(self, first_day: int) -> Condition | None:
         """A condition that lists the candidates for unread studies; None if there are many."""
@@ -437,7 +472,8 @@ class Search:
         """The next `ROWS_PER_PAGE` matches after this position."""
         rows: list[Row] = []
         last = after
-        for position, study, candidate in self._candidates(after):
+        displaced = self._displaced(_patient_id if self._query.level is Level.PATIENT else None)
+        for position, study, candidate in self._candidates(displaced, after):
             if (
                 position == last
                 or not self._matches(candidate)
@@ -452,121 +488,132 @@ class Search:
 
     def listed(self, study_uid: str) -> Iterator[Row]:
         """The rows of all instances of a study, without matching them, and without states."""
-        part = self._readable_part(study_uid)
-        if part is None and self._is_left_out(study_uid):
-            return
+        is_whole = not self._is_left_out(study_uid)
         all_series = f"SELECT {COLUMNS[Level.SERIES]} {FROM[Level.SERIES]} WHERE t.study_uid = ?"
-        instances, tags = "SELECT record FROM instances WHERE series = ?", self._tags
+        instances, tags = "SELECT sop_uid, record FROM instances WHERE series = ?", self._tags
         for series in self._con.execute(all_series, (study_uid,)).fetchall():
+            part = self._series_part(series)
+            if part is None and not is_whole:
+                continue
             above = self._study(series) | self._series(series)
-            if part is not None:
-                above = self._with_own_patient(part, series[2], above) | _counts_of(part, above)
             shared = {tag: value for tag, value in above.items() if tag in tags}
-            for (packed,) in self._con.execute(instances, (series[9],)).fetchall():
-                record = unpack(packed)
-                if part is None or _uid(record, Level.IMAGE) in part.sop_uids:
-                    own = {tag: value for tag, value in record.items() if tag in tags}
+            for sop_uid, packed in self._con.execute(instances, (series[9],)).fetchall():
+                if part is None or sop_uid in part.sop_uids:
+                    own = {tag: value for tag, value in unpack(packed).items() if tag in tags}
                     yield Row(shared | own, (), self._origin)
 
-    def _studies_of(self, patient: object) -> list[str]:
-        """The UIDs of a patient's studies; empty if this search can leave out no study anyway."""
+    def _studies_of(self, patient: object) -> dict[int, str]:
+        """The UIDs of a patient's studies by row; empty if this search leaves out none anyway."""
         if not self._withheld and self._reader is None:
-            return []
-        rows = self._con.execute("SELECT study_uid FROM studies WHERE patient = ?", (patient,))
-        return [uid for (uid,) in rows]
+            return {}
+        select = "SELECT study, study_uid FROM studies WHERE patient = ? ORDER BY study"
+        return dict(self._con.execute(select, (patient,)))
 
     def _is_left_out(self, study_uid: str) -> bool:
-        if self._reader is None:
-            return study_uid in self._withheld
-        if self._readable[0] != study_uid:
-            self._readable = study_uid, self._reader.shows(self._con, study_uid)
-        return not self._readable[1] or study_uid in self._withheld
+        is_readable = self._parts is None or self._parts.shows_whole(study_uid)
+        return not is_readable or study_uid in self._withheld
 
-    def _readable_part(self, study_uid: str) -> ReadablePart | None:
-        """The reader's own instances in a study that is left out, if it has any.
+    def _part(self, study: int, study_uid: str) -> StudyPart | None:
+        """The reader's own instances in the row of a study that is left out, if it has any."""
+        return None if self._parts is None else self._parts.part(study, study_uid)
 
-        The results of a text search draw on whole studies. For patients see `_is_own_patient`.
-        """
-        if self._reader is None or self._text is not None or self._query.level is Level.PATIENT:
+    def _series_part(self, row: tuple[Any, ...]) -> SeriesPart | None:
+        """The reader's own instances in a series of a study that is left out, if it has any."""
+        part = self._part(row[0], row[1])
+        return None if part is None else part.series.get(row[9])
+
+    def _patient_part(self, patient: int) -> StudyPart | None:
+        """The reader's first part of a patient's studies, if it may read none of them whole."""
+        studies = {} if self._parts is None else self._studies_of(patient)
+        if not all(map(self._is_left_out, studies.values())):
             return None
-        if not self._is_left_out(study_uid):
-            return None
-        if self._part is None or self._part.study_uid != study_uid:
-            self._part = self._reader.part(study_uid)
-        return self._part if self._part.entries else None
+        return next(filter(None, (self._part(*each) for each in studies.items())), None)
 
-    def _hides(self, study: tuple[int, str, int], candidate: Record) -> bool:
+    def _hides(self, source: _Source, candidate: Record) -> bool:
         """Whether a candidate must be left out of the result.
 
         A patient is left out as soon as one of their studies is withheld.
         """
-        patient, study_uid, _ = study
-        if self._query.level is Level.PATIENT and (uids := self._studies_of(patient)):
-            deciding = [study_uid] if study_uid else uids
-            return any(uid in self._withheld for uid in uids) or not any(
-                not self._is_left_out(uid) or self._is_own_patient(uid, patient, candidate)
-                for uid in deciding
-            )
-        if (part := self._readable_part(study_uid)) is None:
-            return self._is_left_out(study_uid)
-        if not self._matches(self._with_own_patient(part, patient, candidate)):
+        if self._query.level is Level.PATIENT:
+            uids = self._studies_of(source.patient).values()
+            if any(uid in self._withheld for uid in uids):
+                return True
+            if self._match_level is Level.PATIENT:
+                reads_none = bool(uids) and all(map(self._is_left_out, uids))
+                return reads_none and self._patient_part(source.patient) is None
+        if (part := self._part(source.study, source.study_uid)) is None:
+            return self._is_left_out(source.study_uid)
+        if source.series and source.series not in part.series:
             return True
         if self._match_level is Level.IMAGE:
-            return _uid(candidate, Level.IMAGE) not in part.sop_uids
-        # The instances decide, because another patient's row can have the same series UID.
-        series = _uid(candidate, Level.SERIES) if self._match_level is Level.SERIES else None
-        return part.sop_uids.isdisjoint(self._instances_of(study_uid, patient, series))
+            sop_uid = attributes.stripped_text(candidate, attributes.SOP_INSTANCE_UID)
+            if sop_uid not in part.series[source.series].sop_uids:
+                return True
+        return self._text is not None and not self._text.matches_part(
+            source.study, source.study_uid, part.series.values()
+        )
 
-    def _is_own_patient(self, study_uid: str, patient: int, candidate: Record) -> bool:
-        """Whether the reader's own instance in a study has all that a patient's record shows."""
-        if self._reader is None or self._match_level is not Level.PATIENT:
-            return False
-        if not (readable := self._reader.part(study_uid).sop_uids):
-            return False
-        if not (own := self._instances_of(study_uid, patient) & readable):
-            return False
-        return _personal(candidate).items() <= _personal(self._read_record(min(own))).items()
-
-    def _instances_of(self, study_uid: str, patient: int, series: str | None = None) -> set[str]:
-        return {uid for (uid,) in self._con.execute(INSTANCES_OF_ROW, (study_uid, patient, series))}
-
-    def _with_own_patient(self, part: ReadablePart, patient: int, record: Record) -> Record:
-        """A record with only the patient data that the reader's own instance has.
-
-        A file without a name joins the row of its study's patient, and must not reveal that person.
-        """
-        key = part.study_uid, patient
-        if key not in self._own_records:
-            self._own_records[key] = self._own_record(part, patient)
-        if (own := self._own_records[key]) is None:
-            return record
-        return {tag: value for tag, value in record.items() if tag not in PERSONAL} | _personal(own)
-
-    def _own_record(self, part: ReadablePart, patient: int) -> Record | None:
-        """The attributes of the reader's first instance in a row; None if it owns the whole row."""
-        uids = self._instances_of(part.study_uid, patient)
-        if (own := uids & part.sop_uids) == uids:
-            return None
-        return self._read_record(min(own)) if own else {}
-
-    def _row(self, number: int, study: tuple[int, str, int], candidate: Record) -> Row:
+    def _row(self, number: int, source: _Source, candidate: Record) -> Row:
         other = self._query.level is Level.PATIENT and self._match_level is not Level.PATIENT
         record = self._patient(number) if other else candidate
-        if (part := self._readable_part(study[1])) is not None:
-            record = self._with_own_patient(part, study[0], record) | _counts_of(part, record)
         kept = {tag: value for tag, value in record.items() if tag in self._tags}
-        snippet = None if self._text is None else self._text.snippet(number, study[1])
-        return Row(kept, self._study_states(*study), self._origin, snippet)
+        snippet = None if self._text is None else self._text.snippet(number, source.study_uid)
+        return Row(kept, self._study_states(source), self._origin, snippet)
 
     def _candidates(
-        self, after: Position | None = None, studies: list[int] | None = None
-    ) -> Iterator[tuple[Position, tuple[int, str, int], Record]]:
-        """Each candidate's position, the arguments of `_study_states`, and its record.
+        self,
+        displaced: Collection[int],
+        after: Position | None = None,
+        studies: list[int] | None = None,
+    ) -> Iterator[_Candidate]:
+        """Each candidate's position, its rows, and its record.
 
         With `after`, the candidates are ordered by position. Otherwise they come in the order in
         which they were stored, and their positions have an empty key. `studies` are the rows of
         the only studies to read.
         """
+        rows = self._rows_found(after, studies)
+        if moved := [each for each in displaced if studies is None or each in studies]:
+            own = self._rows_of(moved, has_key=after is not None)
+            skipped = {row[0] for row in own}
+            rows = heapq.merge(
+                (row for row in rows if row[0] not in skipped),
+                (row for row in own if after is None or self._position(row) > after),
+                key=self._position,
+            )
+        for row in rows:
+            if self._match_level is Level.PATIENT:
+                yield self._position(row), _Source(row[0]), self._patient(row[0])
+                continue
+            record, series = dict(self._study(row)), 0
+            if self._match_level is not Level.STUDY:
+                record.update(self._series(row))
+                series = row[9]
+            if self._match_level is Level.IMAGE:
+                record.update(unpack(row[13]))
+            yield self._position(row), _Source(row[2], row[0], row[1], row[3], series), record
+
+    def _position(self, row: tuple[Any, ...]) -> Position:
+        column = 0 if self._match_level is Level.PATIENT else NUMBER_COLUMNS[self._query.level]
+        return row[-1], row[column]
+
+    def _rows_of(self, studies: list[int], *, has_key: bool) -> list[tuple[Any, ...]]:
+        """All rows of some studies in the form of `_rows_found`, sorted by position."""
+        level, of_patients = self._match_level, self._query.level is Level.PATIENT
+        test = IN_STUDIES
+        if level is Level.PATIENT:
+            test = f"p.patient IN (SELECT patient FROM studies t WHERE {test})"  # noqa: S608
+        key = UNIQUE_COLUMNS[self._query.level] if has_key and not of_patients else "''"
+        select = f"SELECT {COLUMNS[level]}, {key} {FROM[level]} WHERE {test}"
+        rows = self._con.execute(select, (json.dumps(studies),)).fetchall()
+        if has_key and of_patients:
+            rows = [(*row[:-1], _patient_id(self._patient(self._position(row)[1]))) for row in rows]
+        return sorted(rows, key=self._position)
+
+    def _rows_found(
+        self, after: Position | None, studies: list[int] | None
+    ) -> Iterable[tuple[Any, ...]]:
+        """The `COLUMNS` and the position's key of each candidate that SQL selects."""
         level = self._match_level
         conditions = conditions_of(self._query, level)
         if studies is not None:  # the plus rules out other indexes
@@ -602,54 +649,48 @@ class Search:
         if conditions:
             sql += " WHERE " + " AND ".join(text for text, _ in conditions)
         sql += f" ORDER BY {order}"
-        values = [value for _, bound in conditions for value in bound]
-        for row in self._con.execute(sql, values):
-            if self._match_level is Level.PATIENT:
-                yield (row[-1], row[0]), (row[0], "", 0), self._patient(row[0])
-                continue
-            record = dict(self._study(row))
-            if self._match_level is not Level.STUDY:
-                record.update(self._series(row))
-            if self._match_level is Level.IMAGE:
-                record.update(unpack(row[13]))
-            column = {Level.PATIENT: 2, Level.STUDY: 0, Level.SERIES: 9, Level.IMAGE: 12}
-            number = row[column[self._query.level]]
-            yield (row[-1], number), (row[2], row[1], row[3]), record
+        return self._con.execute(sql, [value for _, bound in conditions for value in bound])
 
-    def _study(self, row: tuple[object, ...]) -> Record:
-        study, _, patient, _, packed, modalities, classes, series, instances = row[:9]
+    def _study(self, row: tuple[Any, ...]) -> Record:
+        study, study_uid, patient, _, packed, modalities, classes, series, instances = row[:9]
         last = self._last.get("study")
         if last is not None and last[0] == study:
             return last[1]
-        record = unpack(packed)  # type: ignore[arg-type]  # a BLOB
+        if part := self._part(study, study_uid):
+            record = dict(part.record)
+        else:
+            record = unpack(packed)
+            record[MODALITIES] = _values(modalities)
+            record[SOP_CLASSES] = _values(classes)
+            record[STUDY_SERIES] = (str(series),)
+            record[STUDY_INSTANCES] = (str(instances),)
         if self._match_level is not Level.STUDY:
             record.pop(attributes.TIMEZONE_OFFSET, None)  # each level has its own
-        record[MODALITIES] = _values(modalities)
-        record[SOP_CLASSES] = _values(classes)
-        record[STUDY_SERIES] = (str(series),)
-        record[STUDY_INSTANCES] = (str(instances),)
         if self._counts_patients:
             record.update(self._patient_counts(patient))
         self._add_issuer(record, Level.STUDY, study)
-        self._last["study"] = (study, record)  # type: ignore[assignment]  # an INTEGER
+        self._last["study"] = (study, record)
         return record
 
-    def _series(self, row: tuple[object, ...]) -> Record:
+    def _series(self, row: tuple[Any, ...]) -> Record:
         series, packed, instances = row[9:12]
         last = self._last.get("series")
         if last is not None and last[0] == series:
             return last[1]
-        record = unpack(packed)  # type: ignore[arg-type]  # a BLOB
+        if part := self._series_part(row):
+            record = dict(part.record)
+        else:
+            record = unpack(packed) | {SERIES_INSTANCES: (str(instances),)}
         if self._match_level is Level.IMAGE:
             record.pop(attributes.TIMEZONE_OFFSET, None)
-        record[SERIES_INSTANCES] = (str(instances),)
-        self._last["series"] = (series, record)  # type: ignore[assignment]  # an INTEGER
+        self._last["series"] = (series, record)
         return record
 
     def _patient(self, patient: int) -> Record:
         """A patient's record, which is that of its first instance."""
         (row,) = self._con.execute("SELECT record FROM patients WHERE patient = ?", (patient,))
-        record = unpack(row[0])
+        part = self._patient_part(patient)
+        record = unpack(row[0]) if part is None else patient_attributes(part.record)
         if self._counts_patients:
             record.update(self._patient_counts(patient))
         self._add_issuer(record, Level.PATIENT, patient)
@@ -693,7 +734,7 @@ class Search:
         return issuers.first_owners(others, own=not others)
 
     def _patient_counts(self, patient: object) -> Record:
-        if any(map(self._is_left_out, self._studies_of(patient))):
+        if any(map(self._is_left_out, self._studies_of(patient).values())):
             return {}
         (row,) = self._con.execute(
             "SELECT count(*), sum(series_count), sum(instance_count) FROM studies"
@@ -702,14 +743,14 @@ class Search:
         )
         return {tag: (str(n),) for tag, n in zip(PATIENT_COUNTS, row, strict=True)}
 
-    def _study_states(self, patient: int, study_uid: str, changed: int) -> tuple[StudyState, ...]:
-        if (part := self._readable_part(study_uid)) is not None:
-            return (StudyState(study_uid, study_root(part.entries), len(part.entries)),)
+    def _study_states(self, source: _Source) -> tuple[StudyState, ...]:
         if self._query.level is not Level.PATIENT:
-            return (self._states.get(self._con, study_uid, changed),)
+            if part := self._part(source.study, source.study_uid):
+                return (part.state,)
+            return (self._states.get(self._con, source.study_uid, source.changed),)
         rows = self._con.execute(
             "SELECT study_uid, changed FROM studies WHERE patient = ? ORDER BY study LIMIT ?",
-            (patient, MAX_VALUES_PER_KEY),
+            (source.patient, MAX_VALUES_PER_KEY),
         ).fetchall()
         return tuple(self._states.get(self._con, *r) for r in rows if not self._is_left_out(r[0]))
 
@@ -720,23 +761,8 @@ def was_received_first(con: sqlite3.Connection, study_uid: str, node: NodeId) ->
     return con.execute(FIRST_IS_OWN, (*first.fetchone(), node)).fetchone() is not None
 
 
-def _personal(record: Record) -> Record:
-    return {tag: value for tag, value in record.items() if tag in PERSONAL and value}
-
-
-def _uid(record: Record, level: Level) -> str:
-    return attributes.stripped_text(record, attributes.UNIQUE_KEYS[level])
-
-
-def _counts_of(part: ReadablePart, record: Record) -> Record:
-    """The attributes that sum up a record's study and series, for a part of the study."""
-    return {
-        MODALITIES: tuple(sorted({each.modality for each in part.entries} - {""})),
-        SOP_CLASSES: tuple(sorted({each.sop_class for each in part.entries})),
-        STUDY_SERIES: (str(len(part.series)),),
-        STUDY_INSTANCES: (str(len(part.entries)),),
-        SERIES_INSTANCES: (str(part.series[_uid(record, Level.SERIES)]),),
-    }
+def _patient_id(record: Record) -> str:
+    return attributes.first_text(record, attributes.PATIENT_ID)
 
 
 def _values(column: object) -> Value:

@@ -1,12 +1,25 @@
 """The table `sort_keys`, with which any page of a sorted list is read as fast as the first."""
 
+import heapq
 import sqlite3
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from meshpacs.archive.index.instance_header import unpack
 from meshpacs.dataset.attributes import Record
-from meshpacs.query.order import AGE, COLUMNS, DESCRIPTION, REFERRER, backwards, sort_key
+from meshpacs.query.order import (
+    AGE,
+    COLUMNS,
+    DESCRIPTION,
+    REFERRER,
+    backwards,
+    comes_after,
+    position_of,
+    sort_key,
+)
 from meshpacs.query.query import Order
+
+SortedStudy = tuple[str, str, int]
+"""A study's sort key, UID and row."""
 
 _DIRECTIONS = {True: ("DESC", "<"), False: ("ASC", ">")}
 """For a descending and an ascending order: its SQL, and the comparison of later values."""
@@ -48,7 +61,7 @@ def sorted_studies(
     conditions: Sequence[tuple[str, tuple[object, ...]]],
     *,
     selective: bool,
-) -> Iterator[tuple[str, str, int]]:
+) -> Iterator[SortedStudy]:
     """Sort key, UID and row of each study after `order.after` that fulfils the conditions.
 
     The conditions refer to the tables `t` (studies) and `k` (sort keys). If they are `selective`,
@@ -72,3 +85,20 @@ def sorted_studies(
         f" ORDER BY {key} {keys}, t.study_uid {uids}",
         [value for _, bound in conditions for value in bound],
     )
+
+
+def with_records(
+    found: Iterable[SortedStudy], order: Order, records: Mapping[int, Record]
+) -> Iterator[SortedStudy]:
+    """Merge `sorted_studies` with some rows that are sorted by other records than their own."""
+    others = (
+        (backwards(key) if order.column == AGE else key, uid, study)
+        for key, uid, study in found
+        if study not in records
+    )
+    moved = [
+        (*position, study)
+        for study, record in records.items()
+        if comes_after(position := position_of(record, order), order.after, order)
+    ]
+    return heapq.merge(others, sorted(moved, reverse=order.descending), reverse=order.descending)

@@ -2,16 +2,18 @@
 
 A series has one row, and only an instance that differs from that has a row of its own. So most
 instances cost no write, and the choice can be made again after a removal without reading a file.
+The rows also have the patient and series attributes, to describe one owner's part of a study.
 
 A series that an earlier release has indexed is *assumed* to have its study's values, until
 `SplitStudies.split_next` has read its files.
 """
 
 import sqlite3
+from collections.abc import Collection, Iterable
 from typing import NamedTuple
 
-from meshpacs.archive.index.instance_header import Header, pack, unpack
-from meshpacs.dataset.attributes import Record
+from meshpacs.archive.index.instance_header import TAGS, Header, pack, unpack
+from meshpacs.dataset.attributes import Level, Record
 from meshpacs.query.study_attributes import first_values, precedence, source_of, study_attributes
 
 WHOLE_SERIES = ""
@@ -25,34 +27,71 @@ OF_SERIES = (
 )
 """SQL: joins the table `series` with the values `v` that were read from a file of each series."""
 
+COLUMNS = "v.precedence, v.record, v.patient, v.series_record"
+"""SQL: the fields of `StudyValues`."""
+
 _OWN_ROWS = "(SELECT count(*) FROM study_values WHERE series = s.series AND sop_uid > '')"
 
 
 class StudyValues(NamedTuple):
-    """The packed study attributes of an instance, and its sort key as their source."""
+    """The packed attributes of an instance above the image level."""
 
     precedence: str
+    """The instance's sort key as a source of study attributes."""
     record: bytes
+    """The study attributes."""
+    patient: bytes
+    series_record: bytes | None = None
+    """The series attributes; None if they are those in the row of the series."""
 
 
-def values_of(header: Header) -> StudyValues:
-    return _values(header.sop_class, header.modality, header.record)
+class InstanceValues(NamedTuple):
+    """An instance with its packed attributes. If these are unknown, its study's row stands in."""
+
+    sop_uid: str
+    series: int
+    series_uid: str
+    precedence: str
+    study: bytes
+    patient: bytes
+    series_record: bytes
+
+
+def add_missing_columns(con: sqlite3.Connection) -> None:
+    """Extend a table that was made with the study attributes alone."""
+    present = {row[1] for row in con.execute("PRAGMA table_info(study_values)")}
+    for column in ("patient", "series_record"):
+        if column not in present:
+            con.execute(f"ALTER TABLE study_values ADD COLUMN {column} BLOB")
+
+
+def values_of(header: Header, series_record: bytes | None) -> StudyValues:
+    """The values of an instance in a series with this record; None if it begins the series."""
+    values = _values(header.sop_class, header.modality, header.record)
+    if series_record is None or (own := pack(header.part(Level.SERIES))) == series_record:
+        return values
+    return values._replace(series_record=own)
 
 
 def _values(sop_class: str, modality: str, record: Record) -> StudyValues:
-    source = source_of(sop_class, modality)
-    return StudyValues(precedence(source, record), pack(study_attributes(record)))
+    key = precedence(source_of(sop_class, modality), record)
+    return StudyValues(key, pack(study_attributes(record)), pack(patient_attributes(record)))
+
+
+def patient_attributes(record: Record) -> Record:
+    return {tag: record[tag] for tag in sorted(record.keys() & TAGS[Level.PATIENT])}
 
 
 def write_values(con: sqlite3.Connection, series: int, sop_uid: str, values: StudyValues) -> None:
     """Store the values of one instance, or of the `WHOLE_SERIES`."""
-    con.execute("REPLACE INTO study_values VALUES (?, ?, ?, ?, 0)", (series, sop_uid, *values))
+    insert = "REPLACE INTO study_values VALUES (?, ?, ?, ?, 0, ?, ?)"
+    con.execute(insert, (series, sop_uid, *values))
 
 
 def has_values(con: sqlite3.Connection, series: int, values: StudyValues) -> bool:
-    """Whether some instance of a series has these values."""
+    """Whether some instance of a series has these study attributes."""
     query = "SELECT 1 FROM study_values WHERE series = ? AND precedence = ? AND record = ? LIMIT 1"
-    return con.execute(query, (series, *values)).fetchone() is not None
+    return con.execute(query, (series, values.precedence, values.record)).fetchone() is not None
 
 
 def assume_missing_values(con: sqlite3.Connection, study: int) -> None:
@@ -69,7 +108,7 @@ def assume_missing_values(con: sqlite3.Connection, study: int) -> None:
     for series, sop_class, modality, *records in rows:
         record = {tag: value for each in records for tag, value in unpack(each).items()}
         values = _values(sop_class, modality, record)
-        con.execute("INSERT INTO study_values VALUES (?, '', ?, ?, 1)", (series, *values))
+        con.execute("INSERT INTO study_values VALUES (?, '', ?, ?, 1, ?, ?)", (series, *values))
 
 
 def remove_assumed_values(con: sqlite3.Connection, series: int, sop_uid: str) -> bool:
@@ -92,7 +131,8 @@ def copy_values(con: sqlite3.Connection, *, source: int, target: int) -> None:
     for study in (source, target):
         assume_missing_values(con, study)
     con.execute(
-        "REPLACE INTO study_values SELECT t.series, i.sop_uid, precedence, v.record, is_assumed"
+        "REPLACE INTO study_values SELECT t.series, i.sop_uid, precedence, v.record, is_assumed,"
+        " v.patient, coalesce(v.series_record, s.record)"
         " FROM series s JOIN series t USING (series_uid) JOIN instances i ON i.series = s.series"
         " JOIN study_values v ON v.series = s.series AND v.sop_uid IN ('', i.sop_uid)"
         " WHERE s.study = ? AND t.study = ? ORDER BY v.sop_uid",
@@ -108,3 +148,37 @@ def chosen_values(con: sqlite3.Connection, study: int) -> Record:
         (study, MOST_SOURCES),
     )
     return first_values(unpack(packed) for (packed,) in rows)
+
+
+def instance_values(con: sqlite3.Connection, study: int) -> list[InstanceValues]:
+    """The instances in one row of the table of studies, in the order in which they were stored."""
+    rows = con.execute(
+        "SELECT i.sop_uid, s.series, series_uid, coalesce(precedence, ''),"
+        " coalesce(v.record, t.record), coalesce(v.patient, t.record),"
+        " coalesce(v.series_record, s.record)"
+        " FROM studies t CROSS JOIN series s USING (study) CROSS JOIN instances i USING (series)"
+        " LEFT JOIN study_values v ON v.series = s.series AND v.sop_uid = (SELECT max(sop_uid)"
+        "  FROM study_values WHERE series = s.series AND sop_uid IN ('', i.sop_uid))"
+        " WHERE study = ? ORDER BY instance",
+        (study,),
+    )
+    return [*map(InstanceValues._make, rows)]
+
+
+def first_patient(patients: Iterable[bytes]) -> Record:
+    """Each patient attribute from the first packed record that has a value for it."""
+    chosen: Record = {}
+    for packed in dict.fromkeys(patients):
+        for tag, value in patient_attributes(unpack(packed)).items():
+            chosen[tag] = chosen.get(tag) or value
+    return chosen
+
+
+def patients_of(con: sqlite3.Connection, study_uid: str, sop_uids: Collection[str]) -> list[Record]:
+    """The patients of a study as these instances alone describe them."""
+    rows = con.execute("SELECT study FROM studies WHERE study_uid = ?", (study_uid,)).fetchall()
+    return [
+        first_patient(each.patient for each in chosen)
+        for (study,) in rows
+        if (chosen := [each for each in instance_values(con, study) if each.sop_uid in sop_uids])
+    ]

@@ -307,8 +307,8 @@ def add_to_series(tx: IndexTransaction, header: Header) -> int:
          _add_value(row.sop_classes, header.sop_class), header.study_uid),
     )  # fmt: skip
     assert series is not None
-    values = study_values.values_of(header)
-    if values != (row.series_precedence, row.series_values):
+    values = study_values.values_of(header, row.series_record)
+    if values != row.series_values:
         may_change = (
             found is not None
             and values.record != pack(study_attributes(unpack(row.record)))
@@ -329,8 +329,7 @@ def choose_study_attributes(tx: IndexTransaction, study_uid: str) -> None:
         study_values.assume_missing_values(con, study)
         study_values.remove_unused_values(con, study)
         before = unpack(packed)
-        patient = {tag: value for tag, value in before.items() if tag in PATIENT_TAGS}
-        record = patient | study_values.chosen_values(con, study)
+        record = study_values.patient_attributes(before) | study_values.chosen_values(con, study)
         if record != before:
             con.execute(
                 "UPDATE studies SET study_date = ?, accession = ?, record = ? WHERE study = ?",
@@ -350,8 +349,9 @@ class _StudyRow(NamedTuple):
     modalities: str = ""
     sop_classes: str = ""
     series: int | None = None
-    series_precedence: str | None = None
-    series_values: bytes | None = None
+    series_record: bytes | None = None
+    series_values: tuple[object, ...] = ()
+    """The `StudyValues` of the series."""
 
 
 def _find_study(tx: IndexTransaction, header: Header) -> _StudyRow | None:
@@ -374,6 +374,7 @@ def _find_study(tx: IndexTransaction, header: Header) -> _StudyRow | None:
     lacking = (header.record.keys() & PATIENT_TAGS) - _present(found.record)
     if any(map(header.record.get, lacking)):
         added = {tag: header.record[tag] for tag in sorted(lacking)}
+        study_values.assume_missing_values(tx.con, found.study)
         complete_study(tx, found.study, header.study_uid, found.record, added)
     return found
 
@@ -387,8 +388,8 @@ def _without_added_issuer(con: sqlite3.Connection, header: Header) -> Header:
 
 
 _STUDY = (
-    "SELECT t.study, t.record, modalities, sop_classes, series.series, v.precedence, v.record"  # noqa: S608
-    " FROM studies t JOIN patients USING (patient)"
+    "SELECT t.study, t.record, modalities, sop_classes, series.series, series.record,"  # noqa: S608
+    f" {study_values.COLUMNS} FROM studies t JOIN patients USING (patient)"
     f" LEFT JOIN series ON series.study = t.study AND series_uid = ?1 {study_values.OF_SERIES}"
     " WHERE study_uid = ?2"
 )
@@ -411,7 +412,8 @@ def _present(packed: bytes) -> frozenset[int]:
 
 def _row_of_person(found: list[tuple[object, ...]], instance: Record) -> _StudyRow | None:
     """The row that an instance joins. That of the same person comes before a doubtful one."""
-    rows = [e for e in map(_StudyRow._make, found) if not is_another_persons(e.record, instance)]
+    studies = (_StudyRow._make((*each[:6], each[6:])) for each in found)
+    rows = [e for e in studies if not is_another_persons(e.record, instance)]
     if len(rows) > 1:
         rows.sort(
             key=lambda row: not compare_records(unpack(row.record), instance, Ids.LINKED).is_same
@@ -441,7 +443,27 @@ def complete_study(
     tx: IndexTransaction, study: int, study_uid: str, packed: bytes, found: Record
 ) -> None:
     """Add attributes that a study's record has lacked so far, such as Patient ID or issuer."""
-    record = _completed(packed, found)
+    _replace_record(tx, study, study_uid, _completed(packed, found))
+
+
+def forget_removed_patient(tx: IndexTransaction, study_uid: str) -> None:
+    """Remove the patient attributes that a study with several origins had from removed instances.
+
+    Otherwise one owner's nameless file would go on showing the patient whom the other has erased.
+    """
+    select = (
+        "SELECT study, record FROM studies JOIN joint_studies USING (study) WHERE study_uid = ?"
+    )
+    for study, packed in tx.con.execute(select, (study_uid,)).fetchall():
+        instances = study_values.instance_values(tx.con, study)
+        left, before = study_values.first_patient(e.patient for e in instances), unpack(packed)
+        record = before | {tag: left.get(tag, ()) for tag in _present(packed) & PATIENT_TAGS}
+        if record != before:
+            with suppress(sqlite3.IntegrityError):  # another row of the study has that patient
+                _replace_record(tx, study, study_uid, record)
+
+
+def _replace_record(tx: IndexTransaction, study: int, study_uid: str, record: Record) -> None:
     (before,) = tx.con.execute("SELECT patient FROM studies WHERE study = ?", (study,)).fetchone()
     patient = _find_patient(tx, record, study_uid)
     tx.con.execute(

@@ -16,12 +16,14 @@ import time
 import unicodedata
 import zlib
 from collections.abc import Collection, Iterable, Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager, nullcontext, suppress
+from functools import partial
 from hashlib import sha256
 from itertools import groupby, islice
 from operator import itemgetter
 
 from meshpacs.archive.context import Storage
+from meshpacs.archive.index.readable_parts import SeriesPart
 from meshpacs.archive.metadata import Metadata
 from meshpacs.archive.text.documents import Document, make_document, pack_document, unpack_document
 from meshpacs.archive.text.matches import OF_STUDY, SERIES_BITS, Matches, TextMatch
@@ -30,7 +32,7 @@ from meshpacs.common.disk import FULL_FLUSH, disk_fault, disk_faults, open_priva
 from meshpacs.common.errors import MeshError, Unavailable
 from meshpacs.dataset.words import split_words
 from meshpacs.query.query import TextIndexOff
-from meshpacs.query.text import parse_text
+from meshpacs.query.text import TextQuery, parse_text
 
 FILE = "text.sqlite"
 
@@ -129,7 +131,31 @@ class TextIndex:
         """
         query = parse_text(text)
         with self._open() as (con, outdated):
-            yield Matches(con, query, outdated, self._faults, without, unless_named)
+            match_part = partial(self._match_part, query)
+            yield Matches(con, query, outdated, self._faults, match_part, without, unless_named)
+
+    def _match_part(
+        self, query: TextQuery, study: int, study_uid: str, series: Iterable[SeriesPart]
+    ) -> TextMatch | None:
+        """Evaluate a query in an index, in memory, that has only a part of one study."""
+        with self._open() as (con, outdated):
+            select = (
+                "SELECT series_uid, instances, packed FROM series JOIN documents USING (document)"
+            )
+            rows = () if study in outdated else con.execute(f"{select} WHERE {OF_STUDY}", (study,))
+            stored = {(uid, count): unpack_document(packed) for uid, count, packed in rows}
+        with closing(sqlite3.connect(":memory:")) as con:
+            con.executescript(SCHEMA)
+            con.execute("INSERT INTO studies VALUES (0, ?, 0, 0, x'')", (study_uid,))
+            for number, each in enumerate(series):
+                document = stored.get((each.uid, len(each.sop_uids))) if each.is_whole else None
+                if document is None:
+                    read = self._metadata.of_series(study_uid, each.uid, keep=False)
+                    texts = (text for uid, text in read.instances() if uid in each.sop_uids)
+                    document = make_document(texts, self._storage.codec)
+                add_document(con, number, each.uid, len(each.sop_uids), document)
+            matches = Matches(con, query, (), nullcontext)
+            return matches.match(0) if matches.studies else None
 
     def search(self, text: str, withheld: Collection[str] = ()) -> list[TextMatch]:
         """One match for each study, in the order in which they were stored."""

@@ -14,6 +14,7 @@ from sqlite3 import Connection
 
 import msgspec
 
+from meshpacs.archive.index.readable_parts import SeriesPart
 from meshpacs.archive.text.documents import unpack_document
 from meshpacs.archive.text.tokens import NAME, phrases_of, ranges_of, snippets_of
 from meshpacs.common.structs import Component, Frozen
@@ -64,6 +65,8 @@ class Matches(Component):
     _query: TextQuery
     _outdated: Collection[int]
     _faults: Callable[[], AbstractContextManager[None]]
+    _match_part: Callable[[int, str, Iterable[SeriesPart]], TextMatch | None] | None = None
+    """Evaluates the query for only some instances of a study."""
     _without: Collection[str] = ()
     _unless_named: Collection[str] = ()
 
@@ -77,6 +80,18 @@ class Matches(Component):
         found = _evaluate(self._query, self._find, partial(self._numbers, "study FROM studies"))
         self.studies = {*found}.difference(self._outdated)
         """The matching studies, by their rows in the archive's index."""
+        self._parts: dict[int, TextMatch | None] = {}
+
+    @property
+    def has_negation(self) -> bool:
+        """Whether a part of a study can match although the whole study does not."""
+        return len(self._shown) < len([*terms_of(self._query)])
+
+    def matches_part(self, study: int, study_uid: str, series: Iterable[SeriesPart]) -> bool:
+        """Whether a part of a study matches by itself. The study's `snippet` is then the part's."""
+        if self._match_part is not None and study not in self._parts:
+            self._parts[study] = self._match_part(study, study_uid, series)
+        return self._parts.get(study) is not None
 
     def _numbers(self, source: str, *values: object) -> list[int]:
         # One text is read five times as fast as a row for each number.
@@ -137,7 +152,7 @@ class Matches(Component):
         Returns None if the row belongs to another study by now.
         """
         with self._faults():
-            found = self.match(study)
+            found = self._parts.get(study) or self.match(study)
         return found.place if found.study_uid == study_uid else None
 
     def match(self, study: int) -> TextMatch:

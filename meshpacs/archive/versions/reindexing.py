@@ -14,9 +14,9 @@ from meshpacs.archive.index.instance_header import Header, header_of, pack, scan
 from meshpacs.archive.index.stored_corrections import corrected_header
 from meshpacs.archive.index.writer import add_to_series, complete_study, remove_unused_patient
 from meshpacs.common.disk import BucketUnavailable
-from meshpacs.common.errors import MeshError, Refused
+from meshpacs.common.errors import Refused
 from meshpacs.common.ids import Digest
-from meshpacs.dataset.attributes import SINCE_0_3, TIMEZONE_OFFSET, Level, Record
+from meshpacs.dataset.attributes import SINCE_0_3, TIMEZONE_OFFSET, Level
 from meshpacs.dataset.byte_stream import file_reader
 
 T = TypeVar("T")
@@ -120,35 +120,6 @@ def read_header(
             return scan(read, size, syntax, storage.codec, sop_class=sop_class, sop_uid=sop_uid)
     except (OSError, Refused):
         return None
-
-
-def read_record(storage: Storage, con: sqlite3.Connection, sop_uid: str) -> Record:
-    """The corrected attributes in a visible instance's file; empty if it cannot be read."""
-    sop_class, root, syntax, size, offset, fetched = con.execute(
-        "SELECT sop_class, root, transfer_syntax, size_bytes, offset, fetched"
-        " FROM instances JOIN contents USING (content) WHERE sop_uid = ?",
-        (sop_uid,),
-    ).fetchone()
-    name = BlobName(Digest(root), syntax, fetched=bool(fetched))
-    try:
-        header = read_header(storage, name, offset, size, sop_class, sop_uid)
-    except MeshError:  # as while S3 is down
-        return {}
-    return {} if header is None else corrected_header(con, header).record
-
-
-def read_series_records(
-    storage: Storage, study_uid: str, sop_uids: Collection[str]
-) -> list[Record]:
-    """Run `read_record` for one of these instances in each series of each of a study's patients."""
-    with storage.index.reading() as con:
-        rows = con.execute(
-            "SELECT series, sop_uid FROM studies JOIN series USING (study)"
-            " JOIN instances USING (series) WHERE study_uid = ?",
-            (study_uid,),
-        )
-        chosen = {series: sop_uid for series, sop_uid in rows if sop_uid in sop_uids}
-        return [read_record(storage, con, sop_uid) for sop_uid in chosen.values()]
 
 
 def _indexed_header(records: Iterable[bytes]) -> Header:

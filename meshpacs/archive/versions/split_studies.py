@@ -158,19 +158,19 @@ def _record_study_values(tx: IndexTransaction, headers: dict[Digest, Header]) ->
     con, changed = tx.con, set()
     for root, header in headers.items():
         row = con.execute(
-            "SELECT series.series, v.precedence, v.record FROM instances i"  # noqa: S608
+            f"SELECT series.series, series.record, {study_values.COLUMNS} FROM instances i"  # noqa: S608
             f" JOIN contents USING (content) JOIN series USING (series) {study_values.OF_SERIES}"
             " WHERE i.sop_uid = ? AND root = ?",
             (header.sop_uid, root),
         ).fetchone()
         if row is None:  # it was removed or replaced meanwhile
             continue
-        series, precedence, record = row
-        values = study_values.values_of(corrected_header(con, header))
+        series, series_record, *known = row
+        values = study_values.values_of(corrected_header(con, header), series_record)
         if study_values.remove_assumed_values(con, series, header.sop_uid):
             changed.add(header.study_uid)
-        if values != (precedence, record):
-            scope = study_values.WHOLE_SERIES if record is None else header.sop_uid
+        if values != tuple(known):
+            scope = header.sop_uid if any(known) else study_values.WHOLE_SERIES
             study_values.write_values(con, series, scope, values)
             changed.add(header.study_uid)
     for study_uid in sorted(changed):

@@ -48,7 +48,7 @@ READ = frozenset(
 )
 """The attributes that are kept of each instance while its study is written."""
 
-NOT_FETCHED = "No clinic that answers has it. Export again when more clinics are running."
+NOT_FETCHED = "No clinic that answers offers it. Its owner may be off, or may withhold it."
 
 WriteIndex = Callable[[Sequence[ExportedStudy]], str]
 

@@ -18,6 +18,7 @@ from meshpacs.mesh.fetching.fetch import Fetch
 from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.mesh.pending_query import PendingQuery
 from meshpacs.node.outgoing.local_studies import LocalStudies, LocalStudy
+from meshpacs.node.readers.access import ReadAccess
 from meshpacs.node.search.finder import Finder
 from meshpacs.query.query import CompletenessReport, MemberAnswer, Status
 
@@ -126,6 +127,7 @@ class _Check:
 class HolderChecks(Component):
     _finder: Finder
     _local_studies: LocalStudies
+    _access: ReadAccess
     _nursery: Callable[[], trio.Nursery]
     """Returns the nursery of the node, in which the checks run."""
 
@@ -154,7 +156,22 @@ class HolderChecks(Component):
             before, local = local, await self._local_studies.get(selection.study_uid)
             # After a loss or a deletion, the holders that were equal have more.
             if local.root == before.root or set(before.stored) <= set(local.stored):
-                return result, local
+                return result, await self._without_withheld(local, selection, result)
+
+    async def _without_withheld(
+        self, local: LocalStudy, selection: Selection, result: CheckResult
+    ) -> LocalStudy:
+        """Stop expecting the instances whose owners have answered, and do not show them.
+
+        Manifests are exempt from the owners' lists, so they also have what this clinic cannot get.
+        """
+        lacking = selection.of(local.lacking)
+        if not lacking or result.differing or result.report is None:
+            return local
+        find = self._access.withholders
+        owners = await self._context.executor.read(find, selection.study_uid, lacking)
+        answered = {each.node for each in result.report.members if each.status is Status.ANSWERED}
+        return replace(local, lacking=()) if owners and owners <= answered else local
 
     async def _check_once(
         self, local: LocalStudy, selection: Selection, *, can_warn: bool

@@ -12,22 +12,21 @@ from math import inf
 
 import trio
 
-from meshpacs.archive.index.reader_filter import IndexedPatient, ReaderFilter
+from meshpacs.archive.index.reader_filter import ReaderFilter
 from meshpacs.common.acting_user import ActingUser
 from meshpacs.common.ids import Digest, NodeId
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.structs import Component
-from meshpacs.dataset.attributes import PATIENT_NAME, Record, stripped_text
-from meshpacs.dataset.person_names import fold_name
+from meshpacs.dataset.attributes import Record
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import NAMED, Event
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.ownership.ownership import Ownership
-from meshpacs.node.patients.person import BIRTH_DATE
 from meshpacs.node.readers.grants import Grants, Reason, Subject
 from meshpacs.node.readers.lists import Limits, ReaderLists
 from meshpacs.query.delivery import is_uid
 from meshpacs.query.query import NamedPatient
+from meshpacs.query.same_person import Ids, compare_records
 
 AUDIT_S = 10.0
 """Seconds that the search for the studies of new grants may take."""
@@ -87,7 +86,7 @@ class ReadAccess(Component):
         if not (patients := archive.indexed_patients([study_uid])):
             return not also_absent or reader in (owners or {self.node})
         if not origins.isdisjoint(limits.open_origins) and self._reads_shared(
-            reader, limits, patients
+            reader, limits, study_uid
         ):
             return True
         is_blocked = owners.intersection(limits.blocked_by) if owners else limits.blocked_by
@@ -96,7 +95,11 @@ class ReadAccess(Component):
         senders = {each.sender for each in self.grants.of_questions(reader, study_uid)}
         if senders and owners and self.limiting_owners(reader, study_uid) <= senders:
             return True
-        return all(self.grants.cover(reader, each) for each in patients)
+        if not all(self.grants.cover(reader, each) for each in patients):
+            return False
+        # The name in a study's row may be from the reader's own file.
+        others = self._other_patients(reader, study_uid) if reader in owners else ()
+        return all(self.grants.cover(reader, patients[0].described_by(each)) for each in others)
 
     def limiting_owners(self, reader: NodeId, study_uid: str) -> set[NodeId]:
         """The owners of a study that do not let a clinic browse. For worker threads."""
@@ -105,18 +108,16 @@ class ReadAccess(Component):
         origins = self._context.archive.origins_of(study_uid, self.node)
         return {*map(self._ownership.owner_of, origins - limits.open_origins)}
 
-    def _reads_shared(
-        self, reader: NodeId, limits: Limits, patients: Sequence[IndexedPatient]
-    ) -> bool:
+    def _reads_shared(self, reader: NodeId, limits: Limits, uid: str) -> bool:
         """Whether a clinic reads a whole study without a grant, although an owner limits it.
 
         Anybody becomes an owner by attaching a file, or by storing one with a known UID, so
         owning a part gives only `own_part`. There are two exceptions, so that nobody can lock a
         clinic out of its own examination. It reads the attachments of others. And its users read
-        a study that it has received first, unless an owner of other images has blocked it, or
-        those images are another patient's.
+        a study that it has received first, unless an owner of other images has blocked it. Both
+        apply only if the others' instances are of the same patient.
         """
-        archive, uid = self._context.archive, patients[0].study_uid
+        archive = self._context.archive
         origins = self._ownership.origins(uid)
         if origins and origins.keys() <= limits.open_origins:  # the others have erased their part
             return True
@@ -131,26 +132,41 @@ class ReadAccess(Component):
             for origin in origins.keys() - limits.open_origins
             if _has_examination({*origins[origin]}.difference(own))
         } - {reader}
-        if reader == self.node and archive.was_received_first(uid, self.node):
-            others = {entry for owner in examining for entry in parts.get(owner, ())}
-            return examining.isdisjoint(limits.blocked_by) and self._are_of_known_patients(
-                uid, others.difference(own), set(own)
-            )
-        return not examining and len({(e.birth_day, fold_name(e.name)) for e in patients}) == 1
+        if examining and not (reader == self.node and archive.was_received_first(uid, self.node)):
+            return False
+        return examining.isdisjoint(limits.blocked_by) and not self._other_patients(reader, uid)
 
-    def _are_of_known_patients(
-        self, study_uid: str, others: Collection[InstanceEntry], own: Collection[InstanceEntry]
-    ) -> bool:
-        """Whether the `others` in a study have only patients that the `own` instances have, too.
+    def _other_patients(self, reader: NodeId, study_uid: str) -> list[Record]:
+        """The patients in the parts of owners that limit a clinic, unless its own part has them.
 
-        The index cannot tell, because a file without a name joins another file's patient there.
+        For images, name and birth date must both agree, as for a grant. An attachment copies its
+        study's patient, who may lack either.
         """
-        archive = self._context.archive
-        theirs = archive.series_records(study_uid, {each.sop_uid for each in others})
-        ours = archive.series_records(study_uid, {each.sop_uid for each in own}) if theirs else []
-        return all(
-            record and any(_adds_no_identity(record, known) for known in ours) for record in theirs
-        )
+
+        def patients_of(entries: Iterable[InstanceEntry]) -> list[Record]:
+            return self._context.archive.patients_of(study_uid, {e.sop_uid for e in entries})
+
+        parts, own = self._ownership.parts(study_uid), self.own_part(reader, study_uid)
+        known, found = patients_of(own), []
+        for owner in self.limiting_owners(reader, study_uid):
+            others = {*parts.get(owner, ())}.difference(own)
+            has_images = _has_examination(others)
+            for patient in patients_of(others):
+                reasons = (compare_records(patient, each, Ids.LINKED) for each in known)
+                if not any(e.is_identified if has_images else e.is_consistent for e in reasons):
+                    found.append(patient)
+        return found
+
+    def withholders(self, study_uid: str, lacking: Iterable[InstanceEntry]) -> set[NodeId]:
+        """The owners that may be withholding the `lacking` instances of this clinic's study.
+
+        Empty unless all of these belong only to owners that limit this clinic. For worker threads.
+        """
+        if not (limiting := self.limiting_owners(self.node, study_uid)):
+            return set()
+        parts, wanted = self._ownership.parts(study_uid), set(lacking)
+        owners = {owner for owner, entries in parts.items() if not wanted.isdisjoint(entries)}
+        return owners if self.node in parts and owners <= limiting else set()
 
     def own_part(self, reader: NodeId, study_uid: str) -> tuple[InstanceEntry, ...]:
         """The instances here that a clinic owns, and so may always read. For worker threads."""
@@ -245,13 +261,6 @@ class ReadAccess(Component):
             for uid in sorted(await self._context.executor.read(opened, new) if new else ()):
                 self._audit.note(event, uid, clinic=clinic, user=acting, detail=detail)
         return new is not None
-
-
-def _adds_no_identity(record: Record, known: Record) -> bool:
-    """Whether a record's name and birth date are each empty, or those of a known record."""
-    name, known_name = (fold_name(stripped_text(each, PATIENT_NAME)) for each in (record, known))
-    born, known_born = (stripped_text(each, BIRTH_DATE) for each in (record, known))
-    return name in ("", known_name) and born in ("", known_born)
 
 
 def _has_examination(entries: Iterable[InstanceEntry]) -> bool:

@@ -22,6 +22,7 @@ from meshpacs.mesh.fetching.metadata_client import request_metadata
 from meshpacs.mesh.protocol.messages import Chunk, WantChunks
 from meshpacs.node.audit.messages import NAMED
 from meshpacs.node.corrections.patient_corrections import typed_values
+from meshpacs.node.ownership.holder_manifests import ask_manifests
 from meshpacs.node.patients.timeline import find_timeline
 from meshpacs.node.replication.checks import older_holders
 from meshpacs.node.search.all_studies import _query as upkeep_query
@@ -174,7 +175,7 @@ async def test_a_file_with_a_known_uid_does_not_open_the_rest_of_the_study(three
         for level in (Level.PATIENT, Level.STUDY, Level.SERIES, Level.IMAGE):
             found = str((await search(node, level=level)).matches)
             assert "Muster" not in found
-            assert "Any^Body" in found or level is Level.PATIENT
+            assert "Any^Body" in found
     with pytest.raises(MeshError):
         await three.nord.fetch(STUDY)
     assert "Muster" in str((await search(three.west)).matches)
@@ -215,13 +216,42 @@ async def test_a_study_that_was_received_first_opens_only_the_same_patients_imag
         assert "Muster" in str((await search(west, level=level)).matches)
 
 
-async def test_a_page_by_name_does_not_end_with_a_patient_whose_name_is_withheld(three):
-    nord, later = three.nord, [f"{OWN}.{number}" for number in (1, 2)]
+async def test_a_list_by_name_has_an_own_nameless_file_at_its_end(three):
+    nord, named = three.nord, [f"{OWN}.{number}" for number in (1, 2)]
     nameless = image(STUDY, ("PatientName=",), "", number=2)
-    await receive(nord, nameless, *(image(uid, OTTO, "8") for uid in later))
-    query = Query(Level.STUDY, order=Order("patient", descending=False, count=1))
+    await receive(nord, nameless, *(image(uid, OTTO, "8") for uid in named))
+    query = Query(Level.STUDY, order=Order("patient", descending=False, count=3))
     page = nord.context.archive.search(query, nord.service.access.filter(nord.context.node))
-    assert [row.studies[0].study_uid for row in page.rows] == [STUDY, later[0]]
+    assert [row.studies[0].study_uid for row in page.rows] == [*named, STUDY]
+
+
+async def test_naming_the_own_files_patient_does_not_open_another_in_the_same_row(three):
+    west, sued, twin = three.west, three.sued, ("PatientName=Any^Body", ANNA[1])
+    await receive(sued, image(STUDY, twin, "", number=2))
+    await three.change(west, browse=("*",))
+    await sued.fetch(STUDY)  # as replication may do
+    await three.change(west, browse=())
+    assert len(sued.context.archive.indexed_patients([STUDY])) == 1
+    assert await listed(sued, *twin) == {STUDY}
+    assert not sued.service.access.may_read(sued.context.node, STUDY)
+    await listed(sued, *ANNA)
+    assert sued.service.access.may_read(sued.context.node, STUDY)
+
+
+async def test_a_withheld_part_does_not_break_the_retrieval_of_the_own_images(three):
+    west, sued = three.west, three.sued
+    await receive(sued, image(STUDY, OTTO, "1", number=2))
+    await ask_manifests(
+        sued.context, sued.service.manifest_store, STUDY, [west.context.node], own=False
+    )
+
+    async def expected():
+        async with sued.service.retrievals.retrieve(STUDY) as stream:
+            return len(await stream.entries())
+
+    assert await expected() == 1
+    await west.stop()
+    assert await expected() == 2, "nobody has said that the other image is withheld"
 
 
 async def test_an_attachment_of_an_open_clinic_opens_nothing_to_a_third(three):

@@ -1,0 +1,147 @@
+"""`ReadableParts`: shows a clinic its own instances in studies that it may not read as a whole.
+
+The row of a study combines the attributes of all its instances, whoever owns them. A part is
+described by its own instances alone (`study_values.py`), so that the others can neither be read
+through it, nor keep it from being found.
+"""
+
+import sqlite3
+from collections.abc import Callable, Collection, Iterable, Mapping
+from functools import lru_cache
+from typing import NamedTuple
+
+from meshpacs.archive.index import study_values
+from meshpacs.archive.index.conditions import EXACT, MODALITIES, SOP_CLASSES, key_texts
+from meshpacs.archive.index.instance_header import unpack
+from meshpacs.archive.index.reader_filter import ReaderFilter
+from meshpacs.archive.index.study_values import InstanceValues
+from meshpacs.common.instances import InstanceEntry, StudyState, study_root
+from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID, Level, Record, tag_of
+from meshpacs.query.query import Query
+from meshpacs.query.study_attributes import first_values
+
+STUDY_SERIES = tag_of("NumberOfStudyRelatedSeries")
+STUDY_INSTANCES = tag_of("NumberOfStudyRelatedInstances")
+SERIES_INSTANCES = tag_of("NumberOfSeriesRelatedInstances")
+
+REMEMBERED_STUDIES = 256
+"""The number of studies for which one search remembers what the clinic may read."""
+
+
+class SeriesPart(NamedTuple):
+    """A clinic's own instances in one series."""
+
+    uid: str
+    record: Record
+    sop_uids: set[str]
+    is_whole: bool
+
+
+class StudyPart(NamedTuple):
+    """A clinic's own instances in one row of the table of studies."""
+
+    record: Record
+    """The attributes of the patient and the study."""
+    series: Mapping[int, SeriesPart]
+    """The series, by their rows."""
+    state: StudyState
+
+
+class ReadableParts:
+    """What one clinic may read, in the snapshot of one search."""
+
+    def __init__(self, con: sqlite3.Connection, reader: ReaderFilter) -> None:
+        self._con = con
+        self._reader = reader
+        self.shows_whole = lru_cache(REMEMBERED_STUDIES)(self._shows_whole)
+        self.part = lru_cache(REMEMBERED_STUDIES)(self._part)
+
+    def _shows_whole(self, study_uid: str) -> bool:
+        return self._reader.shows(self._con, study_uid)
+
+    def _part(self, study: int, study_uid: str) -> StudyPart | None:
+        """The clinic's part of a row; None if it may read the whole study, or nothing here."""
+        if self.shows_whole(study_uid) or study_uid in self._reader.withheld:
+            return None
+        if not (entries := self._reader.own_part(study_uid)):
+            return None
+        by_uid = {each.sop_uid: each for each in entries}
+        instances = study_values.instance_values(self._con, study)
+        if not (own := [each for each in instances if each.sop_uid in by_uid]):
+            return None
+        shared = {each.series for each in instances if each.sop_uid not in by_uid}
+        record = self._patient(study, own) | _study(own, [by_uid[each.sop_uid] for each in own])
+        state = StudyState(study_uid, study_root(entries), len(entries))
+        return StudyPart(record, _series(own, shared), state)
+
+    def _patient(self, study: int, own: Iterable[InstanceValues]) -> Record:
+        patient = study_values.first_patient(each.patient for each in own)
+        (row,) = self._con.execute("SELECT record FROM studies WHERE study = ?", (study,))
+        if patient.get(ISSUER_OF_PATIENT_ID) != unpack(row[0]).get(ISSUER_OF_PATIENT_ID):
+            patient.pop(ISSUER_OF_PATIENT_ID, None)  # an addition's, which does not count
+        return patient
+
+    def all_parts(self) -> dict[int, StudyPart]:
+        """The clinic's parts of all studies with several origins, by their rows."""
+        return self._parts_of(self._joint_rows("t.study, study_uid"))
+
+    def displaced(
+        self, query: Query, sort_key: Callable[[Record], str] | None
+    ) -> dict[int, StudyPart]:
+        """The parts that SQL may miss or misplace, by their rows.
+
+        Some instance in such a row differs from it in a matched attribute, or in its sort key.
+        """
+        matched = {tag for tag, _ in key_texts(query, Level.IMAGE)} - EXACT.keys()
+        if not matched and sort_key is None:
+            return {}
+        found = set()
+        columns = "t.study, study_uid, t.record, v.record, v.patient, v.series_record"
+        joins = "CROSS JOIN series USING (study) CROSS JOIN study_values v USING (series)"
+        for study, uid, packed, *values in self._joint_rows(columns, joins):
+            row, instance = unpack(packed), Record()
+            for each in filter(None, values):
+                instance |= unpack(each)
+            has_other_value = any(
+                instance.get(tag, ()) not in ((), row.get(tag)) for tag in matched
+            )
+            if has_other_value or (sort_key and sort_key(instance) != sort_key(row)):
+                found.add((study, uid))
+        return self._parts_of(sorted(found))
+
+    def _joint_rows(self, columns: str, joins: str = "") -> sqlite3.Cursor:
+        """Select from the studies `t` that have both an open origin and one that limits."""
+        return self._con.execute(
+            f"SELECT DISTINCT {columns} FROM joint_studies CROSS JOIN studies t USING (study)"  # noqa: S608
+            f" {joins} WHERE {self._reader.partly_open()}"
+        )
+
+    def _parts_of(self, rows: Iterable[tuple[int, str]]) -> dict[int, StudyPart]:
+        return {study: part for study, uid in rows if (part := self.part(study, uid))}
+
+
+def _study(own: Collection[InstanceValues], entries: Collection[InstanceEntry]) -> Record:
+    """The study attributes of some instances, including those that sum them up."""
+    sources = sorted({(each.precedence, each.study) for each in own})
+    return first_values(unpack(packed) for _, packed in sources) | {
+        MODALITIES: tuple(sorted({each.modality for each in entries} - {""})),
+        SOP_CLASSES: tuple(sorted({each.sop_class for each in entries})),
+        STUDY_SERIES: (str(len({each.series for each in own})),),
+        STUDY_INSTANCES: (str(len(own)),),
+    }
+
+
+def _series(own: Iterable[InstanceValues], shared: Collection[int]) -> dict[int, SeriesPart]:
+    """Group instances by series. The `shared` series have other instances, too."""
+    grouped: dict[int, list[InstanceValues]] = {}
+    for each in own:
+        grouped.setdefault(each.series, []).append(each)
+    return {
+        series: SeriesPart(
+            uid=instances[0].series_uid,
+            record=unpack(instances[0].series_record) | {SERIES_INSTANCES: (str(len(instances)),)},
+            sop_uids={each.sop_uid for each in instances},
+            is_whole=series not in shared,
+        )
+        for series, instances in grouped.items()
+    }

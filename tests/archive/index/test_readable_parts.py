@@ -1,0 +1,184 @@
+"""A clinic finds its part of a study as if the other owner's instances were not in the archive."""
+
+import sqlite3
+from contextlib import closing
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from unittest import mock
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from meshpacs.archive.index.database import NewManifest, save_manifest
+from meshpacs.archive.index.reader_filter import ReaderFilter
+from meshpacs.archive.index.search import PATIENT_COUNTS, START
+from meshpacs.common.structs import replace
+from meshpacs.dataset.attributes import Level
+from meshpacs.query.order import AGE, AGE_AND_NUMBER, COLUMNS, position_of
+from meshpacs.query.parser import parse_query
+from meshpacs.query.query import Order, Query
+from tests.archive.index.test_study_values import STUDY, opened, store, store_as_earlier_release
+from tests.dataset.small_files import instance, take
+
+NODE, OTHER_OWNER = b"n" * 32, b"o" * 32
+OWN, FOREIGN = 100, 200
+"""The numbers from which the two owners' instances count."""
+
+PATIENTS = st.fixed_dictionaries(
+    {
+        "PatientID": st.sampled_from(["", "7", "3"]),
+        "PatientName": st.sampled_from(["", "Doe^Jane", "Unknown", "Zorn^Jane"]),
+        "PatientBirthDate": st.sampled_from(["", "19700214"]),
+    }
+)
+INSTANCES = st.lists(
+    st.fixed_dictionaries(
+        {
+            "series": st.sampled_from(["3.1", "3.2"]),
+            "StudyDate": st.sampled_from(["", "20240115", "20260101"]),
+            "StudyDescription": st.sampled_from(["", "Chest", "Skull"]),
+            "AccessionNumber": st.sampled_from(["", "A1", "A9"]),
+            "SeriesDescription": st.sampled_from(["axial", "coronal"]),
+            "Modality": st.sampled_from(["CT", "MR"]),
+        }
+    ),
+    min_size=1,
+    max_size=2,
+)
+BETWEEN = {
+    "PatientID": "5", "PatientName": "Miller^Max", "StudyDate": "20250101",
+    "StudyDescription": "Knee", "AccessionNumber": "A5",
+}  # fmt: skip
+"""Another study, which sorts between the values above."""
+
+KEYS = {
+    Level.PATIENT: [
+        "PatientName=*",
+        "PatientName=Doe*",
+        "PatientID=7",
+        "PatientBirthDate=19700214",
+    ],
+    Level.STUDY: [
+        "PatientName=Z*",
+        "AccessionNumber=A9",
+        "StudyDate=20250101-",
+        "ModalitiesInStudy=MR",
+    ],
+    Level.SERIES: ["PatientName=*", "SeriesDescription=axial", "Modality=CT"],
+    Level.IMAGE: ["PatientName=*", "StudyDescription=Skull"],
+}
+TEXTS = "Doe", "axial", "Chest coronal", "-axial", "Jane -Skull"
+
+ANNA = {"PatientName": "Muster^Anna", "PatientBirthDate": "19700214", "AccessionNumber": "A1"}
+NAMELESS = {"PatientName": "", "PatientID": "", "AccessionNumber": "A9"}
+
+
+def is_own(sop_uid):
+    return int(sop_uid[2:]) < FOREIGN
+
+
+def own_part_only(archive):
+    """Give the study two origins, and return a filter for the one that the other limits."""
+    for origin in (NODE, OTHER_OWNER):
+        manifest = NewManifest(origin, 1, b"")
+        archive._storage.index.write(lambda tx, each=manifest: save_manifest(tx, STUDY, each))
+    own = [each for each in archive.study_entries(STUDY) if is_own(each.sop_uid)]
+    return ReaderFilter((), NODE, frozenset({NODE}), tuple, lambda _: False, lambda _: own)
+
+
+def seen(rows):
+    return [
+        ({t: v for t, v in row.record.items() if v and t not in PATIENT_COUNTS}, row.snippet)
+        for row in rows
+    ]
+
+
+def sorted_rows(archive, query, order, withheld):
+    """Read a sorted list in pages of one row."""
+    while rows := archive.search(replace(query, order=order), withheld).rows:
+        yield from rows
+        order = replace(order, after=position_of(rows[-1].record, order))
+
+
+def paged_rows(archive, query, withheld):
+    position = START
+    with mock.patch("meshpacs.archive.index.search.ROWS_PER_PAGE", 1):
+        while position is not None:
+            page = archive.search_page(query, position, withheld)
+            yield from page.rows
+            position = page.end
+
+
+def answers(archive, withheld=()):
+    """The results of many searches, by a description of each."""
+    archive.text.catch_up()
+    queries = {(level, key): parse_query([key], level) for level in KEYS for key in KEYS[level]}
+    queries |= {text: Query(Level.STUDY, text=text) for text in ("Knee", *TEXTS)}
+    queries["all"] = Query(Level.STUDY)
+    found = {"listed": unordered(archive.instance_rows(STUDY, (), withheld))}
+    for name, query in queries.items():
+        found[name] = unordered(archive.search(query, withheld).rows)
+        found[name, "pages"] = seen(paged_rows(archive, query, withheld))
+        orders = [] if query.level is Level.PATIENT else [(AGE_AND_NUMBER, False)]
+        if query.level is Level.STUDY:
+            orders = [(column, down) for column in (*COLUMNS, AGE) for down in (False, True)]
+        for column, down in orders:
+            order = Order(column, descending=down, count=1)
+            found[name, column, down] = seen(sorted_rows(archive, query, order, withheld))
+    return found
+
+
+def unordered(rows):
+    return sorted(seen(rows), key=lambda each: sorted(each[0].items()))
+
+
+@pytest.mark.expensive
+@settings(max_examples=15, deadline=None)
+@given(PATIENTS, INSTANCES, PATIENTS, INSTANCES, st.booleans())
+def test_the_other_owners_instances_change_no_answer(patient, own, stranger, foreign, is_first):
+    own = [*enumerate((patient | each for each in own), OWN)]
+    foreign = [*enumerate((stranger | each for each in foreign), FOREIGN)]
+    with (
+        TemporaryDirectory() as name,
+        opened(Path(name, "a")) as alone,
+        opened(Path(name, "b")) as joint,
+    ):
+        store(alone, own)
+        store(joint, own + foreign if is_first else foreign + own)
+        for archive in (alone, joint):
+            take(archive, instance("1.1", study="2.2", series="3.9", **BETWEEN))
+        assert answers(joint, own_part_only(joint)) == answers(alone)
+
+
+def test_a_part_is_found_without_reading_its_files(tmp_path):
+    with opened(tmp_path / "a") as archive:
+        store(archive, [(FOREIGN, ANNA), (OWN, NAMELESS)])
+        limited = own_part_only(archive)
+        with mock.patch.object(archive._storage.blobs, "open", side_effect=OSError):
+            assert archive.search(parse_query(["AccessionNumber=A9"], Level.STUDY), limited).rows
+
+
+def test_an_update_separates_the_parts_that_an_earlier_release_has_indexed(tmp_path):
+    store_as_earlier_release(tmp_path / "a", [(FOREIGN, ANNA), (OWN, NAMELESS)])
+    with closing(sqlite3.connect(tmp_path / "a/index.sqlite")) as con, con:
+        con.executescript("DROP TRIGGER joint_added; DROP TABLE joint_studies")
+        rows = [(STUDY, origin) for origin in (NODE, OTHER_OWNER)]
+        con.executemany("INSERT INTO manifests VALUES (?, ?, 1, x'')", rows)
+    with opened(tmp_path / "a") as archive:
+        assert not archive.split_studies.split_next()
+        query = parse_query(["AccessionNumber=A9", "PatientName"], Level.STUDY)
+        (row,) = archive.search(query, own_part_only(archive)).rows
+    assert "Muster" not in str(row)
+
+
+def test_an_erased_patient_does_not_stay_on_the_other_owners_nameless_file(tmp_path):
+    with opened(tmp_path / "a") as archive:
+        store(archive, [(FOREIGN, ANNA), (OWN, NAMELESS)])
+        own_part_only(archive)
+        archive.hidden.hide(STUDY, "x", lambda uid, _: not is_own(uid))
+        for level in (Level.PATIENT, Level.STUDY):
+            (row,) = archive.search(Query(level)).rows
+            assert "Muster" not in str(row)
+        archive.hidden.restore("x")
+        assert "Muster" in str(archive.search(Query(Level.STUDY)).rows)
