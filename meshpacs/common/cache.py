@@ -72,6 +72,12 @@ class Cache(Generic[V]):
             while self._weight > self._max_weight and len(self._values) > 1:
                 self._remove_first()
 
+    def remove(self, key: Hashable) -> None:
+        """Forget the value of a key, if there is one."""
+        with self._lock:
+            if (cached := self._values.pop(key, None)) is not None:
+                self._weight -= cached.weight
+
     def _is_old(self, cached: _Cached[V]) -> bool:
         return self._clock() - cached.added_s >= self._max_age_s
 

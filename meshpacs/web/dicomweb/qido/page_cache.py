@@ -101,6 +101,12 @@ class PageCache:
             )
         return mark
 
+    def remove_used_bookmark(self, search: Hashable, offset: int) -> None:
+        """Forget a page of an earlier reading of a list, unless somebody may still want it."""
+        mark = self._bookmarks.get((search, offset))
+        if mark is not None and not mark.readers:
+            self._bookmarks.remove((search, offset))
+
     async def keep(self, search: Hashable, answer: SearchAnswer, revision: object) -> None:
         """Keep an answer instead of the previous one. `revision` was read before the search."""
         if len(answer.matches) <= 2 * MATCHES_PER_BLOCK:  # a thread would cost more

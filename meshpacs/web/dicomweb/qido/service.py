@@ -92,6 +92,9 @@ async def _find_page(node: Served, request: Request, asked: SearchRequest) -> Se
     if count and (page.total > first + count or page.after is not None):
         mark = Bookmark(first + count, _order_key(page.matches[-1]))
         kept.add_bookmark(key, asked.offset + count, mark)
+    elif asked.limit:  # some clients go on until they get an empty page
+        for offset in (asked.offset + count, asked.offset + asked.limit):
+            kept.remove_used_bookmark(key, offset)
     return replace(page, total=page.total + asked.offset - first)
 
 

@@ -109,6 +109,18 @@ async def test_a_long_list_is_continued_in_growing_steps(tmp_path, sent):
     assert 1 < max(sent) <= STUDIES // READ_AHEAD_ONE_IN
 
 
+async def test_a_list_that_has_shrunk_repeats_nothing_past_its_end(tmp_path):
+    numbers, key = range(0, STUDIES, 5), "StudyDescription=HEAD"
+    async with three_clinics(tmp_path) as (web, (west, sued)):
+        assert await all_pages(web, key, 2) == expected(numbers)
+        for archive in (west.context.archive, sued.context.archive):
+            for uid in expected(numbers)[:-2]:
+                archive.hidden.hide(uid, uid, lambda *_: True)
+        web.node.context.revision.advance()
+        pages = [(await page(web, f"{key}&limit=2&offset={at}"))[0] for at in (0, 2, 4)]
+    assert pages == [expected(numbers)[-2:], [], []]
+
+
 async def test_a_bookmark_keeps_no_name(tmp_path, monkeypatch):
     added, add = [], Cache.add
     monkeypatch.setattr(Cache, "add", lambda _, *entry: (added.append(entry), add(_, *entry)))
