@@ -172,13 +172,20 @@ class AnyOf(AbstractSet[str]):
 class Withheld(NoHolderFound):
     """A rule withholds a study from its recipient, to whom the study appears not to be here."""
 
-    def __init__(self) -> None:
-        """The message gives no reason, so that it reveals nothing."""
-        super().__init__(
-            "No clinic shows this study.",
-            "Search for the patient by family name, given name and birth date first.",
-            silent=0,
-        )
+    def __init__(self, *, has_own_part: bool = False) -> None:
+        """The message gives no reason, unless the user's own clinic owns a part of the study."""
+        if has_own_part:
+            super().__init__(
+                "Another clinic withholds its part of this study.",
+                "Search by full name and birth date first. `meshpacs export` writes your own part.",
+                silent=0,
+            )
+        else:
+            super().__init__(
+                "No clinic shows this study.",
+                "Search for the patient by family name, given name and birth date first.",
+                silent=0,
+            )
 
 
 class Gate:
@@ -244,11 +251,10 @@ class Gate:
         reader = to.node if isinstance(to, OtherMember) else self._access.node
         if not await self._access.unreadable(reader, [study_uid]):
             return None
-        if or_part and (
-            part := await self._executor.read(self._access.own_part, reader, study_uid)
-        ):
+        part = await self._executor.read(self._access.own_part, reader, study_uid)
+        if part and or_part:
             return part
-        raise Withheld
+        raise Withheld(has_own_part=bool(part) and isinstance(to, LocalUser))
 
     async def open(
         self, to: Recipient, study_uid: str, event: Event | None, *, or_part: bool = False

@@ -79,9 +79,7 @@ class Retrievals:
         Raises (while iterating):
             Unavailable: no member that answers holds the study.
         """
-        selection, is_part = await self._readable(Selection(study_uid))
-        if is_part and not or_part:
-            raise Withheld
+        selection, is_part = await self._readable(Selection(study_uid), or_part=or_part)
         await self._context.events.used.tell(study_uid)
 
         async def finish(done: FetchDone) -> FetchDone:
@@ -96,13 +94,13 @@ class Retrievals:
             following.finish = finish
             yield following
 
-    async def _readable(self, asked: Selection) -> tuple[Selection, bool]:
+    async def _readable(self, asked: Selection, *, or_part: bool = True) -> tuple[Selection, bool]:
         """The selection that the recipient may get, and whether that is limited to its own part.
 
         Call it before a fetch, during which no instance can be hidden.
         """
         await self._gate.wait_hidden(asked.study_uid)
-        part = await self._gate.check_reader(recipient(), asked.study_uid, or_part=True)
+        part = await self._gate.check_reader(recipient(), asked.study_uid, or_part=or_part)
         if part is None:
             return asked, False
         if not (own := frozenset(each.sop_uid for each in asked.of(part))):

@@ -176,7 +176,7 @@ async def test_a_file_with_a_known_uid_does_not_open_the_rest_of_the_study(three
             found = str((await search(node, level=level)).matches)
             assert "Muster" not in found
             assert "Any^Body" in found
-    with pytest.raises(MeshError):
+    with pytest.raises(MeshError, match="withholds its part"):
         await three.nord.fetch(STUDY)
     assert "Muster" in str((await search(three.west)).matches)
 
