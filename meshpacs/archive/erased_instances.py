@@ -26,7 +26,7 @@ from meshpacs.archive.index.database import IndexTransaction
 from meshpacs.archive.index.instance_header import header_of, unpack
 from meshpacs.archive.index.reader import is_uploaded
 from meshpacs.archive.index.returned_instances import Returned, recover_returned, returned_studies
-from meshpacs.archive.index.writer import add_row, choose_study_attributes, forget_removed_patient
+from meshpacs.archive.index.writer import add_row, choose_study_attributes, forget_removed_values
 from meshpacs.archive.versions.comparison import senders
 from meshpacs.archive.writers.instance_writer import InstanceWriter
 from meshpacs.common import disk
@@ -217,7 +217,7 @@ class ErasedInstances:
             tx.con.executemany(f"DELETE {one}", lost)
             recount_study(tx, study_uid)
             choose_study_attributes(tx, study_uid)
-            forget_removed_patient(tx, study_uid)
+            forget_removed_values(tx, study_uid)
             if not tx.con.execute(
                 "SELECT 1 FROM losses WHERE study_uid = ?", (study_uid,)
             ).fetchone():

@@ -140,6 +140,16 @@ def copy_values(con: sqlite3.Connection, *, source: int, target: int) -> None:
     )
 
 
+def set_series_record(con: sqlite3.Connection, series: int, record: bytes) -> None:
+    """Replace the record in the row of a series. Its instances keep their own attributes."""
+    con.execute(
+        "UPDATE study_values SET series_record = nullif(coalesce(series_record,"
+        " (SELECT record FROM series WHERE series = ?1)), ?2) WHERE series = ?1",
+        (series, record),
+    )
+    con.execute("UPDATE series SET record = ? WHERE series = ?", (record, series))
+
+
 def chosen_values(con: sqlite3.Connection, study: int) -> Record:
     """The study attributes that follow from the rows of a study's series and instances."""
     rows = con.execute(

@@ -446,8 +446,8 @@ def complete_study(
     _replace_record(tx, study, study_uid, _completed(packed, found))
 
 
-def forget_removed_patient(tx: IndexTransaction, study_uid: str) -> None:
-    """Remove the patient attributes that a study with several origins had from removed instances.
+def forget_removed_values(tx: IndexTransaction, study_uid: str) -> None:
+    """Describe the patient and the series of a study with several origins by what is left of it.
 
     Otherwise one owner's nameless file would go on showing the patient whom the other has erased.
     """
@@ -456,6 +456,8 @@ def forget_removed_patient(tx: IndexTransaction, study_uid: str) -> None:
     )
     for study, packed in tx.con.execute(select, (study_uid,)).fetchall():
         instances = study_values.instance_values(tx.con, study)
+        for first in {each.series: each for each in reversed(instances)}.values():
+            study_values.set_series_record(tx.con, first.series, first.series_record)
         left, before = study_values.first_patient(e.patient for e in instances), unpack(packed)
         record = before | {tag: left.get(tag, ()) for tag in _present(packed) & PATIENT_TAGS}
         if record != before:

@@ -2,7 +2,8 @@
 
 Earlier releases split a study for a spelling, or because some instances lacked Patient ID or
 issuer. They also kept two people with one Patient ID in one row, which only the files reveal. The
-pass that reads the files also records their study attributes (`study_values.py`).
+pass that reads the files also records their study attributes (`study_values.py`), and indexes
+the studies with several origins anew, whose rows may have kept the patient of an erased part.
 """
 
 import json
@@ -33,15 +34,22 @@ from meshpacs.query.same_person import Ids, compare_records
 ROWS_AT_ONCE, FILES_AT_ONCE = 5_000, 100
 """The most instances that one step considers, and the most files that it reads."""
 
+_BEGINS_JOINT = (
+    "CASE WHEN study IN joint_studies THEN instance = (SELECT min(instance) FROM instances"
+    " WHERE series = (SELECT min(series) FROM series WHERE study = studies.study)) END"
+)
+"""SQL: an instance is the first of a study with several origins."""
+
 _UNCOMPARED = (
-    "SELECT instance, study_uid, studies.record, root, transfer_syntax, fetched, offset,"
-    " size_bytes, sop_class, sop_uid FROM instances i CROSS JOIN series USING (series)"
+    f"SELECT instance, study_uid, studies.record, {_BEGINS_JOINT} AS begins_joint, root,"  # noqa: S608
+    " transfer_syntax, fetched, offset, size_bytes, sop_class, sop_uid"
+    " FROM instances i CROSS JOIN series USING (series)"
     " CROSS JOIN studies USING (study) CROSS JOIN contents USING (content)"
-    " WHERE instance > ? AND instance <= ? AND studies.instance_count > 1"
+    " WHERE instance > ? AND instance <= ? AND (begins_joint OR studies.instance_count > 1"
     " AND (NOT EXISTS (SELECT 1 FROM facts WHERE name = 's3')"
     "  OR EXISTS (SELECT 1 FROM local_files f WHERE f.content = i.content)"
     "  OR series_count > 1"
-    "   AND instance = (SELECT min(instance) FROM instances WHERE series = i.series))"
+    "   AND instance = (SELECT min(instance) FROM instances WHERE series = i.series)))"
     " ORDER BY instance DESC LIMIT ?"
 )
 """SQL: the files to read. Downloads cost money, so in a bucket only the first of each series."""
@@ -113,14 +121,14 @@ class SplitStudies:
         Returns the headers by the roots of their contents, and the instances that are unread.
         """
         reindexed, headers, unread = set(), {}, []
-        for instance, uid, study, root, syntax, fetched, *rest in rows:
+        for instance, uid, study, begins_joint, root, syntax, fetched, *rest in rows:
             name = BlobName(Digest(root), syntax, fetched=bool(fetched))
             try:
                 if (header := read_header(self._storage, name, *rest)) is None:
                     unread.append(instance)
                     continue
                 headers[name.root] = header
-                if uid not in reindexed and self._is_stranger(header, study):
+                if uid not in reindexed and (begins_joint or self._is_stranger(header, study)):
                     reindex_study(self._storage, uid, lambda _tx, _headers: None)
                     reindexed.add(uid)
             except ObjectInColdStorage as fault:  # it stays there, and each request costs money

@@ -19,6 +19,7 @@ from meshpacs.query.order import AGE, AGE_AND_NUMBER, COLUMNS, position_of
 from meshpacs.query.parser import parse_query
 from meshpacs.query.query import Order, Query
 from tests.archive.index.test_study_values import STUDY, opened, store, store_as_earlier_release
+from tests.archive.versions.test_split_studies import as_of_earlier_release
 from tests.dataset.small_files import instance, take
 
 NODE, OTHER_OWNER = b"n" * 32, b"o" * 32
@@ -70,8 +71,14 @@ KEYS = {
 }
 TEXTS = "Doe", "axial", "Chest coronal", "-axial", "Jane -Skull"
 
-ANNA = {"PatientName": "Muster^Anna", "PatientBirthDate": "19700214", "AccessionNumber": "A1"}
-NAMELESS = {"PatientName": "", "PatientID": "", "AccessionNumber": "A9"}
+ANNA = {
+    "PatientName": "Muster^Anna",
+    "PatientBirthDate": "19700214",
+    "AccessionNumber": "A1",
+    "series": "3.1",
+    "SeriesDescription": "Mrs Muster",
+}
+NAMELESS = {"PatientName": "", "PatientID": "", "AccessionNumber": "A9", "series": "3.1"}
 
 
 def is_own(sop_uid):
@@ -159,12 +166,43 @@ def test_a_part_is_found_without_reading_its_files(tmp_path):
             assert archive.search(parse_query(["AccessionNumber=A9"], Level.STUDY), limited).rows
 
 
-def test_an_update_separates_the_parts_that_an_earlier_release_has_indexed(tmp_path):
-    store_as_earlier_release(tmp_path / "a", [(FOREIGN, ANNA), (OWN, NAMELESS)])
-    with closing(sqlite3.connect(tmp_path / "a/index.sqlite")) as con, con:
+def as_joint_study_of_earlier_release(folder):
+    as_of_earlier_release(folder)
+    with closing(sqlite3.connect(folder / "index.sqlite")) as con, con:
         con.executescript("DROP TRIGGER joint_added; DROP TABLE joint_studies")
+        con.execute("DROP TABLE IF EXISTS study_values")
         rows = [(STUDY, origin) for origin in (NODE, OTHER_OWNER)]
         con.executemany("INSERT INTO manifests VALUES (?, ?, 1, x'')", rows)
+
+
+def test_an_update_separates_the_texts_of_two_patients_in_one_series(tmp_path):
+    nobody = mock.patch("meshpacs.archive.text.index._OF_OTHER_PATIENTS", "SELECT ? WHERE 0")
+    with opened(tmp_path / "a") as archive, nobody:
+        store(archive, [(FOREIGN, ANNA), (OWN, {"PatientID": "8", "series": "3.1"})])
+        archive.text.catch_up()
+    as_joint_study_of_earlier_release(tmp_path / "a")
+    with opened(tmp_path / "a") as archive:
+        limited = own_part_only(archive)
+        assert not archive.search(Query(Level.STUDY, text="Muster"), limited).rows
+        archive.text.catch_up()
+        assert archive.search(Query(Level.STUDY, text="Doe"), limited).rows
+
+
+def test_an_update_removes_a_patient_whom_an_earlier_release_has_erased(tmp_path):
+    with opened(tmp_path / "a") as archive:
+        store(archive, [(FOREIGN, ANNA), (OWN, NAMELESS)])
+        with mock.patch("meshpacs.archive.erased_instances.forget_removed_values"):
+            archive.hidden.hide(STUDY, "x", lambda uid, _: not is_own(uid))
+    as_joint_study_of_earlier_release(tmp_path / "a")
+    with opened(tmp_path / "a") as archive:
+        assert not archive.split_studies.split_next()
+        (row,) = archive.search(Query(Level.SERIES)).rows
+    assert "Muster" not in str(row)
+
+
+def test_an_update_separates_the_parts_that_an_earlier_release_has_indexed(tmp_path):
+    store_as_earlier_release(tmp_path / "a", [(FOREIGN, ANNA), (OWN, NAMELESS)])
+    as_joint_study_of_earlier_release(tmp_path / "a")
     with opened(tmp_path / "a") as archive:
         assert not archive.split_studies.split_next()
         query = parse_query(["AccessionNumber=A9", "PatientName"], Level.STUDY)
@@ -177,7 +215,7 @@ def test_an_erased_patient_does_not_stay_on_the_other_owners_nameless_file(tmp_p
         store(archive, [(FOREIGN, ANNA), (OWN, NAMELESS)])
         own_part_only(archive)
         archive.hidden.hide(STUDY, "x", lambda uid, _: not is_own(uid))
-        for level in (Level.PATIENT, Level.STUDY):
+        for level in (Level.PATIENT, Level.STUDY, Level.SERIES):
             (row,) = archive.search(Query(level)).rows
             assert "Muster" not in str(row)
         archive.hidden.restore("x")
