@@ -10,10 +10,13 @@ from pathlib import Path
 from meshpacs.archive.archive import INDEX_FILE, Archive
 from meshpacs.archive.index.database import IndexTransaction
 from meshpacs.archive.index.instance_header import MODALITY, header_of, scan
+from meshpacs.archive.index.reader import entries
 from meshpacs.archive.index.writer import add_row
 from meshpacs.common.clock import wall_us
+from meshpacs.common.ids import Digest, NodeId
 from meshpacs.dataset.attributes import tag_of
 from meshpacs.dataset.byte_stream import memory_reader
+from meshpacs.mesh.fetching import manifest
 from testbed.images import CT, EXPLICIT, FAMILIES, SMALL_SIDE, Study, data_set, slices, stock
 
 MODALITIES = ("CT", "CT", "CT", "CT", "CT", "MR", "MR", "MR", "US", "XA")
@@ -129,5 +132,12 @@ def add_studies(archive: Path, first: int, studies: int, owner: bytes = b"") -> 
             header = header_of({tag_of(keyword): (text,) for keyword, text in texts.items()})
             add_row(IndexTransaction(con, 1), header, 1, own=not owner, came_from="")
             if owner:
-                con.execute("INSERT INTO manifests VALUES (?, ?, 1, x'')", (study.uid, owner))
+                _add_manifest(con, study.uid, NodeId(owner))
         con.execute("COMMIT")
+
+
+def _add_manifest(con: sqlite3.Connection, study_uid: str, owner: NodeId) -> None:
+    """Store a manifest that the node can read. Its signature is invalid, so it cannot be sent."""
+    draft = manifest.draft(owner, study_uid, entries(con, study_uid), roster_head=Digest(bytes(32)))
+    signed = manifest.write_signed(manifest.SignedManifest(manifest.write_body(draft), bytes(64)))
+    con.execute("INSERT INTO manifests VALUES (?, ?, 1, ?)", (study_uid, owner, signed))
