@@ -37,7 +37,7 @@ class SeriesPart(NamedTuple):
     is_whole: bool
 
 
-class StudyPart(NamedTuple):
+class ReadablePart(NamedTuple):
     """A clinic's own instances in one row of the table of studies."""
 
     record: Record
@@ -59,7 +59,7 @@ class ReadableParts:
     def _shows_whole(self, study_uid: str) -> bool:
         return self._reader.shows(self._con, study_uid)
 
-    def _part(self, study: int, study_uid: str) -> StudyPart | None:
+    def _part(self, study: int, study_uid: str) -> ReadablePart | None:
         """The clinic's part of a row; None if it may read the whole study, or nothing here."""
         if self.shows_whole(study_uid) or study_uid in self._reader.withheld:
             return None
@@ -72,7 +72,7 @@ class ReadableParts:
         shared = {each.series for each in instances if each.sop_uid not in by_uid}
         record = self._patient(study, own) | _study(own, [by_uid[each.sop_uid] for each in own])
         state = StudyState(study_uid, study_root(entries), len(entries))
-        return StudyPart(record, _series(own, shared), state)
+        return ReadablePart(record, _series(own, shared), state)
 
     def _patient(self, study: int, own: Iterable[InstanceValues]) -> Record:
         patient = study_values.first_patient(each.patient for each in own)
@@ -81,13 +81,13 @@ class ReadableParts:
             patient.pop(ISSUER_OF_PATIENT_ID, None)  # an addition's, which does not count
         return patient
 
-    def all_parts(self) -> dict[int, StudyPart]:
+    def all_parts(self) -> dict[int, ReadablePart]:
         """The clinic's parts of all studies with several origins, by their rows."""
         return self._parts_of(self._joint_rows("t.study, study_uid"))
 
     def displaced(
         self, query: Query, sort_key: Callable[[Record], str] | None
-    ) -> dict[int, StudyPart]:
+    ) -> dict[int, ReadablePart]:
         """The parts that SQL may miss or misplace, by their rows.
 
         Some instance in such a row differs from it in a matched attribute, or in its sort key.
@@ -117,7 +117,7 @@ class ReadableParts:
             f" {joins} WHERE {self._reader.partly_open()}"
         )
 
-    def _parts_of(self, rows: Iterable[tuple[int, str]]) -> dict[int, StudyPart]:
+    def _parts_of(self, rows: Iterable[tuple[int, str]]) -> dict[int, ReadablePart]:
         return {study: part for study, uid in rows if (part := self.part(study, uid))}
 
 

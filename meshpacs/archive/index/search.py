@@ -31,9 +31,9 @@ from meshpacs.archive.index.readable_parts import (
     SERIES_INSTANCES,
     STUDY_INSTANCES,
     STUDY_SERIES,
+    ReadablePart,
     ReadableParts,
     SeriesPart,
-    StudyPart,
 )
 from meshpacs.archive.index.reader import StudyStateCache
 from meshpacs.archive.index.reader_filter import ReaderFilter
@@ -353,7 +353,7 @@ class Search:
         return SearchResult(tuple(rows), truncated=False)
 
     def _studies_by_age(
-        self, order: Order, displaced: Mapping[int, StudyPart]
+        self, order: Order, displaced: Mapping[int, ReadablePart]
     ) -> Iterator[list[int]]:
         """The rows of the studies in which a list of series or instances continues, in batches.
 
@@ -376,7 +376,9 @@ class Search:
             yield batch
             count = min(2 * count, STUDIES_TOGETHER)
 
-    def _displaced(self, sort_key: Callable[[Record], str] | None = None) -> dict[int, StudyPart]:
+    def _displaced(
+        self, sort_key: Callable[[Record], str] | None = None
+    ) -> dict[int, ReadablePart]:
         """The parts of studies that this search must select and sort without SQL, by their rows."""
         if self._parts is None:
             return {}
@@ -385,7 +387,7 @@ class Search:
         return self._parts.displaced(self._query, sort_key)
 
     def _with_displaced(
-        self, found: Iterator[SortedStudy], order: Order, displaced: Mapping[int, StudyPart]
+        self, found: Iterator[SortedStudy], order: Order, displaced: Mapping[int, ReadablePart]
     ) -> Iterator[SortedStudy]:
         """Put the displaced parts in their places among the studies that SQL has sorted."""
         if not displaced:
@@ -513,7 +515,7 @@ class Search:
         is_readable = self._parts is None or self._parts.shows_whole(study_uid)
         return not is_readable or study_uid in self._withheld
 
-    def _part(self, study: int, study_uid: str) -> StudyPart | None:
+    def _part(self, study: int, study_uid: str) -> ReadablePart | None:
         """The reader's own instances in the row of a study that is left out, if it has any."""
         return None if self._parts is None else self._parts.part(study, study_uid)
 
@@ -522,7 +524,7 @@ class Search:
         part = self._part(row[0], row[1])
         return None if part is None else part.series.get(row[9])
 
-    def _patient_part(self, patient: int) -> StudyPart | None:
+    def _patient_part(self, patient: int) -> ReadablePart | None:
         """The reader's first part of a patient's studies, if it may read none of them whole."""
         studies = {} if self._parts is None else self._studies_of(patient)
         if not all(map(self._is_left_out, studies.values())):

@@ -456,8 +456,11 @@ def forget_removed_values(tx: IndexTransaction, study_uid: str) -> None:
     )
     for study, packed in tx.con.execute(select, (study_uid,)).fetchall():
         instances = study_values.instance_values(tx.con, study)
-        for first in {each.series: each for each in reversed(instances)}.values():
-            study_values.set_series_record(tx.con, first.series, first.series_record)
+        first_records: dict[int, bytes] = {}
+        for each in instances:
+            first_records.setdefault(each.series, each.series_record)
+        for series, first in first_records.items():
+            study_values.set_series_record(tx.con, series, first)
         left, before = study_values.first_patient(e.patient for e in instances), unpack(packed)
         record = before | {tag: left.get(tag, ()) for tag in _present(packed) & PATIENT_TAGS}
         if record != before:
