@@ -20,7 +20,7 @@ from meshpacs.mesh.pending_query import PendingQuery
 from meshpacs.node.outgoing.local_studies import LocalStudies, LocalStudy
 from meshpacs.node.readers.access import ReadAccess
 from meshpacs.node.search.finder import Finder
-from meshpacs.query.query import CompletenessReport, MemberAnswer, Status
+from meshpacs.query.query import CompletenessReport, MemberAnswer, ReaderLimits, Status
 
 SHARED_S = 30.0
 """Seconds from its start for which a check serves further requests for series of its study."""
@@ -43,7 +43,7 @@ class CheckResult(Frozen):
     report: CompletenessReport | None
     """The answer of each member; None if there is no other member."""
     may_lack: bool = False
-    """Whether the mesh could not be asked, or a holder that is known to differ is silent."""
+    """Whether the mesh could not be asked, or a holder with more is silent or withholds it."""
 
 
 NOT_NEEDED = CheckResult({}, None)
@@ -156,22 +156,26 @@ class HolderChecks(Component):
             before, local = local, await self._local_studies.get(selection.study_uid)
             # After a loss or a deletion, the holders that were equal have more.
             if local.root == before.root or set(before.stored) <= set(local.stored):
-                return result, await self._without_withheld(local, selection, result)
+                return await self._without_withheld(result, local, selection)
 
     async def _without_withheld(
-        self, local: LocalStudy, selection: Selection, result: CheckResult
-    ) -> LocalStudy:
-        """Stop expecting the instances whose owners have answered, and do not show them.
+        self, result: CheckResult, local: LocalStudy, selection: Selection
+    ) -> tuple[CheckResult, LocalStudy]:
+        """Report the owners that have answered without offering their instances, and expect none.
 
         Manifests are exempt from the owners' lists, so they also have what this clinic cannot get.
         """
         lacking = selection.of(local.lacking)
         if not lacking or result.differing or result.report is None:
-            return local
+            return result, local
         find = self._access.withholders
         owners = await self._context.executor.read(find, selection.study_uid, lacking)
         answered = {each.node for each in result.report.members if each.status is Status.ANSWERED}
-        return replace(local, lacking=()) if owners and owners <= answered else local
+        if not owners or not owners <= answered:
+            return result, local
+        limits = ReaderLimits(named_only=tuple(sorted(owners)), blocked_by=(), is_named=False)
+        report = replace(result.report, limits=limits)
+        return replace(result, report=report, may_lack=True), replace(local, lacking=())
 
     async def _check_once(
         self, local: LocalStudy, selection: Selection, *, can_warn: bool

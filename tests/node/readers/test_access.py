@@ -32,6 +32,7 @@ from meshpacs.query.parser import parse_query
 from meshpacs.query.query import Order, Query, Status
 from meshpacs.query.typed_search import read_search
 from meshpacs.web.admin_json import query_json
+from meshpacs.web.dicomweb.wado.instance_lookup import absence_warning
 from tests.node.outgoing.test_gate import Clinics
 from tests.node.readers.practices import (
     ANNA,
@@ -250,6 +251,9 @@ async def test_a_withheld_part_does_not_break_the_retrieval_of_the_own_images(th
             return len(await stream.entries())
 
     assert await expected() == 1
+    async with sued.service.retrievals.retrieve(STUDY) as stream:
+        assert stream.may_lack
+        assert "West" in absence_warning(sued.context, stream.report)
     await west.stop()
     assert await expected() == 2, "nobody has said that the other image is withheld"
 
