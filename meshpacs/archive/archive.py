@@ -84,6 +84,7 @@ from meshpacs.archive.versions.reindexing import (
     late_marked_studies,
     reindex_additions,
     reindex_all_additions,
+    shown_header,
 )
 from meshpacs.archive.versions.split_studies import SplitStudies
 from meshpacs.archive.writers import instance_writer, restoring
@@ -95,7 +96,7 @@ from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.ids import Digest, Micros, NodeId
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import LEAF_BYTES
-from meshpacs.dataset.attributes import Level
+from meshpacs.dataset.attributes import Level, Record
 from meshpacs.dataset.character_sets import default_codec
 from meshpacs.query.query import Query, Row
 from meshpacs.transcoding.patient_issuer import with_issuer
@@ -476,7 +477,16 @@ class Archive:
         issuers = self._all_issuers()
         matching = nullcontext() if query.text is None else self.text.matching(query.text)
         with matching as text, self._storage.index.reading() as con:
-            yield Search(con, query, self._states, issuers, withheld, text, self.unread)
+            yield Search(
+                con, query, self._states, issuers, self._shown_header, withheld, text, self.unread
+            )
+
+    _shown_header = _on_storage(shown_header)
+
+    def patients_of(self, study_uid: str, sop_uids: Collection[str]) -> list[Record] | None:
+        """The patients in some instances of a study; None if their files cannot be read."""
+        with self._storage.index.reading() as con:
+            return study_values.patients_of(con, study_uid, sop_uids, self._shown_header)
 
     def scrub_index(self) -> None:
         """Overwrite the names of removed studies in the index's file and in its log."""
@@ -495,7 +505,7 @@ class Archive:
     origins_of = _on_index(reader_filter.origins_of)
     count_by_origins = _on_index(reader_filter.count_by_origins)
     indexed_patients = _on_index(reader_filter.indexed_patients)
-    patients_of = _on_index(study_values.patients_of)
+    assumed_joint_studies = _on_index(study_values.assumed_joint_studies)
     was_received_first = _on_index(was_received_first)
     listed_origins = _on_index(added_series.listed_origins)
     studies_added_by = _on_index(added_series.studies_added_by)

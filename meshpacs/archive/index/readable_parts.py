@@ -12,11 +12,18 @@ from typing import NamedTuple
 
 from meshpacs.archive.index import study_values
 from meshpacs.archive.index.conditions import EXACT, MODALITIES, SOP_CLASSES, key_texts
-from meshpacs.archive.index.instance_header import unpack
+from meshpacs.archive.index.instance_header import pack, unpack
 from meshpacs.archive.index.reader_filter import ReaderFilter
-from meshpacs.archive.index.study_values import InstanceValues
+from meshpacs.archive.index.study_values import InstanceValues, ReadHeader
 from meshpacs.common.instances import InstanceEntry, StudyState, study_root
-from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID, Level, Record, tag_of
+from meshpacs.dataset.attributes import (
+    ISSUER_OF_PATIENT_ID,
+    STUDY_INSTANCE_UID,
+    UNIQUE_KEYS,
+    Level,
+    Record,
+    tag_of,
+)
 from meshpacs.query.query import Query
 from meshpacs.query.study_attributes import first_values
 
@@ -50,9 +57,12 @@ class ReadablePart(NamedTuple):
 class ReadableParts:
     """What one clinic may read, in the snapshot of one search."""
 
-    def __init__(self, con: sqlite3.Connection, reader: ReaderFilter) -> None:
+    def __init__(
+        self, con: sqlite3.Connection, reader: ReaderFilter, read_header: ReadHeader
+    ) -> None:
         self._con = con
         self._reader = reader
+        self._read_header = read_header
         self.shows_whole = lru_cache(REMEMBERED_STUDIES)(self._shows_whole)
         self.part = lru_cache(REMEMBERED_STUDIES)(self._part)
 
@@ -69,6 +79,8 @@ class ReadableParts:
         instances = study_values.instance_values(self._con, study)
         if not (own := [each for each in instances if each.sop_uid in by_uid]):
             return None
+        verified = study_values.verified_values(self._con, own, self._read_header)
+        own = verified or [_without_assumed_values(each, study_uid) for each in own]
         shared = {each.series for each in instances if each.sop_uid not in by_uid}
         record = self._patient(study, own) | _study(own, [by_uid[each.sop_uid] for each in own])
         state = StudyState(study_uid, study_root(entries), len(entries))
@@ -119,6 +131,17 @@ class ReadableParts:
 
     def _parts_of(self, rows: Iterable[tuple[int, str]]) -> dict[int, ReadablePart]:
         return {study: part for study, uid in rows if (part := self.part(study, uid))}
+
+
+def _without_assumed_values(instance: InstanceValues, study_uid: str) -> InstanceValues:
+    """An instance with only its UIDs, unless its values were read from its file."""
+    if not instance.is_assumed:
+        return instance
+    return instance._replace(
+        study=pack({STUDY_INSTANCE_UID: (study_uid,)}),
+        patient=pack({}),
+        series_record=pack({UNIQUE_KEYS[Level.SERIES]: (instance.series_uid,)}),
+    )
 
 
 def _study(own: Collection[InstanceValues], entries: Collection[InstanceEntry]) -> Record:

@@ -40,7 +40,7 @@ from meshpacs.archive.index.reader_filter import ReaderFilter
 from meshpacs.archive.index.report_needs import NEEDS_REPORT, is_owned
 from meshpacs.archive.index.reports import IS_REPORTED, READING
 from meshpacs.archive.index.sort_keys import SortedStudy, sorted_studies, with_records
-from meshpacs.archive.index.study_values import patient_attributes
+from meshpacs.archive.index.study_values import ReadHeader, patient_attributes
 from meshpacs.archive.index.substrings import FEW, few_candidates, listed
 from meshpacs.archive.index.unread_studies import IS_NO_PRIOR, MOST_CANDIDATES, WAITS, UnreadStudies
 from meshpacs.archive.index.writer import NOT_COMPARABLE, SEPARATOR
@@ -239,6 +239,7 @@ class Search:
         query: Query,
         states: StudyStateCache,
         issuers: Issuers,
+        read_header: ReadHeader,
         withheld: Collection[str] = (),
         text: TextMatches | None = None,
         unread: UnreadStudies | None = None,
@@ -269,7 +270,9 @@ class Search:
         self._reader = withheld if isinstance(withheld, ReaderFilter) else None
         if self._reader is not None and is_for_upkeep(query):
             self._reader, self._tags = None, {attributes.STUDY_INSTANCE_UID}
-        self._parts = None if self._reader is None else ReadableParts(con, self._reader)
+        self._parts = (
+            None if self._reader is None else ReadableParts(con, self._reader, read_header)
+        )
         self._last: dict[str, tuple[int, Record]] = {}
         """The study and the series decoded last, which the next row probably has, too."""
         self._origin: NodeId | None = None

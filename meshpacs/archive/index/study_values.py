@@ -5,11 +5,11 @@ instances cost no write, and the choice can be made again after a removal withou
 The rows also have the patient and series attributes, to describe one owner's part of a study.
 
 A series that an earlier release has indexed is *assumed* to have its study's values, until
-`SplitStudies.split_next` has read its files.
+`SplitStudies` has read its files. Assumed values may be another owner's, so they describe no part.
 """
 
 import sqlite3
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 from typing import NamedTuple
 
 from meshpacs.archive.index.instance_header import TAGS, Header, pack, unpack
@@ -32,6 +32,17 @@ COLUMNS = "v.precedence, v.record, v.patient, v.series_record"
 
 _OWN_ROWS = "(SELECT count(*) FROM study_values WHERE series = s.series AND sop_uid > '')"
 
+_LACKS_ROW = (
+    "NOT EXISTS (SELECT 1 FROM study_values WHERE series = s.series AND sop_uid = '')"  # noqa: S608
+    f" AND s.instance_count > {_OWN_ROWS}"
+)
+"""SQL: no row applies to some instance of the series `s`."""
+
+_IS_ASSUMED = "(v.patient IS NULL OR v.is_assumed)"
+
+ReadHeader = Callable[[sqlite3.Connection, str], Header | None]
+"""Reads the header of an instance by its UID; returns None if the file cannot be read."""
+
 
 class StudyValues(NamedTuple):
     """The packed attributes of an instance above the image level."""
@@ -46,7 +57,7 @@ class StudyValues(NamedTuple):
 
 
 class InstanceValues(NamedTuple):
-    """An instance with its packed attributes. If these are unknown, its study's row stands in."""
+    """An instance with its packed attributes."""
 
     sop_uid: str
     series: int
@@ -55,6 +66,8 @@ class InstanceValues(NamedTuple):
     study: bytes
     patient: bytes
     series_record: bytes
+    is_assumed: bool
+    """The attributes come from the rows of its study and series, not from a file."""
 
 
 def add_missing_columns(con: sqlite3.Connection) -> None:
@@ -100,9 +113,7 @@ def assume_missing_values(con: sqlite3.Connection, study: int) -> None:
         "SELECT s.series, sop_class, modality, t.record, s.record, i.record"  # noqa: S608
         " FROM studies t CROSS JOIN series s USING (study) CROSS JOIN instances i"
         " ON instance = (SELECT min(instance) FROM instances WHERE series = s.series)"
-        " WHERE study = ?"
-        " AND NOT EXISTS (SELECT 1 FROM study_values WHERE series = s.series AND sop_uid = '')"
-        f" AND s.instance_count > {_OWN_ROWS}",
+        f" WHERE study = ? AND {_LACKS_ROW}",
         (study,),
     ).fetchall()
     for series, sop_class, modality, *records in rows:
@@ -163,9 +174,9 @@ def chosen_values(con: sqlite3.Connection, study: int) -> Record:
 def instance_values(con: sqlite3.Connection, study: int) -> list[InstanceValues]:
     """The instances in one row of the table of studies, in the order in which they were stored."""
     rows = con.execute(
-        "SELECT i.sop_uid, s.series, series_uid, coalesce(precedence, ''),"
+        "SELECT i.sop_uid, s.series, series_uid, coalesce(precedence, ''),"  # noqa: S608
         " coalesce(v.record, t.record), coalesce(v.patient, t.record),"
-        " coalesce(v.series_record, s.record)"
+        f" coalesce(v.series_record, s.record), {_IS_ASSUMED}"
         " FROM studies t CROSS JOIN series s USING (study) CROSS JOIN instances i USING (series)"
         " LEFT JOIN study_values v ON v.series = s.series AND v.sop_uid = (SELECT max(sop_uid)"
         "  FROM study_values WHERE series = s.series AND sop_uid IN ('', i.sop_uid))"
@@ -173,6 +184,44 @@ def instance_values(con: sqlite3.Connection, study: int) -> list[InstanceValues]
         (study,),
     )
     return [*map(InstanceValues._make, rows)]
+
+
+def verified_values(
+    con: sqlite3.Connection, part: Iterable[InstanceValues], read_header: ReadHeader
+) -> list[InstanceValues] | None:
+    """Replace the assumed values in one owner's part with those of one of its files per series.
+
+    Returns None if such a file cannot be read.
+    """
+    verified, by_series = [], dict[int, InstanceValues]()
+    for each in part:
+        if not each.is_assumed:
+            verified.append(each)
+            continue
+        if each.series not in by_series:
+            if (header := read_header(con, each.sop_uid)) is None:
+                return None
+            values = _values(header.sop_class, header.modality, header.record)
+            by_series[each.series] = each._replace(
+                precedence=values.precedence,
+                study=values.record,
+                patient=values.patient,
+                series_record=pack(header.part(Level.SERIES)),
+                is_assumed=False,
+            )
+        verified.append(by_series[each.series]._replace(sop_uid=each.sop_uid))
+    return verified
+
+
+def assumed_joint_studies(con: sqlite3.Connection) -> list[str]:
+    """The studies with several origins in which some values are assumed, the newest first."""
+    rows = con.execute(
+        "SELECT DISTINCT study_uid FROM joint_studies CROSS JOIN studies USING (study)"  # noqa: S608
+        f" CROSS JOIN series s USING (study) WHERE {_LACKS_ROW}"
+        f" OR EXISTS (SELECT 1 FROM study_values v WHERE series = s.series AND {_IS_ASSUMED})"
+        " ORDER BY study DESC"
+    )
+    return [uid for (uid,) in rows]
 
 
 def first_patient(patients: Iterable[bytes]) -> Record:
@@ -184,11 +233,15 @@ def first_patient(patients: Iterable[bytes]) -> Record:
     return chosen
 
 
-def patients_of(con: sqlite3.Connection, study_uid: str, sop_uids: Collection[str]) -> list[Record]:
-    """The patients of a study as these instances alone describe them."""
+def patients_of(
+    con: sqlite3.Connection, study_uid: str, sop_uids: Collection[str], read_header: ReadHeader
+) -> list[Record] | None:
+    """The patients of a study as these instances alone describe them; None if that is unknown."""
+    patients = []
     rows = con.execute("SELECT study FROM studies WHERE study_uid = ?", (study_uid,)).fetchall()
-    return [
-        first_patient(each.patient for each in chosen)
-        for (study,) in rows
-        if (chosen := [each for each in instance_values(con, study) if each.sop_uid in sop_uids])
-    ]
+    for (study,) in rows:
+        if part := [each for each in instance_values(con, study) if each.sop_uid in sop_uids]:
+            if (verified := verified_values(con, part, read_header)) is None:
+                return None
+            patients.append(first_patient(each.patient for each in verified))
+    return patients

@@ -13,7 +13,7 @@ from meshpacs.archive.index.database import IndexTransaction
 from meshpacs.archive.index.instance_header import Header, header_of, pack, scan, unpack
 from meshpacs.archive.index.stored_corrections import corrected_header
 from meshpacs.archive.index.writer import add_to_series, complete_study, remove_unused_patient
-from meshpacs.common.disk import BucketUnavailable
+from meshpacs.common.disk import BucketUnavailable, ObjectUnavailable
 from meshpacs.common.errors import Refused
 from meshpacs.common.ids import Digest
 from meshpacs.dataset.attributes import SINCE_0_3, TIMEZONE_OFFSET, Level
@@ -102,7 +102,7 @@ def _read_headers(
         " FROM instances JOIN series USING (series) JOIN studies USING (study)"
         " JOIN contents USING (content) WHERE study_uid = ?",
         (study_uid,),
-    )
+    ).fetchall()  # a cursor that an error leaves open would keep its connection's snapshot
     for content, sop_uid, sop_class, root, syntax, size, offset, fetched, *records in rows:
         if content not in headers:
             name = BlobName(Digest(root), syntax, fetched=bool(fetched))
@@ -120,6 +120,24 @@ def read_header(
             return scan(read, size, syntax, storage.codec, sop_class=sop_class, sop_uid=sop_uid)
     except (OSError, Refused):
         return None
+
+
+def shown_header(storage: Storage, con: sqlite3.Connection, sop_uid: str) -> Header | None:
+    """The header in an instance's file, with its corrections; None if that file is unavailable.
+
+    Raises:
+        BucketUnavailable: the whole S3 store is away.
+    """
+    root, syntax, fetched, *rest = con.execute(
+        "SELECT root, transfer_syntax, fetched, offset, size_bytes, sop_class, sop_uid"
+        " FROM instances JOIN contents USING (content) WHERE sop_uid = ?",
+        (sop_uid,),
+    ).fetchone()
+    try:
+        header = read_header(storage, BlobName(Digest(root), syntax, fetched=bool(fetched)), *rest)
+    except ObjectUnavailable:
+        return None
+    return None if header is None else corrected_header(con, header)
 
 
 def _indexed_header(records: Iterable[bytes]) -> Header:

@@ -2,8 +2,7 @@
 
 Earlier releases split a study for a spelling, or because some instances lacked Patient ID or
 issuer. They also kept two people with one Patient ID in one row, which only the files reveal. The
-pass that reads the files also records their study attributes (`study_values.py`), and indexes
-the studies with several origins anew, whose rows may have kept the patient of an erased part.
+pass that reads the files also records their study attributes (`study_values.py`).
 """
 
 import json
@@ -34,22 +33,15 @@ from meshpacs.query.same_person import Ids, compare_records
 ROWS_AT_ONCE, FILES_AT_ONCE = 5_000, 100
 """The most instances that one step considers, and the most files that it reads."""
 
-_BEGINS_JOINT = (
-    "CASE WHEN study IN joint_studies THEN instance = (SELECT min(instance) FROM instances"
-    " WHERE series = (SELECT min(series) FROM series WHERE study = studies.study)) END"
-)
-"""SQL: an instance is the first of a study with several origins."""
-
 _UNCOMPARED = (
-    f"SELECT instance, study_uid, studies.record, {_BEGINS_JOINT} AS begins_joint, root,"  # noqa: S608
-    " transfer_syntax, fetched, offset, size_bytes, sop_class, sop_uid"
-    " FROM instances i CROSS JOIN series USING (series)"
+    "SELECT instance, study_uid, studies.record, root, transfer_syntax, fetched, offset,"
+    " size_bytes, sop_class, sop_uid FROM instances i CROSS JOIN series USING (series)"
     " CROSS JOIN studies USING (study) CROSS JOIN contents USING (content)"
-    " WHERE instance > ? AND instance <= ? AND (begins_joint OR studies.instance_count > 1"
+    " WHERE instance > ? AND instance <= ? AND studies.instance_count > 1"
     " AND (NOT EXISTS (SELECT 1 FROM facts WHERE name = 's3')"
     "  OR EXISTS (SELECT 1 FROM local_files f WHERE f.content = i.content)"
     "  OR series_count > 1"
-    "   AND instance = (SELECT min(instance) FROM instances WHERE series = i.series)))"
+    "   AND instance = (SELECT min(instance) FROM instances WHERE series = i.series))"
     " ORDER BY instance DESC LIMIT ?"
 )
 """SQL: the files to read. Downloads cost money, so in a bucket only the first of each series."""
@@ -76,6 +68,19 @@ class SplitStudies:
         with self._lock:
             self._split.update(split)
         return joined
+
+    def separate_parts(self, study_uid: str) -> None:
+        """Index one of the `assumed_joint_studies` anew, so that each owner has its own values.
+
+        This also removes the patient of a part that an earlier release has erased.
+
+        Raises:
+            MeshError: the archive or its bucket is away.
+        """
+        try:
+            reindex_study(self._storage, study_uid, lambda _tx, _headers: None)
+        except ObjectUnavailable as fault:  # the next pass tries again
+            log.warning("patient_not_compared", cause=fault.what)
 
     def split_next(self) -> bool:
         """Compare some instances that an earlier release has indexed with their studies' patients.
@@ -121,14 +126,14 @@ class SplitStudies:
         Returns the headers by the roots of their contents, and the instances that are unread.
         """
         reindexed, headers, unread = set(), {}, []
-        for instance, uid, study, begins_joint, root, syntax, fetched, *rest in rows:
+        for instance, uid, study, root, syntax, fetched, *rest in rows:
             name = BlobName(Digest(root), syntax, fetched=bool(fetched))
             try:
                 if (header := read_header(self._storage, name, *rest)) is None:
                     unread.append(instance)
                     continue
                 headers[name.root] = header
-                if uid not in reindexed and (begins_joint or self._is_stranger(header, study)):
+                if uid not in reindexed and self._is_stranger(header, study):
                     reindex_study(self._storage, uid, lambda _tx, _headers: None)
                     reindexed.add(uid)
             except ObjectInColdStorage as fault:  # it stays there, and each request costs money
@@ -161,24 +166,26 @@ class SplitStudies:
 def _record_study_values(tx: IndexTransaction, headers: dict[Digest, Header]) -> None:
     """Record the study attributes in some files, and choose those of their studies again.
 
-    The first file that is read of a series stands for its unread ones.
+    The first file that is read of a series stands for its unread ones, unless these may be
+    another owner's.
     """
     con, changed = tx.con, set()
     for root, header in headers.items():
         row = con.execute(
-            f"SELECT series.series, series.record, {study_values.COLUMNS} FROM instances i"  # noqa: S608
+            "SELECT series.series, series.record, study IN joint_studies,"  # noqa: S608
+            f" {study_values.COLUMNS} FROM instances i"
             f" JOIN contents USING (content) JOIN series USING (series) {study_values.OF_SERIES}"
             " WHERE i.sop_uid = ? AND root = ?",
             (header.sop_uid, root),
         ).fetchone()
         if row is None:  # it was removed or replaced meanwhile
             continue
-        series, series_record, *known = row
+        series, series_record, is_joint, *known = row
         values = study_values.values_of(corrected_header(con, header), series_record)
         if study_values.remove_assumed_values(con, series, header.sop_uid):
             changed.add(header.study_uid)
         if values != tuple(known):
-            scope = header.sop_uid if any(known) else study_values.WHOLE_SERIES
+            scope = header.sop_uid if is_joint or any(known) else study_values.WHOLE_SERIES
             study_values.write_values(con, series, scope, values)
             changed.add(header.study_uid)
     for study_uid in sorted(changed):

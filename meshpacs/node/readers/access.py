@@ -140,18 +140,21 @@ class ReadAccess(Component):
         """The patients in the parts of owners that limit a clinic, unless its own part has them.
 
         For images, name and birth date must both agree, as for a grant. An attachment copies its
-        study's patient, who may lack either.
+        study's patient, who may lack either. A patient who cannot be compared is an empty record.
         """
 
-        def patients_of(entries: Iterable[InstanceEntry]) -> list[Record]:
+        def patients_of(entries: Iterable[InstanceEntry]) -> list[Record] | None:
             return self._context.archive.patients_of(study_uid, {e.sop_uid for e in entries})
 
         parts, own = self._ownership.parts(study_uid), self.own_part(reader, study_uid)
-        known, found = patients_of(own), []
+        known, found = patients_of(own) or [], list[Record]()
         for owner in self.limiting_owners(reader, study_uid):
             others = {*parts.get(owner, ())}.difference(own)
             has_images = _has_examination(others)
-            for patient in patients_of(others):
+            if (patients := patients_of(others)) is None:
+                found.append({})
+                continue
+            for patient in patients:
                 reasons = (compare_records(patient, each, Ids.LINKED) for each in known)
                 if not any(e.is_identified if has_images else e.is_consistent for e in reasons):
                     found.append(patient)

@@ -54,7 +54,14 @@ async def _check_archive(executor: ArchiveExecutor) -> None:
 
 
 async def _fill_index(context: NodeContext) -> None:
-    """Add the attributes and patients that an earlier release has not indexed, while idle."""
+    """Add the attributes and patients that an earlier release has not indexed, while idle.
+
+    Studies with several origins come first, as a search may have to read their files until then.
+    """
+    for uid in await context.executor.read(context.archive.assumed_joint_studies):
+        began_s = trio.current_time()
+        await context.executor.write(context.archive.split_studies.separate_parts, uid)
+        await trio.sleep(PAUSE * (trio.current_time() - began_s))
     steps = 0
     while await context.executor.write(context.archive.fill_new_attributes):
         steps += 1

@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from meshpacs.archive.index.database import NewManifest, save_manifest
 from meshpacs.archive.index.reader_filter import ReaderFilter
 from meshpacs.archive.index.search import PATIENT_COUNTS, START
+from meshpacs.common.disk import ObjectInColdStorage
 from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import Level
 from meshpacs.query.order import AGE, AGE_AND_NUMBER, COLUMNS, position_of
@@ -175,6 +176,49 @@ def as_joint_study_of_earlier_release(folder):
         con.executemany("INSERT INTO manifests VALUES (?, ?, 1, x'')", rows)
 
 
+def finish_update(archive):
+    (uid,) = archive.assumed_joint_studies()
+    archive.split_studies.separate_parts(uid)
+    assert not archive.assumed_joint_studies()
+
+
+@pytest.mark.parametrize("progress", ["none", "assumed", "one file", "no patients"])
+def test_a_part_has_its_own_values_before_the_update_is_finished(tmp_path, progress):
+    store_as_earlier_release(
+        tmp_path / "a", [(FOREIGN, ANNA), (OWN, NAMELESS), (FOREIGN + 1, ANNA)]
+    )
+    as_joint_study_of_earlier_release(tmp_path / "a")
+    with opened(tmp_path / "a") as archive:
+        if progress == "assumed":
+            store(archive, [(FOREIGN + 2, ANNA | {"series": "3.2", "PatientSex": "F"})])
+        elif progress == "one file":
+            with mock.patch("meshpacs.archive.versions.split_studies.FILES_AT_ONCE", 1):
+                assert archive.split_studies.split_next()
+        elif progress == "no patients":
+            finish_update(archive)
+            archive._storage.index.execute("UPDATE study_values SET patient = NULL")
+        limited = own_part_only(archive)
+        for level in Level:
+            (row,) = archive.search(Query(level), limited).rows
+            assert "Muster" not in str(row)
+            assert level is Level.PATIENT or "'A9'" in str(row)
+        assert "Muster" not in str(archive.patients_of(STUDY, [f"1.{OWN}"]))
+        assert "Muster" in str(archive.patients_of(STUDY, [f"1.{FOREIGN}"]))
+        finish_update(archive)
+
+
+def test_a_part_in_cold_storage_gets_no_values_from_the_other_owner(tmp_path):
+    store_as_earlier_release(tmp_path / "a", [(FOREIGN, ANNA), (OWN, NAMELESS)])
+    as_joint_study_of_earlier_release(tmp_path / "a")
+    with opened(tmp_path / "a") as archive:
+        limited = own_part_only(archive)
+        with mock.patch.object(archive._storage.blobs, "open", side_effect=ObjectInColdStorage("")):
+            archive.split_studies.separate_parts(STUDY)
+            (row,) = archive.search(Query(Level.IMAGE), limited).rows
+        assert "Muster" not in str(row)
+        finish_update(archive)
+
+
 def test_an_update_separates_the_texts_of_two_patients_in_one_series(tmp_path):
     nobody = mock.patch("meshpacs.archive.text.index._OF_OTHER_PATIENTS", "SELECT ? WHERE 0")
     with opened(tmp_path / "a") as archive, nobody:
@@ -195,7 +239,7 @@ def test_an_update_removes_a_patient_whom_an_earlier_release_has_erased(tmp_path
             archive.hidden.hide(STUDY, "x", lambda uid, _: not is_own(uid))
     as_joint_study_of_earlier_release(tmp_path / "a")
     with opened(tmp_path / "a") as archive:
-        assert not archive.split_studies.split_next()
+        finish_update(archive)
         (row,) = archive.search(Query(Level.SERIES)).rows
     assert "Muster" not in str(row)
 
@@ -204,7 +248,7 @@ def test_an_update_separates_the_parts_that_an_earlier_release_has_indexed(tmp_p
     store_as_earlier_release(tmp_path / "a", [(FOREIGN, ANNA), (OWN, NAMELESS)])
     as_joint_study_of_earlier_release(tmp_path / "a")
     with opened(tmp_path / "a") as archive:
-        assert not archive.split_studies.split_next()
+        finish_update(archive)
         query = parse_query(["AccessionNumber=A9", "PatientName"], Level.STUDY)
         (row,) = archive.search(query, own_part_only(archive)).rows
     assert "Muster" not in str(row)

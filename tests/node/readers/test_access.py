@@ -4,6 +4,7 @@ import sqlite3
 from contextlib import closing, nullcontext
 from datetime import date
 from functools import partial
+from unittest import mock
 from unittest.mock import AsyncMock
 
 import pytest
@@ -24,6 +25,7 @@ from meshpacs.node.audit.messages import NAMED
 from meshpacs.node.corrections.patient_corrections import typed_values
 from meshpacs.node.ownership.holder_manifests import ask_manifests
 from meshpacs.node.patients.timeline import find_timeline
+from meshpacs.node.repair.archive_check import _fill_index
 from meshpacs.node.replication.checks import older_holders
 from meshpacs.node.search.all_studies import _query as upkeep_query
 from meshpacs.node.search.finder import ask_everyone
@@ -215,6 +217,23 @@ async def test_a_study_that_was_received_first_opens_only_the_same_patients_imag
     for level in (Level.PATIENT, Level.STUDY, Level.SERIES, Level.IMAGE):
         assert ("Muster" in str((await search(sued, level=level)).matches)) == (patient == ANNA)
         assert "Muster" in str((await search(west, level=level)).matches)
+
+
+@pytest.mark.parametrize("patient", [("PatientName=",), ANNA])
+async def test_without_indexed_values_only_the_files_can_open_a_joint_study(three, patient):
+    west, sued = three.west, three.sued
+    await receive(sued, image(STUDY, patient, "", number=2))
+    await three.change(west, browse=("*",))
+    await sued.fetch(STUDY)  # as replication may do
+    await three.change(west, browse=())
+    archive, access = sued.context.archive, sued.service.access
+    archive._storage.index.execute("DELETE FROM study_values")  # as after an update
+    assert access.may_read(access.node, STUDY) == (patient == ANNA)
+    with mock.patch.object(archive._storage.blobs, "open", side_effect=OSError):
+        assert not access.may_read(access.node, STUDY)
+    await _fill_index(sued.context)
+    assert not archive.assumed_joint_studies()
+    assert access.may_read(access.node, STUDY) == (patient == ANNA)
 
 
 async def test_a_list_by_name_has_an_own_nameless_file_at_its_end(three):
