@@ -5,7 +5,7 @@ depends only on the instances, never on their order, so all nodes make the same 
 attributes are no part of it.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from enum import IntEnum
 from functools import lru_cache
 
@@ -29,10 +29,13 @@ STUDY_ATTRIBUTES = (
 STUDY_DATE, STUDY_TIME = tag_of("StudyDate"), tag_of("StudyTime")
 _IMAGE_TYPE, _SERIES_NUMBER = tag_of("ImageType"), tag_of("SeriesNumber")
 
+_ACCESSION = tag_of("AccessionNumber")
+_ACCESSION_ISSUER = tag_of("IssuerOfAccessionNumberSequence")
+
 _QUALIFIES = {
     STUDY_TIME: (STUDY_DATE,),
     TIMEZONE_OFFSET: (STUDY_DATE, STUDY_TIME),
-    tag_of("IssuerOfAccessionNumberSequence"): (tag_of("AccessionNumber"),),
+    _ACCESSION_ISSUER: (_ACCESSION,),
 }
 """Attributes that are valid only together with others, which precede them in `STUDY_ATTRIBUTES`."""
 
@@ -96,3 +99,25 @@ def first_values(records: Iterable[Record]) -> Record:
                 fits = all(record[each] == chosen[each] for each in qualified)
                 chosen[tag] = value if fits else ()
     return chosen
+
+
+def alternatives(sources: Sequence[tuple[str, Record]], chosen: Record) -> list[Record]:
+    """The other sets of study attributes by which a study can be found.
+
+    `sources` are its instances' attributes, each after its `precedence`, and sorted. The most
+    reliable kind of instances contributes all attributes; other kinds only accession numbers.
+    """
+    found = [chosen]
+    for key, record in sources:
+        is_reliable = _kind(key) == _kind(sources[0][0])
+        tags = STUDY_ATTRIBUTES if is_reliable else (_ACCESSION, _ACCESSION_ISSUER)
+        values = {tag: record[tag] for tag in tags if record.get(tag)}
+        compared = values.keys() - _QUALIFIES.keys()  # a device may give each image its own time
+        if not any(all(values[tag] == each.get(tag) for tag in compared) for each in found):
+            found.append(first_values([values, chosen]))
+    return found[1:]
+
+
+def _kind(key: str) -> str:
+    """The beginning of a `precedence`: the instance's `Source`, and whether it is derived."""
+    return key.partition(" ")[0]

@@ -16,6 +16,7 @@ from operator import itemgetter
 from typing import Any, NamedTuple, Protocol
 
 from meshpacs.archive.index.added_series import INSTANCES, IS_OWNED
+from meshpacs.archive.index.alternatives import matching_alternatives
 from meshpacs.archive.index.conditions import (
     DATES,
     MODALITIES,
@@ -52,7 +53,7 @@ from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset import attributes
 from meshpacs.dataset.attributes import Level, Record, Value, attributes_to, levels_to, tag_of
 from meshpacs.dataset.dates import DAY_US, parse_da
-from meshpacs.query.matching import Matcher, search_level, universal
+from meshpacs.query.matching import Matcher, Predicate, search_level, universal
 from meshpacs.query.naming import is_for_upkeep
 from meshpacs.query.order import (
     AGE,
@@ -258,7 +259,10 @@ class Search:
         self._states = states
         self._match_level = search_level(query, query.rules)
         """The level whose records are matched. Relational queries have keys of lower levels."""
-        self._matches: Callable[[Record], bool] = Matcher(query, query.rules).matches
+        self._matcher: Callable[[Query], Predicate] = _standard_matcher
+        self._matches = self._matcher(query)
+        self._alternatives: dict[int, Record] = {}
+        """The records that replace those in some rows of studies; `_displaced` finds them."""
         keys = {tag for tag, _ in query.keys}
         offered = {attribute.tag for attribute in attributes_to(query.level)}
         always = {attributes.UNIQUE_KEYS[level] for level in levels_to(query.level)} | {
@@ -307,7 +311,7 @@ class Search:
         """The next matches of a sorted list. Two rows of one study stay together."""
         conditions, selective = self._sorted_conditions(order)
         if order.column != AGE:
-            self._matches = folding_matcher(self._query)
+            self._matcher, self._matches = folding_matcher, folding_matcher(self._query)
         rows: list[Row] = []
         last, displaced = ("", ""), self._displaced(partial(sort_key, column=order.column))
         state_columns = f"{READING}, {self._issuers.is_owned}, {NEEDS_REPORT}"
@@ -355,9 +359,7 @@ class Search:
                 rows.append(row)
         return SearchResult(tuple(rows), truncated=False)
 
-    def _studies_by_age(
-        self, order: Order, displaced: Mapping[int, ReadablePart]
-    ) -> Iterator[list[int]]:
+    def _studies_by_age(self, order: Order, displaced: Mapping[int, Record]) -> Iterator[list[int]]:
         """The rows of the studies in which a list of series or instances continues, in batches.
 
         The batches grow: one study may fill the page, or thousands may have no match.
@@ -379,25 +381,34 @@ class Search:
             yield batch
             count = min(2 * count, STUDIES_TOGETHER)
 
-    def _displaced(
-        self, sort_key: Callable[[Record], str] | None = None
-    ) -> dict[int, ReadablePart]:
-        """The parts of studies that this search must select and sort without SQL, by their rows."""
+    def _displaced(self, sort_key: Callable[[Record], str] | None = None) -> dict[int, Record]:
+        """The records that this search must select and sort without SQL, by their studies' rows."""
+        found = matching_alternatives(self._con, self._query, self._matcher)
+        self._alternatives = {
+            study: record
+            for study, record in found.items()
+            if (self._text is None or study in self._text.studies)
+            and not self._is_left_out(
+                attributes.stripped_text(record, attributes.STUDY_INSTANCE_UID)
+            )
+        }
         if self._parts is None:
-            return {}
+            return self._alternatives
         if self._text is not None and self._text.has_negation:
-            return self._parts.all_parts()
-        return self._parts.displaced(self._query, sort_key)
+            parts = self._parts.all_parts()
+        else:
+            parts = self._parts.displaced(self._query, sort_key)
+        return self._alternatives | {study: part.record for study, part in parts.items()}
 
     def _with_displaced(
-        self, found: Iterator[SortedStudy], order: Order, displaced: Mapping[int, ReadablePart]
+        self, found: Iterator[SortedStudy], order: Order, displaced: Mapping[int, Record]
     ) -> Iterator[SortedStudy]:
-        """Put the displaced parts in their places among the studies that SQL has sorted."""
+        """Put the displaced studies in their places among those that SQL has sorted."""
         if not displaced:
             return found
         conditions = [(IN_STUDIES, (json.dumps([*displaced]),)), *self._report_conditions()]
         rows = sorted_studies(self._con, replace(order, after=None), conditions, selective=True)
-        return with_records(found, order, {study: displaced[study].record for *_, study in rows})
+        return with_records(found, order, {study: displaced[study] for *_, study in rows})
 
     def _has_candidate(self) -> Condition | None:
         """The condition that a study has a series or instance that may match; None: any may."""
@@ -664,7 +675,7 @@ class Search:
         if part := self._part(study, study_uid):
             record = dict(part.record)
         else:
-            record = unpack(packed)
+            record = unpack(packed) | self._alternatives.get(study, {})
             record[MODALITIES] = _values(modalities)
             record[SOP_CLASSES] = _values(classes)
             record[STUDY_SERIES] = (str(series),)
@@ -764,6 +775,10 @@ def was_received_first(con: sqlite3.Connection, study_uid: str, node: NodeId) ->
     """Whether a study was received here before any of its instances was fetched."""
     first = con.execute("SELECT min(study) FROM studies WHERE study_uid = ?", (study_uid,))
     return con.execute(FIRST_IS_OWN, (*first.fetchone(), node)).fetchone() is not None
+
+
+def _standard_matcher(query: Query) -> Predicate:
+    return Matcher(query, query.rules).matches
 
 
 def _patient_id(record: Record) -> str:

@@ -14,7 +14,13 @@ from typing import NamedTuple
 
 from meshpacs.archive.index.instance_header import TAGS, Header, pack, unpack
 from meshpacs.dataset.attributes import Level, Record
-from meshpacs.query.study_attributes import first_values, precedence, source_of, study_attributes
+from meshpacs.query.study_attributes import (
+    alternatives,
+    first_values,
+    precedence,
+    source_of,
+    study_attributes,
+)
 
 WHOLE_SERIES = ""
 """The `sop_uid` of the row that applies to all instances of a series without a row of their own."""
@@ -107,6 +113,10 @@ def has_values(con: sqlite3.Connection, series: int, values: StudyValues) -> boo
     return con.execute(query, (series, values.precedence, values.record)).fetchone() is not None
 
 
+def has_alternatives(con: sqlite3.Connection, study: int) -> bool:
+    return con.execute("SELECT 1 FROM alternatives WHERE study = ?", (study,)).fetchall() != []
+
+
 def assume_missing_values(con: sqlite3.Connection, study: int) -> None:
     """Give each series without a row the present values of its study, before these change."""
     rows = con.execute(
@@ -161,14 +171,22 @@ def set_series_record(con: sqlite3.Connection, series: int, record: bytes) -> No
     con.execute("UPDATE series SET record = ? WHERE series = ?", (record, series))
 
 
-def chosen_values(con: sqlite3.Connection, study: int) -> Record:
-    """The study attributes that follow from the rows of a study's series and instances."""
+def choose_values(con: sqlite3.Connection, study: int) -> Record:
+    """The study attributes that follow from the rows of a study's series and instances.
+
+    The values that are not chosen are stored for `alternatives.py`.
+    """
     rows = con.execute(
-        "SELECT v.record FROM series CROSS JOIN study_values v USING (series) WHERE study = ?"
-        " GROUP BY v.record ORDER BY min(precedence), v.record LIMIT ?",
+        "SELECT min(precedence), v.record FROM series CROSS JOIN study_values v USING (series)"
+        " WHERE study = ? GROUP BY v.record ORDER BY min(precedence), v.record LIMIT ?",
         (study, MOST_SOURCES),
     )
-    return first_values(unpack(packed) for (packed,) in rows)
+    sources = [(key, unpack(packed)) for key, packed in rows]
+    chosen = first_values(record for _, record in sources)
+    con.execute("DELETE FROM alternatives WHERE study = ?", (study,))
+    for place, record in enumerate(alternatives(sources, chosen)):
+        con.execute("INSERT INTO alternatives VALUES (?, ?, ?)", (study, place, pack(record)))
+    return chosen
 
 
 def instance_values(con: sqlite3.Connection, study: int) -> list[InstanceValues]:

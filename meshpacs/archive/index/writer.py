@@ -311,7 +311,10 @@ def add_to_series(tx: IndexTransaction, header: Header) -> int:
     if values != row.series_values:
         may_change = (
             found is not None
-            and values.record != pack(study_attributes(unpack(row.record)))
+            and (
+                values.record != pack(study_attributes(unpack(row.record)))
+                or study_values.has_alternatives(con, study)
+            )
             and not study_values.has_values(con, series, values)
         )
         scope = study_values.WHOLE_SERIES if new_series else header.sop_uid
@@ -329,7 +332,7 @@ def choose_study_attributes(tx: IndexTransaction, study_uid: str) -> None:
         study_values.assume_missing_values(con, study)
         study_values.remove_unused_values(con, study)
         before = unpack(packed)
-        record = study_values.patient_attributes(before) | study_values.chosen_values(con, study)
+        record = study_values.patient_attributes(before) | study_values.choose_values(con, study)
         if record != before:
             con.execute(
                 "UPDATE studies SET study_date = ?, accession = ?, record = ? WHERE study = ?",
