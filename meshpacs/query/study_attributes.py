@@ -104,7 +104,7 @@ def first_values(records: Iterable[Record]) -> Record:
 def alternatives(sources: Sequence[tuple[str, Record]], chosen: Record) -> list[Record]:
     """The other sets of study attributes by which a study can be found.
 
-    `sources` are its instances' attributes, each after its `precedence`, and sorted. The most
+    `sources` are the `precedence` and attributes of its instances, the best first. The most
     reliable kind of instances contributes all attributes; other kinds only accession numbers.
     """
     found = [chosen]
@@ -118,6 +118,6 @@ def alternatives(sources: Sequence[tuple[str, Record]], chosen: Record) -> list[
     return found[1:]
 
 
-def _kind(key: str) -> str:
-    """The beginning of a `precedence`: the instance's `Source`, and whether it is derived."""
-    return key.partition(" ")[0]
+def _kind(key: str) -> Source:
+    """The kind of the instance that has this `precedence`."""
+    return Source(int(key[0]))

@@ -132,8 +132,14 @@ def assume_missing_values(con: sqlite3.Connection, study: int) -> None:
         con.execute("INSERT INTO study_values VALUES (?, '', ?, ?, 1, ?, ?)", (series, *values))
 
 
+def assume_values(con: sqlite3.Connection, series: int, header: Header) -> None:
+    """Store the values of an instance whose header comes from the index, not from its file."""
+    insert = "REPLACE INTO study_values VALUES (?, ?, ?, ?, 1, ?, ?)"
+    con.execute(insert, (series, header.sop_uid, *values_of(header, None)))
+
+
 def remove_assumed_values(con: sqlite3.Connection, series: int, sop_uid: str) -> bool:
-    """Remove the values that `copy_values` has assumed for an instance; False if there are none."""
+    """Remove the values that were assumed for an instance; False if there are none."""
     delete = "DELETE FROM study_values WHERE series = ? AND sop_uid = ? AND is_assumed"
     return con.execute(delete, (series, sop_uid)).rowcount > 0
 
@@ -183,6 +189,13 @@ def choose_values(con: sqlite3.Connection, study: int) -> Record:
     )
     sources = [(key, unpack(packed)) for key, packed in rows]
     chosen = first_values(record for _, record in sources)
+    if len(sources) == MOST_SOURCES:  # one owner's images must not crowd out the other's series
+        of_series = (
+            f"SELECT precedence, v.record FROM series {OF_SERIES} WHERE study = ? ORDER BY 1"  # noqa: S608
+        )
+        sources += [
+            (key, unpack(packed)) for key, packed in con.execute(of_series, (study,)) if key
+        ]
     con.execute("DELETE FROM alternatives WHERE study = ?", (study,))
     for place, record in enumerate(alternatives(sources, chosen)):
         con.execute("INSERT INTO alternatives VALUES (?, ?, ?)", (study, place, pack(record)))

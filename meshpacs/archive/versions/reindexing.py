@@ -12,6 +12,7 @@ from meshpacs.archive.files.blob_store import BlobName
 from meshpacs.archive.index.database import IndexTransaction
 from meshpacs.archive.index.instance_header import Header, header_of, pack, scan, unpack
 from meshpacs.archive.index.stored_corrections import corrected_header
+from meshpacs.archive.index.study_values import assume_values
 from meshpacs.archive.index.writer import add_to_series, complete_study, remove_unused_patient
 from meshpacs.common.disk import BucketUnavailable, ObjectUnavailable
 from meshpacs.common.errors import Refused
@@ -43,13 +44,15 @@ def reindex_study(
     Raises:
         MeshError: the disk is full or failing. Nothing was changed.
     """
-    headers = read_headers(storage, study_uid)  # before the transaction, so that others can write
+    headers: Headers = {}
+    with storage.index.reading() as con:  # before the transaction, so that others can write
+        unread = _read_headers(storage, con, study_uid, headers)
 
     def work(tx: IndexTransaction) -> T:
-        _read_headers(storage, tx.con, study_uid, headers)  # of what has arrived meanwhile
+        unread.update(_read_headers(storage, tx.con, study_uid, headers))  # arrived meanwhile
         result = change(tx, headers)
-        _read_headers(storage, tx.con, study_uid, headers)  # of other versions
-        _rebuild(tx, study_uid, headers)
+        unread.update(_read_headers(storage, tx.con, study_uid, headers))  # other versions
+        _rebuild(tx, study_uid, headers, unread)
         return result
 
     return storage.index.write(work)
@@ -95,7 +98,9 @@ def read_headers(storage: Storage, study_uid: str) -> Headers:
 
 def _read_headers(
     storage: Storage, con: sqlite3.Connection, study_uid: str, headers: Headers
-) -> None:
+) -> set[int]:
+    """Add the missing `headers`; returns the contents for which the index had to stand in."""
+    unread = set()
     rows = con.execute(
         "SELECT content, sop_uid, sop_class, root, transfer_syntax, size_bytes, offset, fetched,"
         " studies.record, series.record, instances.record"
@@ -108,6 +113,9 @@ def _read_headers(
             name = BlobName(Digest(root), syntax, fetched=bool(fetched))
             found = read_header(storage, name, offset, size, sop_class, sop_uid)
             headers[content] = found or _indexed_header(records)
+            if found is None:
+                unread.add(content)
+    return unread
 
 
 def read_header(
@@ -144,7 +152,9 @@ def _indexed_header(records: Iterable[bytes]) -> Header:
     return header_of({tag: value for record in records for tag, value in unpack(record).items()})
 
 
-def _rebuild(tx: IndexTransaction, study_uid: str, headers: Headers) -> None:
+def _rebuild(
+    tx: IndexTransaction, study_uid: str, headers: Headers, unread: Collection[int]
+) -> None:
     """Give the instances of a study new rows of series, study and patient."""
     con = tx.con
     rows = con.execute(
@@ -161,6 +171,8 @@ def _rebuild(tx: IndexTransaction, study_uid: str, headers: Headers) -> None:
     for instance, content, _, _ in rows:
         header = corrected_header(con, headers[content])
         series = add_to_series(tx, header)
+        if content in unread:
+            assume_values(con, series, header)
         con.execute(
             "UPDATE instances SET series = ?, sop_class = ?, modality = ?, record = ?"
             " WHERE instance = ?",

@@ -4,6 +4,7 @@ from itertools import permutations
 
 import pytest
 
+from meshpacs.archive.index.study_values import MOST_SOURCES
 from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import Level
 from meshpacs.query.order import ACCESSION, AGE, AGE_AND_NUMBER, COLUMNS
@@ -24,6 +25,7 @@ from tests.dataset.small_files import instance, take
 FIRST = IMAGE | {"AccessionNumber": "A1"}
 SECOND = {
     "series": "3.6",
+    "ImageType": "DERIVED",
     "AccessionNumber": "A9",
     "StudyDate": "20250601",
     "StudyDescription": "Skull",
@@ -81,6 +83,11 @@ def test_a_list_sorts_by_the_values_that_it_shows(archive):
     order = Order("date", descending=True, count=1)
     assert numbers(sorted_rows(archive, asking("StudyDate=20250101-"), order, ())) == ["A9", "A5"]
     assert numbers(sorted_rows(archive, asking("StudyDescription=skull"), order, ())) == ["A9"]
+
+
+def test_images_with_a_time_each_do_not_hide_the_other_owners_values(archive):
+    store(archive, [(1000 + n, FIRST | {"StudyTime": f"090000.{n}"}) for n in range(MOST_SOURCES)])
+    assert archive.search(asking("AccessionNumber=A9")).rows
 
 
 def test_a_text_must_match_too(archive):

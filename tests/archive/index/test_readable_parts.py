@@ -207,12 +207,13 @@ def test_a_part_has_its_own_values_before_the_update_is_finished(tmp_path, progr
         finish_update(archive)
 
 
-def test_a_part_in_cold_storage_gets_no_values_from_the_other_owner(tmp_path):
+@pytest.mark.parametrize("fault", [ObjectInColdStorage(""), OSError()])
+def test_an_unreadable_part_gets_no_values_from_the_other_owner(tmp_path, fault):
     store_as_earlier_release(tmp_path / "a", [(FOREIGN, ANNA), (OWN, NAMELESS)])
     as_joint_study_of_earlier_release(tmp_path / "a")
     with opened(tmp_path / "a") as archive:
         limited = own_part_only(archive)
-        with mock.patch.object(archive._storage.blobs, "open", side_effect=ObjectInColdStorage("")):
+        with mock.patch.object(archive._storage.blobs, "open", side_effect=fault):
             archive.split_studies.separate_parts(STUDY)
             (row,) = archive.search(Query(Level.IMAGE), limited).rows
         assert "Muster" not in str(row)
