@@ -324,7 +324,6 @@ class Archive:
     replace_image = _on_storage(restoring.replace_image)
     image_of = _on_index(index_reader.image_of)
     patient_names = _on_index(patient_names)
-    patients_of_instances = _on_index(patients_of_instances)
     studies_since = _on_index(studies_since)
     studies_with = _on_index(studies_with)
     studies_from = _on_index(index_reader.studies_from)
@@ -487,6 +486,11 @@ class Archive:
         """The patients in some instances of a study; None if their files cannot be read."""
         with self._storage.index.reading() as con:
             return study_values.patients_of(con, study_uid, sop_uids, self._shown_header)
+
+    def patients_of_instances(self, sop_uids: Iterable[str]) -> list[tuple[Record, list[str]]]:
+        """Group those of these instances that are visible by their study's and patient's record."""
+        with self._storage.index.reading() as con:
+            return patients_of_instances(con, sop_uids, self._shown_header)
 
     def scrub_index(self) -> None:
         """Overwrite the names of removed studies in the index's file and in its log."""

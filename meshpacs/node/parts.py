@@ -441,7 +441,7 @@ class NodeParts:
         self._text_indexing = TextIndexing(context)
         self.patient_corrections = PatientCorrections(
             context, self.corrections, self.audit, self.finder.find_quickly, self.patients,
-            self.restrictions, self.opt_outs, self.decisions, self.practice_store,
+            self.restrictions, self.opt_outs, self.decisions, self.practice_store, self.gate,
         )  # fmt: skip
         self.delivery = DeliveryService(
             context, self.membership, self.gate, self.access, self.retrievals

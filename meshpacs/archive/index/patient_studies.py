@@ -10,8 +10,10 @@ from functools import lru_cache
 
 from meshpacs.archive.index.added_series import INSTANCES, IS_OWNED, listed_origins
 from meshpacs.archive.index.instance_header import header_of, unpack
+from meshpacs.archive.index.readable_parts import record_of_part
 from meshpacs.archive.index.search import was_received_first
 from meshpacs.archive.index.stored_corrections import unpack_correction
+from meshpacs.archive.index.study_values import ReadHeader
 from meshpacs.archive.index.writer import NOT_COMPARABLE
 from meshpacs.common.ids import Digest, NodeId
 from meshpacs.common.patient_id import PatientId
@@ -83,16 +85,27 @@ def study_patients(
 
 
 def patients_of_instances(
-    con: sqlite3.Connection, sop_uids: Iterable[str]
+    con: sqlite3.Connection, sop_uids: Iterable[str], read_header: ReadHeader
 ) -> list[tuple[Record, list[str]]]:
-    """Group those of these instances that are visible by their study's and patient's record."""
+    """Group those of these instances that are visible by their study's and patient's record.
+
+    In a study with several owners, the record has only the values of these instances.
+    """
     rows = con.execute(
-        "SELECT studies.record, json_group_array(sop_uid) FROM instances"
+        "SELECT study, study_uid, study IN joint_studies, studies.record,"
+        " json_group_array(sop_uid) FROM instances"
         " CROSS JOIN series USING (series) CROSS JOIN studies USING (study)"
         " WHERE sop_uid IN (SELECT value FROM json_each(?)) GROUP BY study",
         (json.dumps([*sop_uids]),),
-    )
-    return [(unpack(record), json.loads(uids)) for record, uids in rows]
+    ).fetchall()
+    groups = []
+    for study, study_uid, is_joint, packed, listed in rows:
+        uids = json.loads(listed)
+        if is_joint:
+            groups.append((record_of_part(con, study, study_uid, set(uids), read_header), uids))
+        else:
+            groups.append((unpack(packed), uids))
+    return groups
 
 
 def _owners(con: sqlite3.Connection, uid: str, node: NodeId) -> tuple[bool, tuple[NodeId, ...]]:

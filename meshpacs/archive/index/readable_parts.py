@@ -79,19 +79,13 @@ class ReadableParts:
         instances = study_values.instance_values(self._con, study)
         if not (own := [each for each in instances if each.sop_uid in by_uid]):
             return None
-        verified = study_values.verified_values(self._con, own, self._read_header)
-        own = verified or [_without_assumed_values(each, study_uid) for each in own]
+        own = _own_values(self._con, study_uid, own, self._read_header)
         shared = {each.series for each in instances if each.sop_uid not in by_uid}
-        record = self._patient(study, own) | _study(own, [by_uid[each.sop_uid] for each in own])
+        record = _record(self._con, study, own) | _summary(
+            own, [by_uid[each.sop_uid] for each in own]
+        )
         state = StudyState(study_uid, study_root(entries), len(entries))
         return ReadablePart(record, _series(own, shared), state)
-
-    def _patient(self, study: int, own: Iterable[InstanceValues]) -> Record:
-        patient = study_values.first_patient(each.patient for each in own)
-        (row,) = self._con.execute("SELECT record FROM studies WHERE study = ?", (study,))
-        if patient.get(ISSUER_OF_PATIENT_ID) != unpack(row[0]).get(ISSUER_OF_PATIENT_ID):
-            patient.pop(ISSUER_OF_PATIENT_ID, None)  # an addition's, which does not count
-        return patient
 
     def all_parts(self) -> dict[int, ReadablePart]:
         """The clinic's parts of all studies with several origins, by their rows."""
@@ -133,6 +127,29 @@ class ReadableParts:
         return {study: part for study, uid in rows if (part := self.part(study, uid))}
 
 
+def record_of_part(
+    con: sqlite3.Connection,
+    study: int,
+    study_uid: str,
+    sop_uids: Collection[str],
+    read_header: ReadHeader,
+) -> Record:
+    """The patient and study attributes of some instances in one row of the table of studies."""
+    own = [each for each in study_values.instance_values(con, study) if each.sop_uid in sop_uids]
+    return _record(con, study, _own_values(con, study_uid, own, read_header))
+
+
+def _own_values(
+    con: sqlite3.Connection,
+    study_uid: str,
+    own: Collection[InstanceValues],
+    read_header: ReadHeader,
+) -> list[InstanceValues]:
+    """The instances of a part, without any value that may be another owner's."""
+    verified = study_values.verified_values(con, own, read_header)
+    return verified or [_without_assumed_values(each, study_uid) for each in own]
+
+
 def _without_assumed_values(instance: InstanceValues, study_uid: str) -> InstanceValues:
     """An instance with only its UIDs, unless its values were read from its file."""
     if not instance.is_assumed:
@@ -144,10 +161,18 @@ def _without_assumed_values(instance: InstanceValues, study_uid: str) -> Instanc
     )
 
 
-def _study(own: Collection[InstanceValues], entries: Collection[InstanceEntry]) -> Record:
-    """The study attributes of some instances, including those that sum them up."""
+def _record(con: sqlite3.Connection, study: int, own: Collection[InstanceValues]) -> Record:
+    patient = study_values.first_patient(each.patient for each in own)
+    (row,) = con.execute("SELECT record FROM studies WHERE study = ?", (study,))
+    if patient.get(ISSUER_OF_PATIENT_ID) != unpack(row[0]).get(ISSUER_OF_PATIENT_ID):
+        patient.pop(ISSUER_OF_PATIENT_ID, None)  # an addition's, which does not count
     sources = sorted({(each.precedence, each.study) for each in own})
-    return first_values(unpack(packed) for _, packed in sources) | {
+    return patient | first_values(unpack(packed) for _, packed in sources)
+
+
+def _summary(own: Collection[InstanceValues], entries: Collection[InstanceEntry]) -> Record:
+    """The study attributes that sum up some instances."""
+    return {
         MODALITIES: tuple(sorted({each.modality for each in entries} - {""})),
         SOP_CLASSES: tuple(sorted({each.sop_class for each in entries})),
         STUDY_SERIES: (str(len({each.series for each in own})),),

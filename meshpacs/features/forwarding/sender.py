@@ -332,7 +332,8 @@ class RuleSender(Component):
             known = newest
             return False
 
-        accession = stripped_text(due.record, ACCESSION)
+        own = await read(context.archive.patients_of_instances, [e.sop_uid for e in entries])
+        accession = stripped_text(own[0][0], ACCESSION) if own else ""  # never another owner's
         round_ = destinations.Round(
             node, store, rule, study, entries, accession, has_news, is_outdated
         )

@@ -88,6 +88,7 @@ class SeriesMoves(Component):
         """
         async with self._moving:
             entries, view = await self._context.executor.read(self._check, source, part, target)
+            await self._gate.check_reader(LocalUser(), target)  # the view has its patient
             instances = {entry.sop_uid: entry.series_uid for entry in entries}
             view = await self._with_consequences(view, source, instances)
             if not confirmed:
@@ -199,7 +200,7 @@ class SeriesMoves(Component):
         """Store the rewritten instances durably."""
         executor, archive = self._context.executor, self._context.archive
         codec = default_codec(self._context.config.config.default_charset)
-        source = await self._gate.open(LocalUser(), move.source, None)
+        source = await self._gate.open(LocalUser(), move.source, None, or_part=True)
         target = await self._gate.open(LocalUser(), move.target, None)
         copies = {*map(move.new_uid, move.instances)}
         present = await executor.read(target.entries)

@@ -3,7 +3,7 @@
 `archive/versions/corrected_version.py` applies a correction; `corrections.py` publishes it.
 """
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from datetime import UTC, datetime
 from functools import partial
 
@@ -31,6 +31,7 @@ from meshpacs.node.corrections.views import (
     UncorrectableView,
 )
 from meshpacs.node.decisions.node_decisions import NodeDecisions, SentResults
+from meshpacs.node.outgoing.gate import Gate, LocalUser
 from meshpacs.node.patients.patients import (
     Patients,
     Search,
@@ -102,6 +103,7 @@ class PatientCorrections(Component):
     _opt_outs: OptOuts
     _decisions: NodeDecisions
     _practice: PracticeStore
+    _gate: Gate
 
     async def correct(
         self,
@@ -160,11 +162,16 @@ class PatientCorrections(Component):
             differing = await self._check_one_person(
                 studies, values, local_only=is_listed, is_merge=is_merge
             )
-        selects, came_from = partial(_is_selected, patient_id, part), self._context.node.hex()
+        selects = {uid: await self._selector(uid, patient_id, part) for uid in studies}
         scope = 2 if part.instances else 1 if part.series else 0
         wanted = {
             uid: PatientCorrection(
-                uid, values, selects, came_from, scope, self._corrections.history(uid)
+                uid,
+                values,
+                selects[uid],
+                self._context.node.hex(),
+                scope,
+                self._corrections.history(uid),
             )
             for uid in studies
         }
@@ -209,6 +216,19 @@ class PatientCorrections(Component):
             two_patients=await self._with_two_patients(views) if is_by_staff else (),
             still_merged=still_merged,
             forwarded_to=await self._decisions.forwarded_to([each.study_uid for each in views]),
+        )
+
+    async def _selector(
+        self, study_uid: str, patient_id: PatientId | None, part: StudyPart
+    ) -> Callable[[Record], bool]:
+        """The test for the images to correct. It rejects those that another owner withholds."""
+        is_selected = partial(_is_selected, patient_id, part)
+        own = await self._gate.check_reader(LocalUser(), study_uid, or_part=True)
+        if own is None:
+            return is_selected
+        uids = {each.sop_uid for each in own}
+        return lambda each: (
+            first_text(each, attributes.SOP_INSTANCE_UID) in uids and is_selected(each)
         )
 
     def _still_merged(self, undone: Collection[str], part: StudyPart) -> tuple[str, ...]:

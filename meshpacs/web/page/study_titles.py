@@ -11,7 +11,7 @@ async def own_study_titles(node: WholeNode, texts: Texts, uids: Collection[str])
     """The date and description of each of these studies that was received here, by its UID.
 
     Copies are left out, because a separate practice may not read them. So are studies with images
-    of several patients.
+    of several patients, or with a part that another owner withholds.
     """
 
     def title(record: Record) -> str:
@@ -19,8 +19,9 @@ async def own_study_titles(node: WholeNode, texts: Texts, uids: Collection[str])
         return f"{day} {stripped_text(record, tag_of('StudyDescription'))}".strip()
 
     found = await node.context.executor.read(node.context.archive.study_patients, uids)
+    unreadable = await node.access.unreadable(node.context.node, found)
     return {
         uid: title(study.records[0])
         for uid, study in found.items()
-        if study.received and len(study.records) == 1
+        if study.received and len(study.records) == 1 and uid not in unreadable
     }

@@ -17,12 +17,13 @@ from meshpacs.common.members import Member
 from meshpacs.common.patient_id import PatientId
 from meshpacs.dataset.attributes import Level, tag_of
 from meshpacs.features.export.archive_export import ArchiveExport
+from meshpacs.features.practice_software.results.own_study import own_study
 from meshpacs.features.prefetch.appointments import Appointment
 from meshpacs.features.prefetch.scheduled_names import ScheduledNames
 from meshpacs.mesh.fetching.metadata_client import request_metadata
 from meshpacs.mesh.protocol.messages import Chunk, WantChunks
 from meshpacs.node.audit.messages import NAMED
-from meshpacs.node.corrections.patient_corrections import typed_values
+from meshpacs.node.corrections.patient_corrections import StudyPart, typed_values
 from meshpacs.node.ownership.holder_manifests import ask_manifests
 from meshpacs.node.patients.timeline import find_timeline
 from meshpacs.node.repair.archive_check import _fill_index
@@ -35,6 +36,7 @@ from meshpacs.query.query import Order, Query, Status
 from meshpacs.query.typed_search import read_search
 from meshpacs.web.admin_json import query_json
 from meshpacs.web.dicomweb.wado.instance_lookup import absence_warning
+from meshpacs.web.page.study_titles import own_study_titles
 from tests.node.outgoing.test_gate import Clinics
 from tests.node.readers.practices import (
     ANNA,
@@ -234,6 +236,36 @@ async def test_without_indexed_values_only_the_files_can_open_a_joint_study(thre
     await _fill_index(sued.context)
     assert not archive.assumed_joint_studies()
     assert access.may_read(access.node, STUDY) == (patient == ANNA)
+
+
+@pytest.mark.parametrize(("patient", "patient_id"), [(("PatientName=",), ""), (OTTO, "1")])
+async def test_a_correction_neither_shows_nor_changes_a_withheld_part(three, patient, patient_id):
+    nord = three.nord
+    await receive(nord, image(STUDY, patient, patient_id, number=2))
+    for values in (typed_values("Right^Rita", "55", "19990101", None), None):
+        view = await nord.service.patient_corrections.correct(STUDY, "", values, confirmed=True)
+        assert [each.images for each in view.studies] == [1]
+        assert "Anna" not in str(view)
+        assert "Anna" in str(nord.context.archive.indexed_patients([STUDY]))
+        assert not nord.service.access.may_read(nord.context.node, STUDY)
+
+
+async def test_moves_results_and_titles_have_nothing_of_a_withheld_part(three):
+    nord = three.nord
+    await receive(nord, image(STUDY, ("PatientName=",), "", number=2), image(OWN, OTTO, "8"))
+
+    def own(uid):
+        return StudyPart(instances=(nord.context.archive.own_entries(uid)[0].sop_uid,))
+
+    assert "Anna" not in str(await own_study(nord.context, STUDY))
+    assert not await own_study_titles(nord.service, mock.Mock(), [STUDY])
+    with pytest.raises(MeshError, match="withholds"):
+        await nord.service.moves.move(OWN, own(OWN), STUDY, confirmed=False)
+    part = own(STUDY)
+    for step in (nord.service.moves.move, nord.service.moves.undo):
+        view = await step(STUDY, part, OWN, confirmed=True)
+        assert view.moved
+        assert "Anna" not in str(view)
 
 
 async def test_a_list_by_name_has_an_own_nameless_file_at_its_end(three):
