@@ -21,7 +21,7 @@ from meshpacs.archive.index.search import Page, Position
 from meshpacs.common.errors import Unavailable
 from meshpacs.common.ids import NodeId
 from meshpacs.common.logger import log
-from meshpacs.query.matching import may_be_unindexed
+from meshpacs.query.matching import has_study_key, recent_keys_matcher
 from meshpacs.query.query import Query, Row
 
 T = TypeVar("T")
@@ -148,12 +148,20 @@ class ArchiveExecutor:
         Raises:
             TextIndexOff: the query has a text, and the archive has no text index.
         """
-        if not may_be_unindexed(query):
-            return 0
         archive = self.archive
-        prepare = archive.count_unfilled if query.text is None else archive.text.prepare_search
+        counters: list[Callable[[Collection[str]], int]] = []
+        if query.text is not None:
+            counters.append(archive.text.prepare_search)
+        elif recent_keys_matcher(query) is not None:
+            counters.append(archive.count_unfilled)
+        if not archive.split_studies.are_parts_separated and has_study_key(query):
+            counters.append(archive.split_studies.count_unseparated)
+        if not counters:
+            return 0
         return await trio.to_thread.run_sync(
-            prepare, withheld, limiter=self._searches, abandon_on_cancel=True
+            lambda: max(count(withheld) for count in counters),
+            limiter=self._searches,
+            abandon_on_cancel=True,
         )
 
     async def search_page(

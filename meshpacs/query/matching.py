@@ -31,6 +31,7 @@ from meshpacs.dataset.attributes import (
     NUMBER,
     NUMBER_VRS,
     SINCE_0_3,
+    STUDY_INSTANCE_UID,
     TIME_OF_DATE,
     TIMEZONE_OFFSET,
     Attribute,
@@ -45,6 +46,7 @@ from meshpacs.dataset.attributes import (
 from meshpacs.dataset.dates import PARSERS, Period, Range, combine, join, parse_offset, parse_range
 from meshpacs.dataset.person_names import NameKey, wild_card
 from meshpacs.query.query import Query, Rules
+from meshpacs.query.study_attributes import STUDY_ATTRIBUTES
 
 WILD_CARD_VRS = frozenset({"AE", "CS", "LO", "LT", "PN", "SH", "ST", "UC", "UR", "UT"})
 """VRs in which `*` and `?` are wild cards (PS3.4 C.2.2.2.4)."""
@@ -97,9 +99,21 @@ def recent_keys_matcher(query: Query) -> Predicate | None:
 def may_be_unindexed(query: Query) -> bool:
     """Whether a query needs data that nodes index in the background.
 
-    That is so if it has a text, or a key that was new in 0.3.0.
+    That is so if it has a text, a key that was new in 0.3.0, or a study key.
     """
-    return query.text is not None or recent_keys_matcher(query) is not None
+    return query.text is not None or recent_keys_matcher(query) is not None or has_study_key(query)
+
+
+def has_study_key(query: Query) -> bool:
+    """Whether a query matches an attribute on which the owners of one study can disagree."""
+    level = search_level(query, query.rules)
+    return any(
+        tag in STUDY_ATTRIBUTES
+        and tag != STUDY_INSTANCE_UID
+        and _matched(tag, level)
+        and not universal(value)
+        for tag, value in query.keys
+    )
 
 
 def flat_matcher(record: Record, rules: Rules, lexicon: AttributeLookup) -> Predicate:

@@ -517,7 +517,8 @@ def test_answers_of_older_releases_are_matched_only_with_the_keys_that_they_igno
     assert recent_keys_matcher(Query(Level.STUDY, ((name, ("Rex",)), (owner, ("*",))))) is None
 
 
-def test_only_a_text_or_a_recent_key_may_be_unindexed() -> None:
+def test_only_a_text_a_recent_key_or_a_study_key_may_be_unindexed() -> None:
+    assert may_be_unindexed(Query(Level.STUDY, ((tag("AccessionNumber"), ("A1",)),)))
     assert may_be_unindexed(Query(Level.STUDY, (), text="knee"))
     assert may_be_unindexed(Query(Level.STUDY, ((tag("ResponsiblePerson"), ("Muster",)),)))
     assert not may_be_unindexed(Query(Level.STUDY, ((tag("PatientName"), ("Rex",)),)))

@@ -7,11 +7,10 @@ description. The study's row has only one of each.
 import sqlite3
 from collections.abc import Callable
 
-from meshpacs.archive.index.conditions import key_texts
 from meshpacs.archive.index.instance_header import unpack
 from meshpacs.common.structs import replace
-from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Record
-from meshpacs.query.matching import Predicate, search_level
+from meshpacs.dataset.attributes import Record
+from meshpacs.query.matching import Predicate, has_study_key
 from meshpacs.query.query import Query
 from meshpacs.query.study_attributes import STUDY_ATTRIBUTES
 
@@ -24,8 +23,7 @@ def matching_alternatives(
     Each record has the patient and that alternative, since an answer must agree with its keys.
     It takes 3 ms for 1,000 alternatives (measured).
     """
-    matched = {tag for tag, _ in key_texts(query, search_level(query, query.rules))}
-    if not matched.intersection(STUDY_ATTRIBUTES) - {STUDY_INSTANCE_UID}:
+    if not has_study_key(query):
         return {}
     rows = con.execute(
         "SELECT study, t.record, a.record FROM alternatives a JOIN joint_studies USING (study)"

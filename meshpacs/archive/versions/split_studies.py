@@ -8,6 +8,7 @@ pass that reads the files also records their study attributes (`study_values.py`
 import json
 import sqlite3
 import threading
+from collections.abc import Collection
 from functools import partial
 from itertools import combinations
 from typing import Any
@@ -57,6 +58,8 @@ class SplitStudies:
         """The studies that may have two patients."""
         self._seen = storage.index.last_before_open
         """The last transaction whose studies were considered for `_split`."""
+        self.are_parts_separated = False
+        """Whether `separate_parts` has tried all studies that needed it at the start."""
 
     def join(self) -> int:
         """Join the rows of each study whose patient may be the same; returns their number."""
@@ -68,6 +71,11 @@ class SplitStudies:
         with self._lock:
             self._split.update(split)
         return joined
+
+    def count_unseparated(self, withheld: Collection[str]) -> int:
+        """The number of studies that one owner's values may not find yet, except `withheld`."""
+        with self._index.reader() as con:
+            return sum(uid not in withheld for uid in study_values.assumed_joint_studies(con))
 
     def separate_parts(self, study_uid: str) -> None:
         """Index one of the `assumed_joint_studies` anew, so that each owner has its own values.

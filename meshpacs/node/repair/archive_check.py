@@ -62,6 +62,7 @@ async def _fill_index(context: NodeContext) -> None:
         began_s = trio.current_time()
         await context.executor.write(context.archive.split_studies.separate_parts, uid)
         await trio.sleep(PAUSE * (trio.current_time() - began_s))
+    context.archive.split_studies.are_parts_separated = True
     steps = 0
     while await context.executor.write(context.archive.fill_new_attributes):
         steps += 1

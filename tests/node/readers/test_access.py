@@ -233,7 +233,11 @@ async def test_without_indexed_values_only_the_files_can_open_a_joint_study(thre
     assert access.may_read(access.node, STUDY) == (patient == ANNA)
     with mock.patch.object(archive._storage.blobs, "open", side_effect=OSError):
         assert not access.may_read(access.node, STUDY)
+    archive.split_studies.are_parts_separated = False
+    assert (await search(sued, "AccessionNumber=A9")).is_indexing
+    assert not (await search(sued, f"StudyInstanceUID={STUDY}")).is_indexing
     await _fill_index(sued.context)
+    assert not (await search(sued, "AccessionNumber=A9")).is_indexing
     assert not archive.assumed_joint_studies()
     assert access.may_read(access.node, STUDY) == (patient == ANNA)
 
