@@ -52,6 +52,14 @@ class _Signed(msgspec.Struct, array_like=True):
     competing: tuple[bytes, ...] = ()
 
 
+def _versions(signed: bytes) -> list[_Manifest]:
+    """Decode a stored manifest and its competing versions, the newest first."""
+    decode = msgspec.msgpack.decode
+    newest = decode(signed, type=_Signed)
+    versions = newest, *(decode(each, type=_Signed) for each in newest.competing)
+    return [decode(each.manifest, type=_Manifest) for each in versions]
+
+
 def index_marks(con: sqlite3.Connection, study_uid: str, signer: bytes, signed: bytes) -> None:
     """Add the rows of a manifest that has just been stored. Triggers remove the former ones.
 
@@ -60,9 +68,7 @@ def index_marks(con: sqlite3.Connection, study_uid: str, signer: bytes, signed: 
     decode = msgspec.msgpack.decode
     entries, found = list[InstanceEntry](), dict[str, _Mark]()
     try:
-        newest = decode(signed, type=_Signed)
-        versions = newest, *(decode(each, type=_Signed) for each in newest.competing)
-        manifests = [decode(each.manifest, type=_Manifest) for each in versions]
+        manifests = _versions(signed)
         if results := [root for each in manifests for root in each.results or ()]:
             mark_results(con, study_uid, results, signer)
         if not any(each.additions for each in manifests):
@@ -102,6 +108,34 @@ def listed_origins(con: sqlite3.Connection, study_uid: str) -> tuple[NodeId, ...
     """The origins that a study belongs to according to its stored manifests, sorted."""
     rows = con.execute("SELECT origin FROM origins WHERE study_uid = ?", (study_uid,))
     return tuple(sorted({NodeId(origin) for (origin,) in rows}))
+
+
+def origins_of_row(con: sqlite3.Connection, study: int, study_uid: str) -> set[NodeId]:
+    """The origins of one patient's instances in a study; if that is unknown, all its origins."""
+    origins = set(listed_origins(con, study_uid))
+    other_row = "SELECT 1 FROM studies WHERE study_uid = ? AND study != ?"
+    if len(origins) == 1 or not con.execute(other_row, (study_uid, study)).fetchall():
+        return origins
+    of_row = "SELECT sop_uid FROM series JOIN instances USING (series) WHERE study = ?"
+    here = {uid for (uid,) in con.execute(of_row, (study,))}
+    manifests = con.execute(
+        "SELECT origin, signed FROM manifests WHERE study_uid = ?", (study_uid,)
+    ).fetchall()
+    try:
+        unrelated = {
+            origin for origin, signed in manifests if here.isdisjoint(_listed_uids(signed))
+        }
+    except msgspec.DecodeError:  # its readers report a damaged manifest
+        return origins
+    return origins - unrelated or origins
+
+
+def _listed_uids(signed: bytes) -> set[str]:
+    return {
+        entry.sop_uid
+        for each in _versions(signed)
+        for entry in msgspec.msgpack.decode(each.entries, type=list[InstanceEntry])
+    }
 
 
 def is_added(con: sqlite3.Connection, header: Header) -> bool:

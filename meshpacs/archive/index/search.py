@@ -15,7 +15,7 @@ from itertools import groupby, islice
 from operator import itemgetter
 from typing import Any, NamedTuple, Protocol
 
-from meshpacs.archive.index.added_series import INSTANCES, IS_OWNED
+from meshpacs.archive.index.added_series import INSTANCES, IS_OWNED, origins_of_row
 from meshpacs.archive.index.alternatives import matching_alternatives
 from meshpacs.archive.index.conditions import (
     DATES,
@@ -115,9 +115,8 @@ FIRST_IS_OWN = (
 )
 """An SQL query: was the study received here before any of its instances was fetched?"""
 
-ORIGINS_OF_STUDY = "SELECT origin FROM studies JOIN origins USING (study_uid) WHERE study = ?"
-ORIGINS_OF_PATIENT = "SELECT origin FROM studies JOIN origins USING (study_uid) WHERE patient = ?"
-"""An SQL query for the owners of a patient's studies, according to their manifests."""
+ORIGINS = "SELECT origin, study, study_uid FROM studies JOIN origins USING (study_uid) WHERE {} = ?"
+"""An SQL query for the owners of a `study`, or of a `patient`'s studies, by their manifests."""
 
 NUMBERS = "t.study IN (SELECT study FROM studies t WHERE {})"
 """A condition that makes SQLite sort only the row numbers of the studies in a date range.
@@ -741,8 +740,12 @@ class Search:
         own = holds(FIRST_IS_OWN if of_study else OWN_OF_PATIENT)
         if own and not issuers.successors:
             return {issuers.node}
-        rows = self._con.execute(ORIGINS_OF_STUDY if of_study else ORIGINS_OF_PATIENT, (number,))
-        origins = {NodeId(origin) for (origin,) in rows}
+        select = ORIGINS.format("study" if of_study else "patient")
+        rows = self._con.execute(select, (number,)).fetchall()
+        origins = {NodeId(origin) for origin, _, _ in rows}
+        if len(origins) > 1:  # each owner of a study may have stored it with its own Patient ID
+            studies = {(study, uid) for _, study, uid in rows}
+            origins = {each for study in studies for each in origins_of_row(self._con, *study)}
         if own or not of_study or not holds(OWN_OF_STUDY):
             return issuers.first_owners(origins, own=own)
         # Images that are added to a copy do not make its patient this clinic's.

@@ -1,6 +1,6 @@
 """Finds the studies that a C-GET or C-MOVE selects, and never those of another patient."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from meshpacs.common.errors import MeshError
 from meshpacs.common.patient_id import PatientId
@@ -22,6 +22,7 @@ from meshpacs.dicom.scp.sub_operations import RetrievalFailed, not_found_yet, no
 from meshpacs.node.patients.person import PERSON_TAGS, are_one_person, patient_id_in
 from meshpacs.query.merge import Match, QueryResult
 from meshpacs.query.query import Query, Status
+from meshpacs.query.same_person import Ids, compare_records
 
 STUDIES_IN_QUERY = 64
 """Study Instance UIDs in one query, far fewer than a key may have."""
@@ -100,14 +101,16 @@ async def _studies_of_patient(
 ) -> tuple[tuple[str, ...], bool]:
     """All studies of one patient. The identifier cannot say which of two people is meant."""
     key, issuer = (PATIENT_ID, (patient_id,)), asked_issuer or association.issuer
-    found, doubt = await _find_matches(association, key, local_only=not issuer)
+    found, doubt = await _find_for_issuer(association, key, issuer, local_only=not issuer)
     found = [each for each in found if issuer in ("", _issuer(each.record))]
     if not (found or asked_issuer) and has_default_issuer(association):
         local, _ = await _find_matches(association, key, local_only=True)
         found = [each for each in local if has_outside_issuer(association, each.record)]
     for survivor in _survivors(association, patient_id, asked_issuer)[-1:] if not found else ():
         key = PATIENT_ID, (survivor.number,)
-        found, doubt = await _find_matches(association, key, local_only=not survivor.issuer)
+        found, doubt = await _find_for_issuer(
+            association, key, survivor.issuer, local_only=not survivor.issuer
+        )
         found = [each for each in found if patient_id_in(each.record) == survivor]
     if len({_issuer(each.record) for each in found}) > 1:
         comment = "PatientID has several issuers: add Issuer of Patient ID."
@@ -117,8 +120,30 @@ async def _studies_of_patient(
         raise RetrievalFailed(statuses.UNABLE_TO_PROCESS, comment, (PATIENT_ID,))
     if not found and doubt:
         raise doubt
-    uids = dict.fromkeys(stripped_text(each.record, STUDY_INSTANCE_UID) for each in found)
-    return tuple(uids), doubt is not None and doubt.comment == MAY_BE_LOST
+    studies = {stripped_text(each.record, STUDY_INSTANCE_UID): each.record for each in found}
+    await _check_no_strangers(association, studies)
+    return tuple(studies), doubt is not None and doubt.comment == MAY_BE_LOST
+
+
+async def _check_no_strangers(
+    association: AcceptedAssociation, studies: Mapping[str, Record]
+) -> None:
+    """Raise `RetrievalFailed` if a patient's studies have images that may be somebody else's.
+
+    Under another Patient ID, name and birth date must both agree.
+    """
+    uids = tuple(studies)
+    for at in range(0, len(uids), STUDIES_IN_QUERY):
+        key = STUDY_INSTANCE_UID, uids[at : at + STUDIES_IN_QUERY]
+        found, _ = await _find_matches(association, key, local_only=False)
+        for match in found:
+            uid, patient_id = _study_and_patient(match)
+            if (patient := studies.get(uid)) is None:  # it will not be sent
+                continue
+            reason = compare_records(patient, match.record, Ids.LINKED)
+            has_other_id = patient_id not in ("", stripped_text(patient, PATIENT_ID))
+            if reason.is_other or (has_other_id and not reason.is_identified):
+                raise _two_patients()
 
 
 def _survivors(association: AcceptedAssociation, patient_id: str, issuer: str) -> list[PatientId]:
@@ -136,7 +161,7 @@ async def _studies_with_patient(
 ) -> tuple[str, ...]:
     """The given studies that belong to this patient."""
     key = STUDY_INSTANCE_UID, tuple(studies)
-    found, doubt = await _find_matches(association, key, local_only=local_only)
+    found, doubt = await _find_for_issuer(association, key, issuer, local_only=local_only)
     survivors = _survivors(association, patient_id, issuer)
     matches: dict[str, set[bool]] = {}
     for record in (each.record for each in found):
@@ -150,15 +175,38 @@ async def _studies_with_patient(
     return tuple(study for study in studies if matches.get(study) == {True})
 
 
+async def _find_for_issuer(
+    association: AcceptedAssociation, key: tuple[int, Value], issuer: str, *, local_only: bool
+) -> tuple[list[Match], RetrievalFailed | None]:
+    """Like `_find_matches`, but a study has this issuer if any of its holders says so.
+
+    Two owners may each add their own issuer to one Patient ID, and a merged match has only one.
+    """
+    found, doubt = await _find_matches(association, key, local_only=local_only)
+    if issuer and any(each.differing and _issuer(each.record) != issuer for each in found):
+        of_issuer = ISSUER_OF_PATIENT_ID, (issuer,)
+        issued, _ = await _find_matches(association, key, of_issuer, local_only=local_only)
+        replaced = {_study_and_patient(each) for each in issued}
+        found = [
+            each for each in found if not (each.differing and _study_and_patient(each) in replaced)
+        ]
+        found += issued
+    return found, doubt
+
+
+def _study_and_patient(match: Match) -> tuple[str, str]:
+    return stripped_text(match.record, STUDY_INSTANCE_UID), stripped_text(match.record, PATIENT_ID)
+
+
 async def _find_matches(
-    association: AcceptedAssociation, key: tuple[int, Value], *, local_only: bool
+    association: AcceptedAssociation, *keys: tuple[int, Value], local_only: bool
 ) -> tuple[list[Match], RetrievalFailed | None]:
     """Find the matching studies, each with its patient and UID.
 
     Also returns the reason why there may be more, or None.
     """
     returns = tuple(sorted({*PERSON_TAGS, STUDY_INSTANCE_UID}))
-    query = Query(Level.STUDY, (key,), returns=returns)
+    query = Query(Level.STUDY, tuple(sorted(keys)), returns=returns)
     try:
         result = await search(association, query, local_only=local_only)
         if result.report is None:
