@@ -77,7 +77,7 @@ from meshpacs.archive.versions.conflicts import (
     settle_old,
     use_correction,
 )
-from meshpacs.archive.versions.corrected_version import correct_patient
+from meshpacs.archive.versions.corrected_version import correct_patient, unused_rules
 from meshpacs.archive.versions.reindexing import (
     count_unfilled,
     fill_new_attributes,
@@ -359,6 +359,7 @@ class Archive:
     examining_senders = _on_storage(examining_senders)
     new_key_objects = _on_storage(new_key_objects)
     forget_key_object = _on_storage(forget_key_object)
+    unused_rules = _on_storage(unused_rules)
     use_correction = _on_storage(use_correction)
     correct_resent_studies = _on_storage(correct_resent_studies)
 

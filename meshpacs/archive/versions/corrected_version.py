@@ -95,6 +95,12 @@ def correct_patient(storage: Storage, wanted: PatientCorrection) -> CorrectedIma
     return reindex_study(storage, wanted.study_uid, change)
 
 
+def unused_rules(storage: Storage, study_uid: str, rules: Collection[Rule]) -> set[Rule]:
+    """The given rules that fit none of a study's instances in this archive."""
+    headers = read_headers(storage, study_uid).values() if rules else ()
+    return {rule for rule in rules if not any(find_rule((rule,), each.record) for each in headers)}
+
+
 def _changes(
     storage: Storage,
     con: sqlite3.Connection,

@@ -147,7 +147,15 @@ class Corrections:
                     sealed=sealed,
                     as_founder=as_founder,
                 )
+        foreign = [
+            rule
+            for rule, note in signed.items()
+            if rule not in correction and not self._is_ours(note)
+        ]
+        for_others = await self._context.executor.read(archive.unused_rules, study_uid, foreign)
         for rule, note in signed.items():
+            if rule in for_others:  # it corrects another owner's part, which is not here
+                continue
             by_node = self._is_ours(note)
             if rule not in correction and (by_node or self._context.is_founder):
                 await store.write(Act.END, note.digest, as_founder=not by_node)

@@ -22,6 +22,7 @@ from meshpacs.features.prefetch.appointments import Appointment
 from meshpacs.features.prefetch.scheduled_names import ScheduledNames
 from meshpacs.mesh.fetching.metadata_client import request_metadata
 from meshpacs.mesh.protocol.messages import Chunk, WantChunks
+from meshpacs.mesh.signed_notes.study_notes import Act
 from meshpacs.node.audit.messages import NAMED
 from meshpacs.node.corrections.patient_corrections import StudyPart, typed_values
 from meshpacs.node.ownership.holder_manifests import ask_manifests
@@ -252,6 +253,19 @@ async def test_a_correction_neither_shows_nor_changes_a_withheld_part(three, pat
         assert "Anna" not in str(view)
         assert "Anna" in str(nord.context.archive.indexed_patients([STUDY]))
         assert not nord.service.access.may_read(nord.context.node, STUDY)
+
+
+async def test_a_correction_leaves_that_of_the_other_owners_part_in_force(three):
+    west, sued = three.west, three.sued
+    await three.change(sued, browse=())
+    await receive(sued, image(STUDY, OTTO, "1", number=2))
+    for node, other, name in ((sued, west, "Quirling^Otmar"), (west, sued, "Muster^Anne")):
+        values = typed_values(name, None, None, None)
+        await node.service.patient_corrections.correct(STUDY, "", values, confirmed=True)
+        await until(
+            lambda each=other, new=name: new in str(each.service.corrections.history(STUDY))
+        )
+    assert not [*west.service.stores.notes.table.notes.all(Act.END)]
 
 
 async def test_moves_results_and_titles_have_nothing_of_a_withheld_part(three):
