@@ -6,6 +6,7 @@ The signed manifests are the only source. The rows are made whenever a manifest 
 import json
 import sqlite3
 from collections.abc import Iterable
+from contextlib import suppress
 from typing import NamedTuple
 
 import msgspec
@@ -110,24 +111,17 @@ def listed_origins(con: sqlite3.Connection, study_uid: str) -> tuple[NodeId, ...
     return tuple(sorted({NodeId(origin) for (origin,) in rows}))
 
 
-def origins_of_row(con: sqlite3.Connection, study: int, study_uid: str) -> set[NodeId]:
-    """The origins of one patient's instances in a study; if that is unknown, all its origins."""
+def origins_of_instances(
+    con: sqlite3.Connection, study_uid: str, sop_uids: set[str]
+) -> set[NodeId]:
+    """A study's `listed_origins`, except those whose manifests have none of these instances."""
     origins = set(listed_origins(con, study_uid))
-    other_row = "SELECT 1 FROM studies WHERE study_uid = ? AND study != ?"
-    if len(origins) == 1 or not con.execute(other_row, (study_uid, study)).fetchall():
-        return origins
-    of_row = "SELECT sop_uid FROM series JOIN instances USING (series) WHERE study = ?"
-    here = {uid for (uid,) in con.execute(of_row, (study,))}
-    manifests = con.execute(
-        "SELECT origin, signed FROM manifests WHERE study_uid = ?", (study_uid,)
-    ).fetchall()
-    try:
-        unrelated = {
-            origin for origin, signed in manifests if here.isdisjoint(_listed_uids(signed))
-        }
-    except msgspec.DecodeError:  # its readers report a damaged manifest
-        return origins
-    return origins - unrelated or origins
+    manifests = "SELECT origin, signed FROM manifests WHERE study_uid = ?"
+    for origin, signed in con.execute(manifests, (study_uid,)).fetchall():
+        with suppress(msgspec.DecodeError):  # its readers report a damaged manifest
+            if sop_uids.isdisjoint(_listed_uids(signed)):
+                origins.discard(origin)
+    return origins
 
 
 def _listed_uids(signed: bytes) -> set[str]:

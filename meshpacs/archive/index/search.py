@@ -15,7 +15,7 @@ from itertools import groupby, islice
 from operator import itemgetter
 from typing import Any, NamedTuple, Protocol
 
-from meshpacs.archive.index.added_series import INSTANCES, IS_OWNED, origins_of_row
+from meshpacs.archive.index.added_series import INSTANCES, IS_OWNED
 from meshpacs.archive.index.alternatives import matching_alternatives
 from meshpacs.archive.index.conditions import (
     DATES,
@@ -28,6 +28,7 @@ from meshpacs.archive.index.conditions import (
     is_exact,
 )
 from meshpacs.archive.index.instance_header import unpack
+from meshpacs.archive.index.issuing_origin import issuing_origin
 from meshpacs.archive.index.readable_parts import (
     SERIES_INSTANCES,
     STUDY_INSTANCES,
@@ -115,8 +116,18 @@ FIRST_IS_OWN = (
 )
 """An SQL query: was the study received here before any of its instances was fetched?"""
 
-ORIGINS = "SELECT origin, study, study_uid FROM studies JOIN origins USING (study_uid) WHERE {} = ?"
-"""An SQL query for the owners of a `study`, or of a `patient`'s studies, by their manifests."""
+STUDIES_OF_PATIENT = "SELECT study FROM studies WHERE patient = ?1"
+
+FACTS_OF_STUDY = f"SELECT EXISTS ({FIRST_IS_OWN}), ?1 IN joint_studies"
+FACTS_OF_PATIENT = (
+    f"SELECT EXISTS ({OWN_OF_PATIENT}),"
+    f" NOT EXISTS ({STUDIES_OF_PATIENT} AND study NOT IN joint_studies)"
+)
+"""An SQL query: was the row received here, and may each of its studies have several origins?"""
+
+ORIGINS_OF_STUDY = "SELECT origin FROM studies JOIN origins USING (study_uid) WHERE study = ?"
+ORIGINS_OF_PATIENT = "SELECT origin FROM studies JOIN origins USING (study_uid) WHERE patient = ?"
+"""An SQL query for the owners of a patient's studies, according to their manifests."""
 
 NUMBERS = "t.study IN (SELECT study FROM studies t WHERE {})"
 """A condition that makes SQLite sort only the row numbers of the studies in a date range.
@@ -711,7 +722,7 @@ class Search:
         self._add_issuer(record, Level.PATIENT, patient)
         return record
 
-    def _add_issuer(self, record: Record, level: Level, number: object) -> None:
+    def _add_issuer(self, record: Record, level: Level, number: int) -> None:
         """Add the default issuer to a Patient ID that was received without one.
 
         The default is the issuer of the study's owner, because Patient ID 7 at that clinic is not
@@ -730,22 +741,24 @@ class Search:
         elif len(owners) == 1:
             self._origin = owners.pop() or None
 
-    def _first_owners(self, level: Level, number: object) -> set[NodeId]:
+    def _first_owners(self, level: Level, number: int) -> set[NodeId]:
         """The nodes that have issued the Patient ID of a patient's or study's row."""
 
         def holds(statement: str) -> bool:
             return self._con.execute(statement, (number, self._issuers.node)).fetchone() is not None
 
         issuers, of_study = self._issuers, level is Level.STUDY
-        own = holds(FIRST_IS_OWN if of_study else OWN_OF_PATIENT)
+        facts = FACTS_OF_STUDY if of_study else FACTS_OF_PATIENT
+        own, is_joint = self._con.execute(facts, (number, issuers.node)).fetchone()
+        if is_joint:
+            studies = [(number,)] if of_study else self._con.execute(STUDIES_OF_PATIENT, (number,))
+            issuing = {issuing_origin(self._con, study) for (study,) in studies}
+            if len(issuing) == 1 and (origin := issuing.pop()):
+                return {origin}
         if own and not issuers.successors:
             return {issuers.node}
-        select = ORIGINS.format("study" if of_study else "patient")
-        rows = self._con.execute(select, (number,)).fetchall()
-        origins = {NodeId(origin) for origin, _, _ in rows}
-        if len(origins) > 1:  # each owner of a study may have stored it with its own Patient ID
-            studies = {(study, uid) for _, study, uid in rows}
-            origins = {each for study in studies for each in origins_of_row(self._con, *study)}
+        rows = self._con.execute(ORIGINS_OF_STUDY if of_study else ORIGINS_OF_PATIENT, (number,))
+        origins = {NodeId(origin) for (origin,) in rows}
         if own or not of_study or not holds(OWN_OF_STUDY):
             return issuers.first_owners(origins, own=own)
         # Images that are added to a copy do not make its patient this clinic's.

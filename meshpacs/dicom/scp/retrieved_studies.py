@@ -120,17 +120,17 @@ async def _studies_of_patient(
         raise RetrievalFailed(statuses.UNABLE_TO_PROCESS, comment, (PATIENT_ID,))
     if not found and doubt:
         raise doubt
-    studies = {stripped_text(each.record, STUDY_INSTANCE_UID): each.record for each in found}
+    studies = {stripped_text(each.record, STUDY_INSTANCE_UID): each for each in found}
     await _check_no_strangers(association, studies)
     return tuple(studies), doubt is not None and doubt.comment == MAY_BE_LOST
 
 
 async def _check_no_strangers(
-    association: AcceptedAssociation, studies: Mapping[str, Record]
+    association: AcceptedAssociation, studies: Mapping[str, Match]
 ) -> None:
     """Raise `RetrievalFailed` if a patient's studies have images that may be somebody else's.
 
-    Under another Patient ID, name and birth date must both agree.
+    Under another Patient ID, name and birth date must both agree, unless the IDs are linked.
     """
     uids = tuple(studies)
     for at in range(0, len(uids), STUDIES_IN_QUERY):
@@ -140,8 +140,10 @@ async def _check_no_strangers(
             uid, patient_id = _study_and_patient(match)
             if (patient := studies.get(uid)) is None:  # it will not be sent
                 continue
-            reason = compare_records(patient, match.record, Ids.LINKED)
-            has_other_id = patient_id not in ("", stripped_text(patient, PATIENT_ID))
+            if association.node_service.patients.person(patient).has(match):
+                continue
+            reason = compare_records(patient.record, match.record, Ids.LINKED)
+            has_other_id = patient_id not in ("", stripped_text(patient.record, PATIENT_ID))
             if reason.is_other or (has_other_id and not reason.is_identified):
                 raise _two_patients()
 
@@ -181,16 +183,22 @@ async def _find_for_issuer(
     """Like `_find_matches`, but a study has this issuer if any of its holders says so.
 
     Two owners may each add their own issuer to one Patient ID, and a merged match has only one.
+
+    Raises:
+        RetrievalFailed: the owners may have given that ID to two people.
     """
     found, doubt = await _find_matches(association, key, local_only=local_only)
-    if issuer and any(each.differing and _issuer(each.record) != issuer for each in found):
-        of_issuer = ISSUER_OF_PATIENT_ID, (issuer,)
-        issued, _ = await _find_matches(association, key, of_issuer, local_only=local_only)
-        replaced = {_study_and_patient(each) for each in issued}
-        found = [
-            each for each in found if not (each.differing and _study_and_patient(each) in replaced)
-        ]
-        found += issued
+    if not issuer or not any(each.differing and _issuer(each.record) != issuer for each in found):
+        return found, doubt
+    of_issuer = ISSUER_OF_PATIENT_ID, (issuer,)
+    issued, _ = await _find_matches(association, key, of_issuer, local_only=local_only)
+    by_patient = {_study_and_patient(each): each for each in issued}
+    for at, merged in enumerate(found):
+        own = by_patient.get(_study_and_patient(merged))
+        if own is not None and merged.differing and _issuer(merged.record) != issuer:
+            if not compare_records(own.record, merged.record, Ids.LINKED).is_probable:
+                raise _two_patients()
+            found[at] = own
     return found, doubt
 
 

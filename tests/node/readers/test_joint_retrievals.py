@@ -4,6 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from meshpacs.common.patient_id import PatientId
 from meshpacs.dataset.attributes import Level
 from meshpacs.dicom.scp.retrieved_studies import find_studies
 from meshpacs.dicom.scp.sub_operations import RetrievalFailed
@@ -52,3 +53,26 @@ async def test_a_holder_gives_each_patient_id_the_issuer_of_its_owner(three):
         for patient_id, issuer in (("8", "SUED"), ("Muster-7", "WEST")):
             keys = f"PatientID={patient_id}", f"IssuerOfPatientID={issuer}"
             assert (await search(three.nord, *keys, level=level)).matches
+
+
+async def test_a_nameless_file_does_not_make_a_patient_id_this_clinics(three):
+    await receive(three.sued, image(STUDY, ("PatientName=",), "", number=2))
+    await three.sued.fetch(STUDY)
+    for level in (Level.PATIENT, Level.STUDY):
+        assert not (await search(three.sued, "IssuerOfPatientID=SUED", level=level)).matches
+    assert await retrieved(three.sued, "Muster-7", "SUED") == ()
+    assert await retrieved(three.sued, "Muster-7", "WEST") == (STUDY,)
+
+
+async def test_linked_ids_are_one_patient(three):
+    await receive(three.sued, image(STUDY, ("PatientName=Roth^Anna", ANNA[1]), "8", number=2))
+    ids = PatientId("Muster-7", "WEST"), PatientId("8", "SUED")
+    await three.west.service.patients.link(*ids, "dora", confirmed=True)
+    assert await retrieved(three.west, "Muster-7", "WEST") == (STUDY,)
+
+
+async def test_an_id_that_two_owners_have_given_to_twins_is_refused(three):
+    await receive(three.west, image(number=3))
+    await receive(three.sued, image(STUDY, ("PatientName=Muster^Ida", ANNA[1]), number=2))
+    with pytest.raises(RetrievalFailed):
+        await retrieved(three.sued, "Muster-7", "SUED")

@@ -1,0 +1,36 @@
+"""Finds the origin that has issued a Patient ID in a study with several origins."""
+
+import sqlite3
+
+from meshpacs.archive.index.added_series import origins_of_instances
+from meshpacs.archive.index.instance_header import unpack
+from meshpacs.archive.index.study_values import instance_values
+from meshpacs.common.ids import NodeId
+from meshpacs.dataset.attributes import PATIENT_ID, stripped_text
+
+
+def issuing_origin(con: sqlite3.Connection, study: int) -> NodeId | None:
+    """The only origin whose instances have the Patient ID in one row of the table of studies.
+
+    The other origins have stored another ID, or none. None if there is no such origin.
+    """
+    study_uid, is_split = con.execute(
+        "SELECT study_uid, (SELECT count(*) > 1 FROM studies WHERE study_uid = t.study_uid)"
+        " FROM studies t WHERE study = ?",
+        (study,),
+    ).fetchone()
+    patients = (
+        "SELECT DISTINCT patient FROM series JOIN study_values USING (series) WHERE study = ?"
+    )
+    without_id = {
+        packed
+        for (packed,) in con.execute(patients, (study,))
+        if packed and not stripped_text(unpack(packed), PATIENT_ID)
+    }
+    if not is_split and not without_id:  # nearly always, so no manifest is decoded
+        return None
+    with_id = {
+        each.sop_uid for each in instance_values(con, study) if each.patient not in without_id
+    }
+    origins = origins_of_instances(con, study_uid, with_id)
+    return origins.pop() if len(origins) == 1 else None
