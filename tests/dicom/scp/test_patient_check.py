@@ -147,7 +147,10 @@ async def test_a_patient_id_without_issuer_is_of_the_configured_issuer() -> None
     )
     for issuer, local_only in (("HERE", False), ("", True)):
         _, holder = await get_with_matches(known, NUMBER, level=Level.PATIENT, issuer=issuer)
-        asked, retrieved = holder.asked[0], [e for e in holder.asked if e[0] == "retrieve"]
+        asked, *retrieved = holder.asked
+        if issuer:
+            check = retrieved.pop(0)
+            assert [value for _, value in check[1].keys] == [(STUDY,)]
         assert isinstance(asked, tuple)
         assert asked[3] is local_only
         only: object = ("retrieve", STUDY, frozenset(), frozenset())
