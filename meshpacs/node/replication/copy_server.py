@@ -108,6 +108,8 @@ class CopyServer(Component):
                     await self._forgotten.note_leases(peer, leased)
                     if not message.groups:
                         self._on_copied(sum(study.bytes for study in leased))
+                        if await self._proofs.note_copied(peer, [e.study_uid for e in leased]):
+                            self._contacts.contact_soon(peer)
                 return answer
 
     def _answer_from_table(

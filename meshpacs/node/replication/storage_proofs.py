@@ -8,7 +8,7 @@ import hmac
 import os
 import random
 import sqlite3
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 import trio
 
@@ -44,6 +44,8 @@ class StorageProofs:
         self._context = context
         self._store = store
         self._times = times
+        self._asked: dict[NodeId, set[str]] = {}
+        """The studies that each member is proving now, except those that it has copied anew."""
 
     # ------------------------------------------------------------ other holders
 
@@ -69,6 +71,25 @@ class StorageProofs:
         for at in range(0, len(due), MAX_PROOFS):
             await self._ask_some(peer, requests, dict(due[at : at + MAX_PROOFS]))
 
+    async def note_copied(self, peer: NodeId, study_uids: Sequence[str]) -> bool:
+        """Let new copies be proved again if they have failed; returns whether any proof is due.
+
+        A member that has lost its disk may copy a study again before it has reported the loss.
+        """
+        asked = self._asked.get(peer, set())
+        is_being_proved = not asked.isdisjoint(study_uids)
+        asked.difference_update(study_uids)
+
+        def forget_failed(con: sqlite3.Connection) -> int:
+            return con.executemany(
+                "DELETE FROM proofs WHERE study_uid = ?1 AND holder = ?2 AND EXISTS"
+                " (SELECT 1 FROM studies JOIN copies USING (study)"
+                "  WHERE studies.study_uid = ?1 AND copies.holder = ?2 AND failed)",
+                [(uid, peer) for uid in study_uids],
+            ).rowcount
+
+        return await self._store.do(forget_failed) > 0 or is_being_proved
+
     async def _ask_some(
         self, peer: NodeId, requests: Requests, roots: Mapping[str, Digest]
     ) -> None:
@@ -92,12 +113,17 @@ class StorageProofs:
         if not chosen:
             return
         parts = tuple((root, index) for root, index, _ in chosen.values())
-        received = await requests.ask_for(Proofs, ProveCopies(key, parts))
+        asked = self._asked[peer] = {*chosen}
+        try:
+            received = await requests.ask_for(Proofs, ProveCopies(key, parts))
+        finally:
+            del self._asked[peer]
         if len(received.proofs) != len(parts):
             raise PeerFault("It did not answer each request for a proof.")
         proved = {
             uid: hmac.compare_digest(proof, expected)
             for (uid, (_, _, expected)), proof in zip(chosen.items(), received.proofs, strict=True)
+            if uid in asked
         }
         failed = [uid for uid, right in proved.items() if not right]
         if failed:

@@ -5,6 +5,7 @@ import trio
 
 from meshpacs.archive.contents import Contents
 from meshpacs.common.errors import Damaged, Unavailable
+from meshpacs.mesh.protocol.messages import Proofs
 from meshpacs.mesh.replication import (
     coordinator_leases,
     holder_leases,
@@ -12,6 +13,7 @@ from meshpacs.mesh.replication import (
     lease_table,
     presence,
 )
+from meshpacs.mesh.replication.exchange import report_copies
 from meshpacs.node.core.study_events import RemovedStudy
 from meshpacs.node.health.views import PeerState
 from meshpacs.node.replication import copy_maker, leased_copy_eviction
@@ -298,6 +300,24 @@ async def test_a_copy_that_cannot_be_proved_does_not_count(
     _, holder, (other,) = await copied(await copying_nodes(3, **short_days))
     monkeypatch.setattr(Contents, "read_leaf", unreadable)
     await eventually(other.entries, hours=2)
+
+
+@pytest.mark.parametrize("is_back", [True, False])
+async def test_a_copy_that_is_reported_again_is_proved_again(
+    copying_nodes, autojump_clock, monkeypatch, is_back
+):
+    async def no_proofs(message):
+        return Proofs((b"",) * len(message.parts))
+
+    anna, bert, _ = await copied(await copying_nodes(2))
+    monkeypatch.setattr(bert.parts.proofs, "answer", no_proofs)
+    await eventually(lambda: anna.counted() == {STUDY: 1}, hours=2)
+    if is_back:
+        monkeypatch.delattr(bert.parts.proofs, "answer")
+    async with bert.parts.contacts._links.requests(anna.node) as requests:
+        await requests.exchange(bert.parts.store, lambda t: report_copies(t, anna.node, [STUDY]))
+    await trio.sleep(10)
+    assert anna.counted() == {STUDY: 2 if is_back else 1}
 
 
 async def test_a_study_deleted_at_a_holder_is_copied_to_another_clinic(
