@@ -280,7 +280,7 @@ class NodeParts:
         self.naming = PatientNaming(context, self.access)
         self.finder: Finder = Finder(
             context, self.fetcher.holdings, self.naming,
-            lambda report: self.absences.explain(report),  # noqa: PLW0108 - set later
+            lambda query, report: self.absences.explain(query, report),  # noqa: PLW0108 - set later
             lambda: self.recipients.secret_studies(self.erasures.is_erased),
             lambda: self.absences.expect_search(),  # noqa: PLW0108 - set later
             FormerIds(self.patient_links.survivors, self.decisions.identities.later_ids),

@@ -13,6 +13,7 @@ from meshpacs.common.members import Member
 from meshpacs.common.phrases import joined, phrase
 from meshpacs.common.problems import Health, Problem, ProminentNote
 from meshpacs.common.structs import Component, replace
+from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID
 from meshpacs.mesh.protocol.messages import Confirmation, ConfirmCopies
 from meshpacs.mesh.replication.coverage import Coverage, coverage_of, witnesses
 from meshpacs.mesh.replication.forecast import Shortfall, forecast, return_hour
@@ -22,7 +23,8 @@ from meshpacs.node.core.checks import WEEKDAYS, day_of, time_of
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.replication.confirmation_requests import ConfirmationRequests
 from meshpacs.node.replication.statements import Statements, statement_of
-from meshpacs.query.query import Absence, CompletenessReport, MemberAnswer, Status
+from meshpacs.query.naming import exact_values
+from meshpacs.query.query import Absence, CompletenessReport, MemberAnswer, Query, Status
 
 VALID_S = 1.0
 """Seconds for which a member's confirmations serve the further queries of one search."""
@@ -93,8 +95,8 @@ class Absences(Component):
             self._asking_ahead = None
             ended.set()
 
-    async def explain(self, report: CompletenessReport) -> CompletenessReport:
-        """Add to each unreachable member of a report what its absence hides."""
+    async def explain(self, query: Query, report: CompletenessReport) -> CompletenessReport:
+        """Add to each unreachable member of a query's report what its absence hides."""
         off = [each.node for each in report.members if each.status is Status.UNREACHABLE]
         if off and not report.cancelled:
             known = {node: statement_of(self._context, node) for node in off[:MAX_CONFIRMATIONS]}
@@ -111,16 +113,34 @@ class Absences(Component):
             for node, coverage in found.items():
                 if coverage.is_covered and self.lacks_confined and await self.lacks_confined(node):
                     found[node] = coverage.with_uncopied_study()
+            absences = {node: self._absence(node, found.get(node), stated) for node in off}
+            for node in self._only_issuers(query, off):
+                if (absence := absences[node]) and absence.covered:
+                    absences[node] = self._without_issuer(node)
             members = (
-                replace(each, absence=self._absence(each.node, found.get(each.node), stated))
-                if each.status is Status.UNREACHABLE
-                else each
+                replace(each, absence=absences[each.node]) if each.node in absences else each
                 for each in report.members
             )
             report = replace(report, members=tuple(members))
         has_gap = any(each.is_missing for each in report.asked)
         self.searches["gap" if has_gap else "covered" if off else "complete"] += 1
         return report
+
+    def _only_issuers(self, query: Query, off: Sequence[NodeId]) -> list[NodeId]:
+        """The absent members whose Issuer of Patient ID a query names, and no present one has."""
+        issuers = self._context.issuers()
+        present = {issuer for node, issuer in issuers.items() if node not in off}
+        asked = {*exact_values(query, ISSUER_OF_PATIENT_ID)} - present
+        return [node for node in off if issuers.get(node) in asked]
+
+    def _without_issuer(self, node: NodeId) -> Absence:
+        """The gap that remains because no holder knows which of two owners has issued an ID."""
+        what = phrase(
+            "{name} is off, so its Issuer of Patient ID does not find studies that have a second "
+            "owner. Search without the issuer.",
+            name=self._context.name_of(node),
+        )
+        return Absence(what, until_us=self._back_s(node) * SECOND)
 
     async def _confirmations(
         self, stated: Mapping[NodeId, HolderSets], answers: Sequence[MemberAnswer]

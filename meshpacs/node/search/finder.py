@@ -12,6 +12,7 @@ from collections.abc import (
     Sequence,
 )
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 from itertools import chain
 from typing import Protocol
 
@@ -23,7 +24,6 @@ from meshpacs.dataset.attributes import UNIQUE_KEYS, Level
 from meshpacs.mesh.fetching.fetch_services import Located
 from meshpacs.mesh.pending_query import (
     AskHolders,
-    Explain,
     PendingQuery,
     merge_answers,
     no_holdings,
@@ -87,7 +87,7 @@ class Finder:
         context: NodeContext,
         holdings: AskHolders,
         naming: Naming,
-        explain: Explain,
+        explain: Callable[[Query, CompletenessReport], Awaitable[CompletenessReport]],
         restricted: Callable[[], Awaitable[Container[str]]],
         on_search: Callable[[], None],
         former_ids: FormerIds,
@@ -323,7 +323,7 @@ class Finder:
             context.names,
             context.outdated_members,
             limits,
-            self._explain,
+            partial(self._explain, query),
             await self._public_position(query.order, passed),
         )
         if context.node not in context.roster.members():  # a revoked node has its own studies

@@ -202,6 +202,17 @@ async def test_a_holder_stops_counting_when_it_loses_its_copy(mesh, monkeypatch)
     assert not (await absence(north))[1].covered
 
 
+async def test_a_search_by_the_issuer_of_an_absent_clinic_is_not_covered(mesh):
+    north, east, south = await three_clinics(mesh)
+    await south.take_in(mesh.folder / "in", {"1": study(1)})
+    await stop_cleanly(south, north, east)
+    by_issuer = {each: parse_query([f"IssuerOfPatientID={each}"], Level.STUDY) for each in "NS"}
+    found, gone = await absence(north, query=by_issuer["S"])
+    assert not found.covered
+    assert gone.what.endswith("Search without the issuer.")
+    assert (await north.find(by_issuer["N"])).covered
+
+
 async def test_no_absence_is_covered_in_an_emergency(mesh):
     north, east, south = await three_clinics(mesh)
     await stop_cleanly(south, north, east)
