@@ -29,6 +29,7 @@ from meshpacs.archive.index.database import (
     NewManifest,
     save_manifest,
 )
+from meshpacs.archive.index.instance_patients import group_by_patient
 from meshpacs.archive.index.patient_studies import (
     PatientStudy,
     StudyPatients,
@@ -511,6 +512,7 @@ class Archive:
     count_by_origins = _on_index(reader_filter.count_by_origins)
     indexed_patients = _on_index(reader_filter.indexed_patients)
     assumed_joint_studies = _on_index(study_values.assumed_joint_studies)
+    group_by_patient = _on_index(group_by_patient)
     was_received_first = _on_index(was_received_first)
     listed_origins = _on_index(added_series.listed_origins)
     studies_added_by = _on_index(added_series.studies_added_by)

@@ -17,6 +17,7 @@ from meshpacs.dataset.attributes import (
     STUDY_INSTANCE_UID,
     Record,
     stripped_text,
+    tag_of,
 )
 from meshpacs.query.name_likeness import Likeness, likeness
 from meshpacs.query.naming import BIRTH_DATE, birth_day
@@ -193,6 +194,17 @@ def compare(one: Patient, other: Patient, ids: Ids = Ids.AS_WRITTEN) -> Reason:
 def compare_records(one: Record, other: Record, ids: Ids = Ids.AS_WRITTEN) -> Reason:
     """`compare` for the patients of two studies or instances."""
     return compare(_demographics(one), _demographics(other), ids)
+
+
+def are_twins(one: Record, other: Record) -> bool:
+    """Whether two parts of a study have two given names that a typing error does not explain.
+
+    That is so if they also have two accession numbers, or two issuers.
+    """
+    return compare_records(one, other, Ids.LINKED) is Reason.GIVEN_NAME and any(
+        len({stripped_text(one, tag), stripped_text(other, tag)} - {""}) > 1
+        for tag in (tag_of("AccessionNumber"), ISSUER_OF_PATIENT_ID)
+    )
 
 
 def _demographics(record: Record) -> Demographics:

@@ -200,6 +200,7 @@ class FakeRetrieving:
     """Gives the instances in `FakeNodeService.held`. An entry whose data is None never arrives."""
 
     has_correction = is_lost = may_lack = False
+    of_others = frozenset()
 
     def __init__(self, mesh: "FakeNodeService") -> None:
         self._mesh = mesh
@@ -210,6 +211,9 @@ class FakeRetrieving:
         if self._mesh.late_fault is not None:
             raise self._mesh.late_fault
         return tuple(self._mesh.held)
+
+    def keep_to_patient(self, is_patient) -> None:
+        """Its instances have no headers; `test_joint_retrievals.py` has real ones."""
 
     def leave_out(self, entries) -> None:
         assert not entries
@@ -468,6 +472,9 @@ class FakeNodeService:
     async def _search(self, query: Query, *, local_only: bool = False, **_) -> QueryResult:
         async with self.find(query, None, local_only=local_only) as finding:
             return await finding.result()
+
+    async def extended_copies(self, patient_id):
+        return []
 
     async def count_lost(self, query: Query) -> int:
         return 0

@@ -2,17 +2,18 @@
 
 import sqlite3
 
-from meshpacs.archive.index.added_series import origins_of_instances
+from meshpacs.archive.index.added_series import INSTANCES, IS_OWNED, origins_of_instances
 from meshpacs.archive.index.instance_header import unpack
 from meshpacs.archive.index.study_values import instance_values
 from meshpacs.common.ids import NodeId
 from meshpacs.dataset.attributes import PATIENT_ID, stripped_text
 
 
-def issuing_origin(con: sqlite3.Connection, study: int) -> NodeId | None:
+def issuing_origin(con: sqlite3.Connection, study: int, node: NodeId) -> NodeId | None:
     """The only origin whose instances have the Patient ID in one row of the table of studies.
 
-    The other origins have stored another ID, or none. None if there is no such origin.
+    The other origins have stored another ID, or none. None if there is no such origin. `node`
+    is this node, whose manifest may not be signed yet.
     """
     study_uid, is_split = con.execute(
         "SELECT study_uid, (SELECT count(*) > 1 FROM studies WHERE study_uid = t.study_uid)"
@@ -33,4 +34,7 @@ def issuing_origin(con: sqlite3.Connection, study: int) -> NodeId | None:
         each.sop_uid for each in instance_values(con, study) if each.patient not in without_id
     }
     origins = origins_of_instances(con, study_uid, with_id)
+    own = f"SELECT sop_uid FROM {INSTANCES} WHERE study = ?1 AND {IS_OWNED}"  # noqa: S608
+    if not origins and with_id and with_id <= {uid for (uid,) in con.execute(own, (study, node))}:
+        return node
     return origins.pop() if len(origins) == 1 else None

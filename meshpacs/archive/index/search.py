@@ -752,7 +752,7 @@ class Search:
         own, is_joint = self._con.execute(facts, (number, issuers.node)).fetchone()
         if is_joint:
             studies = [(number,)] if of_study else self._con.execute(STUDIES_OF_PATIENT, (number,))
-            issuing = {issuing_origin(self._con, study) for (study,) in studies}
+            issuing = {issuing_origin(self._con, study, issuers.node) for (study,) in studies}
             if len(issuing) == 1 and (origin := issuing.pop()):
                 return {origin}
         if own and not issuers.successors:

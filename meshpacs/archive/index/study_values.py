@@ -33,6 +33,12 @@ OF_SERIES = (
 )
 """SQL: joins the table `series` with the values `v` that were read from a file of each series."""
 
+OF_INSTANCE = (
+    "LEFT JOIN study_values v ON v.series = s.series AND v.sop_uid = (SELECT max(sop_uid)"
+    " FROM study_values WHERE series = s.series AND sop_uid IN ('', i.sop_uid))"
+)
+"""SQL: joins the instance `i` of the series `s` with the values `v` that apply to it."""
+
 COLUMNS = "v.precedence, v.record, v.patient, v.series_record"
 """SQL: the fields of `StudyValues`."""
 
@@ -209,9 +215,7 @@ def instance_values(con: sqlite3.Connection, study: int) -> list[InstanceValues]
         " coalesce(v.record, t.record), coalesce(v.patient, t.record),"
         f" coalesce(v.series_record, s.record), {_IS_ASSUMED}"
         " FROM studies t CROSS JOIN series s USING (study) CROSS JOIN instances i USING (series)"
-        " LEFT JOIN study_values v ON v.series = s.series AND v.sop_uid = (SELECT max(sop_uid)"
-        "  FROM study_values WHERE series = s.series AND sop_uid IN ('', i.sop_uid))"
-        " WHERE study = ? ORDER BY instance",
+        f" {OF_INSTANCE} WHERE study = ? ORDER BY instance",
         (study,),
     )
     return [*map(InstanceValues._make, rows)]

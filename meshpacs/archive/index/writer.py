@@ -41,7 +41,7 @@ from meshpacs.dataset.attributes import Level, Record, first_text
 from meshpacs.dataset.dates import DAY_US, parse_da
 from meshpacs.dataset.person_names import fold_name
 from meshpacs.dataset.uids import KEY_OBJECT_SELECTION
-from meshpacs.query.same_person import Ids, compare_records
+from meshpacs.query.same_person import Ids, are_twins, compare_records
 from meshpacs.query.study_attributes import study_attributes
 
 STUDY_DATE = 0x0008_0020
@@ -427,12 +427,14 @@ def _row_of_person(found: list[tuple[object, ...]], instance: Record) -> _StudyR
 def is_another_persons(study: bytes, instance: Record) -> bool:
     """Whether a study's packed record is of another person than an instance with its Patient ID.
 
-    Doubt does not split a study: a patient may be identified or renamed during the examination.
+    Except for twins, doubt does not split a study: a patient may be identified or renamed during
+    the examination.
     """
     name = instance.get(attributes.PATIENT_NAME)
     if not name or pack({attributes.PATIENT_NAME: name})[1:] in study:  # nearly always
         return False
-    return compare_records(unpack(study), instance, Ids.LINKED).is_other
+    record = unpack(study)
+    return compare_records(record, instance, Ids.LINKED).is_other or are_twins(record, instance)
 
 
 def _completed(packed: bytes, found: Record) -> Record:

@@ -39,8 +39,15 @@ from meshpacs.dicom.scp.accepted_association import (
     ReceivedQuery,
     destination_comment,
 )
-from meshpacs.dicom.scp.retrieved_studies import confirm_studies, find_local_studies, find_studies
+from meshpacs.dicom.scp.retrieved_studies import (
+    FoundStudies,
+    checked_series,
+    confirm_studies,
+    find_local_studies,
+    find_studies,
+)
 from meshpacs.dicom.scp.sub_operations import (
+    OF_OTHERS,
     OpenDestination,
     RetrievalFailed,
     SubOperations,
@@ -185,21 +192,21 @@ class _Retrieval(Generic[R]):
             return (
                 statuses.SUB_OPERATIONS_WARNING if warns else statuses.SUCCESS
             ), tally.incomplete
+        comment = OF_OTHERS if tally.reasons[OF_OTHERS] else ""
         if tally.completed or tally.warning:
-            return statuses.SUB_OPERATIONS_WARNING, ""
+            return statuses.SUB_OPERATIONS_WARNING, comment
         return (
             statuses.CANNOT_PERFORM_SUB_OPERATIONS,
-            "No instance could be sent; see the log of this node.",
+            comment or "No instance could be sent; see the log of this node.",
         )
 
-    async def _studies(self, selected: RetrieveIdentifier) -> tuple[str, ...]:
+    async def _studies(self, selected: RetrieveIdentifier) -> FoundStudies:
         """The selected studies; none after a C-CANCEL."""
         with self._operation.cancellable():
-            studies, may_be_lost = await find_studies(self._association, selected)
-            if may_be_lost:
-                self._tally.doubt = "LOST STUDIES MAY MATCH"
-            return studies
-        return ()
+            found = await find_studies(self._association, selected)
+            self._tally.doubt, self._tally.incomplete = found.doubt, found.incomplete
+            return found
+        return FoundStudies(())
 
     async def _send(self, selected: RetrieveIdentifier, open_destination: OpenDestination) -> None:
         """Send the selected instances from this node."""
@@ -207,8 +214,9 @@ class _Retrieval(Generic[R]):
         confirm = None
         if studies := await find_local_studies(association, selected):
             confirm = partial(confirm_studies, association, selected, studies)
+            found = FoundStudies(studies)
         else:
-            studies = await self._studies(selected)
+            found = await self._studies(selected)
         sub_operations = SubOperations(
             association.node_service,
             self._operation,
@@ -216,7 +224,8 @@ class _Retrieval(Generic[R]):
             association.calling_title,
             open_destination,
         )
-        await sub_operations.run(studies, *_series_and_instances(selected), confirm)
+        series, instances = _series_and_instances(selected)
+        await sub_operations.run(found.uids, series, instances, confirm, found.patients)
 
 
 def _series_and_instances(selected: RetrieveIdentifier) -> tuple[tuple[str, ...], tuple[str, ...]]:
@@ -334,13 +343,19 @@ class _Move(_Retrieval[messages.MoveRequest]):
     async def _send_through(self, member: NodeId, selected: RetrieveIdentifier) -> None:
         """Order the delivery from a member (PROTOCOL 12.2)."""
         title, request = self._association.calling_title, self._request
-        studies = await self._studies(selected)
-        if self._operation.cancelled or not studies:
+        found = await self._studies(selected)
+        series, instances = _series_and_instances(selected)
+        if found.patients:
+            with self._operation.cancellable():
+                series, incomplete = await checked_series(self._association, found.patients)
+                self._tally.incomplete = incomplete or found.incomplete
+        if self._operation.cancelled or not found.uids:
             return
         order = DeliveryOrder(
             request.destination,
-            studies,
-            *_series_and_instances(selected),
+            found.uids,
+            series,
+            instances,
             title if is_ae_title(title) else "",
             request.message_id,
             request.priority if request.priority < PRIORITIES else 0,
@@ -381,7 +396,7 @@ class _Move(_Retrieval[messages.MoveRequest]):
             return
         comment = result.comment if result.comment.isprintable() else ""
         if result.status == statuses.SUCCESS and not tally.remaining:
-            tally.incomplete = comment
+            tally.incomplete = comment or tally.incomplete
             return
         tally.fail_remaining("The sending member has stopped.")
         failed = result.status in DELIVERY_FAILURES

@@ -2,12 +2,12 @@
 
 from collections.abc import Mapping, Sequence
 
-from meshpacs.common.errors import MeshError
 from meshpacs.common.patient_id import PatientId
-from meshpacs.common.structs import replace
+from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
     PATIENT_ID,
+    SERIES_INSTANCE_UID,
     STUDY_INSTANCE_UID,
     Level,
     Record,
@@ -16,10 +16,23 @@ from meshpacs.dataset.attributes import (
 )
 from meshpacs.dicom.protocol import statuses
 from meshpacs.dicom.protocol.identifiers import RetrieveIdentifier
-from meshpacs.dicom.scp.accepted_association import AcceptedAssociation, error_comment
+from meshpacs.dicom.scp.accepted_association import AcceptedAssociation
 from meshpacs.dicom.scp.c_find import has_default_issuer, has_outside_issuer, search, with_issuer
-from meshpacs.dicom.scp.sub_operations import RetrievalFailed, not_found_yet, not_named
-from meshpacs.node.patients.person import PERSON_TAGS, are_one_person, patient_id_in
+from meshpacs.dicom.scp.sub_operations import (
+    OF_OTHERS,
+    RetrievalFailed,
+    as_status,
+    incomplete_comment,
+    not_found_yet,
+    not_named,
+)
+from meshpacs.node.patients.person import (
+    PERSON_TAGS,
+    Person,
+    are_one_person,
+    patient_id_in,
+    study_uid_of,
+)
 from meshpacs.query.merge import Match, QueryResult
 from meshpacs.query.query import Query, Status
 from meshpacs.query.same_person import Ids, compare_records
@@ -28,12 +41,33 @@ STUDIES_IN_QUERY = 64
 """Study Instance UIDs in one query, far fewer than a key may have."""
 
 MAY_BE_LOST = "NOT FOUND: IT MAY BE A LOST STUDY"
+OTHER_ISSUER = "A STUDY WITH THIS ID HAS ANOTHER ISSUER: RETRIEVE BY STUDY"
+
+
+class FoundStudies(Frozen):
+    """The studies of a retrieval. For `doubt` and `incomplete` see `SubOperationCounts`."""
+
+    uids: tuple[str, ...]
+    patients: Mapping[str, Person] | None = None
+    """The selected patient in each study; None unless the retrieval is at the level PATIENT."""
+    doubt: str = ""
+    incomplete: str = ""
+
+
+class _Answer(Frozen):
+    """The result of one search."""
+
+    matches: list[Match]
+    doubt: RetrievalFailed | None
+    """The reason why there may be more matches."""
+    incomplete: str
+    is_truncated: bool
 
 
 async def find_studies(
     association: AcceptedAssociation, selected: RetrieveIdentifier
-) -> tuple[tuple[str, ...], bool]:
-    """The distinct Study Instance UIDs of a retrieval, and whether lost studies may belong to it.
+) -> FoundStudies:
+    """Find the distinct studies of a retrieval.
 
     A Patient ID without issuer is taken to be from the configured issuer, or from this archive if
     none is configured, because another clinic may have given it to another person. If the request
@@ -44,11 +78,11 @@ async def find_studies(
     """
     patient_ids = selected.keys.get(Level.PATIENT)
     if patient_ids is None:
-        return tuple(dict.fromkeys(selected.keys[Level.STUDY])), False
+        return FoundStudies(tuple(dict.fromkeys(selected.keys[Level.STUDY])))
     (patient_id,) = patient_ids
     if selected.level is Level.PATIENT:
         return await _studies_of_patient(association, patient_id, selected.issuer)
-    return await _named_studies(association, selected, local_only=False), False
+    return FoundStudies(await _named_studies(association, selected, local_only=False))
 
 
 async def find_local_studies(
@@ -98,54 +132,92 @@ async def _named_studies(
 
 async def _studies_of_patient(
     association: AcceptedAssociation, patient_id: str, asked_issuer: str
-) -> tuple[tuple[str, ...], bool]:
+) -> FoundStudies:
     """All studies of one patient. The identifier cannot say which of two people is meant."""
-    key, issuer = (PATIENT_ID, (patient_id,)), asked_issuer or association.issuer
-    found, doubt = await _find_for_issuer(association, key, issuer, local_only=not issuer)
-    found = [each for each in found if issuer in ("", _issuer(each.record))]
+    issuer = asked_issuer or association.issuer
+    answer = await _find_patient(association, PatientId(patient_id, issuer))
+    found = [each for each in answer.matches if issuer in ("", _issuer(each.record))]
     if not (found or asked_issuer) and has_default_issuer(association):
-        local, _ = await _find_matches(association, key, local_only=True)
-        found = [each for each in local if has_outside_issuer(association, each.record)]
+        local = await _find_patient(association, PatientId(patient_id, ""))
+        found = [each for each in local.matches if has_outside_issuer(association, each.record)]
     for survivor in _survivors(association, patient_id, asked_issuer)[-1:] if not found else ():
-        key = PATIENT_ID, (survivor.number,)
-        found, doubt = await _find_for_issuer(
-            association, key, survivor.issuer, local_only=not survivor.issuer
-        )
-        found = [each for each in found if patient_id_in(each.record) == survivor]
+        answer = await _find_patient(association, survivor)
+        found = [each for each in answer.matches if patient_id_in(each.record) == survivor]
     if len({_issuer(each.record) for each in found}) > 1:
         comment = "PatientID has several issuers: add Issuer of Patient ID."
         raise RetrievalFailed(statuses.UNABLE_TO_PROCESS, comment, (PATIENT_ID,))
-    if not are_one_person(map(association.node_service.patients.person, found)):
+    people = [*map(association.node_service.patients.person, found)]
+    if not are_one_person(people):
         comment = "PatientID matches several patients: retrieve by study."
         raise RetrievalFailed(statuses.UNABLE_TO_PROCESS, comment, (PATIENT_ID,))
-    if not found and doubt:
-        raise doubt
-    studies = {stripped_text(each.record, STUDY_INSTANCE_UID): each for each in found}
-    await _check_no_strangers(association, studies)
-    return tuple(studies), doubt is not None and doubt.comment == MAY_BE_LOST
+    patients = {study_uid_of(each.study): each for each in people}
+    doubt = ""
+    if issuer == association.issuer and await _omits_own_images(association, patient_id, patients):
+        if not found:
+            raise RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, OTHER_ISSUER)
+        doubt = OTHER_ISSUER
+    if answer.doubt and not found:
+        raise answer.doubt
+    if answer.doubt and answer.doubt.comment == MAY_BE_LOST:
+        doubt = "LOST STUDIES MAY MATCH"
+    return FoundStudies(tuple(patients), patients, doubt, answer.incomplete)
 
 
-async def _check_no_strangers(
-    association: AcceptedAssociation, studies: Mapping[str, Match]
-) -> None:
-    """Raise `RetrievalFailed` if a patient's studies have images that may be somebody else's.
+async def _find_patient(association: AcceptedAssociation, patient_id: PatientId) -> _Answer:
+    """Find the candidates for a patient's studies; without an issuer, only in this archive.
 
-    Under another Patient ID, name and birth date must both agree, unless the IDs are linked.
+    The query names the issuer, because each owner of a study may give it another. But no holder
+    knows the clinic's name that `with_issuer` puts in place of a missing issuer.
     """
-    uids = tuple(studies)
+    node_service, issuer = association.node_service, patient_id.issuer
+    issuers = {association.issuer, *node_service.patients.issuers().values()}
+    keys: list[tuple[int, Value]] = [(PATIENT_ID, (patient_id.number,))]
+    if issuer and (issuer in issuers or issuer not in node_service.names().values()):
+        keys.append((ISSUER_OF_PATIENT_ID, (issuer,)))
+    return await _find_matches(association, *keys, local_only=not issuer)
+
+
+async def _omits_own_images(
+    association: AcceptedAssociation, patient_id: str, patients: Mapping[str, Person]
+) -> bool:
+    """Whether this clinic has added images of this patient to a copy that was not found.
+
+    The copy keeps its first owner's issuer, so the Patient ID may be either clinic's.
+    """
+    with as_status(association.calling_title):
+        copies = await association.node_service.retrievals.extended_copies(patient_id)
+    return any(
+        not patients or any(each.has_part(record) for each in patients.values())
+        for record in copies
+        if stripped_text(record, STUDY_INSTANCE_UID) not in patients
+    )
+
+
+async def checked_series(
+    association: AcceptedAssociation, patients: Mapping[str, Person]
+) -> tuple[tuple[str, ...], str]:
+    """The series to order from another member, which cannot be told whose images to send.
+
+    No series means whole studies. While members are missing, only the series that were seen are
+    ordered, and the second value is the Error Comment that says so.
+
+    Raises:
+        RetrievalFailed: a series may be somebody else's, or a study could not be checked.
+    """
+    uids, found, incomplete = tuple(patients), list[Match](), ""
     for at in range(0, len(uids), STUDIES_IN_QUERY):
-        key = STUDY_INSTANCE_UID, uids[at : at + STUDIES_IN_QUERY]
-        found, _ = await _find_matches(association, key, local_only=False)
-        for match in found:
-            uid, patient_id = _study_and_patient(match)
-            if (patient := studies.get(uid)) is None:  # it will not be sent
-                continue
-            if association.node_service.patients.person(patient).has(match):
-                continue
-            reason = compare_records(patient.record, match.record, Ids.LINKED)
-            has_other_id = patient_id not in ("", stripped_text(patient.record, PATIENT_ID))
-            if reason.is_other or (has_other_id and not reason.is_identified):
-                raise _two_patients()
+        batch = uids[at : at + STUDIES_IN_QUERY]
+        key = STUDY_INSTANCE_UID, batch
+        answer = await _find_matches(association, key, level=Level.SERIES, local_only=False)
+        if answer.is_truncated or {*map(study_uid_of, answer.matches)} != {*batch}:
+            comment = "A STUDY COULD NOT BE CHECKED: RETRIEVE BY STUDY"
+            raise RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, comment)
+        found += answer.matches
+        incomplete = answer.incomplete or incomplete
+    if not all(patients[study_uid_of(each)].has_part(each.record) for each in found):
+        raise RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, OF_OTHERS)
+    series = sorted({stripped_text(each.record, SERIES_INSTANCE_UID) for each in found})
+    return tuple(series) if incomplete else (), incomplete
 
 
 def _survivors(association: AcceptedAssociation, patient_id: str, issuer: str) -> list[PatientId]:
@@ -180,19 +252,20 @@ async def _studies_with_patient(
 async def _find_for_issuer(
     association: AcceptedAssociation, key: tuple[int, Value], issuer: str, *, local_only: bool
 ) -> tuple[list[Match], RetrievalFailed | None]:
-    """Like `_find_matches`, but a study has this issuer if any of its holders says so.
+    """The matches and doubt of a search. A study has this issuer if any of its holders says so.
 
     Two owners may each add their own issuer to one Patient ID, and a merged match has only one.
 
     Raises:
         RetrievalFailed: the owners may have given that ID to two people.
     """
-    found, doubt = await _find_matches(association, key, local_only=local_only)
+    answer = await _find_matches(association, key, local_only=local_only)
+    found, doubt = answer.matches, answer.doubt
     if not issuer or not any(each.differing and _issuer(each.record) != issuer for each in found):
         return found, doubt
     of_issuer = ISSUER_OF_PATIENT_ID, (issuer,)
-    issued, _ = await _find_matches(association, key, of_issuer, local_only=local_only)
-    by_patient = {_study_and_patient(each): each for each in issued}
+    issued = await _find_matches(association, key, of_issuer, local_only=local_only)
+    by_patient = {_study_and_patient(each): each for each in issued.matches}
     for at, merged in enumerate(found):
         own = by_patient.get(_study_and_patient(merged))
         if own is not None and merged.differing and _issuer(merged.record) != issuer:
@@ -207,30 +280,31 @@ def _study_and_patient(match: Match) -> tuple[str, str]:
 
 
 async def _find_matches(
-    association: AcceptedAssociation, *keys: tuple[int, Value], local_only: bool
-) -> tuple[list[Match], RetrievalFailed | None]:
-    """Find the matching studies, each with its patient and UID.
-
-    Also returns the reason why there may be more, or None.
-    """
+    association: AcceptedAssociation,
+    *keys: tuple[int, Value],
+    level: Level = Level.STUDY,
+    local_only: bool,
+) -> _Answer:
+    """Find the matching studies or series, each with its patient and UIDs."""
     returns = tuple(sorted({*PERSON_TAGS, STUDY_INSTANCE_UID}))
-    query = Query(Level.STUDY, tuple(sorted(keys)), returns=returns)
-    try:
+    query = Query(level, tuple(sorted(keys)), returns=returns)
+    with as_status(association.calling_title):
         result = await search(association, query, local_only=local_only)
         if result.report is None:
             lost = await association.node_service.finder.count_lost(query)
         else:
             lost = sum(member.lost for member in result.report.members)
-    except MeshError as fault:
-        comment = error_comment(fault, association.calling_title)
-        raise RetrievalFailed(statuses.CANNOT_COUNT_MATCHES, comment) from fault
     node_id = association.node_service.node
     found = [replace(m, record=with_issuer(m, result, node_id)) for m in result.matches]
+    return _Answer(found, _doubt(result, lost), incomplete_comment(result.report), result.truncated)
+
+
+def _doubt(result: QueryResult, lost: int) -> RetrievalFailed | None:
     if lost:
-        return found, RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, MAY_BE_LOST)
+        return RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, MAY_BE_LOST)
     if silent := _silent_members(result):
-        return found, not_found_yet(silent)
-    return found, not_named() if result.withholding else None
+        return not_found_yet(silent)
+    return not_named() if result.withholding else None
 
 
 def _silent_members(result: QueryResult) -> int:

@@ -8,7 +8,15 @@ members, which cannot reach a destination themselves (PROTOCOL 12.4).
 """
 
 import math
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Iterable,
+    Iterator,
+    Mapping,
+    Sequence,
+)
 from contextlib import (
     AbstractAsyncContextManager,
     AsyncExitStack,
@@ -37,8 +45,10 @@ from meshpacs.dicom.scu.requestor import AeEndpoint, endpoint_of, open_associati
 from meshpacs.dicom.tls_key_store import TlsCredentials
 from meshpacs.node.outgoing.gate import Withheld
 from meshpacs.node.outgoing.instance_stream import InstanceStream
+from meshpacs.node.patients.person import Person
 from meshpacs.node.service import NodeService
 from meshpacs.query.delivery import DeliveryOrder, DeliveryResult, SubOperationCounts
+from meshpacs.query.query import CompletenessReport
 
 STUDIES_AT_ONCE = 16
 """Studies of one retrieval that are searched in the mesh at the same time. A node may have far more
@@ -51,6 +61,7 @@ LOST = "THE STUDY IS LOST: RESTORE IT FROM A BACKUP"
 UNCHECKED = "ANOTHER CLINIC MAY HAVE MORE INSTANCES: RETRIEVE AGAIN"
 REPLACED = "SOME INSTANCES WERE SENT AGAIN IN A NEWER VERSION"
 CORRECTED = "THE STUDY WAS CORRECTED MEANWHILE: RETRIEVE AGAIN"
+OF_OTHERS = "SOME INSTANCES MAY BE ANOTHER PATIENT'S: RETRIEVE BY STUDY"
 
 
 class Destination(Protocol):
@@ -91,6 +102,13 @@ def not_named() -> RetrievalFailed:
     return RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, comment)
 
 
+def incomplete_comment(report: CompletenessReport | None) -> str:
+    """The Error Comment that says how many members have answered; empty if none is missing."""
+    members = () if report is None else report.asked
+    missing = sum(each.is_missing for each in members)
+    return f"INCOMPLETE {len(members) - missing}/{len(members)}" if missing else ""
+
+
 class _Part(Frozen):
     """The local or the further instances of one study."""
 
@@ -112,6 +130,7 @@ class SubOperations(Component):
 
     def __post_init__(self) -> None:
         self._series = self._instances = frozenset[str]()
+        self._patients: Mapping[str, Person] | None = None
         self._local: dict[str, _Part] = {}
         self._further: dict[str, _Part] = {}
         self._searched = trio.Event()
@@ -124,10 +143,12 @@ class SubOperations(Component):
         series: Sequence[str],
         instances: Sequence[str],
         confirm: Callable[[], Awaitable[None]] | None = None,
+        patients: Mapping[str, Person] | None = None,
     ) -> None:
         """Send these studies, or only these series or instances of them.
 
         `confirm` is called before anything is fetched, and prevents that by `RetrievalFailed`.
+        `patients` has the selected patient of each study: anybody else's instances then fail.
 
         Raises:
             RetrievalFailed: nothing was sent, or only local instances.
@@ -135,8 +156,9 @@ class SubOperations(Component):
         tally = self._tally
         studies = tuple(dict.fromkeys(studies))
         self._series, self._instances = frozenset(series), frozenset(instances)
+        self._patients = patients
         async with self._streams:
-            with self._operation.cancellable(), _as_status(self._calling_title):
+            with self._operation.cancellable(), as_status(self._calling_title):
                 for uid in studies:
                     await self._find_local(uid)
             if self._operation.cancelled:
@@ -161,7 +183,7 @@ class SubOperations(Component):
 
     async def _note_corrections(self) -> None:
         """Warn if a correction has come too late for the instances that were sent."""
-        with _as_status(self._calling_title):
+        with as_status(self._calling_title):
             for part in (*self._local.values(), *self._further.values()):
                 if part.entries and await part.source.has_newer_correction():
                     self._tally.doubt = CORRECTED
@@ -171,7 +193,12 @@ class SubOperations(Component):
             uid, series=self._series, instances=self._instances
         )
         if (source := await self._streams.enter_async_context(retrieval)) is not None:
-            self._local[uid] = _Part(source, await source.entries())
+            self._local[uid] = self._part(uid, source, await source.entries())
+
+    def _part(self, uid: str, source: InstanceStream, entries: tuple[InstanceEntry, ...]) -> _Part:
+        if self._patients is not None:
+            source.keep_to_patient(self._patients[uid].has_part)
+        return _Part(source, entries)
 
     async def _search_mesh(
         self, studies: Sequence[str], confirm: Callable[[], Awaitable[None]] | None
@@ -198,7 +225,7 @@ class SubOperations(Component):
             uid, series=self._series, instances=self._instances
         )
         try:
-            with _as_status(self._calling_title):
+            with as_status(self._calling_title):
                 source = await self._streams.enter_async_context(retrieval)
                 entries = await _entries(source)
         except RetrievalFailed as failure:
@@ -207,10 +234,8 @@ class SubOperations(Component):
         local = set(self._local[uid].entries if uid in self._local else ())
         source.leave_out(local)
         further = tuple(entry for entry in entries if entry not in local)
-        self._further[uid] = _Part(source, further)
-        members = () if source.report is None else source.report.asked
-        if missing := sum(each.is_missing for each in members):
-            self._tally.incomplete = f"INCOMPLETE {len(members) - missing}/{len(members)}"
+        self._further[uid] = self._part(uid, source, further)
+        self._tally.incomplete = incomplete_comment(source.report) or self._tally.incomplete
         if source.may_lack:
             self._tally.doubt = UNCHECKED
         elif {entry.sop_uid for entry in further} & {entry.sop_uid for entry in local}:
@@ -288,7 +313,9 @@ class SubOperations(Component):
                 entry = thread.unanswered.entry if thread.unanswered else None
         if not operation.cancelled:
             for sop_uid in missing:
-                tally.fail(sop_uid, "No member could send it to this node.")
+                is_others = sop_uid in source.of_others
+                reason = OF_OTHERS if is_others else "No member could send it to this node."
+                tally.fail(sop_uid, reason)
 
     def _count(self, entry: InstanceEntry, status: int) -> None:
         if status == statuses.SUCCESS:
@@ -310,7 +337,7 @@ def _kinds(entries: Iterable[InstanceEntry]) -> set[tuple[str, str]]:
 
 
 @contextmanager
-def _as_status(calling_title: str) -> Iterator[None]:
+def as_status(calling_title: str) -> Iterator[None]:
     """Raise `RetrievalFailed` instead of an error that occurs while instances are looked up."""
     try:
         yield

@@ -16,12 +16,14 @@ from meshpacs.common.errors import Damaged, MeshError
 from meshpacs.common.fetch_results import NoHolderFound, StudyLost
 from meshpacs.common.instances import InstanceEntry, leaf_count
 from meshpacs.common.limits import LEAF_BYTES
+from meshpacs.common.workers import logged
 from meshpacs.mesh.fetching.fetch import Fetch
 from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.mesh.transport.encrypted_stream import BufferPool
 from meshpacs.node.outgoing.data_set import DataSet, Leaf, Piece, piece_size
 from meshpacs.node.outgoing.gate import OpenStudy
 from meshpacs.node.outgoing.holder_checks import NOT_NEEDED, CheckResult
+from meshpacs.query.matching import Predicate
 from meshpacs.query.query import CompletenessReport
 
 T = TypeVar("T")
@@ -86,6 +88,9 @@ class InstanceStream:
         self._refetch = refetch
         self.checked = checked
         self._left_out: Collection[InstanceEntry] = ()
+        self._is_patient: Predicate | None = None
+        self.of_others: set[str] = set()
+        """The UIDs of the instances that the iteration has omitted because of their patient."""
         self._fetch = fetch
         self._part = part
         self._executor = executor
@@ -155,6 +160,13 @@ class InstanceStream:
         """Let the iteration omit these instances. Call it before the iteration begins."""
         self._left_out = entries
 
+    def keep_to_patient(self, is_patient: Predicate) -> None:
+        """Let the iteration yield only instances whose patient attributes pass this test.
+
+        Call it before the iteration begins.
+        """
+        self._is_patient = is_patient
+
     # Not a generator: the caller may stop in the middle, and then nothing needs to be closed.
 
     def __aiter__(self) -> AsyncIterator[InstanceEntry]:
@@ -169,8 +181,8 @@ class InstanceStream:
         fetch = self._fetch
         if self._wanted is None:
             self._wanted = set(await self.entries()).difference(self._left_out)
-            self._ready = [entry for entry in reversed(fetch.present) if entry in self._wanted]
             self._awaited = len(self._wanted)
+            await self._add_ready([e for e in reversed(fetch.present) if e in self._wanted])
         while not self._ready:
             if self._part is not None and not self._awaited:
                 raise StopAsyncIteration
@@ -178,7 +190,7 @@ class InstanceStream:
                 entry = fetch.stored[self._arrived]
                 self._arrived += 1
                 if entry in self._wanted:  # the others are inactive versions
-                    self._ready.append(entry)
+                    await self._add_ready([entry])
             elif fetch.ended.is_set():
                 raise StopAsyncIteration
             else:
@@ -187,6 +199,22 @@ class InstanceStream:
             await trio.lowlevel.checkpoint()
         self._awaited -= 1
         return self._ready.pop()
+
+    async def _add_ready(self, entries: Sequence[InstanceEntry]) -> None:
+        """Queue instances that have arrived, unless their patient is another one or unknown."""
+        if self._is_patient is None:
+            self._ready += entries
+            return
+        passed: set[InstanceEntry] = set()
+        with logged("patient_not_compared"):
+            groups = await self._executor.read(self._executor.archive.group_by_patient, entries)
+            for patient, group in groups:
+                if self._is_patient(patient):
+                    passed.update(group)
+                else:
+                    self.of_others.update(each.sop_uid for each in group)
+        self._ready += (each for each in entries if each in passed)
+        self._awaited -= len(entries) - len(passed)
 
     @property
     def is_next_ready(self) -> bool:

@@ -11,6 +11,7 @@ import trio
 from meshpacs.common.fetch_results import FetchDone
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.structs import replace
+from meshpacs.dataset.attributes import PATIENT_ID, STUDY_INSTANCE_UID, Record, stripped_text
 from meshpacs.mesh.fetching.fetch import Fetch
 from meshpacs.mesh.fetching.fetch_manager import FetchHandle, FetchManager
 from meshpacs.mesh.fetching.selection import Selection
@@ -93,6 +94,21 @@ class Retrievals:
         async with self._fetcher.fetch(selection) as following:
             following.finish = finish
             yield following
+
+    async def extended_copies(self, patient_id: str) -> list[Record]:
+        """The records of the copies to which this clinic has added images with this Patient ID."""
+        archive = self._context.archive
+
+        def read() -> list[Record]:
+            uids = {e.study_uid for e in archive.patient_studies([patient_id]) if e.began_as_copy}
+            return [
+                patient | {STUDY_INSTANCE_UID: (uid,)}
+                for uid in uids
+                for patient, _ in archive.group_by_patient(archive.own_entries(uid))
+                if stripped_text(patient, PATIENT_ID) == patient_id
+            ]
+
+        return await self._context.executor.read(read)
 
     async def _readable(self, asked: Selection, *, or_part: bool = True) -> tuple[Selection, bool]:
         """The selection that the recipient may get, and whether that is limited to its own part.

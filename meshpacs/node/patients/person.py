@@ -161,6 +161,23 @@ class Person(Frozen):
         is_namesake = any(compare(e, other).is_same_or(Reason.NAMESAKE) for e in self.described)
         return Relation.POSSIBLE if has_own_id or is_namesake else Relation.OTHER
 
+    def has_part(self, record: Record) -> bool:
+        """Whether a series or instance in this person's study is of this person, too.
+
+        Under another Patient ID, name and birth date must agree, unless the IDs are linked. Under
+        the same ID or none, the patient may also have been identified during the examination.
+        """
+        own, other = self.patient, patient_in(record)
+        implied = (each.issuer for each in self.numbers if each.number == other.number)
+        issuer = other.issuer or next(implied, "")
+        relation = self.relation(Match(record | {ISSUER_OF_PATIENT_ID: (issuer,)}, ()))
+        if relation in (Relation.SAME, Relation.REJECTED):
+            return relation is Relation.SAME
+        reason = compare(own, other, Ids.LINKED)
+        if other.number not in ("", own.number):
+            return reason.is_identified
+        return reason.is_probable or reason.is_same_or(Reason.PLACEHOLDER, Reason.UNCONFIRMED)
+
     def _is_of_same_clinic(self, match: Match) -> bool:
         """Whether a match is from the same clinic and has the same Patient ID and name.
 

@@ -226,10 +226,9 @@ async def test_a_patient_without_issuer_is_searched_only_in_this_archive() -> No
         keys = [(PATIENT_ID, ("12345678",))]
         result = await get(requestor, keys, level=Level.PATIENT, root=PATIENT_ROOT_GET)
     assert result.counts == (None, 1, 0, 0)
-    found, checked, retrieved = holder.asked
+    found, retrieved = holder.asked
     assert isinstance(found, tuple)
     assert found[3] is True  # local only
-    assert [value for _, value in checked[1].keys] == [(STUDY,)], "members get no Patient ID"
     assert retrieved == ("retrieve", STUDY, frozenset(), frozenset())
 
 

@@ -137,7 +137,7 @@ async def test_a_patient_id_of_two_issuers_needs_the_issuer() -> None:
     assert (result.end.status, result.end.offending) == (0xC001, (PATIENT_ID,))
     result, holder = await get_with_matches(both, NUMBER, (ISSUER, ("B",)), level=Level.PATIENT)
     assert result.end.status == 0
-    assert holder.asked[2:] == [("retrieve", "1.9", frozenset(), frozenset())]
+    assert holder.asked[1:] == [("retrieve", "1.9", frozenset(), frozenset())]
 
 
 async def test_a_patient_id_without_issuer_is_of_the_configured_issuer() -> None:
@@ -148,9 +148,6 @@ async def test_a_patient_id_without_issuer_is_of_the_configured_issuer() -> None
     for issuer, local_only in (("HERE", False), ("", True)):
         _, holder = await get_with_matches(known, NUMBER, level=Level.PATIENT, issuer=issuer)
         asked, *retrieved = holder.asked
-        if issuer:
-            check = retrieved.pop(0)
-            assert [value for _, value in check[1].keys] == [(STUDY,)]
         assert isinstance(asked, tuple)
         assert asked[3] is local_only
         only: object = ("retrieve", STUDY, frozenset(), frozenset())

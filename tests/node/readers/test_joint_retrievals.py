@@ -1,14 +1,23 @@
 """Retrievals by patient, when two clinics have stored images with one Study Instance UID."""
 
+import io
 from types import SimpleNamespace
 
+import pydicom
 import pytest
 
 from meshpacs.common.patient_id import PatientId
-from meshpacs.dataset.attributes import Level
-from meshpacs.dicom.scp.retrieved_studies import find_studies
-from meshpacs.dicom.scp.sub_operations import RetrievalFailed
+from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID, PATIENT_ID, PATIENT_NAME, Level
+from meshpacs.dataset.uids import PATIENT_ROOT_GET
+from meshpacs.dicom.scp.retrieved_studies import OTHER_ISSUER, checked_series
+from meshpacs.dicom.scp.sub_operations import OF_OTHERS, RetrievalFailed
+from meshpacs.node.patients.person import patient_in
+from meshpacs.node.replication.archive_watcher import ArchiveWatcher
+from tests.dicom.scp.test_c_get_move import connected, get
 from tests.node.readers.practices import ANNA, OTTO, STUDY, image, practices, receive, search
+
+IDA = "PatientName=Muster^Ida", ANNA[1]
+UNKNOWN = ("PatientName=Unknown",)
 
 pytestmark = pytest.mark.expensive
 
@@ -20,28 +29,87 @@ async def three(tmp_path):
         yield running
 
 
+async def retrieve(node, patient_id, issuer):
+    keys = [(PATIENT_ID, (patient_id,)), (ISSUER_OF_PATIENT_ID, (issuer,))]
+    async with connected(node.service, issuer=node.context.config.config.issuer) as requestor:
+        return await get(requestor, keys, level=Level.PATIENT, root=PATIENT_ROOT_GET)
+
+
 async def retrieved(node, patient_id, issuer):
-    association = SimpleNamespace(node_service=node.service)
-    keys = {Level.PATIENT: (patient_id,)}
-    selected = SimpleNamespace(level=Level.PATIENT, keys=keys, issuer=issuer)
-    studies, _ = await find_studies(association, selected)
-    return studies
+    """The instances that a successful C-GET of a patient sends."""
+    result = await retrieve(node, patient_id, issuer)
+    assert result.end.status == 0, result.end.comment
+    return {*result.instances}
 
 
-@pytest.mark.parametrize("patient", [OTTO, ("PatientName=Unknown",)])
-async def test_a_patient_is_not_retrieved_with_another_persons_images(three, patient):
-    await receive(three.sued, image(STUDY, patient, "8", number=2))
-    with pytest.raises(RetrievalFailed) as failure:
-        await retrieved(three.west, "Muster-7", "WEST")
-    assert "two patients" in failure.value.comment
+def images(*numbers):
+    return {pydicom.dcmread(io.BytesIO(image(number=each))).SOPInstanceUID for each in numbers}
+
+
+@pytest.mark.parametrize(
+    ("patient", "patient_id"), [(OTTO, "8"), (UNKNOWN, "8"), (IDA, "Muster-7"), (IDA, "")]
+)
+async def test_a_patient_is_not_retrieved_with_another_persons_images(three, patient, patient_id):
+    await receive(three.sued, image(STUDY, patient, patient_id, number=2))
+    for _ in ("while it is fetched", "when it is here"):
+        result = await retrieve(three.west, "Muster-7", "WEST")
+        assert ({*result.instances}, {*result.failed}) == (images(1), images(2))
+        assert (result.end.status, result.end.comment) == (0xB000, OF_OTHERS)
+
+
+async def test_a_patient_who_is_identified_during_the_examination_is_retrieved_whole(three):
+    await receive(three.west, image(STUDY, UNKNOWN, number=2))
+    assert await retrieved(three.sued, "Muster-7", "WEST") == images(1, 2)
+
+
+async def test_a_corrected_patient_is_retrieved_from_another_clinic(three):
+    values = {PATIENT_ID: "9", PATIENT_NAME: "Roth^Eva"}
+    await three.west.service.patient_corrections.correct(STUDY, "", values, confirmed=True)
+    assert await retrieved(three.sued, "9", "WEST") == images(1)
+
+
+async def test_a_rejected_namesake_is_not_retrieved(three):
+    await receive(three.sued, image(STUDY, ANNA, "8", number=2))
+    await three.west.fetch(STUDY)
+    both = (await search(three.west, ANNA[0])).matches
+    decisions = three.west.service.patients.decisions
+    decisions.decide(*(patient_in(each.record) for each in both), "dora", same=False)
+    assert {*(await retrieve(three.west, "Muster-7", "WEST")).instances} == images(1)
 
 
 @pytest.mark.parametrize("patient_id", ["Muster-7", "8"])
 async def test_each_owner_retrieves_its_patient(three, patient_id):
     await receive(three.sued, image(STUDY, ANNA, patient_id, number=2))
-    assert await retrieved(three.west, "Muster-7", "WEST") == (STUDY,)
-    assert await retrieved(three.sued, patient_id, "SUED") == (STUDY,)
-    assert await retrieved(three.sued, patient_id, "OTHER") == ()
+    assert await retrieved(three.west, "Muster-7", "WEST") == images(1, 2)
+    assert await retrieved(three.sued, patient_id, "SUED") == images(1, 2)
+    assert await retrieved(three.sued, patient_id, "OTHER") == set()
+
+
+async def test_own_images_in_a_copy_are_not_omitted_in_silence(three):
+    await receive(three.nord, image(number=2))
+    end = (await retrieve(three.nord, "Muster-7", "NORD")).end
+    assert (end.status, end.comment) == (0xA702, OTHER_ISSUER)
+    await receive(three.nord, image("1.2.3", number=3))
+    end = (await retrieve(three.nord, "Muster-7", "NORD")).end
+    assert (end.status, end.comment, end.completed) == (0xB000, OTHER_ISSUER, 1)
+
+
+async def test_a_strangers_copy_does_not_disturb_this_clinics_patient(three):
+    await receive(three.nord, image(number=2), image("1.2.3", OTTO, number=3))
+    assert len(await retrieved(three.nord, "Muster-7", "NORD")) == 1
+
+
+async def test_another_member_is_ordered_to_send_only_checked_series(three):
+    association = SimpleNamespace(node_service=three.west.service, calling_title="VIEWER")
+    (study,) = (await search(three.west, ANNA[0])).matches
+    patients = {STUDY: three.west.service.patients.person(study)}
+    assert await checked_series(association, patients) == ((), "")
+    await receive(three.sued, image(STUDY, (*IDA, "SeriesInstanceUID=1.2.9"), number=2))
+    with pytest.raises(RetrievalFailed, match=OF_OTHERS):
+        await checked_series(association, patients)
+    await three.sued.stop()
+    (own,) = three.west.context.archive.own_entries(STUDY)
+    assert await checked_series(association, patients) == ((own.series_uid,), "INCOMPLETE 2/3")
 
 
 async def test_a_holder_gives_each_patient_id_the_issuer_of_its_owner(three):
@@ -60,19 +128,35 @@ async def test_a_nameless_file_does_not_make_a_patient_id_this_clinics(three):
     await three.sued.fetch(STUDY)
     for level in (Level.PATIENT, Level.STUDY):
         assert not (await search(three.sued, "IssuerOfPatientID=SUED", level=level)).matches
-    assert await retrieved(three.sued, "Muster-7", "SUED") == ()
-    assert await retrieved(three.sued, "Muster-7", "WEST") == (STUDY,)
+    assert await retrieved(three.sued, "Muster-7", "SUED") == set()
+    assert await retrieved(three.sued, "Muster-7", "WEST") == images(1, 2)
 
 
 async def test_linked_ids_are_one_patient(three):
     await receive(three.sued, image(STUDY, ("PatientName=Roth^Anna", ANNA[1]), "8", number=2))
     ids = PatientId("Muster-7", "WEST"), PatientId("8", "SUED")
     await three.west.service.patients.link(*ids, "dora", confirmed=True)
-    assert await retrieved(three.west, "Muster-7", "WEST") == (STUDY,)
+    assert await retrieved(three.west, "Muster-7", "WEST") == images(1, 2)
 
 
-async def test_an_id_that_two_owners_have_given_to_twins_is_refused(three):
-    await receive(three.west, image(number=3))
-    await receive(three.sued, image(STUDY, ("PatientName=Muster^Ida", ANNA[1]), number=2))
-    with pytest.raises(RetrievalFailed):
-        await retrieved(three.sued, "Muster-7", "SUED")
+async def test_an_id_that_is_stored_into_a_nameless_copy_is_this_clinics_at_once(
+    three, monkeypatch
+):
+    await receive(three.west, image("1.2.3", ("PatientName=",), "", number=2))
+    await three.sued.fetch("1.2.3")
+    monkeypatch.setattr(ArchiveWatcher, "_read", lambda *_: [])  # it would sign a manifest
+    await receive(three.sued, image("1.2.3", OTTO, "8", number=3))
+    found = await three.sued.find(local_only=True)
+    assert [patient_in(each.record).issuer for each in found.matches] == ["SUED"]
+
+
+async def test_twins_with_one_id_keep_their_accession_numbers_and_issuers(three):
+    await receive(three.west, image(STUDY, (*ANNA, "AccessionNumber=W1"), number=3))
+    await receive(three.sued, image(STUDY, (*IDA, "AccessionNumber=S1"), number=2))
+    for fetching in (three.west, three.sued):
+        assert len((await search(three.nord, "PatientID=Muster-7")).matches) == 2
+        await fetching.fetch(STUDY)
+        (match,) = (await search(three.nord, "AccessionNumber=S1")).matches
+        patient = patient_in(match.record)
+        assert (patient.patient_name, patient.issuer) == ("Muster^Ida", "SUED")
+    assert {*(await retrieve(three.sued, "Muster-7", "SUED")).instances} == images(2)
