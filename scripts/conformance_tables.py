@@ -78,8 +78,9 @@ STATUSES = (
       "Comment")),
     (RETRIEVE, s.SUB_OPERATIONS_WARNING,
      ("some sub-operations failed or had warnings; or, as the Error Comment says, `LOST STUDIES "
-      "MAY MATCH` the patient, a silent clinic is known to have other instances, some were "
-      "sent again in a newer version, or the study was corrected meanwhile")),
+      "MAY MATCH` the patient, own images have another issuer, a silent clinic is known to have "
+      "other instances, some were sent again in a newer version, or the study was corrected "
+      "meanwhile")),
     (RETRIEVE, s.PENDING, "sub-operations go on"),
     ("C-MOVE", s.MOVE_DESTINATION_UNKNOWN,
      "the destination is unknown, has no port, or is listed or shared more than once"),

@@ -19,6 +19,9 @@ MAX_MESSAGE_ID = 0xFFFF
 MAX_REASONS = 16
 """Maximum different reasons for failures that are counted separately."""
 
+MAX_PATIENT_NAMES = 64
+"""Maximum names of the patient in one order. Each instance is compared with all of them."""
+
 
 class DeliveryOrder(Frozen):
     """Names the instances to send, and their destination."""
@@ -36,6 +39,11 @@ class DeliveryOrder(Frozen):
     originator_id: int = 0
     """Message ID of that C-MOVE."""
     priority: int = 0
+    patients: OmittedIfNone[tuple[tuple[str, str, str], ...]] = None
+    """Patient ID, name and birth date under which the selected patient is known.
+
+    Anybody else's instances fail. None selects no patient.
+    """
 
     def fault(self) -> str:
         """Why the order is invalid, as a sentence; empty if it is valid."""
@@ -48,6 +56,8 @@ class DeliveryOrder(Frozen):
             return "An order has a message ID or a priority that DICOM does not have."
         if len(uids) > MAX_DELIVERY_UIDS:
             return f"An order names {len(uids)} UIDs; at most {MAX_DELIVERY_UIDS} can be passed on."
+        if len(self.patients or ()) > MAX_PATIENT_NAMES:
+            return "An order has too many names for its patient."
         if not all(map(is_uid, uids)):
             return "An order has an invalid UID."
         if uids and not self.studies:

@@ -23,6 +23,7 @@ from meshpacs.query.delivery import (
         (DeliveryOrder("CT1", originator_id=65_536), "message ID or a priority"),
         (DeliveryOrder("CT1", priority=3), "message ID or a priority"),
         (DeliveryOrder("CT1", ("1",) * MAX_DELIVERY_UIDS, ("2",)), "4097 UIDs"),
+        (DeliveryOrder("CT1", patients=(("7", "Muster", ""),) * 65), "too many names"),
         (DeliveryOrder("CT1", ("1.2", "1.3\\1.4")), "invalid UID"),
         (DeliveryOrder("CT1", (), ("1.3",)), "no study"),
     ],

@@ -238,6 +238,15 @@ def own_archive_failed(result: QueryResult, own: NodeId) -> bool:
     return any(each.node == own and each.status in (Status.FAILED, Status.HUNG) for each in members)
 
 
+def withheld_comment(result: QueryResult) -> str:
+    """The Error Comment that says why owners may have withheld matches; empty if none has."""
+    if not (result.report and (limits := result.report.limits) and limits.missing):
+        return ""
+    if limits.missing == limits.blocked_by:
+        return "INCOMPLETE: A CLINIC HAS BLOCKED THIS ONE"
+    return "INCOMPLETE: SOME CLINICS NEED FULL NAME AND BIRTH DATE"
+
+
 def _final_status(
     association: accepted_association.AcceptedAssociation, result: QueryResult
 ) -> tuple[int, str]:
@@ -260,10 +269,8 @@ def _final_status(
         return statuses.INCOMPLETE, "THIS NODE CANNOT SEARCH ITS OWN ARCHIVE"
     answered = sum(not each.is_missing for each in members)
     if answered == len(members):
-        if result.report and (limits := result.report.limits) and limits.missing:
-            if limits.missing == limits.blocked_by:
-                return status, "INCOMPLETE: A CLINIC HAS BLOCKED THIS ONE"
-            return status, "INCOMPLETE: SOME CLINICS NEED FULL NAME AND BIRTH DATE"
+        if comment := withheld_comment(result):
+            return status, comment
         return (
             status,
             "OLDER STUDIES MAY BE MISSING" if result.is_indexing else "COUNTS MAY BE TOO LOW",

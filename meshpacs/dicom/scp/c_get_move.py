@@ -41,10 +41,10 @@ from meshpacs.dicom.scp.accepted_association import (
 )
 from meshpacs.dicom.scp.retrieved_studies import (
     FoundStudies,
-    checked_series,
     confirm_studies,
     find_local_studies,
     find_studies,
+    limit_to_patient,
 )
 from meshpacs.dicom.scp.sub_operations import (
     OF_OTHERS,
@@ -58,7 +58,7 @@ from meshpacs.dicom.scu.c_store import SUB_OPERATION_S, Originator, context_for,
 from meshpacs.dicom.scu.c_store_thread import CStoreThread, SentInstance
 from meshpacs.dicom.scu.requestor import endpoint_of
 from meshpacs.node.delivery import DeliveryInterrupted, DeliveryRefused
-from meshpacs.node.outgoing.gate import sending_to
+from meshpacs.node.outgoing.gate import Withheld, sending_to
 from meshpacs.node.outgoing.instance_stream import InstanceStream
 from meshpacs.query.delivery import PRIORITIES, DeliveryOrder, SubOperationCounts
 
@@ -225,7 +225,7 @@ class _Retrieval(Generic[R]):
             open_destination,
         )
         series, instances = _series_and_instances(selected)
-        await sub_operations.run(found.uids, series, instances, confirm, found.patients)
+        await sub_operations.run(found.uids, series, instances, confirm, found.is_patient)
 
 
 def _series_and_instances(selected: RetrieveIdentifier) -> tuple[tuple[str, ...], tuple[str, ...]]:
@@ -344,22 +344,20 @@ class _Move(_Retrieval[messages.MoveRequest]):
         """Order the delivery from a member (PROTOCOL 12.2)."""
         title, request = self._association.calling_title, self._request
         found = await self._studies(selected)
-        series, instances = _series_and_instances(selected)
-        if found.patients:
-            with self._operation.cancellable():
-                series, incomplete = await checked_series(self._association, found.patients)
-                self._tally.incomplete = incomplete or found.incomplete
-        if self._operation.cancelled or not found.uids:
-            return
         order = DeliveryOrder(
             request.destination,
             found.uids,
-            series,
-            instances,
+            *_series_and_instances(selected),
             title if is_ae_title(title) else "",
             request.message_id,
             request.priority if request.priority < PRIORITIES else 0,
         )
+        if found.patients:
+            with self._operation.cancellable():
+                order, incomplete = await limit_to_patient(self._association, order, found.patients)
+                self._tally.incomplete = incomplete or found.incomplete
+        if self._operation.cancelled or not found.uids:
+            return
         fault = order.fault()
         if fault:
             raise RetrievalFailed(statuses.CANNOT_COUNT_MATCHES, fault)
@@ -378,6 +376,9 @@ class _Move(_Retrieval[messages.MoveRequest]):
             )
         except DeliveryRefused as fault:
             comment = f"RESTRICTED STUDY, AND THIS AE IS AT {name[:28]}"
+            raise RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, comment) from fault
+        except Withheld as fault:
+            comment = "A CLINIC WITHHOLDS A STUDY OR A PART OF IT"
             raise RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, comment) from fault
         except MeshError as fault:
             log.warning(

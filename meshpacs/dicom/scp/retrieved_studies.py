@@ -1,6 +1,7 @@
 """Finds the studies that a C-GET or C-MOVE selects, and never those of another patient."""
 
 from collections.abc import Mapping, Sequence
+from itertools import combinations
 
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Frozen, replace
@@ -17,9 +18,16 @@ from meshpacs.dataset.attributes import (
 from meshpacs.dicom.protocol import statuses
 from meshpacs.dicom.protocol.identifiers import RetrieveIdentifier
 from meshpacs.dicom.scp.accepted_association import AcceptedAssociation
-from meshpacs.dicom.scp.c_find import has_default_issuer, has_outside_issuer, search, with_issuer
+from meshpacs.dicom.scp.c_find import (
+    has_default_issuer,
+    has_outside_issuer,
+    search,
+    with_issuer,
+    withheld_comment,
+)
 from meshpacs.dicom.scp.sub_operations import (
     OF_OTHERS,
+    IsPatient,
     RetrievalFailed,
     as_status,
     incomplete_comment,
@@ -30,9 +38,12 @@ from meshpacs.node.patients.person import (
     PERSON_TAGS,
     Person,
     are_one_person,
+    is_unidentified,
     patient_id_in,
+    patient_in,
     study_uid_of,
 )
+from meshpacs.query.delivery import DeliveryOrder
 from meshpacs.query.merge import Match, QueryResult
 from meshpacs.query.query import Query, Status
 from meshpacs.query.same_person import Ids, compare_records
@@ -53,6 +64,13 @@ class FoundStudies(Frozen):
     doubt: str = ""
     incomplete: str = ""
 
+    @property
+    def is_patient(self) -> IsPatient | None:
+        """The test for the selected patient's instances; None if all instances are selected."""
+        if (patients := self.patients) is None:
+            return None
+        return lambda study_uid, record: patients[study_uid].has_part(record)
+
 
 class _Answer(Frozen):
     """The result of one search."""
@@ -60,8 +78,7 @@ class _Answer(Frozen):
     matches: list[Match]
     doubt: RetrievalFailed | None
     """The reason why there may be more matches."""
-    incomplete: str
-    is_truncated: bool
+    result: QueryResult
 
 
 async def find_studies(
@@ -137,22 +154,16 @@ async def _studies_of_patient(
     issuer = asked_issuer or association.issuer
     answer = await _find_patient(association, PatientId(patient_id, issuer))
     found = [each for each in answer.matches if issuer in ("", _issuer(each.record))]
-    if not (found or asked_issuer) and has_default_issuer(association):
-        local = await _find_patient(association, PatientId(patient_id, ""))
-        found = [each for each in local.matches if has_outside_issuer(association, each.record)]
+    outside = [] if asked_issuer else await _of_outside_issuers(association, patient_id)
+    found = found or outside
     for survivor in _survivors(association, patient_id, asked_issuer)[-1:] if not found else ():
         answer = await _find_patient(association, survivor)
         found = [each for each in answer.matches if patient_id_in(each.record) == survivor]
-    if len({_issuer(each.record) for each in found}) > 1:
-        comment = "PatientID has several issuers: add Issuer of Patient ID."
-        raise RetrievalFailed(statuses.UNABLE_TO_PROCESS, comment, (PATIENT_ID,))
-    people = [*map(association.node_service.patients.person, found)]
-    if not are_one_person(people):
-        comment = "PatientID matches several patients: retrieve by study."
-        raise RetrievalFailed(statuses.UNABLE_TO_PROCESS, comment, (PATIENT_ID,))
-    patients = {study_uid_of(each.study): each for each in people}
+    patients = _one_person(association, found, outside)
     doubt = ""
-    if issuer == association.issuer and await _omits_own_images(association, patient_id, patients):
+    if issuer == association.issuer and await _omits_own_images(
+        association, patient_id, patients, outside
+    ):
         if not found:
             raise RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, OTHER_ISSUER)
         doubt = OTHER_ISSUER
@@ -160,7 +171,36 @@ async def _studies_of_patient(
         raise answer.doubt
     if answer.doubt and answer.doubt.comment == MAY_BE_LOST:
         doubt = "LOST STUDIES MAY MATCH"
-    return FoundStudies(tuple(patients), patients, doubt, answer.incomplete)
+    incomplete = incomplete_comment(answer.result.report) or withheld_comment(answer.result)
+    return FoundStudies(tuple(patients), patients, doubt, incomplete)
+
+
+async def _of_outside_issuers(association: AcceptedAssociation, patient_id: str) -> list[Match]:
+    """The local studies that a query without issuer also finds; see `has_outside_issuer`."""
+    if not has_default_issuer(association):
+        return []
+    local = await _find_patient(association, PatientId(patient_id, ""))
+    return [each for each in local.matches if has_outside_issuer(association, each.record)]
+
+
+def _one_person(
+    association: AcceptedAssociation, found: Sequence[Match], outside: Sequence[Match]
+) -> dict[str, Person]:
+    """The patient of each found study, and of the `outside` ones that are certainly theirs.
+
+    Raises:
+        RetrievalFailed: the found studies may be of several people.
+    """
+    if len({_issuer(each.record) for each in found}) > 1:
+        comment = "PatientID has several issuers: add Issuer of Patient ID."
+        raise RetrievalFailed(statuses.UNABLE_TO_PROCESS, comment, (PATIENT_ID,))
+    person_of = association.node_service.patients.person
+    people = [*map(person_of, found)]
+    if not are_one_person(people):
+        comment = "PatientID matches several patients: retrieve by study."
+        raise RetrievalFailed(statuses.UNABLE_TO_PROCESS, comment, (PATIENT_ID,))
+    people += [person_of(each) for each in outside if any(one.has(each) for one in people)]
+    return {study_uid_of(each.study): each for each in people}
 
 
 async def _find_patient(association: AcceptedAssociation, patient_id: PatientId) -> _Answer:
@@ -178,28 +218,32 @@ async def _find_patient(association: AcceptedAssociation, patient_id: PatientId)
 
 
 async def _omits_own_images(
-    association: AcceptedAssociation, patient_id: str, patients: Mapping[str, Person]
+    association: AcceptedAssociation,
+    patient_id: str,
+    patients: Mapping[str, Person],
+    outside: Sequence[Match],
 ) -> bool:
-    """Whether this clinic has added images of this patient to a copy that was not found.
+    """Whether a local study that may be this patient's is left out because of its issuer.
 
-    The copy keeps its first owner's issuer, so the Patient ID may be either clinic's.
+    That is one of the `outside` studies, or a copy to which this clinic has added images.
     """
     with as_status(association.calling_title):
         copies = await association.node_service.retrievals.extended_copies(patient_id)
     return any(
         not patients or any(each.has_part(record) for each in patients.values())
-        for record in copies
+        for record in (*copies, *(each.record for each in outside))
         if stripped_text(record, STUDY_INSTANCE_UID) not in patients
     )
 
 
-async def checked_series(
-    association: AcceptedAssociation, patients: Mapping[str, Person]
-) -> tuple[tuple[str, ...], str]:
-    """The series to order from another member, which cannot be told whose images to send.
+async def limit_to_patient(
+    association: AcceptedAssociation, order: DeliveryOrder, patients: Mapping[str, Person]
+) -> tuple[DeliveryOrder, str]:
+    """Check the series of an order to another member, and add their patient to it.
 
-    No series means whole studies. While members are missing, only the series that were seen are
-    ordered, and the second value is the Error Comment that says so.
+    That member lacks this clinic's decisions about patients, and before 0.6.0 it checks nothing.
+    While members are missing, only the series that were seen are ordered, and the second value is
+    the Error Comment that says so.
 
     Raises:
         RetrievalFailed: a series may be somebody else's, or a study could not be checked.
@@ -209,15 +253,21 @@ async def checked_series(
         batch = uids[at : at + STUDIES_IN_QUERY]
         key = STUDY_INSTANCE_UID, batch
         answer = await _find_matches(association, key, level=Level.SERIES, local_only=False)
-        if answer.is_truncated or {*map(study_uid_of, answer.matches)} != {*batch}:
+        if answer.result.truncated or {*map(study_uid_of, answer.matches)} != {*batch}:
             comment = "A STUDY COULD NOT BE CHECKED: RETRIEVE BY STUDY"
             raise RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, comment)
         found += answer.matches
-        incomplete = answer.incomplete or incomplete
+        incomplete = incomplete_comment(answer.result.report) or incomplete
     if not all(patients[study_uid_of(each)].has_part(each.record) for each in found):
         raise RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, OF_OTHERS)
-    series = sorted({stripped_text(each.record, SERIES_INSTANCE_UID) for each in found})
-    return tuple(series) if incomplete else (), incomplete
+    if incomplete:
+        series = {stripped_text(each.record, SERIES_INSTANCE_UID) for each in found}
+        order = replace(order, series=tuple(sorted(series)))
+    # Only names that are in these studies leave this clinic, not all linked ones.
+    known = {patient_in(each.record) for each in found}
+    known = {e for e in known if not is_unidentified(e)} | {e.patient for e in patients.values()}
+    names = {(each.number, each.patient_name, each.birth_date) for each in known}
+    return replace(order, patients=tuple(sorted(names))), incomplete
 
 
 def _survivors(association: AcceptedAssociation, patient_id: str, issuer: str) -> list[PatientId]:
@@ -242,11 +292,20 @@ async def _studies_with_patient(
         match = stripped_text(record, PATIENT_ID) == patient_id and issuer in ("", _issuer(record))
         match |= patient_id_in(record) in survivors
         matches.setdefault(stripped_text(record, STUDY_INSTANCE_UID), set()).add(match)
-    if any(len(each) > 1 for each in matches.values()):
+    if any(len(each) > 1 for each in matches.values()) or _share_an_id(association, found):
         raise _two_patients()  # a study can only be retrieved as a whole
     if doubt and any(study not in matches for study in studies):
         raise doubt
     return tuple(study for study in studies if matches.get(study) == {True})
+
+
+def _share_an_id(association: AcceptedAssociation, found: Sequence[Match]) -> bool:
+    """Whether a study has two people with one Patient ID."""
+    return any(
+        not are_one_person(map(association.node_service.patients.person, (one, other)))
+        for one, other in combinations(found, 2)
+        if _study_and_patient(one) == _study_and_patient(other)
+    )
 
 
 async def _find_for_issuer(
@@ -296,7 +355,7 @@ async def _find_matches(
             lost = sum(member.lost for member in result.report.members)
     node_id = association.node_service.node
     found = [replace(m, record=with_issuer(m, result, node_id)) for m in result.matches]
-    return _Answer(found, _doubt(result, lost), incomplete_comment(result.report), result.truncated)
+    return _Answer(found, _doubt(result, lost), result)
 
 
 def _doubt(result: QueryResult, lost: int) -> RetrievalFailed | None:

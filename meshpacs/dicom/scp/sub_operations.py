@@ -14,7 +14,6 @@ from collections.abc import (
     Callable,
     Iterable,
     Iterator,
-    Mapping,
     Sequence,
 )
 from contextlib import (
@@ -24,6 +23,7 @@ from contextlib import (
     contextmanager,
     suppress,
 )
+from functools import partial
 from typing import Protocol
 
 import trio
@@ -34,6 +34,7 @@ from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import MAX_DELIVERY_INSTANCES
 from meshpacs.common.logger import log
 from meshpacs.common.structs import Component, Frozen
+from meshpacs.dataset.attributes import PATIENT_ID, PATIENT_NAME, Record
 from meshpacs.dataset.uids import VERIFICATION
 from meshpacs.dicom.ae_registry import AeRegistry, RemoteAe
 from meshpacs.dicom.protocol import statuses
@@ -45,9 +46,10 @@ from meshpacs.dicom.scu.requestor import AeEndpoint, endpoint_of, open_associati
 from meshpacs.dicom.tls_key_store import TlsCredentials
 from meshpacs.node.outgoing.gate import Withheld
 from meshpacs.node.outgoing.instance_stream import InstanceStream
-from meshpacs.node.patients.person import Person
+from meshpacs.node.patients.person import BIRTH_DATE, Person
 from meshpacs.node.service import NodeService
 from meshpacs.query.delivery import DeliveryOrder, DeliveryResult, SubOperationCounts
+from meshpacs.query.merge import Match
 from meshpacs.query.query import CompletenessReport
 
 STUDIES_AT_ONCE = 16
@@ -61,7 +63,7 @@ LOST = "THE STUDY IS LOST: RESTORE IT FROM A BACKUP"
 UNCHECKED = "ANOTHER CLINIC MAY HAVE MORE INSTANCES: RETRIEVE AGAIN"
 REPLACED = "SOME INSTANCES WERE SENT AGAIN IN A NEWER VERSION"
 CORRECTED = "THE STUDY WAS CORRECTED MEANWHILE: RETRIEVE AGAIN"
-OF_OTHERS = "SOME INSTANCES MAY BE ANOTHER PATIENT'S: RETRIEVE BY STUDY"
+OF_OTHERS = "INSTANCES MAY BE ANOTHER PATIENT'S"
 
 
 class Destination(Protocol):
@@ -79,6 +81,9 @@ class Destination(Protocol):
 
 OpenDestination = Callable[[Sequence[InstanceEntry]], AbstractAsyncContextManager[Destination]]
 """Connects to the destination of these instances."""
+
+IsPatient = Callable[[str, Record], bool]
+"""Whether an instance in this study, with these patient attributes, is the selected patient's."""
 
 
 class RetrievalFailed(Exception):
@@ -130,7 +135,7 @@ class SubOperations(Component):
 
     def __post_init__(self) -> None:
         self._series = self._instances = frozenset[str]()
-        self._patients: Mapping[str, Person] | None = None
+        self._is_patient: IsPatient | None = None
         self._local: dict[str, _Part] = {}
         self._further: dict[str, _Part] = {}
         self._searched = trio.Event()
@@ -143,12 +148,12 @@ class SubOperations(Component):
         series: Sequence[str],
         instances: Sequence[str],
         confirm: Callable[[], Awaitable[None]] | None = None,
-        patients: Mapping[str, Person] | None = None,
+        is_patient: IsPatient | None = None,
     ) -> None:
         """Send these studies, or only these series or instances of them.
 
         `confirm` is called before anything is fetched, and prevents that by `RetrievalFailed`.
-        `patients` has the selected patient of each study: anybody else's instances then fail.
+        With `is_patient`, the instances of other patients fail.
 
         Raises:
             RetrievalFailed: nothing was sent, or only local instances.
@@ -156,7 +161,7 @@ class SubOperations(Component):
         tally = self._tally
         studies = tuple(dict.fromkeys(studies))
         self._series, self._instances = frozenset(series), frozenset(instances)
-        self._patients = patients
+        self._is_patient = is_patient
         async with self._streams:
             with self._operation.cancellable(), as_status(self._calling_title):
                 for uid in studies:
@@ -196,8 +201,8 @@ class SubOperations(Component):
             self._local[uid] = self._part(uid, source, await source.entries())
 
     def _part(self, uid: str, source: InstanceStream, entries: tuple[InstanceEntry, ...]) -> _Part:
-        if self._patients is not None:
-            source.keep_to_patient(self._patients[uid].has_part)
+        if self._is_patient is not None:
+            source.keep_to_patient(partial(self._is_patient, uid))
         return _Part(source, entries)
 
     async def _search_mesh(
@@ -467,7 +472,9 @@ async def deliver_to_ae(
                 destination,
                 MAX_DELIVERY_INSTANCES,
             )
-            await sub_operations.run(order.studies, order.series, order.instances)
+            await sub_operations.run(
+                order.studies, order.series, order.instances, is_patient=_patient_test(order)
+            )
         else:  # the destination is only tested
             async with open_association(endpoint, VERIFICATION) as requestor:
                 await verify(requestor)
@@ -482,6 +489,18 @@ async def deliver_to_ae(
     if operation.cancelled and not tally.is_done:
         return DeliveryResult(statuses.CANCELLED)
     are_refusals = True if 0 < tally.refusals == tally.failures else None
-    if tally.doubt:  # no release takes a warning from a result
-        return DeliveryResult(statuses.CANNOT_PERFORM_SUB_OPERATIONS, tally.doubt, are_refusals)
+    doubt = OF_OTHERS if tally.reasons[OF_OTHERS] else tally.doubt
+    if doubt:  # no release takes a warning from a result
+        return DeliveryResult(statuses.CANNOT_PERFORM_SUB_OPERATIONS, doubt, are_refusals)
     return DeliveryResult(statuses.SUCCESS, tally.incomplete, are_refusals)
+
+
+def _patient_test(order: DeliveryOrder) -> IsPatient | None:
+    """The test for the patient whom an order selects; None if it selects none."""
+    if order.patients is None:
+        return None
+    people = [
+        Person(Match({PATIENT_ID: (number,), PATIENT_NAME: (name,), BIRTH_DATE: (born,)}, ()))
+        for number, name, born in order.patients
+    ]
+    return lambda _study_uid, record: any(each.has_part(record) for each in people)

@@ -7,13 +7,25 @@ import pydicom
 import pytest
 
 from meshpacs.common.patient_id import PatientId
-from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID, PATIENT_ID, PATIENT_NAME, Level
-from meshpacs.dataset.uids import PATIENT_ROOT_GET
-from meshpacs.dicom.scp.retrieved_studies import OTHER_ISSUER, checked_series
+from meshpacs.common.structs import replace
+from meshpacs.dataset.attributes import (
+    ISSUER_OF_PATIENT_ID,
+    PATIENT_ID,
+    PATIENT_NAME,
+    STUDY_INSTANCE_UID,
+    Level,
+)
+from meshpacs.dataset.uids import PATIENT_ROOT_GET, PATIENT_ROOT_MOVE
+from meshpacs.dicom.scp import retrieved_studies
+from meshpacs.dicom.scp.retrieved_studies import OTHER_ISSUER, limit_to_patient
 from meshpacs.dicom.scp.sub_operations import OF_OTHERS, RetrievalFailed
 from meshpacs.node.patients.person import patient_in
 from meshpacs.node.replication.archive_watcher import ArchiveWatcher
-from tests.dicom.scp.test_c_get_move import connected, get
+from meshpacs.query.delivery import DeliveryOrder
+from tests.dicom.running_server import PLAIN, running_server
+from tests.dicom.scp.test_c_get_move import connected, get, move
+from tests.dicom.scp.test_sub_operations import share, wait_for_sharers
+from tests.node.fake_node_service import FakeNodeService
 from tests.node.readers.practices import ANNA, OTTO, STUDY, image, practices, receive, search
 
 IDA = "PatientName=Muster^Ida", ANNA[1]
@@ -40,6 +52,19 @@ async def retrieved(node, patient_id, issuer):
     result = await retrieve(node, patient_id, issuer)
     assert result.end.status == 0, result.end.comment
     return {*result.instances}
+
+
+async def move_to_shared_ae(west, sharer):
+    """Move West's patient to another member's AE; returns the result, and what has arrived."""
+    keys, viewer = [(PATIENT_ID, ("Muster-7",))], FakeNodeService()
+    async with (
+        running_server(viewer, "VIEWER") as server,
+        connected(west.service, pairs=((PATIENT_ROOT_MOVE, PLAIN),), issuer="WEST") as requestor,
+    ):
+        await share(sharer, "VIEWER", server.host, server.port)
+        await wait_for_sharers(west, "VIEWER", sharer)
+        result = await move(requestor, "VIEWER", keys, level=Level.PATIENT, root=PATIENT_ROOT_MOVE)
+    return result, viewer.arrived
 
 
 def images(*numbers):
@@ -103,13 +128,57 @@ async def test_another_member_is_ordered_to_send_only_checked_series(three):
     association = SimpleNamespace(node_service=three.west.service, calling_title="VIEWER")
     (study,) = (await search(three.west, ANNA[0])).matches
     patients = {STUDY: three.west.service.patients.person(study)}
-    assert await checked_series(association, patients) == ((), "")
+    order = DeliveryOrder("VIEWER", (STUDY,))
+    limited = replace(order, patients=(("Muster-7", "Muster^Anna", "19700214"),))
+    assert await limit_to_patient(association, order, patients) == (limited, "")
     await receive(three.sued, image(STUDY, (*IDA, "SeriesInstanceUID=1.2.9"), number=2))
     with pytest.raises(RetrievalFailed, match=OF_OTHERS):
-        await checked_series(association, patients)
+        await limit_to_patient(association, order, patients)
     await three.sued.stop()
     (own,) = three.west.context.archive.own_entries(STUDY)
-    assert await checked_series(association, patients) == ((own.series_uid,), "INCOMPLETE 2/3")
+    limited = replace(limited, series=(own.series_uid,))
+    assert await limit_to_patient(association, order, patients) == (limited, "INCOMPLETE 2/3")
+
+
+async def test_a_member_that_shares_an_ae_leaves_out_a_twin_in_the_patients_row(three):
+    await receive(three.west, image(STUDY, IDA, number=2))
+    result, arrived = await move_to_shared_ae(three.west, three.sued)
+    assert (result.end.status, result.end.comment) == (0xA702, f"Sued: {OF_OTHERS}")
+    assert (len(arrived), {*result.failed}) == (1, images(2))
+
+
+async def test_a_move_of_a_partly_withheld_study_does_not_blame_the_network(three):
+    await receive(three.sued, image(STUDY, OTTO, number=2))
+    await three.west.fetch(STUDY)
+    await three.change(three.sued, browse=())
+    result, arrived = await move_to_shared_ae(three.west, three.nord)
+    assert (result.end.comment, arrived) == ("A CLINIC WITHHOLDS A STUDY OR A PART OF IT", [])
+
+
+async def test_a_study_with_an_outside_issuer_causes_a_warning_until_it_is_linked(
+    three, monkeypatch
+):
+    monkeypatch.setattr(retrieved_studies, "has_default_issuer", lambda _: True)
+    await receive(three.west, image("1.2.3", (*ANNA, "IssuerOfPatientID=RIS"), number=2))
+    end = (await retrieve(three.west, "Muster-7", "")).end
+    assert (end.status, end.comment, end.completed) == (0xB000, OTHER_ISSUER, 1)
+    ids = PatientId("Muster-7", "WEST"), PatientId("Muster-7", "RIS")
+    await three.west.service.patients.link(*ids, "dora", confirmed=True)
+    assert len(await retrieved(three.west, "Muster-7", "")) == 2
+
+
+async def test_a_retrieval_says_that_a_separate_practice_may_withhold_studies(three):
+    await three.change(three.nord, browse=())
+    end = (await retrieve(three.sued, "Muster-7", "WEST")).end
+    assert end.comment == "INCOMPLETE: SOME CLINICS NEED FULL NAME AND BIRTH DATE"
+
+
+async def test_a_study_of_two_people_with_one_id_is_refused(three):
+    await receive(three.west, image(STUDY, OTTO, number=2))
+    keys = [(PATIENT_ID, ("Muster-7",)), (STUDY_INSTANCE_UID, (STUDY,))]
+    async with connected(three.west.service) as requestor:
+        result = await get(requestor, keys, root=PATIENT_ROOT_GET)
+    assert (result.end.status, result.instances) == (0xC001, {})
 
 
 async def test_a_holder_gives_each_patient_id_the_issuer_of_its_owner(three):
