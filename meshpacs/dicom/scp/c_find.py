@@ -23,7 +23,7 @@ from meshpacs.node.core.init_join import is_default_issuer
 from meshpacs.query.fuzzy_names import fuzzy_query
 from meshpacs.query.matching import universal
 from meshpacs.query.merge import Match, QueryResult
-from meshpacs.query.query import Query, Rules, Status
+from meshpacs.query.query import Query, ReaderLimits, Rules, Status
 
 FIND_WAIT_S = 3
 """Seconds to wait for members that have not answered, before the matches are sent. Viewers give up
@@ -238,9 +238,9 @@ def own_archive_failed(result: QueryResult, own: NodeId) -> bool:
     return any(each.node == own and each.status in (Status.FAILED, Status.HUNG) for each in members)
 
 
-def withheld_comment(result: QueryResult) -> str:
+def withheld_comment(limits: ReaderLimits | None) -> str:
     """The Error Comment that says why owners may have withheld matches; empty if none has."""
-    if not (result.report and (limits := result.report.limits) and limits.missing):
+    if limits is None or not limits.missing:
         return ""
     if limits.missing == limits.blocked_by:
         return "INCOMPLETE: A CLINIC HAS BLOCKED THIS ONE"
@@ -269,7 +269,7 @@ def _final_status(
         return statuses.INCOMPLETE, "THIS NODE CANNOT SEARCH ITS OWN ARCHIVE"
     answered = sum(not each.is_missing for each in members)
     if answered == len(members):
-        if comment := withheld_comment(result):
+        if result.report and (comment := withheld_comment(result.report.limits)):
             return status, comment
         return (
             status,

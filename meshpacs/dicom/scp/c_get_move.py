@@ -225,7 +225,7 @@ class _Retrieval(Generic[R]):
             open_destination,
         )
         series, instances = _series_and_instances(selected)
-        await sub_operations.run(found.uids, series, instances, confirm, found.is_patient)
+        await sub_operations.run(found.uids, series, instances, confirm, found.known_as)
 
 
 def _series_and_instances(selected: RetrieveIdentifier) -> tuple[tuple[str, ...], tuple[str, ...]]:
@@ -400,6 +400,8 @@ class _Move(_Retrieval[messages.MoveRequest]):
             tally.incomplete = comment or tally.incomplete
             return
         tally.fail_remaining("The sending member has stopped.")
+        if comment == OF_OTHERS and (tally.completed or tally.warning):
+            raise RetrievalFailed(statuses.SUB_OPERATIONS_WARNING, comment)
         failed = result.status in DELIVERY_FAILURES
         status = result.status if failed else statuses.CANNOT_PERFORM_SUB_OPERATIONS
         raise RetrievalFailed(status, f"{name[:20]}: {comment or 'STOPPED MIDWAY'}")

@@ -27,7 +27,7 @@ from meshpacs.dicom.scp.c_find import (
 )
 from meshpacs.dicom.scp.sub_operations import (
     OF_OTHERS,
-    IsPatient,
+    KnownAs,
     RetrievalFailed,
     as_status,
     incomplete_comment,
@@ -65,11 +65,11 @@ class FoundStudies(Frozen):
     incomplete: str = ""
 
     @property
-    def is_patient(self) -> IsPatient | None:
-        """The test for the selected patient's instances; None if all instances are selected."""
-        if (patients := self.patients) is None:
+    def known_as(self) -> KnownAs | None:
+        """`patients` in the form that `SubOperations` takes."""
+        if self.patients is None:
             return None
-        return lambda study_uid, record: patients[study_uid].has_part(record)
+        return {uid: (person,) for uid, person in self.patients.items()}
 
 
 class _Answer(Frozen):
@@ -171,8 +171,19 @@ async def _studies_of_patient(
         raise answer.doubt
     if answer.doubt and answer.doubt.comment == MAY_BE_LOST:
         doubt = "LOST STUDIES MAY MATCH"
-    incomplete = incomplete_comment(answer.result.report) or withheld_comment(answer.result)
-    return FoundStudies(tuple(patients), patients, doubt, incomplete)
+    return FoundStudies(tuple(patients), patients, doubt, _incomplete(association, answer, found))
+
+
+def _incomplete(association: AcceptedAssociation, answer: _Answer, found: Sequence[Match]) -> str:
+    """The Error Comment that says why a patient may have more studies; empty if all were found.
+
+    Separate practices withhold nothing of a patient whom an earlier search has named.
+    """
+    report = answer.result.report
+    if (comment := incomplete_comment(report)) or report is None or report.limits is None:
+        return comment
+    granted = association.node_service.patients.granted([patient_in(e.record) for e in found])
+    return withheld_comment(replace(report.limits, is_named=True) if granted else report.limits)
 
 
 async def _of_outside_issuers(association: AcceptedAssociation, patient_id: str) -> list[Match]:

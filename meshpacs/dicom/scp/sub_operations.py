@@ -14,6 +14,7 @@ from collections.abc import (
     Callable,
     Iterable,
     Iterator,
+    Mapping,
     Sequence,
 )
 from contextlib import (
@@ -23,7 +24,6 @@ from contextlib import (
     contextmanager,
     suppress,
 )
-from functools import partial
 from typing import Protocol
 
 import trio
@@ -34,7 +34,7 @@ from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import MAX_DELIVERY_INSTANCES
 from meshpacs.common.logger import log
 from meshpacs.common.structs import Component, Frozen
-from meshpacs.dataset.attributes import PATIENT_ID, PATIENT_NAME, Record
+from meshpacs.dataset.attributes import PATIENT_ID, PATIENT_NAME
 from meshpacs.dataset.uids import VERIFICATION
 from meshpacs.dicom.ae_registry import AeRegistry, RemoteAe
 from meshpacs.dicom.protocol import statuses
@@ -82,8 +82,8 @@ class Destination(Protocol):
 OpenDestination = Callable[[Sequence[InstanceEntry]], AbstractAsyncContextManager[Destination]]
 """Connects to the destination of these instances."""
 
-IsPatient = Callable[[str, Record], bool]
-"""Whether an instance in this study, with these patient attributes, is the selected patient's."""
+KnownAs = Mapping[str, Sequence[Person]]
+"""By study, the identities under which the selected patient may appear in it."""
 
 
 class RetrievalFailed(Exception):
@@ -135,7 +135,7 @@ class SubOperations(Component):
 
     def __post_init__(self) -> None:
         self._series = self._instances = frozenset[str]()
-        self._is_patient: IsPatient | None = None
+        self._patient: KnownAs | None = None
         self._local: dict[str, _Part] = {}
         self._further: dict[str, _Part] = {}
         self._searched = trio.Event()
@@ -148,12 +148,12 @@ class SubOperations(Component):
         series: Sequence[str],
         instances: Sequence[str],
         confirm: Callable[[], Awaitable[None]] | None = None,
-        is_patient: IsPatient | None = None,
+        patient: KnownAs | None = None,
     ) -> None:
         """Send these studies, or only these series or instances of them.
 
         `confirm` is called before anything is fetched, and prevents that by `RetrievalFailed`.
-        With `is_patient`, the instances of other patients fail.
+        With `patient`, the instances of other patients fail.
 
         Raises:
             RetrievalFailed: nothing was sent, or only local instances.
@@ -161,7 +161,7 @@ class SubOperations(Component):
         tally = self._tally
         studies = tuple(dict.fromkeys(studies))
         self._series, self._instances = frozenset(series), frozenset(instances)
-        self._is_patient = is_patient
+        self._patient = patient
         async with self._streams:
             with self._operation.cancellable(), as_status(self._calling_title):
                 for uid in studies:
@@ -201,8 +201,8 @@ class SubOperations(Component):
             self._local[uid] = self._part(uid, source, await source.entries())
 
     def _part(self, uid: str, source: InstanceStream, entries: tuple[InstanceEntry, ...]) -> _Part:
-        if self._is_patient is not None:
-            source.keep_to_patient(partial(self._is_patient, uid))
+        if self._patient is not None:
+            source.keep_to_patient(self._patient[uid], self._node_service.node)
         return _Part(source, entries)
 
     async def _search_mesh(
@@ -473,7 +473,7 @@ async def deliver_to_ae(
                 MAX_DELIVERY_INSTANCES,
             )
             await sub_operations.run(
-                order.studies, order.series, order.instances, is_patient=_patient_test(order)
+                order.studies, order.series, order.instances, patient=_patient_of(order)
             )
         else:  # the destination is only tested
             async with open_association(endpoint, VERIFICATION) as requestor:
@@ -495,12 +495,12 @@ async def deliver_to_ae(
     return DeliveryResult(statuses.SUCCESS, tally.incomplete, are_refusals)
 
 
-def _patient_test(order: DeliveryOrder) -> IsPatient | None:
-    """The test for the patient whom an order selects; None if it selects none."""
+def _patient_of(order: DeliveryOrder) -> KnownAs | None:
+    """The patient whom an order selects; None if it selects none."""
     if order.patients is None:
         return None
     people = [
         Person(Match({PATIENT_ID: (number,), PATIENT_NAME: (name,), BIRTH_DATE: (born,)}, ()))
         for number, name, born in order.patients
     ]
-    return lambda _study_uid, record: any(each.has_part(record) for each in people)
+    return dict.fromkeys(order.studies, people)

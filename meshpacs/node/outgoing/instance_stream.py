@@ -14,6 +14,7 @@ import trio
 from meshpacs.archive.executor import ArchiveExecutor
 from meshpacs.common.errors import Damaged, MeshError
 from meshpacs.common.fetch_results import NoHolderFound, StudyLost
+from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import InstanceEntry, leaf_count
 from meshpacs.common.limits import LEAF_BYTES
 from meshpacs.common.workers import logged
@@ -23,7 +24,7 @@ from meshpacs.mesh.transport.encrypted_stream import BufferPool
 from meshpacs.node.outgoing.data_set import DataSet, Leaf, Piece, piece_size
 from meshpacs.node.outgoing.gate import OpenStudy
 from meshpacs.node.outgoing.holder_checks import NOT_NEEDED, CheckResult
-from meshpacs.query.matching import Predicate
+from meshpacs.node.patients.person import Person
 from meshpacs.query.query import CompletenessReport
 
 T = TypeVar("T")
@@ -59,6 +60,7 @@ class HeldInstances:
         self.selection = selection
         self.entries = self.present = entries
         self.stored: Sequence[InstanceEntry] = ()
+        self.origins: set[NodeId] = set()
         self.fault: MeshError | None = None
         self.report: CompletenessReport | None = None
         self.ended = self.changed = trio.Event()
@@ -88,7 +90,7 @@ class InstanceStream:
         self._refetch = refetch
         self.checked = checked
         self._left_out: Collection[InstanceEntry] = ()
-        self._is_patient: Predicate | None = None
+        self._patient: tuple[Sequence[Person], NodeId] | None = None
         self.of_others: set[str] = set()
         """The UIDs of the instances that the iteration has omitted because of their patient."""
         self._fetch = fetch
@@ -160,12 +162,12 @@ class InstanceStream:
         """Let the iteration omit these instances. Call it before the iteration begins."""
         self._left_out = entries
 
-    def keep_to_patient(self, is_patient: Predicate) -> None:
-        """Let the iteration yield only instances whose patient attributes pass this test.
+    def keep_to_patient(self, known_as: Sequence[Person], node: NodeId) -> None:
+        """Let the iteration yield only this patient's instances. Call it before that begins.
 
-        Call it before the iteration begins.
+        `node` is this node.
         """
-        self._is_patient = is_patient
+        self._patient = known_as, node
 
     # Not a generator: the caller may stop in the middle, and then nothing needs to be closed.
 
@@ -202,14 +204,21 @@ class InstanceStream:
 
     async def _add_ready(self, entries: Sequence[InstanceEntry]) -> None:
         """Queue instances that have arrived, unless their patient is another one or unknown."""
-        if self._is_patient is None:
+        if self._patient is None:
             self._ready += entries
             return
+        (known_as, node), archive = self._patient, self._executor.archive
         passed: set[InstanceEntry] = set()
         with logged("patient_not_compared"):
-            groups = await self._executor.read(self._executor.archive.group_by_patient, entries)
+            groups, origins = await self._executor.read(
+                lambda: (
+                    archive.group_by_patient(entries),
+                    archive.origins_of(self.study.uid, node),
+                )
+            )
+            has_one_owner = len(origins | self._fetch.origins) == 1
             for patient, group in groups:
-                if self._is_patient(patient):
+                if any(each.has_part(patient, has_one_owner=has_one_owner) for each in known_as):
                     passed.update(group)
                 else:
                     self.of_others.update(each.sop_uid for each in group)

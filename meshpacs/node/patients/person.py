@@ -161,11 +161,12 @@ class Person(Frozen):
         is_namesake = any(compare(e, other).is_same_or(Reason.NAMESAKE) for e in self.described)
         return Relation.POSSIBLE if has_own_id or is_namesake else Relation.OTHER
 
-    def has_part(self, record: Record) -> bool:
+    def has_part(self, record: Record, *, has_one_owner: bool = False) -> bool:
         """Whether a series or instance in this person's study is of this person, too.
 
         Under another Patient ID, name and birth date must agree, unless the IDs are linked. Under
         the same ID or none, the patient may also have been identified during the examination.
+        If the study `has_one_owner`, they may have been renamed, too, as the index assumes.
         """
         own, other = self.patient, patient_in(record)
         implied = (each.issuer for each in self.numbers if each.number == other.number)
@@ -176,7 +177,10 @@ class Person(Frozen):
         reason = compare(own, other, Ids.LINKED)
         if other.number not in ("", own.number):
             return reason.is_identified
-        return reason.is_probable or reason.is_same_or(Reason.PLACEHOLDER, Reason.UNCONFIRMED)
+        accepted = [Reason.PLACEHOLDER, Reason.UNCONFIRMED]
+        if has_one_owner and other.number and own.issuer in ("", issuer):
+            accepted += Reason.GIVEN_NAME, Reason.CONTRADICTED
+        return reason.is_probable or reason.is_same_or(*accepted)
 
     def _is_of_same_clinic(self, match: Match) -> bool:
         """Whether a match is from the same clinic and has the same Patient ID and name.

@@ -82,9 +82,15 @@ async def test_a_patient_is_not_retrieved_with_another_persons_images(three, pat
         assert (result.end.status, result.end.comment) == (0xB000, OF_OTHERS)
 
 
-async def test_a_patient_who_is_identified_during_the_examination_is_retrieved_whole(three):
-    await receive(three.west, image(STUDY, UNKNOWN, number=2))
-    assert await retrieved(three.sued, "Muster-7", "WEST") == images(1, 2)
+@pytest.mark.parametrize(
+    "patient", [UNKNOWN, ("PatientName=Muster^Ana", ANNA[1]), ("PatientName=Roth^Anna",)]
+)
+async def test_a_patient_who_is_renamed_during_the_examination_is_retrieved_whole(three, patient):
+    await receive(three.west, image(STUDY, patient, number=2))
+    for node in (three.west, three.sued):
+        assert await retrieved(node, "Muster-7", "WEST") == images(1, 2)
+    result, arrived = await move_to_shared_ae(three.west, three.nord)
+    assert (result.end.status, len(arrived)) == (0, 2)
 
 
 async def test_a_corrected_patient_is_retrieved_from_another_clinic(three):
@@ -141,9 +147,9 @@ async def test_another_member_is_ordered_to_send_only_checked_series(three):
 
 
 async def test_a_member_that_shares_an_ae_leaves_out_a_twin_in_the_patients_row(three):
-    await receive(three.west, image(STUDY, IDA, number=2))
+    await receive(three.nord, image(STUDY, IDA, number=2))
     result, arrived = await move_to_shared_ae(three.west, three.sued)
-    assert (result.end.status, result.end.comment) == (0xA702, f"Sued: {OF_OTHERS}")
+    assert (result.end.status, result.end.comment) == (0xB000, OF_OTHERS)
     assert (len(arrived), {*result.failed}) == (1, images(2))
 
 
@@ -171,6 +177,8 @@ async def test_a_retrieval_says_that_a_separate_practice_may_withhold_studies(th
     await three.change(three.nord, browse=())
     end = (await retrieve(three.sued, "Muster-7", "WEST")).end
     assert end.comment == "INCOMPLETE: SOME CLINICS NEED FULL NAME AND BIRTH DATE"
+    await search(three.sued, *ANNA)
+    assert (await retrieve(three.sued, "Muster-7", "WEST")).end.comment == ""
 
 
 async def test_a_study_of_two_people_with_one_id_is_refused(three):
