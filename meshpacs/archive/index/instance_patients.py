@@ -7,9 +7,16 @@ import json
 import sqlite3
 from collections.abc import Sequence
 
+from meshpacs.archive.index.added_series import (
+    INSTANCES,
+    IS_OWNED,
+    listed_origins,
+    origins_of_instances,
+)
 from meshpacs.archive.index.instance_header import header_of, pack, unpack
 from meshpacs.archive.index.stored_corrections import corrected_header
 from meshpacs.archive.index.study_values import OF_INSTANCE, patient_attributes
+from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.dataset.attributes import Record
 
@@ -41,3 +48,21 @@ def group_by_patient(
             header = corrected_header(con, header_of(unpack(row[0])))
             groups.setdefault(pack(patient_attributes(header.record)), []).append(entry)
     return [(patient_attributes(unpack(packed)), group) for packed, group in groups.items()]
+
+
+def patients_by_origin(
+    con: sqlite3.Connection, study_uid: str, entries: Sequence[InstanceEntry], node: NodeId
+) -> dict[NodeId, list[Record]]:
+    """The patients in each origin's instances of a study. Additions count for all its origins.
+
+    `node` is this node, whose manifest may not be signed yet.
+    """
+    select = f"SELECT sop_uid FROM {INSTANCES} WHERE study_uid = ?1 AND {IS_OWNED}"  # noqa: S608
+    own = {uid for (uid,) in con.execute(select, (study_uid, node))}
+    found: dict[NodeId, list[Record]] = {}
+    for patient, group in group_by_patient(con, entries):
+        uids = {each.sop_uid for each in group}
+        origins = origins_of_instances(con, study_uid, uids) | ({node} if uids & own else set())
+        for origin in origins or listed_origins(con, study_uid):
+            found.setdefault(origin, []).append(patient)
+    return found

@@ -202,7 +202,7 @@ class SubOperations(Component):
 
     def _part(self, uid: str, source: InstanceStream, entries: tuple[InstanceEntry, ...]) -> _Part:
         if self._patient is not None:
-            source.keep_to_patient(self._patient[uid], self._node_service.node)
+            source.keep_to_patient(self._patient[uid])
         return _Part(source, entries)
 
     async def _search_mesh(

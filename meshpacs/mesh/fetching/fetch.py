@@ -161,12 +161,6 @@ class Fetch:
         return {node: verified.held for node, (_, verified) in answers if node not in self._late}
 
     @property
-    def origins(self) -> set[NodeId]:
-        """The nodes that have signed the manifests which the holders have sent."""
-        answers = self._sessions.manifests.values()
-        return {manifest.origin for _, verified in answers for manifest in verified.manifests}
-
-    @property
     def late_holders(self) -> frozenset[NodeId]:
         """The holders whose manifests have not gone into `entries`."""
         return frozenset(self._late)

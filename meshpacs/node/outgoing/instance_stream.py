@@ -14,7 +14,6 @@ import trio
 from meshpacs.archive.executor import ArchiveExecutor
 from meshpacs.common.errors import Damaged, MeshError
 from meshpacs.common.fetch_results import NoHolderFound, StudyLost
-from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import InstanceEntry, leaf_count
 from meshpacs.common.limits import LEAF_BYTES
 from meshpacs.common.workers import logged
@@ -60,7 +59,6 @@ class HeldInstances:
         self.selection = selection
         self.entries = self.present = entries
         self.stored: Sequence[InstanceEntry] = ()
-        self.origins: set[NodeId] = set()
         self.fault: MeshError | None = None
         self.report: CompletenessReport | None = None
         self.ended = self.changed = trio.Event()
@@ -90,9 +88,10 @@ class InstanceStream:
         self._refetch = refetch
         self.checked = checked
         self._left_out: Collection[InstanceEntry] = ()
-        self._patient: tuple[Sequence[Person], NodeId] | None = None
-        self.of_others: set[str] = set()
-        """The UIDs of the instances that the iteration has omitted because of their patient."""
+        self._known_as: Sequence[Person] | None = None
+        self._has_all_names = False
+        self.of_others: dict[str, InstanceEntry] = {}
+        """The instances that the iteration has omitted because of their patient, by UID."""
         self._fetch = fetch
         self._part = part
         self._executor = executor
@@ -162,12 +161,9 @@ class InstanceStream:
         """Let the iteration omit these instances. Call it before the iteration begins."""
         self._left_out = entries
 
-    def keep_to_patient(self, known_as: Sequence[Person], node: NodeId) -> None:
-        """Let the iteration yield only this patient's instances. Call it before that begins.
-
-        `node` is this node.
-        """
-        self._patient = known_as, node
+    def keep_to_patient(self, known_as: Sequence[Person]) -> None:
+        """Let the iteration yield only this patient's instances. Call it before that begins."""
+        self._known_as = known_as
 
     # Not a generator: the caller may stop in the middle, and then nothing needs to be closed.
 
@@ -193,10 +189,12 @@ class InstanceStream:
                 self._arrived += 1
                 if entry in self._wanted:  # the others are inactive versions
                     await self._add_ready([entry])
-            elif fetch.ended.is_set():
-                raise StopAsyncIteration
-            else:
+            elif not fetch.ended.is_set():
                 await fetch.changed.wait()
+            elif self._known_as and self.of_others and not self._has_all_names:
+                await self._add_renamed(self._known_as)
+            else:
+                raise StopAsyncIteration
         if self._awaited % INSTANCES_PER_TURN == 0:
             await trio.lowlevel.checkpoint()
         self._awaited -= 1
@@ -204,26 +202,31 @@ class InstanceStream:
 
     async def _add_ready(self, entries: Sequence[InstanceEntry]) -> None:
         """Queue instances that have arrived, unless their patient is another one or unknown."""
-        if self._patient is None:
+        if self._known_as is None:
             self._ready += entries
             return
-        (known_as, node), archive = self._patient, self._executor.archive
         passed: set[InstanceEntry] = set()
         with logged("patient_not_compared"):
-            groups, origins = await self._executor.read(
-                lambda: (
-                    archive.group_by_patient(entries),
-                    archive.origins_of(self.study.uid, node),
-                )
-            )
-            has_one_owner = len(origins | self._fetch.origins) == 1
+            groups = await self._executor.read(self._executor.archive.group_by_patient, entries)
             for patient, group in groups:
-                if any(each.has_part(patient, has_one_owner=has_one_owner) for each in known_as):
+                if any(each.has_part(patient) for each in self._known_as):
                     passed.update(group)
                 else:
-                    self.of_others.update(each.sop_uid for each in group)
+                    self.of_others |= {each.sop_uid: each for each in group}
         self._ready += (each for each in entries if each in passed)
-        self._awaited -= len(entries) - len(passed)
+
+    async def _add_renamed(self, known_as: Sequence[Person]) -> None:
+        """Queue the omitted instances that have another name of the patient.
+
+        Only the whole study shows which owner uses which names, so the fetch must have ended.
+        """
+        self._has_all_names, archive = True, self._executor.archive
+        with logged("patient_not_compared"):
+            parts = (await self._executor.read(archive.patients_by_origin, self.study.uid)).values()
+            renamed = [each for one in known_as for part in parts for each in one.renamed_in(part)]
+            self._known_as = *known_as, *renamed
+            omitted, self.of_others = [*self.of_others.values()], {}
+            await self._add_ready(omitted)
 
     @property
     def is_next_ready(self) -> bool:

@@ -7,7 +7,7 @@ Patient ID and issuer, and those of namesakes, are possibly of this person.
 Within one study, instances whose patients differ only in the issuer are of one person.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Frozen, replace
@@ -27,7 +27,7 @@ from meshpacs.node.patients.views import Relation, StudyPatient
 from meshpacs.query.matching import matches, universal
 from meshpacs.query.merge import Match
 from meshpacs.query.query import Query, Rules
-from meshpacs.query.same_person import Ids, Reason, compare
+from meshpacs.query.same_person import Ids, Reason, are_twins, compare
 
 BIRTH_DATE = tag_of("PatientBirthDate")
 
@@ -161,12 +161,11 @@ class Person(Frozen):
         is_namesake = any(compare(e, other).is_same_or(Reason.NAMESAKE) for e in self.described)
         return Relation.POSSIBLE if has_own_id or is_namesake else Relation.OTHER
 
-    def has_part(self, record: Record, *, has_one_owner: bool = False) -> bool:
+    def has_part(self, record: Record) -> bool:
         """Whether a series or instance in this person's study is of this person, too.
 
         Under another Patient ID, name and birth date must agree, unless the IDs are linked. Under
         the same ID or none, the patient may also have been identified during the examination.
-        If the study `has_one_owner`, they may have been renamed, too, as the index assumes.
         """
         own, other = self.patient, patient_in(record)
         implied = (each.issuer for each in self.numbers if each.number == other.number)
@@ -177,10 +176,28 @@ class Person(Frozen):
         reason = compare(own, other, Ids.LINKED)
         if other.number not in ("", own.number):
             return reason.is_identified
-        accepted = [Reason.PLACEHOLDER, Reason.UNCONFIRMED]
-        if has_one_owner and other.number and own.issuer in ("", issuer):
-            accepted += Reason.GIVEN_NAME, Reason.CONTRADICTED
-        return reason.is_probable or reason.is_same_or(*accepted)
+        return reason.is_probable or reason.is_same_or(Reason.PLACEHOLDER, Reason.UNCONFIRMED)
+
+    def renamed_in(self, part: Sequence[Record]) -> list["Person"]:
+        """This person's other names in one owner's part of their study.
+
+        An owner that uses two names under one Patient ID has renamed the patient, as the index
+        assumes. A name that only another owner uses may be a twin's.
+        """
+        own, issuer = self.patient, {ISSUER_OF_PATIENT_ID: (self.patient.issuer,)}
+        compared = [
+            (record, compare(own, patient_in(record), Ids.LINKED))
+            for record in part
+            if patient_id_in(record).number == own.number
+            and not are_twins(self.study.record, record)
+        ]
+        if not any(reason.is_probable for _, reason in compared):
+            return []
+        return [
+            replace(self, study=Match(record | issuer, ()))
+            for record, reason in compared
+            if reason in (Reason.GIVEN_NAME, Reason.CONTRADICTED)
+        ]
 
     def _is_of_same_clinic(self, match: Match) -> bool:
         """Whether a match is from the same clinic and has the same Patient ID and name.

@@ -93,6 +93,14 @@ async def test_a_patient_who_is_renamed_during_the_examination_is_retrieved_whol
     assert (result.end.status, len(arrived)) == (0, 2)
 
 
+async def test_a_second_owner_may_use_either_name_of_a_renamed_patient(three):
+    ana = "PatientName=Muster^Ana", ANNA[1]
+    await receive(three.west, image(STUDY, ana, number=2))
+    await receive(three.nord, image(STUDY, (*ana, "PatientSex=F"), number=3))
+    for node in (three.west, three.sued) * 2:
+        assert await retrieved(node, "Muster-7", "WEST") == images(1, 2, 3)
+
+
 async def test_a_corrected_patient_is_retrieved_from_another_clinic(three):
     values = {PATIENT_ID: "9", PATIENT_NAME: "Roth^Eva"}
     await three.west.service.patient_corrections.correct(STUDY, "", values, confirmed=True)
