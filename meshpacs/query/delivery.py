@@ -42,7 +42,7 @@ class DeliveryOrder(Frozen):
     patients: OmittedIfNone[tuple[tuple[str, str, str], ...]] = None
     """Patient ID, name and birth date under which the selected patient is known.
 
-    Anybody else's instances fail. None selects no patient.
+    Anybody else's instances fail. With None, instances are sent whoever their patient is.
     """
 
     def fault(self) -> str:

@@ -175,9 +175,9 @@ async def _studies_of_patient(
 
 
 def _incomplete(association: AcceptedAssociation, answer: _Answer, found: Sequence[Match]) -> str:
-    """The Error Comment that says why a patient may have more studies; empty if all were found.
+    """The Error Comment that says why a patient may have more studies; empty without a reason.
 
-    Separate practices withhold nothing of a patient whom an earlier search has named.
+    A patient whom an earlier search has named counts as named in this one, too.
     """
     report = answer.result.report
     if (comment := incomplete_comment(report)) or report is None or report.limits is None:
@@ -259,7 +259,9 @@ async def limit_to_patient(
     Raises:
         RetrievalFailed: a series may be somebody else's, or a study could not be checked.
     """
-    uids, found, incomplete = tuple(patients), list[Match](), ""
+    uids = tuple(patients)
+    found: list[Match] = []
+    incomplete = ""
     for at in range(0, len(uids), STUDIES_IN_QUERY):
         batch = uids[at : at + STUDIES_IN_QUERY]
         key = STUDY_INSTANCE_UID, batch

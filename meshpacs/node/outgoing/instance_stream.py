@@ -220,7 +220,8 @@ class InstanceStream:
 
         Only the whole study shows which owner uses which names, so the fetch must have ended.
         """
-        self._has_all_names, archive = True, self._executor.archive
+        self._has_all_names = True
+        archive = self._executor.archive
         with logged("patient_not_compared"):
             parts = (await self._executor.read(archive.patients_by_origin, self.study.uid)).values()
             renamed = [each for one in known_as for part in parts for each in one.renamed_in(part)]

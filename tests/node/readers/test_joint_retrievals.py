@@ -235,6 +235,14 @@ async def test_an_id_that_is_stored_into_a_nameless_copy_is_this_clinics_at_once
     assert [patient_in(each.record).issuer for each in found.matches] == ["SUED"]
 
 
+async def test_an_id_that_two_owners_have_given_to_twins_never_retrieves_both(three):
+    await receive(three.west, image(number=3))
+    await receive(three.sued, image(STUDY, IDA, number=2))
+    result = await retrieve(three.sued, "Muster-7", "SUED")
+    assert ({*result.instances}, {*result.failed}) == (images(2), images(1, 3))
+    assert (result.end.status, result.end.comment) == (0xB000, OF_OTHERS)
+
+
 async def test_twins_with_one_id_keep_their_accession_numbers_and_issuers(three):
     await receive(three.west, image(STUDY, (*ANNA, "AccessionNumber=W1"), number=3))
     await receive(three.sued, image(STUDY, (*IDA, "AccessionNumber=S1"), number=2))
