@@ -177,6 +177,9 @@ class SubOperations(Component):
                 except RetrievalFailed as failure:
                     self._failure = failure
                 nursery.cancel_scope.cancel()
+            for part in self._omitted():
+                for entry in part.entries:
+                    tally.fail(entry.sop_uid, OF_OTHERS)
             if self._failure is not None:
                 raise self._failure
             await self._note_corrections()
@@ -262,18 +265,26 @@ class SubOperations(Component):
             if self._operation.cancelled or self._failure is not None:
                 return
             parts = [self._further[uid] for uid in studies]
-            further = _entries_of(parts)
+            further = _entries_of((*parts, *self._omitted()))
             if not _kinds(further) <= _kinds(local):
                 await connection.aclose()
                 destination = await connection.enter_async_context(self._open_destination(further))
             if destination is not None:
                 await self._send_parts(parts, destination)
+                for omitted in self._omitted():
+                    await omitted.source.add_renamed()
+                    await self._send_study(omitted.source, omitted.entries, destination)
         with self._operation.cancellable():
             # A fetch that adds no instance may still store manifests and inactive versions.
             for uid, part in self._further.items():
                 if uid in self._local and not part.entries:
                     with suppress(NoHolderFound):  # it was erased meanwhile
                         await anext(aiter(part.source), None)
+
+    def _omitted(self) -> list[_Part]:
+        """The instances that were not sent so far, because they may be another patient's."""
+        sources = (part.source for part in (*self._local.values(), *self._further.values()))
+        return [_Part(each, tuple(each.of_others.values())) for each in sources if each.of_others]
 
     async def _send_parts(self, parts: Iterable[_Part], destination: Destination) -> None:
         for part in parts:
@@ -318,9 +329,8 @@ class SubOperations(Component):
                 entry = thread.unanswered.entry if thread.unanswered else None
         if not operation.cancelled:
             for sop_uid in missing:
-                is_others = sop_uid in source.of_others
-                reason = OF_OTHERS if is_others else "No member could send it to this node."
-                tally.fail(sop_uid, reason)
+                if sop_uid not in source.of_others:
+                    tally.fail(sop_uid, "No member could send it to this node.")
 
     def _count(self, entry: InstanceEntry, status: int) -> None:
         if status == statuses.SUCCESS:

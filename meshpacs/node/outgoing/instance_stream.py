@@ -89,7 +89,6 @@ class InstanceStream:
         self.checked = checked
         self._left_out: Collection[InstanceEntry] = ()
         self._known_as: Sequence[Person] | None = None
-        self._has_all_names = False
         self.of_others: dict[str, InstanceEntry] = {}
         """The instances that the iteration has omitted because of their patient, by UID."""
         self._fetch = fetch
@@ -189,12 +188,10 @@ class InstanceStream:
                 self._arrived += 1
                 if entry in self._wanted:  # the others are inactive versions
                     await self._add_ready([entry])
-            elif not fetch.ended.is_set():
-                await fetch.changed.wait()
-            elif self._known_as and self.of_others and not self._has_all_names:
-                await self._add_renamed(self._known_as)
-            else:
+            elif fetch.ended.is_set():
                 raise StopAsyncIteration
+            else:
+                await fetch.changed.wait()
         if self._awaited % INSTANCES_PER_TURN == 0:
             await trio.lowlevel.checkpoint()
         self._awaited -= 1
@@ -215,12 +212,12 @@ class InstanceStream:
                     self.of_others |= {each.sop_uid: each for each in group}
         self._ready += (each for each in entries if each in passed)
 
-    async def _add_renamed(self, known_as: Sequence[Person]) -> None:
-        """Queue the omitted instances that have another name of the patient.
+    async def add_renamed(self) -> None:
+        """Let the iteration continue with those `of_others` that have the patient's other name.
 
-        Only the whole study shows which owner uses which names, so the fetch must have ended.
+        Only the whole study shows which owner uses which names, so call it after all fetches.
         """
-        self._has_all_names = True
+        known_as = self._known_as or ()
         archive = self._executor.archive
         with logged("patient_not_compared"):
             parts = (await self._executor.read(archive.patients_by_origin, self.study.uid)).values()

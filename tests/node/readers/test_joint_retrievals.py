@@ -101,6 +101,13 @@ async def test_a_second_owner_may_use_either_name_of_a_renamed_patient(three):
         assert await retrieved(node, "Muster-7", "WEST") == images(1, 2, 3)
 
 
+async def test_a_local_image_with_the_other_name_is_sent_once_the_rest_is_here(three):
+    ana = "PatientName=Muster^Ana", ANNA[1]
+    await receive(three.west, image(STUDY, ana, number=2))
+    await receive(three.sued, image(STUDY, ana, number=3))
+    assert await retrieved(three.sued, "Muster-7", "WEST") == images(1, 2, 3)
+
+
 async def test_a_corrected_patient_is_retrieved_from_another_clinic(three):
     values = {PATIENT_ID: "9", PATIENT_NAME: "Roth^Eva"}
     await three.west.service.patient_corrections.correct(STUDY, "", values, confirmed=True)
