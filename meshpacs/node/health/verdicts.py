@@ -69,11 +69,12 @@ def is_due(member: Member, heard_s: int, now_s: int) -> bool:
     """
     hours = presence.unpack_hours(member.hours) if member.hours else presence.ALWAYS
     hour = now_s // presence.HOUR_S
-    if member.away_until_s > now_s or not presence.is_usual(hours, hour):
+    if member.away_until_s > now_s:
         return False
     days = {hours >> start & 0xFFFFFF for start in range(0, presence.WEEK, 24)}
     if len(days) == 1 and days.pop().bit_count() <= 2 * MARGIN_HOURS:
-        return True  # a new node, which knows only its first hours
+        # A new node knows only its first hours, and may not have published the present one.
+        return presence.is_usual(hours, hour) or presence.is_usual(hours, hour - 1)
     # The margin of the morning is only for a clinic that has not opened yet.
     first = min(hour, max(hour - MARGIN_HOURS, heard_s // presence.HOUR_S))
     return all(presence.is_usual(hours, each) for each in range(first, hour + MARGIN_HOURS + 1))

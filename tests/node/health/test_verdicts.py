@@ -168,6 +168,13 @@ def test_a_clinic_is_missed_in_its_usual_hours(hours, heard, now):
     assert is_due(member, MONDAY_S + heard * HOUR_S, MONDAY_S + now * HOUR_S)
 
 
+@pytest.mark.parametrize(("now", "is_missed"), [(8, False), (10, True), (11, False)])
+def test_a_new_node_that_fails_just_after_the_hour_is_not_closed_as_usual(now, is_missed):
+    nine_o_clock = pack_hours(sum(1 << 24 * day + 9 for day in range(7)))
+    member = Member(SOUTH.node, "South", Role.MEMBER, hours=nine_o_clock)
+    assert is_due(member, 0, MONDAY_S + now * HOUR_S) is is_missed
+
+
 def test_a_long_absence_stays_one_problem_through_nights_and_restarts():
     by_day, by_night = (Observation(Condition.SILENT, is_overdue=due) for due in (True, False))
     first, later, gone = (
