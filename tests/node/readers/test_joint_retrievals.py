@@ -27,6 +27,7 @@ from tests.dicom.scp.test_c_get_move import connected, get, move
 from tests.dicom.scp.test_sub_operations import share, wait_for_sharers
 from tests.node.fake_node_service import FakeNodeService
 from tests.node.readers.practices import ANNA, OTTO, STUDY, image, practices, receive, search
+from tests.waiting import until
 
 IDA = "PatientName=Muster^Ida", ANNA[1]
 UNKNOWN = ("PatientName=Unknown",)
@@ -89,6 +90,8 @@ async def test_a_patient_who_is_renamed_during_the_examination_is_retrieved_whol
     await receive(three.west, image(STUDY, patient, number=2))
     for node in (three.west, three.sued):
         assert await retrieved(node, "Muster-7", "WEST") == images(1, 2)
+    # A new holder can change the name in the answers, and a move that sees both names is refused.
+    await until(lambda: len(three.nord.context.archive.study_entries(STUDY)) == 2)
     result, arrived = await move_to_shared_ae(three.west, three.nord)
     assert (result.end.status, len(arrived)) == (0, 2)
 
