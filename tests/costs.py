@@ -14,11 +14,11 @@ def is_costly(item: pytest.Item) -> bool:
     return not COSTLY.isdisjoint(marker.name for marker in item.iter_markers())
 
 
-def sampled(seeds: Iterable[int], *, every: int) -> list[object]:
+def sampled(examples: Iterable[object], *, every: int) -> list[object]:
     """Parameters of a test: each check runs a sample, and `scripts/check --release` the rest."""
     return [
-        seed if at % every == 0 else pytest.param(seed, marks=pytest.mark.release)
-        for at, seed in enumerate(seeds)
+        example if at % every == 0 else pytest.param(example, marks=pytest.mark.release)
+        for at, example in enumerate(examples)
     ]
 
 

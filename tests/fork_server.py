@@ -23,7 +23,7 @@ NODE, DECODER = "meshpacs.cli", "meshpacs.transcoding.worker"
 COMPRESSOR = "meshpacs.compression.worker"
 WORKERS = (DECODER, COMPRESSOR, "meshpacs.deidentification.worker")
 
-COMMANDS = ("up", "init", "join", "config")
+COMMANDS = ("up", "init", "join", "config", "backup", "restore", "dicom", "s3", "token", "user")
 """The commands that import much of the node. The others start quickly."""
 
 READ_AT_START = ("PYTHON", "COVERAGE_", "LC_", "LANG", "TZ", "LD_", "MALLOC_")
@@ -127,6 +127,18 @@ def _import_program(module: str) -> None:
             import_module(name)
 
 
+def _spare_repeated_work() -> None:
+    """Let forked nodes share compiled templates, and give them the fixture `quick_digests`."""
+    from jinja2 import FileSystemBytecodeCache
+    from nacl.pwhash import argon2id
+
+    from meshpacs.web.page.view_base import TEMPLATES
+
+    TEMPLATES.bytecode_cache = FileSystemBytecodeCache()
+    argon2id.OPSLIMIT_INTERACTIVE = argon2id.OPSLIMIT_MIN
+    argon2id.MEMLIMIT_INTERACTIVE = argon2id.MEMLIMIT_MIN
+
+
 def _fork_on_request(channel: socket.socket) -> tuple[bytes, list[int]]:
     """Return a request and its streams in each forked process. The server never returns."""
     while True:
@@ -146,6 +158,8 @@ def _fork_on_request(channel: socket.socket) -> tuple[bytes, list[int]]:
 
 def _serve(module: str, descriptor: str) -> None:
     _import_program(module)
+    if module == NODE:
+        _spare_repeated_work()
     gc.freeze()
     with socket.socket(fileno=int(descriptor)) as channel:
         request, streams = _fork_on_request(channel)

@@ -81,6 +81,7 @@ def test_only_north_finds_the_restricted_patient(mesh: GrownMesh) -> None:
     assert [name for name in NAMES if ask(mesh, name, "/v1/find", keys=keys)["matches"]] == [NORTH]
 
 
+@pytest.mark.release
 def test_searches_are_covered_while_the_practices_are_off(practice: Practice) -> None:
     assert measured(absence.bench, practice)[absence.AT_HOLDER].goal == under(1.5)
 

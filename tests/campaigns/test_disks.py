@@ -37,7 +37,6 @@ def test_a_host_that_cannot_mount_a_small_disk_is_told_why(
 
 
 @pytest.mark.slow
-@pytest.mark.no_fork
 @pytest.mark.live
 @pytest.mark.timeout(600)
 def test_a_full_read_only_failing_and_slow_disk_loses_nothing_and_is_reported(

@@ -15,7 +15,6 @@ from tests.campaigns.interruption import BackgroundTask
 
 
 @pytest.mark.slow
-@pytest.mark.no_fork
 @pytest.mark.live
 @pytest.mark.timeout(240)
 def test_killed_nodes_have_all_that_they_acknowledged(tmp_path: Path) -> None:

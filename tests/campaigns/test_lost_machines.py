@@ -10,7 +10,6 @@ from tests.campaigns.campaign import CampaignContext
 
 
 @pytest.mark.slow
-@pytest.mark.no_fork
 @pytest.mark.live
 @pytest.mark.timeout(300)
 def test_a_clinic_gets_everything_back_after_its_host_is_lost(tmp_path: Path) -> None:

@@ -11,7 +11,6 @@ from tests.campaigns.campaign import CampaignContext
 
 
 @pytest.mark.slow
-@pytest.mark.no_fork
 @pytest.mark.live
 @pytest.mark.timeout(600)
 def test_nothing_is_missing_or_twice_and_a_removed_instance_is_found(tmp_path: Path) -> None:

@@ -9,7 +9,6 @@ from tests.campaigns.campaign import CampaignContext
 
 
 @pytest.mark.slow
-@pytest.mark.no_fork
 @pytest.mark.live
 def test_each_acknowledged_order_is_in_the_worklist_once(tmp_path):
     options = argparse.Namespace(orders=40, kills=3)

@@ -9,7 +9,6 @@ from tests.campaigns.campaign import CampaignContext
 
 
 @pytest.mark.slow
-@pytest.mark.no_fork
 @pytest.mark.live
 @pytest.mark.timeout(300)
 def test_each_question_and_answer_arrives_once(tmp_path):

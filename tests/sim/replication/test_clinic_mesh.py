@@ -11,6 +11,7 @@ from meshpacs_sim.lab import Scenario, run
 from meshpacs_sim.lab.run_inputs import RunInputs
 from meshpacs_sim.workload import models
 from meshpacs_sim.workload.clinics import EXACT, NEW, Arrival
+from tests.costs import sampled
 
 QUIET = {"holidays": 0, "vacation_days": 0, "outages": 0, "lost_disks_percent": 0}
 
@@ -126,7 +127,7 @@ def under_churn(fidelity, **copies):
 
 
 @pytest.mark.expensive
-@pytest.mark.parametrize("copies", [{}, {"cache_gb": 0}])
+@pytest.mark.parametrize("copies", sampled([{}, {"cache_gb": 0}], every=2))
 def test_under_churn_the_kernel_and_the_years_agree_with_the_engine(copies):
     kernel, engine = under_churn("kernel", **copies), under_churn("engine", **copies)
     for total in ("studies", "copies_made", "copies_held", "served_all"):

@@ -17,7 +17,7 @@ def runner(tmp_path_factory):
     return Runner(tmp_path_factory.mktemp("histories"), subject="additions")
 
 
-@pytest.mark.parametrize("seed", sampled(range(0, len(HISTORIES), 14), every=2))
+@pytest.mark.parametrize("seed", sampled(range(0, len(HISTORIES), 14), every=4))
 def test_the_rules_hold_with_an_addition(runner, seed):
     history = runner.replay(seed, addition_steps(seed))
     assert history.violation is None, str(history)

@@ -22,7 +22,7 @@ def runner(tmp_path_factory):
     return Runner(tmp_path_factory.mktemp("histories"), subject="pairs")
 
 
-@pytest.mark.parametrize("seed", sampled(Random(1).sample(range(len(PAIRS)), 10), every=2))
+@pytest.mark.parametrize("seed", sampled(Random(1).sample(range(len(PAIRS)), 10), every=4))
 def test_the_rules_hold_for_a_pair(runner, seed):
     history = runner.replay(seed, pair_steps(seed))
     assert history.violation is None, str(history)
