@@ -310,14 +310,14 @@ def _copies_lines(home: Home) -> Lines:
         told += f", or up to {most} if many use it. " if most > others else ". "
     else:
         told = "Studies leave this clinic only when another clinic fetches them. "
-    if others >= 0:
-        space, cache = (
-            size(round(gib * GIB)) for gib in (config.copies_space_gib, config.copies_cache_gib)
-        )
+    if others >= 0 and config.copies_space_gib:
+        space = size(round(config.copies_space_gib * GIB))
         told += f"This node keeps copies for other clinics, in up to {space} of this disk. "
-        told += f"Studies that its users fetch are cached in up to {cache}. "
     else:
         told += "This node keeps no copies for other clinics. "
+    if others >= 0:
+        cache = size(round(config.copies_cache_gib * GIB))
+        told += f"Studies that its users fetch are cached in up to {cache}. "
     yield click.wrap_text(f"{told}To change this, edit [copies] in {home.config}.", 78)
 
 

@@ -64,6 +64,7 @@ def test_init_shows_the_recovery_key_and_the_next_step(tmp_path: Path) -> None:
     ("options", "least", "words"),
     [
         (["--space", "70"], 2, ["is copied to 1 other clinic", "up to 3", "up to 75.2 GB"]),
+        (["--space", "0"], 2, ["keeps no copies", "are cached in"]),
         (["--copies", "9"], 9, ["is copied to 8 other clinics", "of the mesh. This"]),
         (["--copies", "1"], 1, ["only when another clinic fetches", "keeps copies for other"]),
         (["--copies", "0"], 0, ["only when another clinic fetches", "keeps no copies"]),
