@@ -121,7 +121,7 @@ REVERTED = {
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("rule", sampled(REVERTED, every=4))
+@pytest.mark.parametrize("rule", REVERTED)
 def test_a_lost_opt_out_is_found(
     runner: Runner, monkeypatch: pytest.MonkeyPatch, rule: str
 ) -> None:
@@ -152,7 +152,7 @@ SWITCHED_OFF = {
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("part", sampled(SWITCHED_OFF, every=6))
+@pytest.mark.parametrize("part", SWITCHED_OFF)
 def test_a_missing_part_of_the_rule_for_readers_is_found(
     runner: Runner, monkeypatch: pytest.MonkeyPatch, part: str
 ) -> None:
