@@ -6,6 +6,7 @@ The row of a study has one patient, although its instances may disagree.
 import json
 import sqlite3
 from collections.abc import Sequence
+from functools import cache
 
 from meshpacs.archive.index.added_series import (
     INSTANCES,
@@ -19,10 +20,11 @@ from meshpacs.archive.index.study_values import OF_INSTANCE, patient_attributes
 from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.dataset.attributes import Record
+from meshpacs.query.order import ACCESSION
 
 _VISIBLE = (
-    "SELECT i.sop_uid, root, coalesce(v.patient, t.record) FROM instances i"  # noqa: S608
-    " CROSS JOIN contents USING (content) CROSS JOIN series s USING (series)"
+    "SELECT i.sop_uid, root, coalesce(v.patient, t.record), coalesce(v.record, t.record)"  # noqa: S608
+    " FROM instances i CROSS JOIN contents USING (content) CROSS JOIN series s USING (series)"
     f" CROSS JOIN studies t USING (study) {OF_INSTANCE}"
     " WHERE i.sop_uid IN (SELECT value FROM json_each(?))"
 )
@@ -37,17 +39,30 @@ _STAGED_OR_INACTIVE = (
 def group_by_patient(
     con: sqlite3.Connection, entries: Sequence[InstanceEntry]
 ) -> list[tuple[Record, list[InstanceEntry]]]:
-    """Group instances by their corrected patient attributes. Absent instances are left out."""
+    """Group instances by their corrected patient attributes and their accession number.
+
+    That number tells twins from a renamed patient. Absent instances are left out.
+    """
     rows = con.execute(_VISIBLE, (json.dumps([each.sop_uid for each in entries]),))
-    visible = {(sop_uid, root): packed for sop_uid, root, packed in rows}
+
+    @cache  # most instances have the same values
+    def key_of(patient: bytes, study: bytes) -> bytes:
+        return _group_key(unpack(study) | unpack(patient))
+
+    visible = {(uid, root): key_of(patient, study) for uid, root, patient, study in rows}
     groups: dict[bytes, list[InstanceEntry]] = {}
     for entry in entries:
         if packed := visible.get((entry.sop_uid, entry.root)):
             groups.setdefault(packed, []).append(entry)
         elif row := con.execute(_STAGED_OR_INACTIVE, (entry.root,)).fetchone():
             header = corrected_header(con, header_of(unpack(row[0])))
-            groups.setdefault(pack(patient_attributes(header.record)), []).append(entry)
-    return [(patient_attributes(unpack(packed)), group) for packed, group in groups.items()]
+            groups.setdefault(_group_key(header.record), []).append(entry)
+    return [(unpack(packed), group) for packed, group in groups.items()]
+
+
+def _group_key(record: Record) -> bytes:
+    """The packed accession number and patient attributes of a record."""
+    return pack({ACCESSION: record.get(ACCESSION, ()), **patient_attributes(record)})
 
 
 def patients_by_origin(

@@ -47,12 +47,14 @@ from meshpacs.dicom.scp.retrieved_studies import (
     limit_to_patient,
 )
 from meshpacs.dicom.scp.sub_operations import (
+    CORRECTED,
     OF_OTHERS,
     OpenDestination,
     RetrievalFailed,
     SubOperations,
     connect_to,
     log_failures,
+    omission_comment,
 )
 from meshpacs.dicom.scu.c_store import SUB_OPERATION_S, Originator, context_for, send_instance
 from meshpacs.dicom.scu.c_store_thread import CStoreThread, SentInstance
@@ -192,7 +194,7 @@ class _Retrieval(Generic[R]):
             return (
                 statuses.SUB_OPERATIONS_WARNING if warns else statuses.SUCCESS
             ), tally.incomplete
-        comment = OF_OTHERS if tally.reasons[OF_OTHERS] else ""
+        comment = omission_comment(tally)
         if tally.completed or tally.warning:
             return statuses.SUB_OPERATIONS_WARNING, comment
         return (
@@ -354,7 +356,9 @@ class _Move(_Retrieval[messages.MoveRequest]):
         )
         if found.patients:
             with self._operation.cancellable():
-                order, incomplete = await limit_to_patient(self._association, order, found.patients)
+                order, incomplete = await limit_to_patient(
+                    self._association, member, order, found.patients
+                )
                 self._tally.incomplete = incomplete or found.incomplete
         if self._operation.cancelled or not found.uids:
             return
@@ -400,7 +404,7 @@ class _Move(_Retrieval[messages.MoveRequest]):
             tally.incomplete = comment or tally.incomplete
             return
         tally.fail_remaining("The sending member has stopped.")
-        if comment == OF_OTHERS and (tally.completed or tally.warning):
+        if comment in (OF_OTHERS, CORRECTED) and (tally.completed or tally.warning):
             raise RetrievalFailed(statuses.SUB_OPERATIONS_WARNING, comment)
         failed = result.status in DELIVERY_FAILURES
         status = result.status if failed else statuses.CANNOT_PERFORM_SUB_OPERATIONS

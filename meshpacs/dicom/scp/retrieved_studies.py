@@ -3,6 +3,7 @@
 from collections.abc import Mapping, Sequence
 from itertools import combinations
 
+from meshpacs.common.ids import NodeId
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.attributes import (
@@ -45,6 +46,7 @@ from meshpacs.node.patients.person import (
 )
 from meshpacs.query.delivery import DeliveryOrder
 from meshpacs.query.merge import Match, QueryResult
+from meshpacs.query.order import ACCESSION
 from meshpacs.query.query import Query, Status
 from meshpacs.query.same_person import Ids, compare_records
 
@@ -248,11 +250,15 @@ async def _omits_own_images(
 
 
 async def limit_to_patient(
-    association: AcceptedAssociation, order: DeliveryOrder, patients: Mapping[str, Person]
+    association: AcceptedAssociation,
+    member: NodeId,
+    order: DeliveryOrder,
+    patients: Mapping[str, Person],
 ) -> tuple[DeliveryOrder, str]:
     """Check the series of an order to another member, and add their patient to it.
 
     That member lacks this clinic's decisions about patients, and before 0.6.0 it checks nothing.
+    A later release is left to decide whether the patient was renamed, as only the headers show it.
     While members are missing, only the series that were seen are ordered, and the second value is
     the Error Comment that says so.
 
@@ -271,13 +277,21 @@ async def limit_to_patient(
             raise RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, comment)
         found += answer.matches
         incomplete = incomplete_comment(answer.result.report) or incomplete
-    if not all(patients[study_uid_of(each)].has_part(each.record) for each in found):
+    certain: list[Match] = []
+    delivery = association.node_service.delivery
+    for match in found:
+        person = patients[study_uid_of(match)]
+        if person.has_part(match.record):
+            certain.append(match)
+        elif not (person.may_be_renamed_in(match.record) and delivery.checks_patients(member)):
+            raise RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, OF_OTHERS)
+    if any(each.shares_patient_id for each in patients.values()):
         raise RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, OF_OTHERS)
     if incomplete:
         series = {stripped_text(each.record, SERIES_INSTANCE_UID) for each in found}
         order = replace(order, series=tuple(sorted(series)))
     # Only names that are in these studies leave this clinic, not all linked ones.
-    known = {patient_in(each.record) for each in found}
+    known = {patient_in(each.record) for each in certain}
     known = {e for e in known if not is_unidentified(e)} | {e.patient for e in patients.values()}
     names = {(each.number, each.patient_name, each.birth_date) for each in known}
     return replace(order, patients=tuple(sorted(names))), incomplete
@@ -357,8 +371,8 @@ async def _find_matches(
     level: Level = Level.STUDY,
     local_only: bool,
 ) -> _Answer:
-    """Find the matching studies or series, each with its patient and UIDs."""
-    returns = tuple(sorted({*PERSON_TAGS, STUDY_INSTANCE_UID}))
+    """Find the matching studies or series, each with its patient, accession number and UIDs."""
+    returns = tuple(sorted({*PERSON_TAGS, ACCESSION, STUDY_INSTANCE_UID}))
     query = Query(level, tuple(sorted(keys)), returns=returns)
     with as_status(association.calling_title):
         result = await search(association, query, local_only=local_only)

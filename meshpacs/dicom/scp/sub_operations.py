@@ -114,6 +114,13 @@ def incomplete_comment(report: CompletenessReport | None) -> str:
     return f"INCOMPLETE {len(members) - missing}/{len(members)}" if missing else ""
 
 
+def omission_comment(tally: SubOperationCounts) -> str:
+    """The Error Comment for instances that have failed because of their patient; empty if none."""
+    if not tally.reasons[OF_OTHERS]:
+        return ""
+    return CORRECTED if tally.doubt == CORRECTED else OF_OTHERS
+
+
 class _Part(Frozen):
     """The local or the further instances of one study."""
 
@@ -177,8 +184,8 @@ class SubOperations(Component):
                 except RetrievalFailed as failure:
                     self._failure = failure
                 nursery.cancel_scope.cancel()
-            for part in self._omitted():
-                for entry in part.entries:
+            if not self._operation.cancelled:  # or they remain, like all that were not tried
+                for entry in _entries_of(self._omitted()):
                     tally.fail(entry.sop_uid, OF_OTHERS)
             if self._failure is not None:
                 raise self._failure
@@ -499,7 +506,7 @@ async def deliver_to_ae(
     if operation.cancelled and not tally.is_done:
         return DeliveryResult(statuses.CANCELLED)
     are_refusals = True if 0 < tally.refusals == tally.failures else None
-    doubt = OF_OTHERS if tally.reasons[OF_OTHERS] else tally.doubt
+    doubt = omission_comment(tally) or tally.doubt
     if doubt:  # no release takes a warning from a result
         return DeliveryResult(statuses.CANNOT_PERFORM_SUB_OPERATIONS, doubt, are_refusals)
     return DeliveryResult(statuses.SUCCESS, tally.incomplete, are_refusals)

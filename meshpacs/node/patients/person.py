@@ -26,6 +26,7 @@ from meshpacs.dataset.person_names import fold_name
 from meshpacs.node.patients.views import Relation, StudyPatient
 from meshpacs.query.matching import matches, universal
 from meshpacs.query.merge import Match
+from meshpacs.query.order import ACCESSION
 from meshpacs.query.query import Query, Rules
 from meshpacs.query.same_person import Ids, Reason, are_twins, compare
 
@@ -168,9 +169,7 @@ class Person(Frozen):
         the same ID or none, the patient may also have been identified during the examination.
         """
         own, other = self.patient, patient_in(record)
-        implied = (each.issuer for each in self.numbers if each.number == other.number)
-        issuer = other.issuer or next(implied, "")
-        relation = self.relation(Match(record | {ISSUER_OF_PATIENT_ID: (issuer,)}, ()))
+        relation = self._relation_of_part(record)
         if relation in (Relation.SAME, Relation.REJECTED):
             return relation is Relation.SAME
         reason = compare(own, other, Ids.LINKED)
@@ -182,22 +181,50 @@ class Person(Frozen):
         """This person's other names in one owner's part of their study.
 
         An owner that uses two names under one Patient ID has renamed the patient, as the index
-        assumes. A name that only another owner uses may be a twin's.
+        assumes, unless they `are_twins`. A name that only another owner uses may be a twin's.
         """
         own, issuer = self.patient, {ISSUER_OF_PATIENT_ID: (self.patient.issuer,)}
-        compared = [
-            (record, compare(own, patient_in(record), Ids.LINKED))
+        certain = [
+            record | issuer
             for record in part
             if patient_id_in(record).number == own.number
-            and not are_twins(self.study.record, record)
+            and compare(own, patient_in(record), Ids.LINKED).is_probable
         ]
-        if not any(reason.is_probable for _, reason in compared):
+        if not certain:
             return []
-        return [
-            replace(self, study=Match(record | issuer, ()))
-            for record, reason in compared
-            if reason in (Reason.GIVEN_NAME, Reason.CONTRADICTED)
-        ]
+        renamed = _without_twins([*filter(self._has_other_name, part)], of=certain)
+        renamed = _without_twins(renamed, of=renamed)  # nothing says which twin this person is
+        return [replace(self, study=Match(record | issuer, ())) for record in renamed]
+
+    def may_be_renamed_in(self, match: Record) -> bool:
+        """Whether only `renamed_in` can decide about a series that a search has found.
+
+        Each owner adds its issuer to a match, so a common accession number outweighs two issuers.
+        """
+        study, accession = self.study.record, stripped_text(match, ACCESSION)
+        has_one_accession = bool(accession) and accession == stripped_text(study, ACCESSION)
+        return self._has_other_name(match) and (has_one_accession or not are_twins(study, match))
+
+    @property
+    def shares_patient_id(self) -> bool:
+        """Whether staff say that somebody else has this person's Patient ID and issuer."""
+        return any(theirs.patient_id == self.patient.patient_id for _, theirs in self.rejected)
+
+    def _has_other_name(self, record: Record) -> bool:
+        """Whether a record has this person's ID, and a name that may be theirs or a twin's."""
+        own, other = self.patient, patient_in(record)
+        return (
+            other.number == own.number
+            and compare(own, other, Ids.LINKED) in (Reason.GIVEN_NAME, Reason.CONTRADICTED)
+            and self._relation_of_part(record) is not Relation.REJECTED
+        )
+
+    def _relation_of_part(self, record: Record) -> Relation:
+        """`relation` for a series or instance, whose own header may lack the issuer."""
+        other = patient_id_in(record)
+        implied = (each.issuer for each in self.numbers if each.number == other.number)
+        issuer = other.issuer or next(implied, "")
+        return self.relation(Match(record | {ISSUER_OF_PATIENT_ID: (issuer,)}, ()))
 
     def _is_of_same_clinic(self, match: Match) -> bool:
         """Whether a match is from the same clinic and has the same Patient ID and name.
@@ -234,6 +261,16 @@ class Person(Frozen):
             keys[STUDY_INSTANCE_UID] = (study_uid_of(self.study),)
         returns = query.returns and tuple(sorted({*query.returns} | PERSON_TAGS))
         return replace(query, keys=tuple(sorted(keys.items())), returns=returns)
+
+
+def _without_twins(records: Sequence[Record], *, of: Sequence[Record]) -> list[Record]:
+    """Leave out each twin of these others, also in records that lack the accession number."""
+    twins = {patient_in(each) for each in records if any(are_twins(one, each) for one in of)}
+    return [
+        each
+        for each in records
+        if not any(compare(twin, patient_in(each), Ids.LINKED).is_probable for twin in twins)
+    ]
 
 
 def are_one_person(people: Iterable[Person]) -> bool:

@@ -18,7 +18,8 @@ from meshpacs.dataset.attributes import (
 from meshpacs.dataset.uids import PATIENT_ROOT_GET, PATIENT_ROOT_MOVE
 from meshpacs.dicom.scp import retrieved_studies
 from meshpacs.dicom.scp.retrieved_studies import OTHER_ISSUER, limit_to_patient
-from meshpacs.dicom.scp.sub_operations import OF_OTHERS, RetrievalFailed
+from meshpacs.dicom.scp.sub_operations import CORRECTED, OF_OTHERS, RetrievalFailed
+from meshpacs.node.outgoing.instance_stream import InstanceStream
 from meshpacs.node.patients.person import patient_in
 from meshpacs.node.replication.archive_watcher import ArchiveWatcher
 from meshpacs.query.delivery import DeliveryOrder
@@ -27,8 +28,8 @@ from tests.dicom.scp.test_c_get_move import connected, get, move
 from tests.dicom.scp.test_sub_operations import share, wait_for_sharers
 from tests.node.fake_node_service import FakeNodeService
 from tests.node.readers.practices import ANNA, OTTO, STUDY, image, practices, receive, search
-from tests.waiting import until
 
+ANA = "PatientName=Muster^Ana", ANNA[1]
 IDA = "PatientName=Muster^Ida", ANNA[1]
 UNKNOWN = ("PatientName=Unknown",)
 
@@ -42,10 +43,10 @@ async def three(tmp_path):
         yield running
 
 
-async def retrieve(node, patient_id, issuer):
+async def retrieve(node, patient_id, issuer, **options):
     keys = [(PATIENT_ID, (patient_id,)), (ISSUER_OF_PATIENT_ID, (issuer,))]
     async with connected(node.service, issuer=node.context.config.config.issuer) as requestor:
-        return await get(requestor, keys, level=Level.PATIENT, root=PATIENT_ROOT_GET)
+        return await get(requestor, keys, level=Level.PATIENT, root=PATIENT_ROOT_GET, **options)
 
 
 async def retrieved(node, patient_id, issuer):
@@ -68,6 +69,12 @@ async def move_to_shared_ae(west, sharer):
     return result, viewer.arrived
 
 
+def ordered_image(patient, accession, number):
+    """An image with this accession number, in a series of its own."""
+    values = f"AccessionNumber={accession}", f"SeriesInstanceUID=1.2.9.{number}"
+    return image(STUDY, (*patient, *values), number=number)
+
+
 def images(*numbers):
     return {pydicom.dcmread(io.BytesIO(image(number=each))).SOPInstanceUID for each in numbers}
 
@@ -83,32 +90,81 @@ async def test_a_patient_is_not_retrieved_with_another_persons_images(three, pat
         assert (result.end.status, result.end.comment) == (0xB000, OF_OTHERS)
 
 
-@pytest.mark.parametrize(
-    "patient", [UNKNOWN, ("PatientName=Muster^Ana", ANNA[1]), ("PatientName=Roth^Anna",)]
-)
+@pytest.mark.parametrize("patient", [UNKNOWN, ANA, ("PatientName=Roth^Anna",)])
 async def test_a_patient_who_is_renamed_during_the_examination_is_retrieved_whole(three, patient):
     await receive(three.west, image(STUDY, patient, number=2))
     for node in (three.west, three.sued):
         assert await retrieved(node, "Muster-7", "WEST") == images(1, 2)
-    # A new holder can change the name in the answers, and a move that sees both names is refused.
-    await until(lambda: len(three.nord.context.archive.study_entries(STUDY)) == 2)
     result, arrived = await move_to_shared_ae(three.west, three.nord)
     assert (result.end.status, len(arrived)) == (0, 2)
 
 
 async def test_a_second_owner_may_use_either_name_of_a_renamed_patient(three):
-    ana = "PatientName=Muster^Ana", ANNA[1]
-    await receive(three.west, image(STUDY, ana, number=2))
-    await receive(three.nord, image(STUDY, (*ana, "PatientSex=F"), number=3))
+    await receive(three.west, image(STUDY, ANA, number=2))
+    await receive(three.nord, image(STUDY, (*ANA, "PatientSex=F"), number=3))
     for node in (three.west, three.sued) * 2:
         assert await retrieved(node, "Muster-7", "WEST") == images(1, 2, 3)
 
 
 async def test_a_local_image_with_the_other_name_is_sent_once_the_rest_is_here(three):
-    ana = "PatientName=Muster^Ana", ANNA[1]
-    await receive(three.west, image(STUDY, ana, number=2))
-    await receive(three.sued, image(STUDY, ana, number=3))
+    await receive(three.west, image(STUDY, ANA, number=2))
+    await receive(three.sued, image(STUDY, ANA, number=3))
     assert await retrieved(three.sued, "Muster-7", "WEST") == images(1, 2, 3)
+
+
+async def test_one_owners_twins_are_not_taken_for_a_renamed_patient(three):
+    await receive(three.west, ordered_image(ANNA, "W1", 2), ordered_image(ANA, "W1", 3))
+    await receive(three.west, ordered_image(IDA, "W2", 4))
+    await receive(three.sued, ordered_image(ANA, "W1", 5))
+    result = await retrieve(three.sued, "Muster-7", "SUED")
+    assert ({*result.instances}, {*result.failed}) == (images(1, 2, 3, 5), images(4))
+
+
+async def test_a_rejected_match_is_not_taken_for_a_renamed_patient(three):
+    await three.nord.stop()
+    (study,) = (await search(three.west, ANNA[0])).matches
+    anna = patient_in(study.record)
+    ida = replace(anna, patient_name="Muster^Ida")
+    three.west.service.patients.decisions.decide(anna, ida, "dora", same=False)
+    await receive(three.west, image(STUDY, IDA, number=2))
+    assert {*(await retrieve(three.west, "Muster-7", "WEST")).instances} == images(1)
+    result, arrived = await move_to_shared_ae(three.west, three.sued)
+    assert (result.end.comment, arrived) == (OF_OTHERS, [])
+
+
+async def test_a_shared_ae_gets_a_patient_whom_two_holders_list_under_two_names(three):
+    await receive(three.west, ordered_image(ANNA, "W1", 2), ordered_image(ANA, "W1", 3))
+    await receive(three.sued, ordered_image(ANA, "W1", 4))
+    result, arrived = await move_to_shared_ae(three.west, three.nord)
+    assert (result.end.status, len(arrived)) == (0, 4)
+
+
+async def test_a_member_that_checks_no_patient_gets_no_order_with_two_names(three, monkeypatch):
+    monkeypatch.setattr("meshpacs.node.delivery.CHECKS_PATIENTS_SINCE", (99, 0))
+    await receive(three.west, ordered_image(ANNA, "W1", 2))
+    await receive(three.sued, ordered_image(IDA, "W1", 3))
+    result, arrived = await move_to_shared_ae(three.west, three.nord)
+    assert (result.end.status, result.end.comment, arrived) == (0xA702, OF_OTHERS, [])
+
+
+async def test_images_with_the_other_name_remain_after_a_cancel_and_do_not_fail(three):
+    await three.nord.stop()
+    await receive(three.west, image(number=2), image(number=3), image(STUDY, ANA, number=4))
+    end = (await retrieve(three.west, "Muster-7", "WEST", cancel_after=1)).end
+    assert (end.status, end.failed, end.completed + end.remaining) == (0xFE00, 0, 4)
+
+
+async def test_images_that_fail_because_of_a_correction_say_so(three, monkeypatch):
+    add_renamed, corrections = InstanceStream.add_renamed, three.west.service.patient_corrections
+
+    async def after_a_correction(stream):
+        await corrections.correct(STUDY, "", {PATIENT_NAME: "Muster^Eva"}, confirmed=True)
+        await add_renamed(stream)
+
+    monkeypatch.setattr(InstanceStream, "add_renamed", after_a_correction)
+    await receive(three.west, image(STUDY, ANA, number=2))
+    end = (await retrieve(three.west, "Muster-7", "WEST")).end
+    assert (end.status, end.comment, end.failed) == (0xB000, CORRECTED, 1)
 
 
 async def test_a_corrected_patient_is_retrieved_from_another_clinic(three):
@@ -152,16 +208,16 @@ async def test_another_member_is_ordered_to_send_only_checked_series(three):
     association = SimpleNamespace(node_service=three.west.service, calling_title="VIEWER")
     (study,) = (await search(three.west, ANNA[0])).matches
     patients = {STUDY: three.west.service.patients.person(study)}
-    order = DeliveryOrder("VIEWER", (STUDY,))
+    nord, order = three.nord.context.node, DeliveryOrder("VIEWER", (STUDY,))
     limited = replace(order, patients=(("Muster-7", "Muster^Anna", "19700214"),))
-    assert await limit_to_patient(association, order, patients) == (limited, "")
+    assert await limit_to_patient(association, nord, order, patients) == (limited, "")
     await receive(three.sued, image(STUDY, (*IDA, "SeriesInstanceUID=1.2.9"), number=2))
     with pytest.raises(RetrievalFailed, match=OF_OTHERS):
-        await limit_to_patient(association, order, patients)
+        await limit_to_patient(association, nord, order, patients)
     await three.sued.stop()
     (own,) = three.west.context.archive.own_entries(STUDY)
     limited = replace(limited, series=(own.series_uid,))
-    assert await limit_to_patient(association, order, patients) == (limited, "INCOMPLETE 2/3")
+    assert await limit_to_patient(association, nord, order, patients) == (limited, "INCOMPLETE 2/3")
 
 
 async def test_a_member_that_shares_an_ae_leaves_out_a_twin_in_the_patients_row(three):
