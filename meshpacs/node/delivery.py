@@ -20,6 +20,7 @@ from meshpacs.common.logger import log
 from meshpacs.common.members import Role, version_number
 from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Frozen
+from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.mesh.protocol import messages
 from meshpacs.mesh.protocol.messages import Message
 from meshpacs.mesh.transport.link import Link, MessageChannel
@@ -147,7 +148,10 @@ class DeliveryService:
             await self._gate.check_reader(recipient(), study_uid)
         if access.lists.limits(member) is None:
             return
-        for study_uid in await context.executor.read(context.archive.absent_studies, order.studies):
+        for study_uid in order.studies:
+            selection = Selection(study_uid, frozenset(order.series), frozenset(order.instances))
+            if not await self._retrievals.needs_fetch(selection):
+                continue
             with suppress(NoHolderFound):  # the member reports it
                 async with self._retrievals.fetch(study_uid) as fetching:
                     async for _ in fetching:

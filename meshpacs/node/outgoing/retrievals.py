@@ -95,6 +95,16 @@ class Retrievals:
             following.finish = finish
             yield following
 
+    async def needs_fetch(self, selection: Selection) -> bool:
+        """Whether a study is not here, or a member that answers has more of its selected part."""
+        local = await self._local_studies.get(selection.study_uid)
+        if not local.present:
+            return True
+        if selection.instances and len(selection.of(local.present)) == len(selection.instances):
+            return False
+        checked, _ = await self._checks.check(local, selection, can_warn=False)
+        return bool(checked.differing)
+
     async def extended_copies(self, patient_id: str) -> list[Record]:
         """The records of the copies to which this clinic has added images with this Patient ID."""
         archive = self._context.archive
