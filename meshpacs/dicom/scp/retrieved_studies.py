@@ -282,7 +282,9 @@ async def limit_to_patient(
     for match in found:
         person = patients[study_uid_of(match)]
         if person.has_part(match.record):
-            certain.append(match)
+            has_own_id = patient_id_in(match.record).number == person.patient.number
+            if not (has_own_id and person.is_vague_match(match.record)):
+                certain.append(match)
         elif not (person.may_be_renamed_in(match.record) and delivery.checks_patients(member)):
             raise RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, OF_OTHERS)
     if any(each.shares_patient_id for each in patients.values()):
@@ -328,8 +330,10 @@ async def _studies_with_patient(
 
 def _share_an_id(association: AcceptedAssociation, found: Sequence[Match]) -> bool:
     """Whether a study has two people with one Patient ID."""
+    person_of = association.node_service.patients.person
     return any(
-        not are_one_person(map(association.node_service.patients.person, (one, other)))
+        not are_one_person(map(person_of, (one, other)))
+        and not person_of(one).may_be_renamed_in(other.record)
         for one, other in combinations(found, 2)
         if _study_and_patient(one) == _study_and_patient(other)
     )

@@ -6,7 +6,7 @@ While the sender waits for the receiver, `ReadAhead` reads and verifies the next
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
-from itertools import islice, takewhile
+from itertools import chain, combinations, islice, takewhile
 from typing import TypeVar
 
 import trio
@@ -25,6 +25,7 @@ from meshpacs.node.outgoing.gate import OpenStudy
 from meshpacs.node.outgoing.holder_checks import NOT_NEEDED, CheckResult
 from meshpacs.node.patients.person import Person
 from meshpacs.query.query import CompletenessReport
+from meshpacs.query.same_person import are_twins
 
 T = TypeVar("T")
 
@@ -197,8 +198,13 @@ class InstanceStream:
         self._awaited -= 1
         return self._ready.pop()
 
-    async def _add_ready(self, entries: Sequence[InstanceEntry]) -> None:
-        """Queue instances that have arrived, unless their patient is another one or unknown."""
+    async def _add_ready(
+        self, entries: Sequence[InstanceEntry], *, may_have_twins: bool = True
+    ) -> None:
+        """Queue instances that have arrived, unless their patient is another one or unknown.
+
+        While the study `may_have_twins`, a partial name or a placeholder is not enough.
+        """
         if self._known_as is None:
             self._ready += entries
             return
@@ -206,7 +212,10 @@ class InstanceStream:
         with logged("patient_not_compared"):
             groups = await self._executor.read(self._executor.archive.group_by_patient, entries)
             for patient, group in groups:
-                if any(each.has_part(patient) for each in self._known_as):
+                if any(
+                    each.has_part(patient) and not (may_have_twins and each.is_vague_match(patient))
+                    for each in self._known_as
+                ):
                     passed.update(group)
                 else:
                     self.of_others |= {each.sop_uid: each for each in group}
@@ -223,8 +232,13 @@ class InstanceStream:
             parts = (await self._executor.read(archive.patients_by_origin, self.study.uid)).values()
             renamed = [each for one in known_as for part in parts for each in one.renamed_in(part)]
             self._known_as = *known_as, *renamed
-            omitted, self.of_others = [*self.of_others.values()], {}
-            await self._add_ready(omitted)
+            omitted = [*self.of_others.values()]
+            # After a failed fetch, the omitted instances may be in none of the parts.
+            groups = await self._executor.read(archive.group_by_patient, omitted)
+            patients = [*chain(*parts), *(patient for patient, _ in groups)]
+            has_twins = any(are_twins(*pair) for pair in combinations(patients, 2))
+            self.of_others = {}
+            await self._add_ready(omitted, may_have_twins=has_twins)
 
     @property
     def is_next_ready(self) -> bool:

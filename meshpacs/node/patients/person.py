@@ -26,6 +26,7 @@ from meshpacs.dataset.person_names import fold_name
 from meshpacs.node.patients.views import Relation, StudyPatient
 from meshpacs.query.matching import matches, universal
 from meshpacs.query.merge import Match
+from meshpacs.query.name_likeness import Likeness, likeness
 from meshpacs.query.order import ACCESSION
 from meshpacs.query.query import Query, Rules
 from meshpacs.query.same_person import Ids, Reason, are_twins, compare
@@ -33,6 +34,8 @@ from meshpacs.query.same_person import Ids, Reason, are_twins, compare
 BIRTH_DATE = tag_of("PatientBirthDate")
 
 PERSON_TAGS = frozenset({PATIENT_ID, ISSUER_OF_PATIENT_ID, PATIENT_NAME, BIRTH_DATE})
+
+_VAGUE = Likeness.ONE_MISSING, Likeness.PLACEHOLDER, Likeness.PARTIAL, Likeness.INCOMPARABLE
 
 Known = StudyPatient | PatientId
 """A patient as a link names them. A link of release 0.2.0 has only the Patient ID."""
@@ -177,6 +180,10 @@ class Person(Frozen):
             return reason.is_identified
         return reason.is_probable or reason.is_same_or(Reason.PLACEHOLDER, Reason.UNCONFIRMED)
 
+    def is_vague_match(self, record: Record) -> bool:
+        """Whether this person's name or the record's says too little to rule out a twin."""
+        return likeness(self.patient.patient_name, patient_in(record).patient_name) in _VAGUE
+
     def renamed_in(self, part: Sequence[Record]) -> list["Person"]:
         """This person's other names in one owner's part of their study.
 
@@ -189,6 +196,7 @@ class Person(Frozen):
             for record in part
             if patient_id_in(record).number == own.number
             and compare(own, patient_in(record), Ids.LINKED).is_probable
+            and not self.is_vague_match(record)
         ]
         if not certain:
             return []
@@ -197,7 +205,7 @@ class Person(Frozen):
         return [replace(self, study=Match(record | issuer, ())) for record in renamed]
 
     def may_be_renamed_in(self, match: Record) -> bool:
-        """Whether only `renamed_in` can decide about a series that a search has found.
+        """Whether a search's match in this person's study may show them under another name.
 
         Each owner adds its issuer to a match, so a common accession number outweighs two issuers.
         """

@@ -120,6 +120,36 @@ async def test_one_owners_twins_are_not_taken_for_a_renamed_patient(three):
     assert ({*result.instances}, {*result.failed}) == (images(1, 2, 3, 5), images(4))
 
 
+@pytest.mark.parametrize("vague_name", ["Muster", "Muster^Baby", "Unknown^Female"])
+async def test_a_name_that_fits_both_twins_joins_neither(three, vague_name):
+    await three.nord.stop()
+    for number, (node, name, accession) in enumerate(
+        [(three.west, vague_name, 1), (three.west, "Muster^Eva", 1), (three.sued, "Muster^Ida", 2)]
+    ):
+        patient = f"PatientName={name}", ANNA[1], f"AccessionNumber={accession}"
+        await receive(node, image("1.2.3", patient, "9", number))
+    for node, issuer in ((three.west, "WEST"), (three.sued, "SUED")):
+        end = (await retrieve(node, "9", issuer)).end
+        assert (end.comment, end.completed, end.failed) == (OF_OTHERS, 1, 2)
+
+
+async def test_a_study_that_two_holders_list_under_two_names_is_retrieved_by_its_uid(three):
+    await receive(three.west, ordered_image(ANNA, "W1", 2), ordered_image(ANA, "W1", 3))
+    await receive(three.sued, ordered_image(ANA, "W1", 4))
+    keys = [(PATIENT_ID, ("Muster-7",)), (STUDY_INSTANCE_UID, (STUDY,))]
+    async with connected(three.west.service) as requestor:
+        result = await get(requestor, keys, root=PATIENT_ROOT_GET)
+    assert (result.end.status, {*result.instances}) == (0, images(1, 2, 3, 4))
+
+
+async def test_a_separate_practices_ae_also_gets_the_other_owners_images(three):
+    await three.change(three.nord, browse=("West",))
+    await three.change(three.west, browse=())
+    await receive(three.nord, image(number=2))
+    result, arrived = await move_to_shared_ae(three.west, three.sued)
+    assert (result.end.status, len(arrived)) == (0, 2)
+
+
 async def test_a_rejected_match_is_not_taken_for_a_renamed_patient(three):
     await three.nord.stop()
     (study,) = (await search(three.west, ANNA[0])).matches
