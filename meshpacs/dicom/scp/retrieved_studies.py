@@ -258,7 +258,6 @@ async def limit_to_patient(
     """Check the series of an order to another member, and add their patient to it.
 
     That member lacks this clinic's decisions about patients, and before 0.6.0 it checks nothing.
-    A later release is left to decide whether the patient was renamed, as only the headers show it.
     While members are missing, only the series that were seen are ordered, and the second value is
     the Error Comment that says so.
 
@@ -277,18 +276,7 @@ async def limit_to_patient(
             raise RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, comment)
         found += answer.matches
         incomplete = incomplete_comment(answer.result.report) or incomplete
-    certain: list[Match] = []
-    delivery = association.node_service.delivery
-    for match in found:
-        person = patients[study_uid_of(match)]
-        if person.has_part(match.record):
-            has_own_id = patient_id_in(match.record).number == person.patient.number
-            if not (has_own_id and person.is_vague_match(match.record)):
-                certain.append(match)
-        elif not (person.may_be_renamed_in(match.record) and delivery.checks_patients(member)):
-            raise RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, OF_OTHERS)
-    if any(each.shares_patient_id for each in patients.values()):
-        raise RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, OF_OTHERS)
+    certain = _certain_series(association, member, found, patients)
     if incomplete:
         series = {stripped_text(each.record, SERIES_INSTANCE_UID) for each in found}
         order = replace(order, series=tuple(sorted(series)))
@@ -297,6 +285,37 @@ async def limit_to_patient(
     known = {e for e in known if not is_unidentified(e)} | {e.patient for e in patients.values()}
     names = {(each.number, each.patient_name, each.birth_date) for each in known}
     return replace(order, patients=tuple(sorted(names))), incomplete
+
+
+def _certain_series(
+    association: AcceptedAssociation,
+    member: NodeId,
+    found: Sequence[Match],
+    patients: Mapping[str, Person],
+) -> list[Match]:
+    """The found series whose names an order may list as the patient's.
+
+    Only the headers tell a twin from a renamed or newly identified patient. Such names are left
+    out, so that the delivering member decides about their instances.
+
+    Raises:
+        RetrievalFailed: a series may be somebody else's, and the member cannot decide that.
+    """
+    if any(each.shares_patient_id for each in patients.values()):
+        raise RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, OF_OTHERS)
+    certain: list[Match] = []
+    delivery = association.node_service.delivery
+    for match in found:
+        person, record = patients[study_uid_of(match)], match.record
+        if not person.has_part(record):
+            if person.may_be_renamed_in(record) and delivery.checks_patients(member):
+                continue
+            raise RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, OF_OTHERS)
+        has_own_id = patient_id_in(record).number == person.patient.number
+        if has_own_id and person.is_vague_match(record):
+            continue
+        certain.append(match)
+    return certain
 
 
 def _survivors(association: AcceptedAssociation, patient_id: str, issuer: str) -> list[PatientId]:

@@ -184,7 +184,7 @@ class SubOperations(Component):
                 except RetrievalFailed as failure:
                     self._failure = failure
                 nursery.cancel_scope.cancel()
-            if not self._operation.cancelled:  # or they remain, like all that were not tried
+            if not self._operation.cancelled:  # after a C-CANCEL they count as remaining
                 for entry in _entries_of(self._omitted()):
                     tally.fail(entry.sop_uid, OF_OTHERS)
             if self._failure is not None:
