@@ -11,7 +11,7 @@ import pytest
 from meshpacs.archive.archive import Archive
 from meshpacs.archive.contents import Contents
 from meshpacs.archive.deletion import remove_study
-from meshpacs.archive.files.blob_store import BlobStore
+from meshpacs.archive.files.blob_store import BlobName, BlobStore
 from meshpacs.archive.files.disk_space import DiskSpace
 from meshpacs.archive.index.database import IndexTransaction, NewManifest
 from meshpacs.archive.index.writer import StoreOutcome
@@ -225,3 +225,44 @@ def _denied(*_: object, **__: object) -> None:
 
 def _full(*_: object) -> None:
     raise DiskFull("The disk is full.")
+
+
+def lose(archive: Archive, study_uid: str) -> None:
+    (entry,) = archive.study_entries(study_uid)
+    contents = Contents(archive)
+    found = contents._get(entry.root, "")
+    archive._storage.blobs.path(BlobName(entry.root, entry.transfer_syntax, fetched=False)).unlink()
+    contents.remove_lost(found, "its file is missing")
+
+
+def traces_of_losses(archive: Archive) -> tuple[str, ...]:
+    return archive._storage.index.column(
+        "SELECT sop_uid FROM lost_arrivals UNION ALL SELECT study_uid FROM lost_studies"
+    )
+
+
+def test_a_replaced_image_leaves_no_name_after_its_study_is_removed(tmp_path: Path) -> None:
+    with Archive.open(tmp_path) as archive:
+        take(archive, instance("1.1", PatientName="Einzig^Erna"))
+        lose(archive, ONE)
+        assert traces_of_losses(archive) == ("1.1", ONE)
+        take(archive, instance("1.1", PatientName="Einzig^Erna"))
+        assert traces_of_losses(archive) == ()
+        remove(archive)
+    assert not any(b"Einzig" in each.read_bytes() for each in tmp_path.glob("index.sqlite*"))
+
+
+@pytest.mark.parametrize("lacking", ["lost_arrival_ended", "lost_study_ended"])
+def test_an_update_removes_only_the_rows_of_losses_that_have_ended(
+    tmp_path: Path, lacking: str
+) -> None:
+    with Archive.open(tmp_path) as archive:
+        archive._storage.index.execute(f"DROP TRIGGER {lacking}")  # as with release 0.6.0
+        take(archive, instance("1.1"))
+        take(archive, instance("2.1", StudyInstanceUID=TWO))
+        lose(archive, ONE)
+        lose(archive, TWO)
+        take(archive, instance("1.1"))
+        assert len(traces_of_losses(archive)) == 3
+    with Archive.open(tmp_path) as archive:
+        assert traces_of_losses(archive) == ("2.1", TWO)
