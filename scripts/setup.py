@@ -27,6 +27,8 @@ def main() -> int:
     wanted = [f"{PROJECT}[demo]", *TEST_TOOLS] if "--core" in sys.argv else [f"{PROJECT}[dev]"]
     install = ["-m", "pip", "install", "-q", "-c", str(constraints), "-e", *wanted]
     subprocess.run([str(python), *install], check=True)
+    sources = [str(PROJECT / each) for each in ("meshpacs", "sim")]
+    subprocess.run([str(python), "-m", "compileall", "-qq", *sources], check=False)
     print(f"ready: {programs / 'meshpacs'}")
     return 0
 
