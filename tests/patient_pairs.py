@@ -18,6 +18,13 @@ class Pair(NamedTuple):
     reason: str
     prior: str
 
+    @property
+    def are_strangers(self) -> bool:
+        """Whether a study with both patients is mixed."""
+        if self.one.number != self.other.number:
+            return self.reason != "only the ID or its issuer differs"
+        return self.verdict == "other" or self.reason == "another given name"
+
 
 def keywords(patient: Demographics) -> dict[str, str]:
     """A patient's attributes, without the issuer."""

@@ -29,7 +29,7 @@ from meshpacs.archive.index.database import (
     NewManifest,
     save_manifest,
 )
-from meshpacs.archive.index.instance_patients import group_by_patient, patients_by_origin
+from meshpacs.archive.index.instance_patients import group_by_patient, patients_in_study
 from meshpacs.archive.index.patient_studies import (
     PatientStudy,
     StudyPatients,
@@ -513,6 +513,7 @@ class Archive:
     indexed_patients = _on_index(reader_filter.indexed_patients)
     assumed_joint_studies = _on_index(study_values.assumed_joint_studies)
     group_by_patient = _on_index(group_by_patient)
+    patients_in_study = _on_index(patients_in_study)
     was_received_first = _on_index(was_received_first)
     listed_origins = _on_index(added_series.listed_origins)
     studies_added_by = _on_index(added_series.studies_added_by)
@@ -525,11 +526,6 @@ class Archive:
     def study_patients(self, study_uids: Iterable[str]) -> dict[str, StudyPatients]:
         with self._storage.index.reading() as con:
             return study_patients(con, study_uids, self._storage.node)
-
-    def patients_by_origin(self, study_uid: str) -> dict[NodeId, list[Record]]:
-        entries = self.study_entries(study_uid)
-        with self._storage.index.reading() as con:
-            return patients_by_origin(con, study_uid, entries, self._storage.node)
 
     def traces(self, study_uid: str, sop_uid: str) -> added_series.Traces:
         with self._storage.index.reader() as con:

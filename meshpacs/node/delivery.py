@@ -17,7 +17,7 @@ from meshpacs.common.errors import LocalFault, PeerFault, Unavailable, ungrouped
 from meshpacs.common.fetch_results import NoHolderFound
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.logger import log
-from meshpacs.common.members import Role, version_number
+from meshpacs.common.members import Role
 from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Frozen
 from meshpacs.mesh.fetching.selection import Selection
@@ -31,9 +31,6 @@ from meshpacs.node.outgoing.gate import Gate, OtherMember, recipient, retrieve_f
 from meshpacs.node.outgoing.retrievals import Retrievals
 from meshpacs.node.readers.access import ReadAccess
 from meshpacs.query.delivery import DeliveryOrder, DeliveryResult, SubOperationCounts, is_uid
-
-CHECKS_PATIENTS_SINCE = (0, 6)
-"""The first release that knows `DeliveryOrder.patients`."""
 
 HEARTBEAT_S = 2.0
 """Longest time between two progress messages."""
@@ -135,11 +132,6 @@ class DeliveryService:
         return tuple(sorted(shared, key=lambda view: (view.title, view.name)))
 
     # ------------------------------------------------------------ orders to other members
-
-    def checks_patients(self, node: NodeId) -> bool:
-        """Whether a member leaves out the instances that are not of an order's patient."""
-        member = self._context.roster.members().get(node)
-        return member is not None and version_number(member.version) >= CHECKS_PATIENTS_SINCE
 
     async def _refer(self, member: NodeId, order: DeliveryOrder) -> None:
         """Let a member that has not named the patient fetch the studies of an order from here."""

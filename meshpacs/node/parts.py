@@ -581,7 +581,8 @@ class NodeParts:
         health(*of_context(backup_age), kind=ProblemKind.BACKUP)
         health(*of_context(replaced_archive), kind=ProblemKind.RESTORE)
         health(*of_context(unsent_entries), kind=ProblemKind.SYSLOG, in_thread=True)
-        health(*of_context(databases_on_share, two_patients), in_thread=True)
+        mixed_studies = partial(two_patients, decisions=self.patients.decisions.decision)
+        health(*of_context(databases_on_share, mixed_studies), in_thread=True)
         # These take long in a large archive, and their alerts must not be left out.
         health(self.emergencies.problems, kind=ProblemKind.ACCESS, limit_s=inf)
         health(self.handovers.problems, kind=ProblemKind.HANDOVER, limit_s=inf)

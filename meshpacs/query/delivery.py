@@ -6,6 +6,7 @@ from typing import Self
 from meshpacs.common.addresses import is_ae_title
 from meshpacs.common.limits import MAX_DELIVERY_UIDS, MAX_UID_CHARACTERS
 from meshpacs.common.structs import Frozen, Mutable, OmittedIfNone, field
+from meshpacs.query.query import PatientValues
 
 SUCCESS = 0x0000
 CANNOT_PERFORM_SUB_OPERATIONS = 0xA702
@@ -39,7 +40,7 @@ class DeliveryOrder(Frozen):
     originator_id: int = 0
     """Message ID of that C-MOVE."""
     priority: int = 0
-    patients: OmittedIfNone[tuple[tuple[str, str, str], ...]] = None
+    patients: OmittedIfNone[tuple[PatientValues, ...]] = None
     """Patient ID, name and birth date under which the selected patient is known.
 
     Anybody else's instances fail. With None, instances are sent whoever their patient is.
@@ -86,6 +87,8 @@ class SubOperationCounts(Mutable):
     """Why the receiver may lack instances that `total` does not count, as an Error Comment."""
     incomplete: str = ""
     """The Error Comment that says how many members have answered, if some are missing."""
+    is_mixed: bool = False
+    """Whether a study that was requested without its patient has instances of two people."""
 
     @property
     def failures(self) -> int:

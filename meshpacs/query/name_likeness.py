@@ -8,13 +8,13 @@ from functools import lru_cache
 from itertools import product
 
 from meshpacs.dataset.person_names import TRANSLITERATED, are_same_name, fold_groups, wild_card
-from meshpacs.query.naming import DESCRIPTIONS, is_placeholder
+from meshpacs.query.naming import DESCRIPTIONS, is_abbreviated, is_placeholder
 
 MOST_CHARACTERS = 256
 """Only so much of a name is searched for spellings. A valid PN value has at most 194."""
 
-NEARLY = 0.8
-"""The share of letters that a mistyped word keeps: four of five, as in Meier and Meyer."""
+NEARLY = 0.75
+"""The share of letters that a mistyped word keeps: three of four, as in Mohammed and Muhammad."""
 
 _TITLES = frozenset({"dr", "prof", "med", "mr", "mrs", "herr", "frau"})
 
@@ -27,6 +27,8 @@ class Likeness(IntEnum):
     SPELLING = auto()
     """They differ in order, titles, punctuation, character set, or a further name."""
     OTHER_FAMILY_NAME = auto()
+    MISTYPED_GIVEN_NAME = auto()
+    """The family names are equal, and the given names nearly so."""
     OTHER_GIVEN_NAME = auto()
     PARTIAL = auto()
     """One is abbreviated or has lost letters, or its family name is mistyped."""
@@ -78,6 +80,12 @@ def likeness(one: str, other: str) -> Likeness:
     return min((_of_groups(*pair) for pair in comparable), default=Likeness.INCOMPARABLE)
 
 
+def is_full_name(name: str) -> bool:
+    """Whether a name is complete, and is neither a placeholder nor a newborn's."""
+    is_newborn = any(each.is_newborn for each in _groups(name))
+    return not (is_newborn or _names_nobody(name) or is_abbreviated(name))
+
+
 def _names_nobody(*names: str) -> bool:
     return all(is_placeholder(name) or not any(map(str.isalpha, name)) for name in names)
 
@@ -105,14 +113,24 @@ def _of_groups(one: _Group, other: _Group) -> Likeness:
         return Likeness.PARTIAL
     if one.given and other.given and _has_given_names(one, other):
         return Likeness.OTHER_FAMILY_NAME
+    if one.family == other.family and _are_near(one.given, other.given):
+        return Likeness.MISTYPED_GIVEN_NAME
     return Likeness.OTHER_GIVEN_NAME if common or is_mistyped else Likeness.UNRELATED
 
 
 def _is_mistyped(one: str, other: str) -> bool:
-    """Whether two single words are nearly equal. Not for given names: those of twins often are."""
+    """Whether two single words are nearly equal."""
     if not ((one + other).isascii() and one.isalpha() and other.isalpha()):
         return False
     return SequenceMatcher(a=min(one, other), b=max(one, other)).ratio() >= NEARLY
+
+
+def _are_near(one: list[str], other: list[str]) -> bool:
+    """Whether two names are equal or mistyped, word by word. One may have further words."""
+    pairs = [*zip(one, other, strict=False)]
+    return bool(pairs) and all(
+        ours == theirs or _is_mistyped(ours, theirs) for ours, theirs in pairs
+    )
 
 
 def _has_given_names(one: _Group, other: _Group) -> bool:

@@ -165,6 +165,10 @@ class Snippet(Frozen):
     after: str
 
 
+PatientValues = tuple[str, str, str]
+"""A Patient ID, a name and a birth date."""
+
+
 class Row(Frozen):
     """One match at one holder."""
 
@@ -180,7 +184,7 @@ class Row(Frozen):
     """Whether a final report covers the holder's images of the study.
 
     It is False, and not None, if an older release would take a program's result for that report.
-    This field and the following ones are set only in a sorted list.
+    This field and the next four are set only in a sorted list.
     """
     additions: OmittedIfNone[int] = None
     """The number of instances that are not images, such as reports."""
@@ -190,6 +194,8 @@ class Row(Frozen):
     """True if the holder owns the study."""
     needs_report: OmittedIfNone[bool] = None
     """From an owner: whether the study waits for a report, if its age and kind do not decide."""
+    patients: OmittedIfNone[tuple[PatientValues, ...]] = None
+    """The patients in the holder's instances of the study, if these differ (`mixed_studies.py`)."""
 
 
 class Status(StrEnum):

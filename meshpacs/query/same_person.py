@@ -17,7 +17,6 @@ from meshpacs.dataset.attributes import (
     STUDY_INSTANCE_UID,
     Record,
     stripped_text,
-    tag_of,
 )
 from meshpacs.query.name_likeness import Likeness, likeness
 from meshpacs.query.naming import BIRTH_DATE, birth_day
@@ -85,6 +84,7 @@ class Reason(Enum):
     FAMILY_NAME = Verdict.DOUBTFUL, "another family name"
     PARTIAL_NAME = Verdict.DOUBTFUL, "the names neither agree nor differ"
     BIRTH_DATE = Verdict.DOUBTFUL, "another birth date"
+    MISTYPED_GIVEN_NAME = Verdict.DOUBTFUL, "a mistyped given name"
     GIVEN_NAME = Verdict.DOUBTFUL, "another given name"
     PLACEHOLDER = Verdict.DOUBTFUL, "a placeholder"
     UNCONFIRMED = Verdict.DOUBTFUL, "only the ID can be compared"
@@ -127,6 +127,14 @@ class Reason(Enum):
     @property
     def is_probable(self) -> bool:
         """Consistent but for a marriage or a typing error. This is enough for priors."""
+        return self.is_probable_and_no_twin or self.is_same_or(Reason.MISTYPED_GIVEN_NAME)
+
+    @property
+    def is_probable_and_no_twin(self) -> bool:
+        """Probable without a mistyped given name, which may be a twin's.
+
+        Erasures and merges need this.
+        """
         return self.is_consistent or self.is_same_or(
             Reason.FAMILY_NAME, Reason.PARTIAL_NAME, Reason.BIRTH_DATE
         )
@@ -148,9 +156,17 @@ class _Births(Enum):
 _AGREEING = Likeness.EQUAL, Likeness.SPELLING
 _DIFFERING = (
     Likeness.OTHER_FAMILY_NAME,
+    Likeness.MISTYPED_GIVEN_NAME,
     Likeness.OTHER_GIVEN_NAME,
     Likeness.INCOMPARABLE,
     Likeness.UNRELATED,
+)
+_NAMELESS = (
+    Likeness.ONE_MISSING,
+    Likeness.BOTH_MISSING,
+    Likeness.PLACEHOLDER,
+    Likeness.SAME_PLACEHOLDER,
+    Likeness.TWO_PLACEHOLDERS,
 )
 
 _WITH_ONE_BIRTH_DATE = {
@@ -163,6 +179,7 @@ _WITH_ONE_BIRTH_DATE = {
     Likeness.INCOMPARABLE: Reason.PARTIAL_NAME,
     Likeness.PARTIAL: Reason.PARTIAL_NAME,
     Likeness.OTHER_FAMILY_NAME: Reason.FAMILY_NAME,
+    Likeness.MISTYPED_GIVEN_NAME: Reason.MISTYPED_GIVEN_NAME,
     Likeness.OTHER_GIVEN_NAME: Reason.GIVEN_NAME,
     Likeness.TWO_PLACEHOLDERS: Reason.GIVEN_NAME,
     Likeness.UNRELATED: Reason.GIVEN_NAME,
@@ -196,15 +213,18 @@ def compare_records(one: Record, other: Record, ids: Ids = Ids.AS_WRITTEN) -> Re
     return compare(_demographics(one), _demographics(other), ids)
 
 
-def are_twins(one: Record, other: Record) -> bool:
-    """Whether two parts of a study have two given names that a typing error does not explain.
+def contradicts(one: Patient, other: Patient) -> bool:
+    """Whether two patients with one ID are not probably one person.
 
-    That is so if they also have two accession numbers, or two issuers.
+    Placeholders and missing values contradict nothing.
     """
-    return compare_records(one, other, Ids.LINKED) is Reason.GIVEN_NAME and any(
-        len({stripped_text(one, tag), stripped_text(other, tag)} - {""}) > 1
-        for tag in (tag_of("AccessionNumber"), ISSUER_OF_PATIENT_ID)
-    )
+    names = likeness(one.patient_name, other.patient_name)
+    if names in _NAMELESS:
+        return False
+    has_two_dates = _births(one.birth_date, other.birth_date) is _Births.DIFFERENT
+    return not _under_one_id(
+        names, _Births.DIFFERENT if has_two_dates else _Births.EQUAL
+    ).is_probable
 
 
 def _demographics(record: Record) -> Demographics:

@@ -212,7 +212,10 @@ class FakeRetrieving:
             raise self._mesh.late_fault
         return tuple(self._mesh.held)
 
-    def keep_to_patient(self, known_as) -> None:
+    async def patients(self):
+        return set()
+
+    def keep_to_patient(self, patient) -> None:
         """Its instances have no headers; `test_joint_retrievals.py` has real ones."""
 
     def leave_out(self, entries) -> None:

@@ -85,10 +85,11 @@ def test_rows_of_a_single_holder_are_unchanged() -> None:
 def test_a_patient_id_never_gets_the_issuer_of_another_number() -> None:
     here = study(*CT, *SR, PatientID="4711", IssuerOfPatientID="")
     there = study(*CT, PatientID="K-8", IssuerOfPatientID="SOUTH")
-    (match,) = merge(Level.STUDY, {ANNA: (here,), BERT: (there,)}, {})
+    holdings = {(ANNA, "1.2"): (*CT, *SR), (BERT, "1.2"): CT}
+    (match,) = merge(Level.STUDY, {ANNA: (here,), BERT: (there,)}, holdings)
     assert values(match, "PatientID", "IssuerOfPatientID") == [("4711",), ()]
     copy = study(*CT, PatientID="4711", IssuerOfPatientID="NORTH")
-    (match,) = merge(Level.STUDY, {ANNA: (here,), BERT: (there,), CARL: (copy,)}, {})
+    (match,) = merge(Level.STUDY, {ANNA: (here,), BERT: (there,), CARL: (copy,)}, holdings)
     assert values(match, "PatientID", "IssuerOfPatientID") == [("4711",), ("NORTH",)]
 
 
@@ -232,7 +233,8 @@ def test_two_patients_in_one_study_stay_apart_in_whatever_order_holders_send_the
     [
         ({"PatientName": "Brandt^Bea", "PatientID": "2"}, SR, True),
         ({"PatientName": "Brandt^Bea", "PatientBirthDate": "19770707"}, SR, True),
-        pytest.param({"PatientName": "Brandt^Bea"}, SR, False, id="a new name"),
+        pytest.param({"PatientName": "Brandt^Ann"}, SR, False, id="a married name"),
+        pytest.param({"PatientName": "Adler^Bea"}, SR, True, id="a twin"),
         pytest.param({"PatientID": "2"}, SR, False, id="a clinic's own Patient ID"),
         pytest.param({"PatientName": "Brandt^Bea", "PatientID": "2"}, CT[:1], False, id="outdated"),
     ],
@@ -517,8 +519,7 @@ def test_holders_without_a_common_instance_show_two_people_apart(pair):
     for node, patient, image in ((ANNA, pair.one, entry("1")), (BERT, pair.other, entry("2"))):
         rows[node] = (Row(record(StudyInstanceUID="1", **keywords(patient)), (state("1", image),)),)
         holdings[node, "1"] = (image,)
-    are_apart = pair.verdict == "other" or pair.reason == "another ID, and a placeholder"
-    assert len(merge(Level.STUDY, rows, holdings)) == (2 if are_apart else 1)
+    assert len(merge(Level.STUDY, rows, holdings)) == (2 if pair.are_strangers else 1)
 
 
 @pytest.mark.parametrize(("one", "other"), [(ANNA, BERT), (BERT, ANNA)])

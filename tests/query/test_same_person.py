@@ -82,7 +82,9 @@ def test_a_spelling_never_makes_two_people(name):
         ("Roth^Baby Boy", "Roth^Baby Girl"),
         ("Roth^Zwilling 1", "Roth^Zwilling 2"),
         ("Roth^Anna Maria", "Roth^Anna Lena"),
-        ("Roth^Daniel", "Roth^Daniela"),
+        ("Roth^Baby A", "Roth^Baby B"),
+        ("Roth^Baby Anna", "Roth^Baby Hanna"),
+        ("Roth^Tim", "Roth^Tom"),
         ("Schneider Eva", "Schneider Ida"),
         ("Roth^R", "Roth^Ida"),
         ("王^小", "王^小明"),
@@ -93,3 +95,20 @@ def test_a_spelling_never_makes_two_people(name):
 def test_twins_are_doubtful(one, other):
     twins = (EVA._replace(patient_name=name) for name in (one, other))
     assert compare(*twins) is Reason.GIVEN_NAME
+
+
+@pytest.mark.parametrize(
+    "names", ["Katrin Kathrin", "Stefan Stephan", "Mohammed Muhammad", "Michael Micheal"]
+)
+def test_a_near_given_name_is_a_typing_error_only_if_all_else_agrees(names):
+    one, other = (EVA._replace(patient_name=f"Vogt^{name}") for name in names.split())
+    assert compare(one, other).is_probable
+    assert not compare(one, other).is_probable_and_no_twin
+    married = other.patient_name.replace("Vogt", "Klee")
+    for change in (
+        {"birth_date": ""},
+        {"birth_date": "19710214"},
+        {"issuer": "SOUTH"},
+        {"patient_name": married},
+    ):
+        assert not compare(one, other._replace(**change)).is_probable

@@ -5,28 +5,26 @@ The row of a study has one patient, although its instances may disagree.
 
 import json
 import sqlite3
-from collections.abc import Sequence
-from functools import cache
+from collections.abc import Iterable, Sequence
 
-from meshpacs.archive.index.added_series import (
-    INSTANCES,
-    IS_OWNED,
-    listed_origins,
-    origins_of_instances,
-)
 from meshpacs.archive.index.instance_header import header_of, pack, unpack
 from meshpacs.archive.index.stored_corrections import corrected_header
 from meshpacs.archive.index.study_values import OF_INSTANCE, patient_attributes
-from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.dataset.attributes import Record
-from meshpacs.query.order import ACCESSION
+from meshpacs.query.mixed_studies import MOST_PATIENTS, patient_of
+from meshpacs.query.same_person import Demographics
 
 _VISIBLE = (
-    "SELECT i.sop_uid, root, coalesce(v.patient, t.record), coalesce(v.record, t.record)"  # noqa: S608
+    "SELECT i.sop_uid, root, coalesce(v.patient, t.record)"  # noqa: S608
     " FROM instances i CROSS JOIN contents USING (content) CROSS JOIN series s USING (series)"
     f" CROSS JOIN studies t USING (study) {OF_INSTANCE}"
     " WHERE i.sop_uid IN (SELECT value FROM json_each(?))"
+)
+
+_PATIENTS = (
+    "SELECT DISTINCT coalesce(v.patient, t.record) FROM studies t CROSS JOIN series USING (study)"
+    " LEFT JOIN study_values v USING (series)"
 )
 
 _STAGED_OR_INACTIVE = (
@@ -39,45 +37,28 @@ _STAGED_OR_INACTIVE = (
 def group_by_patient(
     con: sqlite3.Connection, entries: Sequence[InstanceEntry]
 ) -> list[tuple[Record, list[InstanceEntry]]]:
-    """Group instances by their corrected patient attributes and their accession number.
-
-    That number tells twins from a renamed patient. Absent instances are left out.
-    """
+    """Group instances by their corrected patient attributes. Absent instances are left out."""
     rows = con.execute(_VISIBLE, (json.dumps([each.sop_uid for each in entries]),))
-
-    @cache  # most instances have the same values
-    def key_of(patient: bytes, study: bytes) -> bytes:
-        return _group_key(unpack(study) | unpack(patient))
-
-    visible = {(uid, root): key_of(patient, study) for uid, root, patient, study in rows}
+    visible = {(uid, root): patient for uid, root, patient in rows}
     groups: dict[bytes, list[InstanceEntry]] = {}
     for entry in entries:
         if packed := visible.get((entry.sop_uid, entry.root)):
             groups.setdefault(packed, []).append(entry)
         elif row := con.execute(_STAGED_OR_INACTIVE, (entry.root,)).fetchone():
             header = corrected_header(con, header_of(unpack(row[0])))
-            groups.setdefault(_group_key(header.record), []).append(entry)
-    return [(unpack(packed), group) for packed, group in groups.items()]
+            groups.setdefault(pack(patient_attributes(header.record)), []).append(entry)
+    return [(patient_attributes(unpack(packed)), group) for packed, group in groups.items()]
 
 
-def _group_key(record: Record) -> bytes:
-    """The packed accession number and patient attributes of a record."""
-    return pack({ACCESSION: record.get(ACCESSION, ()), **patient_attributes(record)})
+def patients_in_study(con: sqlite3.Connection, study_uid: str) -> set[Demographics]:
+    """The corrected patients in the visible instances of a study."""
+    return _patients(con.execute(f"{_PATIENTS} WHERE study_uid = ?", (study_uid,)))
 
 
-def patients_by_origin(
-    con: sqlite3.Connection, study_uid: str, entries: Sequence[InstanceEntry], node: NodeId
-) -> dict[NodeId, list[Record]]:
-    """The patients in each origin's instances of a study. Additions count for all its origins.
+def patients_in_row(con: sqlite3.Connection, study: int) -> set[Demographics]:
+    """The corrected patients in the instances of one row of the table of studies."""
+    return _patients(con.execute(f"{_PATIENTS} WHERE study = ?", (study,)))
 
-    `node` is this node, whose manifest may not be signed yet.
-    """
-    select = f"SELECT sop_uid FROM {INSTANCES} WHERE study_uid = ?1 AND {IS_OWNED}"  # noqa: S608
-    own = {uid for (uid,) in con.execute(select, (study_uid, node))}
-    found: dict[NodeId, list[Record]] = {}
-    for patient, group in group_by_patient(con, entries):
-        uids = {each.sop_uid for each in group}
-        origins = origins_of_instances(con, study_uid, uids) | ({node} if uids & own else set())
-        for origin in origins or listed_origins(con, study_uid):
-            found.setdefault(origin, []).append(patient)
-    return found
+
+def _patients(rows: Iterable[tuple[bytes]]) -> set[Demographics]:
+    return set(sorted({patient_of(unpack(packed)) for (packed,) in rows})[:MOST_PATIENTS])

@@ -14,12 +14,15 @@ from typing import NamedTuple
 
 from meshpacs.archive.files.blob_store import BlobName
 from meshpacs.archive.index.instance_header import header_of, unpack
+from meshpacs.archive.index.instance_patients import patients_in_study
 from meshpacs.common.ids import Digest, Micros
 from meshpacs.common.instances import Content, InstanceEntry, StudyState, study_root
 from meshpacs.common.structs import Frozen
 from meshpacs.common.tally import NotDone
 from meshpacs.dataset.attributes import Record
 from meshpacs.dataset.dates import DAY_US
+from meshpacs.query.mixed_studies import to_values
+from meshpacs.query.query import PatientValues
 
 STATES_KEPT = 65_536
 """Study states in the cache; one takes about 300 bytes."""
@@ -428,14 +431,22 @@ def _arrived_us(con: sqlite3.Connection, row: int) -> Micros:
     return Micros(arrived_us)
 
 
+class HeldStudy(Frozen):
+    """What each row of an answer says about its whole study."""
+
+    state: StudyState
+    patients: tuple[PatientValues, ...] | None
+    """`Row.patients`."""
+
+
 class StudyStateCache:
     """A least-recently-used cache of study states (protocol 5.6)."""
 
     def __init__(self) -> None:
-        self._states: OrderedDict[str, tuple[int, StudyState]] = OrderedDict()
+        self._states: OrderedDict[str, tuple[int, HeldStudy]] = OrderedDict()
         self._lock = threading.Lock()
 
-    def get(self, con: sqlite3.Connection, study_uid: str, changed: int) -> StudyState:
+    def get(self, con: sqlite3.Connection, study_uid: str, changed: int) -> HeldStudy:
         """A study's state, computed if the study has changed since; `changed` is its column."""
         with self._lock:
             cached = self._states.get(study_uid)
@@ -444,11 +455,13 @@ class StudyStateCache:
                 return cached[1]
         instances = entries(con, study_uid)
         state = StudyState(study_uid, study_root(instances), len(instances))
+        patients = patients_in_study(con, study_uid) if len(instances) > 1 else set()
+        held = HeldStudy(state, to_values(patients) if len(patients) > 1 else None)
         with self._lock:
-            self._states[study_uid] = (changed, state)
+            self._states[study_uid] = (changed, held)
             while len(self._states) > STATES_KEPT:
                 self._states.popitem(last=False)
-        return state
+        return held
 
 
 def studies_from(con: sqlite3.Connection, origin: bytes) -> tuple[str, ...]:

@@ -55,6 +55,7 @@ from meshpacs.dataset import attributes
 from meshpacs.dataset.attributes import Level, Record, Value, attributes_to, levels_to, tag_of
 from meshpacs.dataset.dates import DAY_US, parse_da
 from meshpacs.query.matching import Matcher, Predicate, search_level, universal
+from meshpacs.query.mixed_studies import COMPARED_TAGS
 from meshpacs.query.naming import is_for_upkeep
 from meshpacs.query.order import (
     AGE,
@@ -284,6 +285,8 @@ class Search:
         self._reader = withheld if isinstance(withheld, ReaderFilter) else None
         if self._reader is not None and is_for_upkeep(query):
             self._reader, self._tags = None, {attributes.STUDY_INSTANCE_UID}
+        self._names_patients = query.level is not Level.IMAGE and self._tags >= COMPARED_TAGS
+        """Whether rows get `Row.patients`."""
         self._parts = (
             None if self._reader is None else ReadableParts(con, self._reader, read_header)
         )
@@ -584,7 +587,13 @@ class Search:
         record = self._patient(number) if other else candidate
         kept = {tag: value for tag, value in record.items() if tag in self._tags}
         snippet = None if self._text is None else self._text.snippet(number, source.study_uid)
-        return Row(kept, self._study_states(source), self._origin, snippet)
+        if self._query.level is Level.PATIENT:
+            return Row(kept, self._patient_states(source), self._origin, snippet)
+        if part := self._part(source.study, source.study_uid):
+            return Row(kept, (part.state,), self._origin, snippet)
+        held = self._states.get(self._con, source.study_uid, source.changed)
+        patients = held.patients if self._names_patients else None
+        return Row(kept, (held.state,), self._origin, snippet, patients=patients)
 
     def _candidates(
         self,
@@ -775,16 +784,14 @@ class Search:
         )
         return {tag: (str(n),) for tag, n in zip(PATIENT_COUNTS, row, strict=True)}
 
-    def _study_states(self, source: _Source) -> tuple[StudyState, ...]:
-        if self._query.level is not Level.PATIENT:
-            if part := self._part(source.study, source.study_uid):
-                return (part.state,)
-            return (self._states.get(self._con, source.study_uid, source.changed),)
+    def _patient_states(self, source: _Source) -> tuple[StudyState, ...]:
         rows = self._con.execute(
             "SELECT study_uid, changed FROM studies WHERE patient = ? ORDER BY study LIMIT ?",
             (source.patient, MAX_VALUES_PER_KEY),
         ).fetchall()
-        return tuple(self._states.get(self._con, *r) for r in rows if not self._is_left_out(r[0]))
+        return tuple(
+            self._states.get(self._con, *r).state for r in rows if not self._is_left_out(r[0])
+        )
 
 
 def was_received_first(con: sqlite3.Connection, study_uid: str, node: NodeId) -> bool:

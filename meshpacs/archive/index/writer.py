@@ -8,7 +8,7 @@ Patients are told apart by PatientID, its issuer and the name. Two names with on
 patients, because wrongly merged patients hide one of them and wrongly split ones do not. Instances
 of one study with the same PatientID and issuer are one study, even if the name is spelled in two
 ways or one of them lacks PatientID or issuer. A study whose instances have two PatientIDs, or are
-of two people (`same_person.py`), is two rows. Without a PatientID every study has its own patient.
+of two people (`mixed_studies.py`), is two rows. Without a PatientID each study has its own patient.
 
 Each patient attribute comes from the first instance that has it, the series attributes from the
 series' first instance. The study attributes come from its images (`query/study_attributes.py`).
@@ -26,6 +26,7 @@ from meshpacs.archive.index import study_values
 from meshpacs.archive.index.added_series import is_added
 from meshpacs.archive.index.database import IndexTransaction
 from meshpacs.archive.index.instance_header import TAGS, Header, pack, unpack
+from meshpacs.archive.index.instance_patients import patients_in_row
 from meshpacs.archive.index.program_results import mark_received
 from meshpacs.archive.index.report_needs import need_after_import, save_need
 from meshpacs.archive.index.returned_instances import HAS_RETURNED, note_returned
@@ -41,7 +42,8 @@ from meshpacs.dataset.attributes import Level, Record, first_text
 from meshpacs.dataset.dates import DAY_US, parse_da
 from meshpacs.dataset.person_names import fold_name
 from meshpacs.dataset.uids import KEY_OBJECT_SELECTION
-from meshpacs.query.same_person import Ids, are_twins, compare_records
+from meshpacs.query.mixed_studies import find_strangers, patient_of
+from meshpacs.query.same_person import Ids, compare_records
 from meshpacs.query.study_attributes import study_attributes
 
 STUDY_DATE = 0x0008_0020
@@ -368,10 +370,10 @@ def _find_study(tx: IndexTransaction, header: Header) -> _StudyRow | None:
         header.series_uid, header.study_uid, _joined(header.record, attributes.PATIENT_ID),
         _joined(header.record, attributes.ISSUER_OF_PATIENT_ID),
     )  # fmt: skip
-    found = _row_of_person(tx.con.execute(_SAME_STUDY, key).fetchall(), header.record)
+    found = _row_of_person(tx.con, _SAME_STUDY, key, header.record)
     if found is None and (bare := _without_added_issuer(tx.con, header)) is not header:
         return _find_study(tx, bare)
-    found = found or _row_of_person(tx.con.execute(_SIMILAR_STUDY, key).fetchall(), header.record)
+    found = found or _row_of_person(tx.con, _SIMILAR_STUDY, key, header.record)
     if found is None:
         return None
     lacking = (header.record.keys() & PATIENT_TAGS) - _present(found.record)
@@ -413,10 +415,12 @@ def _present(packed: bytes) -> frozenset[int]:
     return frozenset(tag for tag, value in unpack(packed).items() if value)
 
 
-def _row_of_person(found: list[tuple[object, ...]], instance: Record) -> _StudyRow | None:
+def _row_of_person(
+    con: sqlite3.Connection, select: str, key: tuple[str, ...], instance: Record
+) -> _StudyRow | None:
     """The row that an instance joins. That of the same person comes before a doubtful one."""
-    studies = (_StudyRow._make((*each[:6], each[6:])) for each in found)
-    rows = [e for e in studies if not is_another_persons(e.record, instance)]
+    studies = [_StudyRow._make((*each[:6], each[6:])) for each in con.execute(select, key)]
+    rows = [e for e in studies if not is_another_persons(con, e.study, e.record, instance)]
     if len(rows) > 1:
         rows.sort(
             key=lambda row: not compare_records(unpack(row.record), instance, Ids.LINKED).is_same
@@ -424,17 +428,24 @@ def _row_of_person(found: list[tuple[object, ...]], instance: Record) -> _StudyR
     return rows[0] if rows else None
 
 
-def is_another_persons(study: bytes, instance: Record) -> bool:
-    """Whether a study's packed record is of another person than an instance with its Patient ID.
+def is_another_persons(
+    con: sqlite3.Connection, study: int, packed: bytes, instance: Record
+) -> bool:
+    """Whether a study's row, with this packed record, has a stranger to an instance's patient.
 
-    Except for twins, doubt does not split a study: a patient may be identified or renamed during
-    the examination.
+    An instance with the row's own name always joins it, because that name is part of the row's key.
     """
     name = instance.get(attributes.PATIENT_NAME)
-    if not name or pack({attributes.PATIENT_NAME: name})[1:] in study:  # nearly always
+    if not name or pack({attributes.PATIENT_NAME: name})[1:] in packed:  # nearly always
         return False
-    record = unpack(study)
-    return compare_records(record, instance, Ids.LINKED).is_other or are_twins(record, instance)
+    if _key_name(instance) == _key_name(unpack(packed)):
+        return False
+    patient = patient_of(instance)
+    return bool(find_strangers({patient, *patients_in_row(con, study)})[patient])
+
+
+def _key_name(record: Record) -> str:
+    return fold_name(first_text(record, attributes.PATIENT_NAME))
 
 
 def _completed(packed: bytes, found: Record) -> Record:
@@ -504,11 +515,8 @@ def _find_patient(tx: IndexTransaction, study: Record, study_uid: str) -> int:
     """The row of a study's patient, who is added or completed if necessary."""
     con, patient_id = tx.con, _joined(study, attributes.PATIENT_ID)
     record = {tag: value for tag, value in study.items() if tag in TAGS[Level.PATIENT]}
-    issuer, name = (
-        _joined(study, attributes.ISSUER_OF_PATIENT_ID),
-        first_text(study, attributes.PATIENT_NAME),
-    )
-    key = (patient_id, issuer, fold_name(name), "" if patient_id else study_uid)
+    issuer = _joined(study, attributes.ISSUER_OF_PATIENT_ID)
+    key = (patient_id, issuer, _key_name(study), "" if patient_id else study_uid)
     found = con.execute(
         "SELECT patient, record FROM patients"
         " WHERE key_id = ? AND key_issuer = ? AND key_name = ? AND key_study = ?",

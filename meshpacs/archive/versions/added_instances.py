@@ -14,13 +14,13 @@ from meshpacs.archive.index.instance_header import Header
 from meshpacs.archive.index.stored_corrections import MANUFACTURER, Correction
 from meshpacs.common.ids import SECOND, Digest, Micros
 from meshpacs.dataset.attributes import PATIENT_ID, Record, stripped_text
-from meshpacs.query.same_person import Ids, compare_records
+from meshpacs.query.mixed_studies import is_mixed, patient_of
 
 
 def are_listed_together(one: Record, other: Record) -> bool:
     """Whether the index lists two instances of a study under one patient."""
     has_same_id = stripped_text(one, PATIENT_ID) == stripped_text(other, PATIENT_ID)
-    return has_same_id and not compare_records(one, other, Ids.LINKED).is_other
+    return has_same_id and not is_mixed(map(patient_of, (one, other)))
 
 
 def added_instances(

@@ -10,7 +10,6 @@ import sqlite3
 import threading
 from collections.abc import Collection
 from functools import partial
-from itertools import combinations
 from typing import Any
 
 from meshpacs.archive.context import Storage
@@ -19,17 +18,17 @@ from meshpacs.archive.files.blob_store import BlobName
 from meshpacs.archive.index import study_values
 from meshpacs.archive.index.database import IndexTransaction
 from meshpacs.archive.index.instance_header import Header, unpack
+from meshpacs.archive.index.instance_patients import patients_in_row, patients_in_study
 from meshpacs.archive.index.stored_corrections import corrected_header
 from meshpacs.archive.index.writer import (
     choose_study_attributes,
     complete_study,
-    is_another_persons,
 )
 from meshpacs.archive.versions.reindexing import read_header, reindex_study
 from meshpacs.common.disk import ObjectInColdStorage, ObjectUnavailable
 from meshpacs.common.ids import Digest
 from meshpacs.common.logger import log
-from meshpacs.query.same_person import Ids, compare_records
+from meshpacs.query.mixed_studies import Decisions, is_mixed, no_decisions, patient_of
 
 ROWS_AT_ONCE, FILES_AT_ONCE = 5_000, 100
 """The most instances that one step considers, and the most files that it reads."""
@@ -152,10 +151,10 @@ class SplitStudies:
 
     def _is_stranger(self, header: Header, study: bytes) -> bool:
         with self._index.reader() as con:
-            return is_another_persons(study, corrected_header(con, header).record)
+            return is_mixed(map(patient_of, (unpack(study), corrected_header(con, header).record)))
 
-    def with_two_patients(self) -> list[str]:
-        """The studies that were received here and may be of two people.
+    def with_two_patients(self, decisions: Decisions = no_decisions) -> list[str]:
+        """The mixed studies that were received here, and that have several rows.
 
         It reads only the studies that have changed. `join` finds those from before the start.
         """
@@ -167,8 +166,10 @@ class SplitStudies:
             )
             self._split.update(uid for (uid,) in changed)
             (self._seen,) = con.execute("SELECT coalesce(max(changed), 0) FROM studies").fetchone()
-            self._split = {uid for uid in self._split if _has_two_patients(con, uid)}
-            return sorted(self._split)
+            self._split = {uid for uid in self._split if _is_received_and_split(con, uid)}
+            return sorted(
+                uid for uid in self._split if is_mixed(patients_in_study(con, uid), decisions)
+            )
 
 
 def _record_study_values(tx: IndexTransaction, headers: dict[Digest, Header]) -> None:
@@ -200,14 +201,10 @@ def _record_study_values(tx: IndexTransaction, headers: dict[Digest, Header]) ->
         choose_study_attributes(tx, study_uid)
 
 
-def _has_two_patients(con: sqlite3.Connection, study_uid: str) -> bool:
-    rows = con.execute(
-        "SELECT record, study IN received_studies FROM studies WHERE study_uid = ?", (study_uid,)
-    ).fetchall()
-    pairs = combinations((unpack(record) for record, _ in rows), 2)
-    return any(is_received for _, is_received in rows) and not all(
-        compare_records(*pair, Ids.ONE_ISSUER).is_consistent for pair in pairs
-    )
+def _is_received_and_split(con: sqlite3.Connection, study_uid: str) -> bool:
+    select = "SELECT study IN received_studies FROM studies WHERE study_uid = ?"
+    rows = con.execute(select, (study_uid,)).fetchall()
+    return len(rows) > 1 and any(is_received for (is_received,) in rows)
 
 
 _MAY_BE_SAME = (
@@ -241,7 +238,10 @@ def _next_pair(con: sqlite3.Connection, study_uid: str) -> tuple[int, bytes, int
         " ORDER BY (p.key_id > '') + (p.key_issuer > '') DESC, a.study",
         (study_uid,),
     ).fetchall()
-    return next((e for e in rows if not is_another_persons(e[1], unpack(e[3]))), None)
+    for study, packed, other, record in rows:
+        if not is_mixed(patients_in_row(con, study) | patients_in_row(con, other)):
+            return study, packed, other, record
+    return None
 
 
 def _move_series(tx: IndexTransaction, source: int, target: int) -> None:

@@ -8,6 +8,7 @@ clinic or manufacturer, so it never names files, addresses or data of this node;
 does.
 """
 
+import unicodedata
 from collections import Counter
 from collections.abc import Callable
 
@@ -294,3 +295,12 @@ def refusal_comment(fault: InstanceNotStored) -> str:
             return NOT_STORED
         case _:
             return fault.what
+
+
+def ascii_name(name: str) -> str:
+    """A name in ASCII, for an Error Comment, which has no character set.
+
+    Accents are removed; if that is not enough, the result is empty.
+    """
+    plain = "".join(c for c in unicodedata.normalize("NFKD", name) if not unicodedata.combining(c))
+    return plain if plain.isascii() else ""

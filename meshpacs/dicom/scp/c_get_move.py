@@ -9,7 +9,6 @@ Responses have the Number of Remaining Sub-operations only while pending and aft
 9.1.3, 9.1.4).
 """
 
-import unicodedata
 from contextlib import nullcontext
 from functools import partial
 from typing import Generic, TypeVar
@@ -37,6 +36,7 @@ from meshpacs.dicom.protocol.statuses import IdentifierMismatch
 from meshpacs.dicom.scp.accepted_association import (
     AcceptedAssociation,
     ReceivedQuery,
+    ascii_name,
     destination_comment,
 )
 from meshpacs.dicom.scp.retrieved_studies import (
@@ -44,10 +44,12 @@ from meshpacs.dicom.scp.retrieved_studies import (
     confirm_studies,
     find_local_studies,
     find_studies,
+    has_mixed_study,
     limit_to_patient,
 )
 from meshpacs.dicom.scp.sub_operations import (
     CORRECTED,
+    MIXED,
     OF_OTHERS,
     OpenDestination,
     RetrievalFailed,
@@ -187,6 +189,8 @@ class _Retrieval(Generic[R]):
         tally = self._tally
         if self._operation.cancelled and not tally.is_done:
             return statuses.CANCELLED, ""
+        if tally.is_mixed and (tally.completed or tally.warning):
+            return statuses.SUB_OPERATIONS_WARNING, MIXED
         if tally.doubt and not tally.failures:
             return statuses.SUB_OPERATIONS_WARNING, tally.doubt
         if not tally.failures:
@@ -227,7 +231,7 @@ class _Retrieval(Generic[R]):
             open_destination,
         )
         series, instances = _series_and_instances(selected)
-        await sub_operations.run(found.uids, series, instances, confirm, found.known_as)
+        await sub_operations.run(found.uids, series, instances, confirm, found.patients)
 
 
 def _series_and_instances(selected: RetrieveIdentifier) -> tuple[tuple[str, ...], tuple[str, ...]]:
@@ -356,9 +360,7 @@ class _Move(_Retrieval[messages.MoveRequest]):
         )
         if found.patients:
             with self._operation.cancellable():
-                order, incomplete = await limit_to_patient(
-                    self._association, member, order, found.patients
-                )
+                order, incomplete = await limit_to_patient(self._association, order, found.patients)
                 self._tally.incomplete = incomplete or found.incomplete
         if self._operation.cancelled or not found.uids:
             return
@@ -373,7 +375,7 @@ class _Move(_Retrieval[messages.MoveRequest]):
             self._operation,
             self._tally,
         )
-        name = _ascii(node_service.names().get(member, "")) or member.hex()[:8]
+        name = ascii_name(node_service.names().get(member, "")) or member.hex()[:8]
         try:
             result = await node_service.delivery.deliver(
                 member, order, tally, operation.cancel_requested
@@ -401,7 +403,10 @@ class _Move(_Retrieval[messages.MoveRequest]):
             return
         comment = result.comment if result.comment.isprintable() else ""
         if result.status == statuses.SUCCESS and not tally.remaining:
-            tally.incomplete = comment or tally.incomplete
+            if comment == MIXED:  # that member lacks this clinic's links
+                tally.is_mixed = await has_mixed_study(self._association, order.studies)
+            else:
+                tally.incomplete = comment or tally.incomplete
             return
         tally.fail_remaining("The sending member has stopped.")
         if comment in (OF_OTHERS, CORRECTED) and (tally.completed or tally.warning):
@@ -409,12 +414,3 @@ class _Move(_Retrieval[messages.MoveRequest]):
         failed = result.status in DELIVERY_FAILURES
         status = result.status if failed else statuses.CANNOT_PERFORM_SUB_OPERATIONS
         raise RetrievalFailed(status, f"{name[:20]}: {comment or 'STOPPED MIDWAY'}")
-
-
-def _ascii(name: str) -> str:
-    """A name in ASCII, for an Error Comment, which has no character set.
-
-    Accents are removed; if that is not enough, the result is empty.
-    """
-    plain = "".join(c for c in unicodedata.normalize("NFKD", name) if not unicodedata.combining(c))
-    return plain if plain.isascii() else ""

@@ -3,7 +3,6 @@
 from collections.abc import Mapping, Sequence
 from itertools import combinations
 
-from meshpacs.common.ids import NodeId
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.attributes import (
@@ -18,7 +17,7 @@ from meshpacs.dataset.attributes import (
 )
 from meshpacs.dicom.protocol import statuses
 from meshpacs.dicom.protocol.identifiers import RetrieveIdentifier
-from meshpacs.dicom.scp.accepted_association import AcceptedAssociation
+from meshpacs.dicom.scp.accepted_association import AcceptedAssociation, ascii_name
 from meshpacs.dicom.scp.c_find import (
     has_default_issuer,
     has_outside_issuer,
@@ -28,7 +27,6 @@ from meshpacs.dicom.scp.c_find import (
 )
 from meshpacs.dicom.scp.sub_operations import (
     OF_OTHERS,
-    KnownAs,
     RetrievalFailed,
     as_status,
     incomplete_comment,
@@ -46,9 +44,9 @@ from meshpacs.node.patients.person import (
 )
 from meshpacs.query.delivery import DeliveryOrder
 from meshpacs.query.merge import Match, QueryResult
-from meshpacs.query.order import ACCESSION
+from meshpacs.query.mixed_studies import SelectedPatient, is_mixed, patient_of, to_values
 from meshpacs.query.query import Query, Status
-from meshpacs.query.same_person import Ids, compare_records
+from meshpacs.query.same_person import Ids, Reason, compare
 
 STUDIES_IN_QUERY = 64
 """Study Instance UIDs in one query, far fewer than a key may have."""
@@ -61,17 +59,10 @@ class FoundStudies(Frozen):
     """The studies of a retrieval. For `doubt` and `incomplete` see `SubOperationCounts`."""
 
     uids: tuple[str, ...]
-    patients: Mapping[str, Person] | None = None
+    patients: Mapping[str, SelectedPatient] | None = None
     """The selected patient in each study; None unless the retrieval is at the level PATIENT."""
     doubt: str = ""
     incomplete: str = ""
-
-    @property
-    def known_as(self) -> KnownAs | None:
-        """`patients` in the form that `SubOperations` takes."""
-        if self.patients is None:
-            return None
-        return {uid: (person,) for uid, person in self.patients.items()}
 
 
 class _Answer(Frozen):
@@ -198,7 +189,7 @@ async def _of_outside_issuers(association: AcceptedAssociation, patient_id: str)
 
 def _one_person(
     association: AcceptedAssociation, found: Sequence[Match], outside: Sequence[Match]
-) -> dict[str, Person]:
+) -> dict[str, SelectedPatient]:
     """The patient of each found study, and of the `outside` ones that are certainly theirs.
 
     Raises:
@@ -210,10 +201,29 @@ def _one_person(
     person_of = association.node_service.patients.person
     people = [*map(person_of, found)]
     if not are_one_person(people):
-        comment = "PatientID matches several patients: retrieve by study."
-        raise RetrievalFailed(statuses.UNABLE_TO_PROCESS, comment, (PATIENT_ID,))
+        raise RetrievalFailed(statuses.UNABLE_TO_PROCESS, _several_patients(people), (PATIENT_ID,))
     people += [person_of(each) for each in outside if any(one.has(each) for one in people)]
-    return {study_uid_of(each.study): each for each in people}
+    decisions = association.node_service.patients.decisions.decision
+    return {
+        study_uid_of(each.study): SelectedPatient({patient_of(each.study.record)}, decisions)
+        for each in people
+    }
+
+
+def _several_patients(people: Sequence[Person]) -> str:
+    """The Error Comment for a Patient ID of several people. It has room for two given names."""
+    for one, other in combinations(dict.fromkeys(each.patient for each in people), 2):
+        if compare(one, other, Ids.ONE_ISSUER) is Reason.GIVEN_NAME:
+            first, second = (
+                ascii_name(_given_name(each.patient_name))[:12] for each in (one, other)
+            )
+            if first and second and first != second:
+                return f"{first} or {second}? Confirm the prior on the web page."
+    return "PatientID matches several patients: retrieve by study."
+
+
+def _given_name(name: str) -> str:
+    return name.partition("=")[0].partition("^")[2].replace("^", " ").strip()
 
 
 async def _find_patient(association: AcceptedAssociation, patient_id: PatientId) -> _Answer:
@@ -233,7 +243,7 @@ async def _find_patient(association: AcceptedAssociation, patient_id: PatientId)
 async def _omits_own_images(
     association: AcceptedAssociation,
     patient_id: str,
-    patients: Mapping[str, Person],
+    patients: Mapping[str, SelectedPatient],
     outside: Sequence[Match],
 ) -> bool:
     """Whether a local study that may be this patient's is left out because of its issuer.
@@ -243,7 +253,7 @@ async def _omits_own_images(
     with as_status(association.calling_title):
         copies = await association.node_service.retrievals.extended_copies(patient_id)
     return any(
-        not patients or any(each.has_part(record) for each in patients.values())
+        not patients or any(each.has(patient_of(record), ()) for each in patients.values())
         for record in (*copies, *(each.record for each in outside))
         if stripped_text(record, STUDY_INSTANCE_UID) not in patients
     )
@@ -251,9 +261,8 @@ async def _omits_own_images(
 
 async def limit_to_patient(
     association: AcceptedAssociation,
-    member: NodeId,
     order: DeliveryOrder,
-    patients: Mapping[str, Person],
+    patients: Mapping[str, SelectedPatient],
 ) -> tuple[DeliveryOrder, str]:
     """Check the series of an order to another member, and add their patient to it.
 
@@ -276,46 +285,30 @@ async def limit_to_patient(
             raise RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, comment)
         found += answer.matches
         incomplete = incomplete_comment(answer.result.report) or incomplete
-    certain = _certain_series(association, member, found, patients)
+    known = {each for patient in patients.values() for each in patient.known_as}
+    for uid, patient in patients.items():
+        series_of_study = (each for each in found if study_uid_of(each) == uid)
+        in_study = {
+            e for match in series_of_study for e in match.patients or [patient_of(match.record)]
+        }
+        if is_mixed((*in_study, *patient.known_as), patient.decisions):
+            raise RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, OF_OTHERS)
+        # Only names that are in these studies leave this clinic, not all linked ones.
+        known |= {each for each in in_study if not is_unidentified(each)}
     if incomplete:
         series = {stripped_text(each.record, SERIES_INSTANCE_UID) for each in found}
         order = replace(order, series=tuple(sorted(series)))
-    # Only names that are in these studies leave this clinic, not all linked ones.
-    known = {patient_in(each.record) for each in certain}
-    known = {e for e in known if not is_unidentified(e)} | {e.patient for e in patients.values()}
-    names = {(each.number, each.patient_name, each.birth_date) for each in known}
-    return replace(order, patients=tuple(sorted(names))), incomplete
+    return replace(order, patients=to_values(known)), incomplete
 
 
-def _certain_series(
-    association: AcceptedAssociation,
-    member: NodeId,
-    found: Sequence[Match],
-    patients: Mapping[str, Person],
-) -> list[Match]:
-    """The found series whose names an order may list as the patient's.
-
-    Only the headers tell a twin from a renamed or newly identified patient. Such names are left
-    out, so that the delivering member decides about their instances.
-
-    Raises:
-        RetrievalFailed: a series may be somebody else's, and the member cannot decide that.
-    """
-    if any(each.shares_patient_id for each in patients.values()):
-        raise RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, OF_OTHERS)
-    certain: list[Match] = []
-    delivery = association.node_service.delivery
-    for match in found:
-        person, record = patients[study_uid_of(match)], match.record
-        if not person.has_part(record):
-            if person.may_be_renamed_in(record) and delivery.checks_patients(member):
-                continue
-            raise RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, OF_OTHERS)
-        has_own_id = patient_id_in(record).number == person.patient.number
-        if has_own_id and person.is_vague_match(record):
-            continue
-        certain.append(match)
-    return certain
+async def has_mixed_study(association: AcceptedAssociation, studies: tuple[str, ...]) -> bool:
+    """Ask all members whether one of these studies has two people."""
+    for at in range(0, len(studies), STUDIES_IN_QUERY):
+        key = STUDY_INSTANCE_UID, studies[at : at + STUDIES_IN_QUERY]
+        answer = await _find_matches(association, key, local_only=False)
+        if any(association.node_service.patients.is_mixed(e.patients) for e in answer.matches):
+            return True
+    return False
 
 
 def _survivors(association: AcceptedAssociation, patient_id: str, issuer: str) -> list[PatientId]:
@@ -340,22 +333,11 @@ async def _studies_with_patient(
         match = stripped_text(record, PATIENT_ID) == patient_id and issuer in ("", _issuer(record))
         match |= patient_id_in(record) in survivors
         matches.setdefault(stripped_text(record, STUDY_INSTANCE_UID), set()).add(match)
-    if any(len(each) > 1 for each in matches.values()) or _share_an_id(association, found):
+    if any(association.node_service.patients.is_mixed(each.patients) for each in found):
         raise _two_patients()  # a study can only be retrieved as a whole
     if doubt and any(study not in matches for study in studies):
         raise doubt
-    return tuple(study for study in studies if matches.get(study) == {True})
-
-
-def _share_an_id(association: AcceptedAssociation, found: Sequence[Match]) -> bool:
-    """Whether a study has two people with one Patient ID."""
-    person_of = association.node_service.patients.person
-    return any(
-        not are_one_person(map(person_of, (one, other)))
-        and not person_of(one).may_be_renamed_in(other.record)
-        for one, other in combinations(found, 2)
-        if _study_and_patient(one) == _study_and_patient(other)
-    )
+    return tuple(study for study in studies if any(matches.get(study, ())))
 
 
 async def _find_for_issuer(
@@ -378,7 +360,9 @@ async def _find_for_issuer(
     for at, merged in enumerate(found):
         own = by_patient.get(_study_and_patient(merged))
         if own is not None and merged.differing and _issuer(merged.record) != issuer:
-            if not compare_records(own.record, merged.record, Ids.LINKED).is_probable:
+            if association.node_service.patients.is_mixed(
+                {patient_of(own.record), patient_of(merged.record)}
+            ):
                 raise _two_patients()
             found[at] = own
     return found, doubt
@@ -394,8 +378,8 @@ async def _find_matches(
     level: Level = Level.STUDY,
     local_only: bool,
 ) -> _Answer:
-    """Find the matching studies or series, each with its patient, accession number and UIDs."""
-    returns = tuple(sorted({*PERSON_TAGS, ACCESSION, STUDY_INSTANCE_UID}))
+    """Find the matching studies or series, each with its patient and UIDs."""
+    returns = tuple(sorted({*PERSON_TAGS, STUDY_INSTANCE_UID}))
     query = Query(level, tuple(sorted(keys)), returns=returns)
     with as_status(association.calling_title):
         result = await search(association, query, local_only=local_only)

@@ -34,7 +34,6 @@ from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import MAX_DELIVERY_INSTANCES
 from meshpacs.common.logger import log
 from meshpacs.common.structs import Component, Frozen
-from meshpacs.dataset.attributes import PATIENT_ID, PATIENT_NAME
 from meshpacs.dataset.uids import VERIFICATION
 from meshpacs.dicom.ae_registry import AeRegistry, RemoteAe
 from meshpacs.dicom.protocol import statuses
@@ -46,10 +45,9 @@ from meshpacs.dicom.scu.requestor import AeEndpoint, endpoint_of, open_associati
 from meshpacs.dicom.tls_key_store import TlsCredentials
 from meshpacs.node.outgoing.gate import Withheld
 from meshpacs.node.outgoing.instance_stream import InstanceStream
-from meshpacs.node.patients.person import BIRTH_DATE, Person
 from meshpacs.node.service import NodeService
 from meshpacs.query.delivery import DeliveryOrder, DeliveryResult, SubOperationCounts
-from meshpacs.query.merge import Match
+from meshpacs.query.mixed_studies import SelectedPatient, from_values
 from meshpacs.query.query import CompletenessReport
 
 STUDIES_AT_ONCE = 16
@@ -64,6 +62,7 @@ UNCHECKED = "ANOTHER CLINIC MAY HAVE MORE INSTANCES: RETRIEVE AGAIN"
 REPLACED = "SOME INSTANCES WERE SENT AGAIN IN A NEWER VERSION"
 CORRECTED = "THE STUDY WAS CORRECTED MEANWHILE: RETRIEVE AGAIN"
 OF_OTHERS = "INSTANCES MAY BE ANOTHER PATIENT'S"
+MIXED = "THE STUDY HAS INSTANCES OF TWO PATIENTS"
 
 
 class Destination(Protocol):
@@ -81,9 +80,6 @@ class Destination(Protocol):
 
 OpenDestination = Callable[[Sequence[InstanceEntry]], AbstractAsyncContextManager[Destination]]
 """Connects to the destination of these instances."""
-
-KnownAs = Mapping[str, Sequence[Person]]
-"""By study, the identities under which the selected patient may appear in it."""
 
 
 class RetrievalFailed(Exception):
@@ -142,7 +138,7 @@ class SubOperations(Component):
 
     def __post_init__(self) -> None:
         self._series = self._instances = frozenset[str]()
-        self._patient: KnownAs | None = None
+        self._patient: Mapping[str, SelectedPatient] | None = None
         self._local: dict[str, _Part] = {}
         self._further: dict[str, _Part] = {}
         self._searched = trio.Event()
@@ -155,12 +151,12 @@ class SubOperations(Component):
         series: Sequence[str],
         instances: Sequence[str],
         confirm: Callable[[], Awaitable[None]] | None = None,
-        patient: KnownAs | None = None,
+        patient: Mapping[str, SelectedPatient] | None = None,
     ) -> None:
         """Send these studies, or only these series or instances of them.
 
         `confirm` is called before anything is fetched, and prevents that by `RetrievalFailed`.
-        With `patient`, the instances of other patients fail.
+        With the selected `patient` of each study, the instances of other patients fail.
 
         Raises:
             RetrievalFailed: nothing was sent, or only local instances.
@@ -184,12 +180,11 @@ class SubOperations(Component):
                 except RetrievalFailed as failure:
                     self._failure = failure
                 nursery.cancel_scope.cancel()
-            if not self._operation.cancelled:  # after a C-CANCEL they count as remaining
-                for entry in _entries_of(self._omitted()):
-                    tally.fail(entry.sop_uid, OF_OTHERS)
             if self._failure is not None:
                 raise self._failure
             await self._note_corrections()
+            if patient is None and not instances:
+                await self._note_mixed_studies()
             sources = [part.source for part in self._further.values()]
             if tally.failures and sources and all(source.is_lost for source in sources):
                 raise RetrievalFailed(
@@ -202,6 +197,14 @@ class SubOperations(Component):
             for part in (*self._local.values(), *self._further.values()):
                 if part.entries and await part.source.has_newer_correction():
                     self._tally.doubt = CORRECTED
+
+    async def _note_mixed_studies(self) -> None:
+        """Warn if a study that was sent has two people."""
+        fetched = {uid: part for uid, part in self._further.items() if part.entries}
+        with as_status(self._calling_title):
+            for part in (self._local | fetched).values():
+                if self._node_service.patients.is_mixed(await part.source.patients()):
+                    self._tally.is_mixed = True
 
     async def _find_local(self, uid: str) -> None:
         retrieval = self._node_service.retrievals.retrieve_local(
@@ -272,26 +275,18 @@ class SubOperations(Component):
             if self._operation.cancelled or self._failure is not None:
                 return
             parts = [self._further[uid] for uid in studies]
-            further = _entries_of((*parts, *self._omitted()))
+            further = _entries_of(parts)
             if not _kinds(further) <= _kinds(local):
                 await connection.aclose()
                 destination = await connection.enter_async_context(self._open_destination(further))
             if destination is not None:
                 await self._send_parts(parts, destination)
-                for omitted in self._omitted():
-                    await omitted.source.add_renamed()
-                    await self._send_study(omitted.source, omitted.entries, destination)
         with self._operation.cancellable():
             # A fetch that adds no instance may still store manifests and inactive versions.
             for uid, part in self._further.items():
                 if uid in self._local and not part.entries:
                     with suppress(NoHolderFound):  # it was erased meanwhile
                         await anext(aiter(part.source), None)
-
-    def _omitted(self) -> list[_Part]:
-        """The instances that were not sent so far, because they may be another patient's."""
-        sources = (part.source for part in (*self._local.values(), *self._further.values()))
-        return [_Part(each, tuple(each.of_others.values())) for each in sources if each.of_others]
 
     async def _send_parts(self, parts: Iterable[_Part], destination: Destination) -> None:
         for part in parts:
@@ -336,7 +331,9 @@ class SubOperations(Component):
                 entry = thread.unanswered.entry if thread.unanswered else None
         if not operation.cancelled:
             for sop_uid in missing:
-                if sop_uid not in source.of_others:
+                if sop_uid in source.of_others:
+                    tally.fail(sop_uid, OF_OTHERS)
+                else:
                     tally.fail(sop_uid, "No member could send it to this node.")
 
     def _count(self, entry: InstanceEntry, status: int) -> None:
@@ -509,15 +506,13 @@ async def deliver_to_ae(
     doubt = omission_comment(tally) or tally.doubt
     if doubt:  # no release takes a warning from a result
         return DeliveryResult(statuses.CANNOT_PERFORM_SUB_OPERATIONS, doubt, are_refusals)
-    return DeliveryResult(statuses.SUCCESS, tally.incomplete, are_refusals)
+    return DeliveryResult(
+        statuses.SUCCESS, MIXED if tally.is_mixed else tally.incomplete, are_refusals
+    )
 
 
-def _patient_of(order: DeliveryOrder) -> KnownAs | None:
+def _patient_of(order: DeliveryOrder) -> Mapping[str, SelectedPatient] | None:
     """The patient whom an order selects; None if it selects none."""
     if order.patients is None:
         return None
-    people = [
-        Person(Match({PATIENT_ID: (number,), PATIENT_NAME: (name,), BIRTH_DATE: (born,)}, ()))
-        for number, name, born in order.patients
-    ]
-    return dict.fromkeys(order.studies, people)
+    return dict.fromkeys(order.studies, SelectedPatient(from_values(order.patients)))

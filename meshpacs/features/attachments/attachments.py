@@ -102,9 +102,10 @@ class Attachments(Component):
         found = await self._finder.find_quickly(query, local_only=is_owner)
         if not found.matches and is_owner:  # it was deleted here
             found = await self._finder.find_quickly(query)
-        if len(found.matches) != 1:
+        self._patients.refuse_mixed(found.matches)
+        if not found.matches:
             raise LocalFault("The study has changed in the meantime.", "Search for it again.")
-        study = dicom_json(found.matches[0].record)
+        study = dicom_json(self._patients.preferred(found.matches).record)
         if not is_owner and person.numbers[0].number and not text_in(study, "IssuerOfPatientID"):
             raise LocalFault(
                 "The Patient ID of this study has no issuer, so an attachment would make it one "

@@ -165,7 +165,7 @@ class Exports(Component):
         """Refuse a study of several patients, which shows only after fetching from all clinics."""
         query = Query(Level.STUDY, ((STUDY_INSTANCE_UID, (study_uid,)),))
         found = (await self._patients.search(query, local_only=True)).matches
-        if not all(self._patients.person(found[0]).has(each) for each in found[1:]):
+        if any(self._patients.is_mixed(each.patients) for each in found):
             raise LocalFault(
                 "The study has images of two patients.",
                 "Export the other studies, or first correct {uid}.",

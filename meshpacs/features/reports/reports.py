@@ -53,7 +53,7 @@ from meshpacs.node.outgoing.gate import Gate, LocalUser, Withheld
 from meshpacs.node.outgoing.retrievals import Retrievals
 from meshpacs.node.ownership.holder_manifests import ask_manifests
 from meshpacs.node.ownership.ownership import Ownership
-from meshpacs.node.patients.patients import check_one_patient
+from meshpacs.node.patients.patients import Patients
 from meshpacs.node.readers.patient_naming import PatientNaming, without_names
 from meshpacs.node.search.finder import PATIENT_WAIT_S, Finder
 from meshpacs.node.search.match_pages import all_matches
@@ -84,6 +84,7 @@ class Reports(Component):
     _naming: PatientNaming
     _manifests: ManifestStore
     needs: ReportNeeds
+    _patients: Patients
 
     def __post_init__(self) -> None:
         self._context = self._finder.context
@@ -208,6 +209,8 @@ class Reports(Component):
             )
             report = following(report, earlier.values())
             if is_ours := self._ownership.is_ours(origin.origin):
+                if context.seen_states.of(study_uid):  # another clinic has other instances
+                    await self._patients.check_one_patient(study_uid)
                 await self._archived.add(report)
             elif self._ownership.has_left(self._ownership.owner_of(origin.origin)):
                 raise LocalFault(
@@ -216,8 +219,7 @@ class Reports(Component):
                 )
             else:
                 # A report on two patients would wait, and the owner would accept it later.
-                query = Query(Level.STUDY, ((STUDY_INSTANCE_UID, (study_uid,)),))
-                check_one_patient(await self._finder.find_quickly(query))
+                await self._patients.check_one_patient(study_uid)
                 await self.store.sign(report, acting_user().name, origin)
         self._audit.note(Event.IMPORTED, study_uid, detail=SIGNED)
         return await (self._archived.get(study_uid, uid) if is_ours else self._submitted(report))

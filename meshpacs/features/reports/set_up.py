@@ -37,4 +37,5 @@ def set_up(node: NodeService, attachments: Attachments) -> Reports:
         node.naming,
         node.manifest_store,
         needs,
+        node.patients,
     )

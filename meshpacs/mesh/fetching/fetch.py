@@ -42,7 +42,7 @@ from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.mesh.fetching.stage_writer import StageWriter
 from meshpacs.mesh.fetching.study_listing import list_study
 from meshpacs.mesh.fetching.viewing import Viewing
-from meshpacs.query.query import CompletenessReport, Status
+from meshpacs.query.query import CompletenessReport, Row, Status
 
 MANIFESTS_S = 10.0
 """Seconds to wait for the manifests of all holders. Then the fetch begins as soon as one holder has
@@ -142,6 +142,11 @@ class Fetch:
     def report(self) -> CompletenessReport | None:
         """The report of the query that looked for holders; None if the holders were given."""
         return self._located.report
+
+    @property
+    def rows(self) -> Mapping[NodeId, tuple[Row, ...]]:
+        """The answers to the query that looked for holders; none if the holders were given."""
+        return self._located.rows
 
     @property
     def entries(self) -> tuple[InstanceEntry, ...]:

@@ -8,7 +8,7 @@ from meshpacs.common.structs import Frozen, field
 from meshpacs.compression.compressor import Codecs
 from meshpacs.mesh.fetching.bulk_client import Bulk
 from meshpacs.mesh.fetching.manifest_store import ManifestStore
-from meshpacs.query.query import CompletenessReport
+from meshpacs.query.query import CompletenessReport, Row
 
 
 class Located(Frozen):
@@ -20,6 +20,8 @@ class Located(Frozen):
     """Members that did not give a complete answer to the query."""
     report: CompletenessReport | None = None
     """The result of every member, if a query has found the holders."""
+    rows: Mapping[NodeId, tuple[Row, ...]] = field(default_factory=dict)
+    """The holders' answers to that query."""
 
 
 class FetchServices(Frozen):

@@ -20,7 +20,6 @@ from meshpacs.common.structs import Component, Frozen, replace
 from meshpacs.common.workers import logged
 from meshpacs.dataset import attributes
 from meshpacs.dataset.attributes import Level, Record, attribute_by_keyword, first_text
-from meshpacs.dataset.person_names import readable_names
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
@@ -38,7 +37,14 @@ from meshpacs.node.patients.patients import (
     may_be,
     parse_patient_id,
 )
-from meshpacs.node.patients.person import BIRTH_DATE, PERSON_TAGS, patient_id_in, patient_in
+from meshpacs.node.patients.person import (
+    BIRTH_DATE,
+    PERSON_TAGS,
+    describe_person,
+    patient_id_in,
+    patient_in,
+    study_uid_of,
+)
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.restrictions.opt_outs import OptOuts
 from meshpacs.node.restrictions.restrictions import Restrictions
@@ -47,6 +53,7 @@ from meshpacs.node.worklist.practice_store import PracticeStore
 from meshpacs.query import typed_patient
 from meshpacs.query.delivery import is_uid
 from meshpacs.query.merge import Match
+from meshpacs.query.mixed_studies import COMPARED_TAGS
 from meshpacs.query.order import STUDY_DATE
 from meshpacs.query.query import Query
 from meshpacs.query.same_person import Ids, compare, compare_records
@@ -128,17 +135,9 @@ class PatientCorrections(Component):
                 shown as one, or others would get a restricted patient's study.
         """
         patient_id = parse_patient_id(patient, self._patients.own_issuer) if patient else None
-        if study_uid:
-            one_patient = values is not None and not is_listed
-            found = await self._studies_here(study_uid, patient_id, part, one_patient=one_patient)
-        elif part:
-            raise LocalFault(
-                "A series or instance is named without its study.", "Name the study, too."
-            )
-        elif patient_id is not None:
-            found = await self._studies_with(patient_id)
-        else:
-            raise LocalFault("Neither a study nor a patient is named.", "Name one of them.")
+        # Only a complete patient can replace two different ones.
+        one_patient = not (values is None or is_listed or values.keys() >= COMPARED_TAGS)
+        found = await self._named_studies(study_uid, patient_id, part, one_patient=one_patient)
         archive = self._context.archive
         studies: dict[str, Match] = {}
         others: dict[str, tuple[str, ...]] = {}
@@ -154,13 +153,14 @@ class PatientCorrections(Component):
                 "Only {clinics} can correct this, as its owner.",
                 "The founding clinic can, too, once it has fetched the study.",
             ).format(clinics=", ".join(clinics))
+        rows = [match for match in found if study_uid_of(match) in studies]
         differing, still_merged = 0, self._still_merged(studies, part) if values is None else ()
         if values is None:
             for uid in studies:
                 self._corrections.check_can_withdraw(uid)
         else:
             differing = await self._check_one_person(
-                studies, values, local_only=is_listed, is_merge=is_merge
+                rows, values, local_only=is_listed, is_merge=is_merge
             )
         selects = {uid: await self._selector(uid, patient_id, part) for uid in studies}
         scope = 2 if part.instances else 1 if part.series else 0
@@ -176,7 +176,7 @@ class PatientCorrections(Component):
             for uid in studies
         }
         if not is_merge:
-            await self._keep_objections(studies, wanted, confirmed=confirmed)
+            await self._keep_objections(rows, wanted, confirmed=confirmed)
         views, is_by_staff = [], confirmed and not is_listed
         entries = await self._entries_of(studies) if is_by_staff else set()
         sent = now = SentResults() if is_listed else await self._decisions.sent_results(studies)
@@ -238,8 +238,12 @@ class PatientCorrections(Component):
         return tuple(sorted(self._decisions.identities.merged_with(undone)))
 
     async def _with_two_patients(self, studies: Collection[CorrectedStudyView]) -> tuple[str, ...]:
-        uids = [each.study_uid for each in studies]
-        return tuple([uid for uid in uids if (await self._patients.people_in(uid))[1:]])
+        mixed = []
+        for study in studies:
+            people = await self._patients.people_in(study.study_uid)
+            if any(self._patients.is_mixed(each.study.patients) for each in people):
+                mixed.append(study.study_uid)
+        return tuple(mixed)
 
     def _note(
         self, study: CorrectedStudyView, part: StudyPart, *, is_undone: bool, is_listed: bool
@@ -258,6 +262,20 @@ class PatientCorrections(Component):
         """The accession numbers of the worklist entries that refer to these studies."""
         entries = await trio.to_thread.run_sync(entry_files, self._context.home)
         return {each.accession for each in entries if each.study_uid in study_uids}
+
+    async def _named_studies(
+        self, study_uid: str, patient_id: PatientId | None, part: StudyPart, *, one_patient: bool
+    ) -> tuple[Match, ...]:
+        """The study with this UID, or else all studies with this Patient ID."""
+        if study_uid:
+            return await self._studies_here(study_uid, patient_id, part, one_patient=one_patient)
+        if part:
+            raise LocalFault(
+                "A series or instance is named without its study.", "Name the study, too."
+            )
+        if patient_id is None:
+            raise LocalFault("Neither a study nor a patient is named.", "Name one of them.")
+        return await self._studies_with(patient_id)
 
     async def _studies_here(
         self, study_uid: str, patient_id: PatientId | None, part: StudyPart, *, one_patient: bool
@@ -342,7 +360,7 @@ class PatientCorrections(Component):
 
     async def _keep_objections(
         self,
-        studies: Mapping[str, Match],
+        rows: Collection[Match],
         wanted: Mapping[str, PatientCorrection],
         *,
         confirmed: bool,
@@ -351,7 +369,8 @@ class PatientCorrections(Component):
         archive, executor = self._context.archive, self._context.executor
         restricted = await executor.read(self._restrictions.studies)
         opted_out = (await self._opt_outs.coverage()).by_present_id if confirmed else ()
-        for uid, match in studies.items():
+        for match in rows:
+            uid = study_uid_of(match)
             if uid in restricted or uid in opted_out:
                 preview = partial(archive.correct_patient, wanted[uid], confirmed=False)
                 changes = (await executor.read(preview)).differences
@@ -367,7 +386,7 @@ class PatientCorrections(Component):
 
     async def _check_one_person(
         self,
-        studies: Mapping[str, Match],
+        rows: Collection[Match],
         values: Mapping[int, str],
         *,
         local_only: bool,
@@ -377,8 +396,8 @@ class PatientCorrections(Component):
 
         Returns how many other studies with that ID have another name or birth date.
         """
-        differing = set()
-        for match in studies.values():
+        studies, differing = {*map(study_uid_of, rows)}, set()
+        for match in rows:
             after = {**match.record, **{tag: (text,) for tag, text in values.items()}}
             patient_id, before = patient_id_in(after), patient_id_in(match.record)
             if not patient_id.number or not values.keys() & PERSON_TAGS:
@@ -399,7 +418,7 @@ class PatientCorrections(Component):
                     raise LocalFault(
                         "The Patient ID {id} belongs to {person}.",
                         "If that study is from elsewhere, first correct its Patient ID.",
-                    ).format(id=patient_id, person=_person(patient_in(other.record)))
+                    ).format(id=patient_id, person=describe_person(patient_in(other.record)))
                 if (patient_id != before and not is_merge) or reason.is_other:
                     raise _two_people(
                         patient_id, patient_in(other.record), moved=patient_id != before
@@ -418,7 +437,9 @@ class PatientCorrections(Component):
         known = [each.patient for each in await self._practice.orders_of(patient.number)]
         known += (each.patient for each in entries if each.patient.number == patient.number)
         known = [e for e in known if patient.issuer in ("", e.issuer, self._patients.own_issuer)]
-        if known and not any(compare(each, patient, Ids.LINKED).is_probable for each in known):
+        if known and not any(
+            compare(each, patient, Ids.LINKED).is_probable_and_no_twin for each in known
+        ):
             raise _two_people(patient.patient_id, known[-1], moved=True)
 
 
@@ -429,12 +450,12 @@ def _two_people(patient_id: PatientId, other: StudyPatient, *, moved: bool) -> L
             "The Patient ID {id} belongs to {person}.",
             "If the study belongs to this person, type this name and birth date, too. If one "
             "person has two Patient IDs, use `meshpacs patient link`.",
-        ).format(id=patient_id, person=_person(other))
+        ).format(id=patient_id, person=describe_person(other))
     return LocalFault(
         "The Patient ID {id} has another study, of {person}.",
         "If this is the same person, correct all studies with this ID (`--patient {number}`). If "
         "not, type the right ID, too.",
-    ).format(id=patient_id, person=_person(other), number=patient_id.number)
+    ).format(id=patient_id, person=describe_person(other), number=patient_id.number)
 
 
 def typed_values(
@@ -486,23 +507,8 @@ def _is_selected(patient_id: PatientId | None, part: StudyPart, record: Record) 
     return part.has(*uids) and (not patient_id or may_be(patient_id_in(record), patient_id))
 
 
-def _person(patient: StudyPatient) -> str:
-    """A patient's name and birth date."""
-    name = next(iter(readable_names(patient.patient_name)), "an unknown patient")
-    born = patient.birth_date
-    return (
-        phrase(
-            "{name}, born {year}-{month}-{day}",
-            name=name,
-            year=born[:4],
-            month=born[4:6],
-            day=born[6:],
-        )
-        if len(born) == 8
-        else name
-    )
-
-
 def describe_patient(record: Record) -> str:
     """A patient's name, birth date and Patient ID."""
-    return phrase("{person} ({id})", person=_person(patient_in(record)), id=patient_id_in(record))
+    return phrase(
+        "{person} ({id})", person=describe_person(patient_in(record)), id=patient_id_in(record)
+    )

@@ -65,7 +65,7 @@ class NotedCorrection(Frozen, kw_only=True):
 
 def is_described_by(patient: StudyPatient, described: StudyPatient) -> bool:
     """Whether the data alone makes two patients of this clinic one person. Twins are two."""
-    return compare(patient, described, Ids.ONE_ISSUER).is_probable
+    return compare(patient, described, Ids.ONE_ISSUER).is_probable_and_no_twin
 
 
 class IdentityNotes(Component):

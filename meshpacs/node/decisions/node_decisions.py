@@ -25,6 +25,8 @@ from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.patients.patient_links import PatientLinks
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.signed_notes.exchange import CATCH_UP_S, NoteExchange
+from meshpacs.query.mixed_studies import Decision
+from meshpacs.query.same_person import Ids, Reason, compare
 
 Kind = TypeVar("Kind", bound=Resolver)
 
@@ -136,6 +138,18 @@ class NodeDecisions(Component):
             for ours, theirs in pairs
             for each in (*self.known_as(ours), *former(ours))
         )
+
+    def is_probably_same(self, one: StudyPatient, other: StudyPatient) -> bool:
+        """Like `is_same`, but also with a mistyped given name, unless the match is rejected."""
+        is_mistyped = compare(one, other, Ids.ONE_ISSUER) is Reason.MISTYPED_GIVEN_NAME
+        return self.is_same(one, other) or (is_mistyped and not self.is_rejected(one, other))
+
+    def is_rejected(self, one: StudyPatient, other: StudyPatient) -> bool:
+        """Whether staff have rejected a match, or their decisions are unreadable."""
+        try:
+            return self._links.decision(one, other) is Decision.REJECTED
+        except Damaged:
+            return True
 
     # ------------------------------------------------------------ before sending
 

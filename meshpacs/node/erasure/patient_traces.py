@@ -56,14 +56,16 @@ class PatientTraces(Component):
             naming, patient = links.with_name_of(person.patient), person.patient
             own = [each for each in entries if each.patient.number == patient.number]
             own = [
-                each for each in own if compare(each.patient, patient, Ids.ONE_ISSUER).is_probable
+                each
+                for each in own
+                if compare(each.patient, patient, Ids.ONE_ISSUER).is_probable_and_no_twin
             ]
             own_items = {
                 uid: each.day
                 for uid, each in items.items()
                 if not (is_whole and each.study_uid == plan.study_uid)
                 and each.patient.number == patient.number
-                and compare(each.patient, patient, Ids.ONE_ISSUER).is_probable
+                and compare(each.patient, patient, Ids.ONE_ISSUER).is_probable_and_no_twin
             }
             is_last = (
                 bool(naming or own or own_items) and is_whole and await self._is_last(plans, person)
@@ -98,7 +100,8 @@ class PatientTraces(Component):
         for each, named in (await self._decisions.named_in_stores(people)).items():
             if all([await self._is_last(plans, person) for person in people[each]]):
                 own = people[each][-1].patient
-                twins = (e for e in named if compare(own, e, Ids.LINKED) is Reason.GIVEN_NAME)
+                of_twins = Reason.GIVEN_NAME, Reason.MISTYPED_GIVEN_NAME
+                twins = (e for e in named if compare(own, e, Ids.LINKED) in of_twins)
                 spared = frozenset(mark for twin in twins for mark in erased.marks(twin))
                 await erased.sign([replace(each, spared=spared - each.marks)])
 

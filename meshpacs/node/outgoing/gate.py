@@ -46,7 +46,9 @@ from meshpacs.node.outgoing.data_set import DataSet, data_set_of, in_memory, nee
 from meshpacs.node.outgoing.frames import InstanceFrames, open_frames
 from meshpacs.node.readers.access import ReadAccess
 from meshpacs.node.readers.activity import MemberActivity
+from meshpacs.query.mixed_studies import patient_of
 from meshpacs.query.query import Query, Row
+from meshpacs.query.same_person import Demographics
 from meshpacs.transcoding.worker_pool import Transcoder
 
 T = TypeVar("T")
@@ -320,6 +322,13 @@ class OpenStudy:
     def entries(self) -> tuple[InstanceEntry, ...]:
         """The instances that are here, and that the recipient may get."""
         return self.part or self._executor.archive.study_entries(self.uid)
+
+    def patients(self) -> set[Demographics]:
+        """The corrected patients of `entries`."""
+        archive = self._executor.archive
+        if self.part is None:
+            return archive.patients_in_study(self.uid)
+        return {patient_of(record) for record, _ in archive.group_by_patient(self.part)}
 
     def program_results(self, entries: Sequence[InstanceEntry]) -> list[InstanceEntry]:
         """Those of the instances that are a program's results, and not reports."""

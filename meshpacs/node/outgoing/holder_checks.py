@@ -13,14 +13,14 @@ from meshpacs.common.cache import Cache
 from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import SECOND, NodeId, QueryId
 from meshpacs.common.instances import InstanceEntry, StudyState
-from meshpacs.common.structs import Component, Frozen, replace
+from meshpacs.common.structs import Component, Frozen, field, replace
 from meshpacs.mesh.fetching.fetch import Fetch
 from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.mesh.pending_query import PendingQuery
 from meshpacs.node.outgoing.local_studies import LocalStudies, LocalStudy
 from meshpacs.node.readers.access import ReadAccess
 from meshpacs.node.search.finder import Finder
-from meshpacs.query.query import CompletenessReport, MemberAnswer, ReaderLimits, Status
+from meshpacs.query.query import CompletenessReport, MemberAnswer, ReaderLimits, Row, Status
 
 SHARED_S = 30.0
 """Seconds from its start for which a check serves further requests for series of its study."""
@@ -44,6 +44,8 @@ class CheckResult(Frozen):
     """The answer of each member; None if there is no other member."""
     may_lack: bool = False
     """Whether the mesh could not be asked, or a holder with more is silent or withholds it."""
+    rows: Mapping[NodeId, tuple[Row, ...]] = field(default_factory=dict)
+    """The holders' answers."""
 
 
 NOT_NEEDED = CheckResult({}, None)
@@ -85,12 +87,16 @@ class _Check:
             self.ended.set()
 
     @property
+    def rows(self) -> Mapping[NodeId, tuple[Row, ...]]:
+        """The answers so far."""
+        return {} if self._pending is None else self._pending.rows
+
+    @property
     def states(self) -> dict[NodeId, StudyState]:
         """The study's state at each other holder that has answered so far."""
-        answers = {} if self._pending is None else self._pending.rows
         return {
             node: state
-            for node, rows in answers.items()
+            for node, rows in self.rows.items()
             if node != self._context.node
             for row in rows
             for state in row.studies
@@ -210,7 +216,8 @@ class HolderChecks(Component):
             holder in missing and may_add(state) and state not in differing.values()
             for holder, state in self._context.seen_states.of(uid)
         )
-        return CheckResult(differing, check.report, has_silent_part or check.fault is not None)
+        may_lack = has_silent_part or check.fault is not None
+        return CheckResult(differing, check.report, may_lack, check.rows)
 
     def _are_settled(self, local: LocalStudy, series: Collection[str]) -> bool:
         """Whether a request is for series to which no other clinic has added lately."""

@@ -6,7 +6,7 @@ While the sender waits for the receiver, `ReadAhead` reads and verifies the next
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
-from itertools import chain, combinations, islice, takewhile
+from itertools import islice, takewhile
 from typing import TypeVar
 
 import trio
@@ -23,9 +23,15 @@ from meshpacs.mesh.transport.encrypted_stream import BufferPool
 from meshpacs.node.outgoing.data_set import DataSet, Leaf, Piece, piece_size
 from meshpacs.node.outgoing.gate import OpenStudy
 from meshpacs.node.outgoing.holder_checks import NOT_NEEDED, CheckResult
-from meshpacs.node.patients.person import Person
+from meshpacs.query.mixed_studies import (
+    HeldPart,
+    SelectedPatient,
+    combine_patients,
+    patient_of,
+    patients_in_rows,
+)
 from meshpacs.query.query import CompletenessReport
-from meshpacs.query.same_person import are_twins
+from meshpacs.query.same_person import Demographics
 
 T = TypeVar("T")
 
@@ -89,9 +95,11 @@ class InstanceStream:
         self._refetch = refetch
         self.checked = checked
         self._left_out: Collection[InstanceEntry] = ()
-        self._known_as: Sequence[Person] | None = None
-        self.of_others: dict[str, InstanceEntry] = {}
-        """The instances that the iteration has omitted because of their patient, by UID."""
+        self._patient: SelectedPatient | None = None
+        self._in_study = set[Demographics]()
+        """The study's patients, if the iteration keeps to one of them."""
+        self.of_others = set[str]()
+        """The UIDs of the instances that the iteration has omitted because of their patient."""
         self._fetch = fetch
         self._part = part
         self._executor = executor
@@ -157,13 +165,28 @@ class InstanceStream:
         """Whether there is a reason, beyond absent members, to doubt that `entries` are all."""
         return self.checked.may_lack
 
+    async def patients(self) -> set[Demographics]:
+        """The patients of the whole study, here and at its holders. Ask after `entries`."""
+        fetch, study = self._fetch, self.study
+        here = await self._executor.read(study.patients)
+        if isinstance(fetch, HeldInstances) or study.part is not None:
+            return here
+        parts = [
+            HeldPart(here, {each.sop_uid for each in await self._executor.read(study.entries)})
+        ]
+        rows = self.checked.rows or fetch.rows
+        for holder, held in fetch.holdings.items():
+            if patients := patients_in_rows(rows.get(holder, ())):
+                parts.append(HeldPart(patients, {each.sop_uid for each in held}))
+        return combine_patients(parts)
+
     def leave_out(self, entries: Collection[InstanceEntry]) -> None:
         """Let the iteration omit these instances. Call it before the iteration begins."""
         self._left_out = entries
 
-    def keep_to_patient(self, known_as: Sequence[Person]) -> None:
+    def keep_to_patient(self, patient: SelectedPatient) -> None:
         """Let the iteration yield only this patient's instances. Call it before that begins."""
-        self._known_as = known_as
+        self._patient = patient
 
     # Not a generator: the caller may stop in the middle, and then nothing needs to be closed.
 
@@ -198,47 +221,21 @@ class InstanceStream:
         self._awaited -= 1
         return self._ready.pop()
 
-    async def _add_ready(
-        self, entries: Sequence[InstanceEntry], *, may_have_twins: bool = True
-    ) -> None:
-        """Queue instances that have arrived, unless their patient is another one or unknown.
-
-        While the study `may_have_twins`, a partial name or a placeholder is not enough.
-        """
-        if self._known_as is None:
+    async def _add_ready(self, entries: Sequence[InstanceEntry]) -> None:
+        """Queue instances that have arrived, unless their patient is another one or unknown."""
+        if self._patient is None:
             self._ready += entries
             return
         passed: set[InstanceEntry] = set()
         with logged("patient_not_compared"):
+            self._in_study = self._in_study or await self.patients()
             groups = await self._executor.read(self._executor.archive.group_by_patient, entries)
-            for patient, group in groups:
-                if any(
-                    each.has_part(patient) and not (may_have_twins and each.is_vague_match(patient))
-                    for each in self._known_as
-                ):
+            for record, group in groups:
+                if self._patient.has(patient_of(record), self._in_study):
                     passed.update(group)
                 else:
-                    self.of_others |= {each.sop_uid: each for each in group}
+                    self.of_others.update(each.sop_uid for each in group)
         self._ready += (each for each in entries if each in passed)
-
-    async def add_renamed(self) -> None:
-        """Let the iteration continue with those `of_others` that have the patient's other name.
-
-        Only the whole study shows which owner uses which names, so call it after all fetches.
-        """
-        known_as = self._known_as or ()
-        archive = self._executor.archive
-        with logged("patient_not_compared"):
-            parts = (await self._executor.read(archive.patients_by_origin, self.study.uid)).values()
-            renamed = [each for one in known_as for part in parts for each in one.renamed_in(part)]
-            self._known_as = *known_as, *renamed
-            omitted = [*self.of_others.values()]
-            # After a failed fetch, the omitted instances may be in none of the parts.
-            groups = await self._executor.read(archive.group_by_patient, omitted)
-            patients = [*chain(*parts), *(patient for patient, _ in groups)]
-            has_twins = any(are_twins(*pair) for pair in combinations(patients, 2))
-            self.of_others = {}
-            await self._add_ready(omitted, may_have_twins=has_twins)
 
     @property
     def is_next_ready(self) -> bool:

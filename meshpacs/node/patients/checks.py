@@ -7,17 +7,18 @@ from meshpacs.common.problems import Health, Problem, ProminentNote
 from meshpacs.common.quoting import quote
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.init_join import default_issuer, is_default_issuer
+from meshpacs.query.mixed_studies import Decisions
 
 SHOWN = 5
 """The most studies that a problem names."""
 
 
-def two_patients(context: NodeContext) -> Iterator[Problem]:
+def two_patients(context: NodeContext, decisions: Decisions) -> Iterator[Problem]:
     """Report the studies with images of two patients. For a worker thread.
 
     It is only a note: an update must not change the exit code of `health`.
     """
-    if studies := context.archive.split_studies.with_two_patients():
+    if studies := context.archive.split_studies.with_two_patients(decisions):
         more = phrase(" and {n} more", n=len(studies) - SHOWN) if studies[SHOWN:] else ""
         yield ProminentNote(
             Health.FINE,

@@ -11,6 +11,7 @@ from meshpacs.common.json_file import JsonFile
 from meshpacs.common.limits import MAX_IDS_OF_PERSON, MAX_PATIENT_LINKS
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Frozen, replace
+from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID, PATIENT_ID, PATIENT_NAME, Record
 from meshpacs.node.core.pending_changes import record_change
 from meshpacs.node.patients.person import (
     Known,
@@ -23,6 +24,9 @@ from meshpacs.node.patients.person import (
 )
 from meshpacs.node.patients.views import PatientLink, StudyPatient
 from meshpacs.query.merge import Match
+from meshpacs.query.mixed_studies import Decision
+from meshpacs.query.naming import BIRTH_DATE
+from meshpacs.query.same_person import Patient
 
 
 class NewDecision(NamedTuple):
@@ -285,6 +289,34 @@ class PatientLinks:
     def rejections_of(self, patient: Known) -> list[tuple[PatientLink, StudyPatient, StudyPatient]]:
         """The rejected matches of a patient, each with this patient and the other one."""
         return self._read().rejections_of(patient)
+
+    def decision(self, one: Patient, other: Patient) -> Decision:
+        """What staff have decided about two patients, whichever issuers their IDs have.
+
+        The header of an instance often lacks the issuer that its study is shown with.
+        """
+        pairs = [*product(self._with_issuers(one), self._with_issuers(other))]
+        pairs += [(theirs, ours) for ours, theirs in pairs]
+        if any(ours.rejects(theirs.patient) for ours, theirs in pairs):
+            return Decision.REJECTED
+        for ours, theirs in pairs:
+            # A link of release 0.2.0 has no names, so it says nothing about two people with one ID.
+            is_named = any(is_named_by(theirs.patient, each) for each in ours.described[1:])
+            if ours.is_linked_with(theirs.patient) and (is_named or one.number != other.number):
+                return Decision.LINKED
+        return Decision.NONE
+
+    def _with_issuers(self, patient: Patient) -> list[Person]:
+        """A patient under each issuer with which a decision names their Patient ID."""
+        graph = self._read()
+        naming = *graph.links.naming(patient.number), *graph.rejections.naming(patient.number)
+        record: Record = {
+            PATIENT_ID: (patient.number,),
+            PATIENT_NAME: (patient.patient_name,),
+            BIRTH_DATE: (patient.birth_date,),
+        }
+        issuers = {named.issuer for _, named, _ in naming}
+        return [self.person(Match(record | {ISSUER_OF_PATIENT_ID: (e,)}, ())) for e in issuers]
 
     def between(self, one: StudyPatient, other: StudyPatient) -> bool | None:
         """Whether staff have linked two patients or rejected their match; None if neither."""

@@ -31,6 +31,8 @@ from meshpacs.node.patients.person import (
     PERSON_TAGS,
     Person,
     are_identical,
+    are_one_person,
+    describe_person,
     patient_id_in,
     patient_in,
     study_uid_of,
@@ -46,9 +48,10 @@ from meshpacs.node.patients.views import (
 )
 from meshpacs.query.delivery import is_uid
 from meshpacs.query.merge import Match, QueryResult
+from meshpacs.query.mixed_studies import is_mixed
 from meshpacs.query.order import ACCESSION, STUDY_DATE, STUDY_TIME
 from meshpacs.query.query import NamedPatient, Query, Status
-from meshpacs.query.same_person import Ids, Reason, compare
+from meshpacs.query.same_person import Demographics, Ids, Reason, compare
 
 KNOWN_S = 60.0
 """Seconds for which a study's patient is cached, in case this node misses a decision."""
@@ -67,6 +70,10 @@ class InUse(LocalFault):
 
     Users can overrule this: imported CDs can have any.
     """
+
+
+class MixedStudy(LocalFault):
+    """A study has images of two people (`query/mixed_studies.py`)."""
 
 
 class Search(Protocol):
@@ -152,10 +159,10 @@ class Patients(Component):
         linked = (*person.linked, bare.patient, *bare.linked)
         return Person(match, linked, (*person.rejected, *bare.rejected))
 
-    async def people_in(self, study_uid: str) -> list[Person]:
-        """The patients of a study: normally one."""
+    async def people_in(self, study_uid: str, *, everywhere: bool = False) -> list[Person]:
+        """The patients of a study: normally one. If it is here, only `everywhere` asks others."""
         query = replace(_query((STUDY_INSTANCE_UID, (study_uid,))), named=())
-        found = await self.search(query, local_only=True)
+        found = await self.search(query, local_only=not everywhere)
         return [*map(self.person, found.matches or (await self.search(query)).matches)]
 
     async def all_study_uids(self, person: Person) -> list[str] | None:
@@ -214,7 +221,25 @@ class Patients(Component):
         Raises:
             LocalFault: the study has images of two patients.
         """
-        check_one_patient(await self.search(_query((STUDY_INSTANCE_UID, (study_uid,)))))
+        found = await self.search(_query((STUDY_INSTANCE_UID, (study_uid,))))
+        self.refuse_mixed(found.matches)
+
+    def is_mixed(self, patients: Collection[Demographics]) -> bool:
+        """Whether a study with these patients has two people, given this clinic's decisions."""
+        return len(patients) > 1 and is_mixed(patients, self.decisions.decision)
+
+    def refuse_mixed(self, matches: Iterable[Match]) -> None:
+        """Raise `MixedStudy` if one of these matches belongs to a study with two people."""
+        if any(self.is_mixed(each.patients) for each in matches):
+            raise MixedStudy(
+                "The study has images of two patients.",
+                "Correct the patient at the clinic that owns the study.",
+            )
+
+    def preferred(self, matches: Sequence[Match]) -> Match:
+        """The match of one person's study that has this clinic's Patient ID, or else the first."""
+        own = (each for each in matches if patient_id_in(each.record).issuer == self._issuer())
+        return next(own, matches[0])
 
     async def _search_patient(self, study_uid: str) -> Match:
         self._searches[study_uid] = search = _PatientSearch()
@@ -239,7 +264,7 @@ class Patients(Component):
         ):
             # The clinic that issued the Patient ID may know more than a copy of the study.
             found = await self.search(query)
-        check_one_patient(found)
+        self.refuse_mixed(found.matches)
         if not found.matches:
             silent = _silent(found)
             if found.withholding:
@@ -250,7 +275,7 @@ class Patients(Component):
                 )
             what = "No clinic that answers has this study."
             raise NoHolderFound(what, _remedy(silent), silent=silent)
-        return found.matches[0]
+        return self.preferred(found.matches)
 
     async def with_all_names(self, people: Sequence[Person]) -> list[Person]:
         """The people with every name in their studies here, and in those that staff have linked.
@@ -338,7 +363,11 @@ class Patients(Component):
         """
         patient_id = self._with_issuer(patient_id)
         found = await self.search(_query((PATIENT_ID, (patient_id.number,))))
-        views = tuple(view for view in _patients(found.matches) if view.patient_id == patient_id)
+        views = tuple(
+            view
+            for view in _patients(found.matches, self.decisions)
+            if view.patient_id == patient_id
+        )
         if not views:
             if patient_id.issuer != self._issuer():
                 _check_not_withheld(found)
@@ -355,19 +384,45 @@ class Patients(Component):
             ).format(id=patient_id)
         return views
 
-    async def person_with(self, patient_id: PatientId, *, names_patient: bool = False) -> Person:
+    async def person_with(
+        self,
+        patient_id: PatientId,
+        *,
+        names_patient: bool = False,
+        described: Demographics | None = None,
+    ) -> Person:
         """The person with a Patient ID. An ID without issuer is this clinic's.
 
-        `names_patient` is as for `studies`.
+        `names_patient` is as for `studies`. If several people have the ID, the name and birth date
+        in `described` choose one of them.
 
         Raises:
             LocalFault: nobody has it, or several people have it.
         """
         matches = await self._studies_with(patient_id, names_patient=names_patient)
-        for person in map(self.person, {patient_in(m.record): m for m in matches}.values()):
+        people = [*map(self.person, {patient_in(m.record): m for m in matches}.values())]
+        if described and described.patient_name:
+            named = [
+                e
+                for e in people
+                if e.patient.patient_name and compare(described, e.patient, Ids.LINKED).is_same
+            ]
+            if named and are_one_person(named):
+                return named[0]
+        for person in people:
             if all(map(person.has, matches)):
                 return person
-        raise LocalFault("Several patients have this Patient ID.", "Search by name.")
+        other = next(each for each in matches if not people[0].has(each))
+        raise LocalFault(
+            "Several patients have this Patient ID: {one}; and {other}.",
+            "Search by name. If they are one person, open one study and confirm the other as its "
+            "prior, or use `meshpacs patient confirm {uid} {other_uid}`.",
+        ).format(
+            one=describe_person(people[0].patient),
+            other=describe_person(patient_in(other.record)),
+            uid=study_uid_of(people[0].study),
+            other_uid=study_uid_of(other),
+        )
 
     async def _studies_with(self, patient_id: PatientId, *, names_patient: bool) -> list[Match]:
         patient_id = replace(patient_id, issuer=patient_id.issuer or self._issuer())
@@ -413,13 +468,13 @@ class Patients(Component):
         sought = StudyPatient("", self._issuer(), patient_name, birth_date)
         named = await self.name([sought])
         found = await self.search(replace(_query((BIRTH_DATE, (birth_date,))), named=named))
-        views = _patients(
+        namesakes = (
             match
             for match in found.matches
             if compare(sought, patient_in(match.record), Ids.LINKED)
             in (Reason.EQUAL, Reason.SPELLING, Reason.UNIDENTIFIED)
         )
-        own = self._issuer()
+        views, own = _patients(namesakes, self.decisions), self._issuer()
         return tuple(sorted(views, key=lambda view: view.issuer != own))
 
     # ------------------------------------------------------------ decisions of staff
@@ -582,12 +637,15 @@ def may_be(found: PatientId, wanted: PatientId) -> bool:
     )
 
 
-def _patients(found: Iterable[Match]) -> tuple[PatientView, ...]:
+def _patients(found: Iterable[Match], decisions: PatientLinks) -> tuple[PatientView, ...]:
     """One view for each person with a Patient ID and an issuer, as their first study names them."""
     studies: dict[StudyPatient, int] = {}
     for patient in (patient_in(match.record) for match in found):
         if patient.number and patient.issuer:
-            first = next((e for e in studies if compare(e, patient).is_probable), patient)
+            probable = (e for e in studies if compare(e, patient).is_probable)
+            first = next(
+                (e for e in probable if decisions.between(e, patient) is not False), patient
+            )
             studies[first] = studies.get(first, 0) + 1
     return tuple(
         PatientView(each.number, each.issuer, each.patient_name, each.birth_date, count)
@@ -597,15 +655,6 @@ def _patients(found: Iterable[Match]) -> tuple[PatientView, ...]:
 
 def _described(view: PatientView) -> StudyPatient:
     return StudyPatient(view.number, view.issuer, view.patient_name, view.birth_date)
-
-
-def check_one_patient(study: QueryResult) -> None:
-    """Raise `LocalFault` if a search for one study has found it under several patients."""
-    if len(study.matches) > 1:
-        raise LocalFault(
-            "The study has images of two patients.",
-            "Correct the patient at the clinic that owns the study.",
-        )
 
 
 def _check_not_withheld(result: QueryResult) -> None:

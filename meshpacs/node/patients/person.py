@@ -7,9 +7,10 @@ Patient ID and issuer, and those of namesakes, are possibly of this person.
 Within one study, instances whose patients differ only in the issuer are of one person.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 
 from meshpacs.common.patient_id import PatientId
+from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
@@ -22,20 +23,16 @@ from meshpacs.dataset.attributes import (
     tag_of,
 )
 from meshpacs.dataset.dates import parse_da
-from meshpacs.dataset.person_names import fold_name
+from meshpacs.dataset.person_names import fold_name, readable_names
 from meshpacs.node.patients.views import Relation, StudyPatient
 from meshpacs.query.matching import matches, universal
 from meshpacs.query.merge import Match
-from meshpacs.query.name_likeness import Likeness, likeness
-from meshpacs.query.order import ACCESSION
 from meshpacs.query.query import Query, Rules
-from meshpacs.query.same_person import Ids, Reason, are_twins, compare
+from meshpacs.query.same_person import Ids, Patient, Reason, compare
 
 BIRTH_DATE = tag_of("PatientBirthDate")
 
 PERSON_TAGS = frozenset({PATIENT_ID, ISSUER_OF_PATIENT_ID, PATIENT_NAME, BIRTH_DATE})
-
-_VAGUE = Likeness.ONE_MISSING, Likeness.PLACEHOLDER, Likeness.PARTIAL, Likeness.INCOMPARABLE
 
 Known = StudyPatient | PatientId
 """A patient as a link names them. A link of release 0.2.0 has only the Patient ID."""
@@ -65,6 +62,23 @@ def study_uid_of(match: Match) -> str:
     return stripped_text(match.record, STUDY_INSTANCE_UID)
 
 
+def describe_person(patient: StudyPatient) -> str:
+    """A patient's name and birth date."""
+    name = next(iter(readable_names(patient.patient_name)), "an unknown patient")
+    born = patient.birth_date
+    return (
+        phrase(
+            "{name}, born {year}-{month}-{day}",
+            name=name,
+            year=born[:4],
+            month=born[4:6],
+            day=born[6:],
+        )
+        if len(born) == 8
+        else name
+    )
+
+
 def are_identical(one: StudyPatient, other: StudyPatient) -> bool:
     """Whether two patients have the same data, so that no decision of staff can tell them apart."""
     return replace(one, patient_name=fold_name(one.patient_name)) == replace(
@@ -86,7 +100,7 @@ def is_named_by(patient: Known, named: Known) -> bool:
     return patient == named or compare(patient, named).is_id_confirmed
 
 
-def is_unidentified(patient: StudyPatient) -> bool:
+def is_unidentified(patient: Patient) -> bool:
     """Whether a patient has only a placeholder, so that even equal data may be somebody else's."""
     return compare(patient, patient, Ids.LINKED) is Reason.UNIDENTIFIED
 
@@ -148,15 +162,11 @@ class Person(Frozen):
         )
         if is_alike and study_uid_of(match) == study_uid_of(self.study):
             return Relation.SAME
-        if any(is_meant(other, theirs, ours) for ours, theirs in self.rejected):
+        if self.rejects(other):
             return Relation.REJECTED
         if (
             compare(own, other).is_probable
-            or any(
-                is_named_by(other, each) and not may_be_twins(other, each)
-                for each in self.linked
-                if each not in self.doubtful
-            )
+            or self.is_linked_with(other)
             or self._is_of_same_clinic(match)
         ):
             return Relation.SAME
@@ -165,74 +175,17 @@ class Person(Frozen):
         is_namesake = any(compare(e, other).is_same_or(Reason.NAMESAKE) for e in self.described)
         return Relation.POSSIBLE if has_own_id or is_namesake else Relation.OTHER
 
-    def has_part(self, record: Record) -> bool:
-        """Whether a series or instance in this person's study is of this person, too.
+    def rejects(self, other: StudyPatient) -> bool:
+        """Whether staff say that a patient is not this person."""
+        return any(is_meant(other, theirs, ours) for ours, theirs in self.rejected)
 
-        Under another Patient ID, name and birth date must agree, unless the IDs are linked. Under
-        the same ID or none, the patient may also have been identified during the examination.
-        """
-        own, other = self.patient, patient_in(record)
-        relation = self._relation_of_part(record)
-        if relation in (Relation.SAME, Relation.REJECTED):
-            return relation is Relation.SAME
-        reason = compare(own, other, Ids.LINKED)
-        if other.number not in ("", own.number):
-            return reason.is_identified
-        return reason.is_probable or reason.is_same_or(Reason.PLACEHOLDER, Reason.UNCONFIRMED)
-
-    def is_vague_match(self, record: Record) -> bool:
-        """Whether this person's name or the record's says too little to rule out a twin."""
-        return likeness(self.patient.patient_name, patient_in(record).patient_name) in _VAGUE
-
-    def renamed_in(self, part: Sequence[Record]) -> list["Person"]:
-        """This person's other names in one owner's part of their study.
-
-        An owner that uses two names under one Patient ID has renamed the patient, as the index
-        assumes, unless they `are_twins`. A name that only another owner uses may be a twin's.
-        """
-        own, issuer = self.patient, {ISSUER_OF_PATIENT_ID: (self.patient.issuer,)}
-        certain = [
-            record | issuer
-            for record in part
-            if patient_id_in(record).number == own.number
-            and compare(own, patient_in(record), Ids.LINKED).is_probable
-            and not self.is_vague_match(record)
-        ]
-        if not certain:
-            return []
-        renamed = _without_twins([*filter(self._has_other_name, part)], of=certain)
-        renamed = _without_twins(renamed, of=renamed)  # nothing says which twin this person is
-        return [replace(self, study=Match(record | issuer, ())) for record in renamed]
-
-    def may_be_renamed_in(self, match: Record) -> bool:
-        """Whether a search's match in this person's study may show them under another name.
-
-        Each owner adds its issuer to a match, so a common accession number outweighs two issuers.
-        """
-        study, accession = self.study.record, stripped_text(match, ACCESSION)
-        has_one_accession = bool(accession) and accession == stripped_text(study, ACCESSION)
-        return self._has_other_name(match) and (has_one_accession or not are_twins(study, match))
-
-    @property
-    def shares_patient_id(self) -> bool:
-        """Whether staff say that somebody else has this person's Patient ID and issuer."""
-        return any(theirs.patient_id == self.patient.patient_id for _, theirs in self.rejected)
-
-    def _has_other_name(self, record: Record) -> bool:
-        """Whether a record has this person's ID, and a name that may be theirs or a twin's."""
-        own, other = self.patient, patient_in(record)
-        return (
-            other.number == own.number
-            and compare(own, other, Ids.LINKED) in (Reason.GIVEN_NAME, Reason.CONTRADICTED)
-            and self._relation_of_part(record) is not Relation.REJECTED
+    def is_linked_with(self, other: StudyPatient) -> bool:
+        """Whether staff have confirmed that a patient is this person."""
+        return any(
+            is_named_by(other, each) and not may_be_twins(other, each)
+            for each in self.linked
+            if each not in self.doubtful
         )
-
-    def _relation_of_part(self, record: Record) -> Relation:
-        """`relation` for a series or instance, whose own header may lack the issuer."""
-        other = patient_id_in(record)
-        implied = (each.issuer for each in self.numbers if each.number == other.number)
-        issuer = other.issuer or next(implied, "")
-        return self.relation(Match(record | {ISSUER_OF_PATIENT_ID: (issuer,)}, ()))
 
     def _is_of_same_clinic(self, match: Match) -> bool:
         """Whether a match is from the same clinic and has the same Patient ID and name.
@@ -269,16 +222,6 @@ class Person(Frozen):
             keys[STUDY_INSTANCE_UID] = (study_uid_of(self.study),)
         returns = query.returns and tuple(sorted({*query.returns} | PERSON_TAGS))
         return replace(query, keys=tuple(sorted(keys.items())), returns=returns)
-
-
-def _without_twins(records: Sequence[Record], *, of: Sequence[Record]) -> list[Record]:
-    """Leave out each twin of these others, also in records that lack the accession number."""
-    twins = {patient_in(each) for each in records if any(are_twins(one, each) for one in of)}
-    return [
-        each
-        for each in records
-        if not any(compare(twin, patient_in(each), Ids.LINKED).is_probable for twin in twins)
-    ]
 
 
 def are_one_person(people: Iterable[Person]) -> bool:

@@ -420,7 +420,8 @@ def _differing_states(pending: PendingQuery, own: NodeId) -> Iterator[HeldState]
 def _located(
     context: NodeContext, rows: Mapping[NodeId, tuple[Row, ...]], report: CompletenessReport
 ) -> Located:
-    return located_at((node for node in rows if rows[node]), report, context.node)
+    holders = (node for node in rows if rows[node])
+    return replace(located_at(holders, report, context.node), rows=rows)
 
 
 def located_at(

@@ -50,6 +50,7 @@ class StudyRow(Frozen):
     """Whether the study may have more images than counted, as clinics hold different ones."""
     clinics: tuple[Clinic, ...]
     snippet: Snippet | None = None
+    is_mixed: bool = False
 
     @property
     def title(self) -> str:
@@ -95,6 +96,7 @@ def study_row(node: WholeNode, match: Match, names: Mapping[NodeId, str]) -> Stu
             for each in match.holders
         ),
         snippet=match.snippet,
+        is_mixed=node.patients.is_mixed(match.patients),
     )
 
 

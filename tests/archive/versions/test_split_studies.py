@@ -62,11 +62,11 @@ def as_of_earlier_release(folder):
         con.execute("DELETE FROM facts WHERE name = 'uncompared'")
 
 
-def never_split(_study, _instance):
+def never_split(*_):
     return False
 
 
-def split_by_name(study, record):
+def split_by_name(_con, _row, study, record):
     return index_writer._names(index_writer.unpack(study)) != index_writer._names(record)
 
 
@@ -85,9 +85,9 @@ def test_only_another_person_or_id_splits_a_new_or_stored_study(tmp_path, pair, 
     with Archive.open(tmp_path / "a") as archive:
         archive.split_studies.join()
         assert not archive.split_studies.split_next()
-        are_two = pair.verdict == "other" or pair.one.number != pair.other.number
+        are_two = pair.are_strangers or pair.one.number != pair.other.number
         assert counts(archive) == ([1, 2] if are_two else [3])
-        assert archive.split_studies.with_two_patients() == (["2.1"] if are_two else [])
+        assert archive.split_studies.with_two_patients() == (["2.1"] if pair.are_strangers else [])
         assert archive.study_entries("2.1") == entries
 
 

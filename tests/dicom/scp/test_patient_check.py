@@ -14,6 +14,7 @@ from meshpacs.dicom.protocol.messages import GetResponse
 from meshpacs.dicom.scp import c_get_move as module
 from meshpacs.query.merge import Match, QueryResult
 from meshpacs.query.query import CompletenessReport, Status
+from meshpacs.query.same_person import Demographics
 from tests.dicom.running_server import MR, running_server
 from tests.dicom.scp.test_c_find import find
 from tests.dicom.scp.test_c_get_move import (
@@ -98,9 +99,9 @@ async def test_a_series_of_another_patient_is_not_sent() -> None:
 
 
 async def test_a_study_with_two_patients_is_refused() -> None:
-    result, holder = await get_with_matches(
-        query_result(match_of("4711"), match_of("9")), NUMBER, THE_STUDY
-    )
+    both = Demographics("", "", "4711"), Demographics("", "", "9")
+    matches = (replace(match_of(each.number), patients=both) for each in both)
+    result, holder = await get_with_matches(query_result(*matches), NUMBER, THE_STUDY)
     assert (result.end.status, result.end.offending) == (0xC001, (STUDY_UID,))
     assert result.instances == {}
     assert all(isinstance(asked, tuple) and asked[0] == "find" for asked in holder.asked)

@@ -23,6 +23,7 @@ from meshpacs.node.outgoing.instance_stream import InstanceStream
 from meshpacs.node.patients.person import patient_in
 from meshpacs.node.replication.archive_watcher import ArchiveWatcher
 from meshpacs.query.delivery import DeliveryOrder
+from meshpacs.query.mixed_studies import SelectedPatient, patient_of
 from tests.dicom.running_server import PLAIN, running_server
 from tests.dicom.scp.test_c_get_move import connected, get, move
 from tests.dicom.scp.test_sub_operations import share, wait_for_sharers
@@ -99,19 +100,6 @@ async def test_a_patient_who_is_renamed_during_the_examination_is_retrieved_whol
     assert (result.end.status, len(arrived)) == (0, 2)
 
 
-async def test_a_second_owner_may_use_either_name_of_a_renamed_patient(three):
-    await receive(three.west, image(STUDY, ANA, number=2))
-    await receive(three.nord, image(STUDY, (*ANA, "PatientSex=F"), number=3))
-    for node in (three.west, three.sued) * 2:
-        assert await retrieved(node, "Muster-7", "WEST") == images(1, 2, 3)
-
-
-async def test_a_local_image_with_the_other_name_is_sent_once_the_rest_is_here(three):
-    await receive(three.west, image(STUDY, ANA, number=2))
-    await receive(three.sued, image(STUDY, ANA, number=3))
-    assert await retrieved(three.sued, "Muster-7", "WEST") == images(1, 2, 3)
-
-
 async def test_one_owners_twins_are_not_taken_for_a_renamed_patient(three):
     await receive(three.west, ordered_image(ANNA, "W1", 2), ordered_image(ANA, "W1", 3))
     await receive(three.west, ordered_image(IDA, "W2", 4))
@@ -128,9 +116,13 @@ async def test_a_name_that_fits_both_twins_joins_neither(three, vague_name):
     ):
         patient = f"PatientName={name}", ANNA[1], f"AccessionNumber={accession}"
         await receive(node, image("1.2.3", patient, "9", number))
-    for node, issuer in ((three.west, "WEST"), (three.sued, "SUED")):
-        end = (await retrieve(node, "9", issuer)).end
-        assert (end.comment, end.completed, end.failed) == (OF_OTHERS, 1, 2)
+    end = (await retrieve(three.sued, "9", "SUED")).end
+    assert (end.comment, end.completed, end.failed) == (OF_OTHERS, 1, 2)
+    # West's own images leave before Ida is known there.
+    for completed in (2, 1):
+        result = await retrieve(three.west, "9", "WEST")
+        assert (result.end.comment, result.end.completed) == (OF_OTHERS, completed)
+        assert not any(b"Ida" in each for each in result.instances.values())
 
 
 async def test_a_study_that_two_holders_list_under_two_names_is_retrieved_by_its_uid(three):
@@ -154,9 +146,9 @@ async def test_a_rejected_match_is_not_taken_for_a_renamed_patient(three):
     await three.nord.stop()
     (study,) = (await search(three.west, ANNA[0])).matches
     anna = patient_in(study.record)
-    ida = replace(anna, patient_name="Muster^Ida")
-    three.west.service.patients.decisions.decide(anna, ida, "dora", same=False)
-    await receive(three.west, image(STUDY, IDA, number=2))
+    twin = replace(anna, patient_name="Muster^Ana")
+    three.west.service.patients.decisions.decide(anna, twin, "dora", same=False)
+    await receive(three.west, image(STUDY, ANA, number=2))
     assert {*(await retrieve(three.west, "Muster-7", "WEST")).instances} == images(1)
     result, arrived = await move_to_shared_ae(three.west, three.sued)
     assert (result.end.comment, arrived) == (OF_OTHERS, [])
@@ -169,30 +161,16 @@ async def test_a_shared_ae_gets_a_patient_whom_two_holders_list_under_two_names(
     assert (result.end.status, len(arrived)) == (0, 4)
 
 
-async def test_a_member_that_checks_no_patient_gets_no_order_with_two_names(three, monkeypatch):
-    monkeypatch.setattr("meshpacs.node.delivery.CHECKS_PATIENTS_SINCE", (99, 0))
-    await receive(three.west, ordered_image(ANNA, "W1", 2))
-    await receive(three.sued, ordered_image(IDA, "W1", 3))
-    result, arrived = await move_to_shared_ae(three.west, three.nord)
-    assert (result.end.status, result.end.comment, arrived) == (0xA702, OF_OTHERS, [])
-
-
-async def test_images_with_the_other_name_remain_after_a_cancel_and_do_not_fail(three):
-    await three.nord.stop()
-    await receive(three.west, image(number=2), image(number=3), image(STUDY, ANA, number=4))
-    end = (await retrieve(three.west, "Muster-7", "WEST", cancel_after=1)).end
-    assert (end.status, end.failed, end.completed + end.remaining) == (0xFE00, 0, 4)
-
-
 async def test_images_that_fail_because_of_a_correction_say_so(three, monkeypatch):
-    add_renamed, corrections = InstanceStream.add_renamed, three.west.service.patient_corrections
+    add_ready, corrections = InstanceStream._add_ready, three.west.service.patient_corrections
 
-    async def after_a_correction(stream):
-        await corrections.correct(STUDY, "", {PATIENT_NAME: "Muster^Eva"}, confirmed=True)
-        await add_renamed(stream)
+    async def after_a_correction(stream, entries):
+        if {each.sop_uid for each in entries} == images(2):
+            await corrections.correct(STUDY, "", {PATIENT_NAME: "Muster^Eva"}, confirmed=True)
+        await add_ready(stream, entries)
 
-    monkeypatch.setattr(InstanceStream, "add_renamed", after_a_correction)
-    await receive(three.west, image(STUDY, ANA, number=2))
+    monkeypatch.setattr(InstanceStream, "_add_ready", after_a_correction)
+    await receive(three.sued, image(STUDY, ("PatientName=Muster^Eva", ANNA[1]), number=2))
     end = (await retrieve(three.west, "Muster-7", "WEST")).end
     assert (end.status, end.comment, end.failed) == (0xB000, CORRECTED, 1)
 
@@ -237,21 +215,28 @@ async def test_a_strangers_copy_does_not_disturb_this_clinics_patient(three):
 async def test_another_member_is_ordered_to_send_only_checked_series(three):
     association = SimpleNamespace(node_service=three.west.service, calling_title="VIEWER")
     (study,) = (await search(three.west, ANNA[0])).matches
-    patients = {STUDY: three.west.service.patients.person(study)}
-    nord, order = three.nord.context.node, DeliveryOrder("VIEWER", (STUDY,))
+    patients = {STUDY: SelectedPatient({patient_of(study.record)})}
+    order = DeliveryOrder("VIEWER", (STUDY,))
     limited = replace(order, patients=(("Muster-7", "Muster^Anna", "19700214"),))
-    assert await limit_to_patient(association, nord, order, patients) == (limited, "")
+    assert await limit_to_patient(association, order, patients) == (limited, "")
     await receive(three.sued, image(STUDY, (*IDA, "SeriesInstanceUID=1.2.9"), number=2))
     with pytest.raises(RetrievalFailed, match=OF_OTHERS):
-        await limit_to_patient(association, nord, order, patients)
+        await limit_to_patient(association, order, patients)
     await three.sued.stop()
     (own,) = three.west.context.archive.own_entries(STUDY)
     limited = replace(limited, series=(own.series_uid,))
-    assert await limit_to_patient(association, nord, order, patients) == (limited, "INCOMPLETE 2/3")
+    assert await limit_to_patient(association, order, patients) == (limited, "INCOMPLETE 2/3")
 
 
-async def test_a_member_that_shares_an_ae_leaves_out_a_twin_in_the_patients_row(three):
-    await receive(three.nord, image(STUDY, IDA, number=2))
+async def test_a_member_that_shares_an_ae_leaves_out_a_twin_who_comes_after_the_order(
+    three, monkeypatch
+):
+    async def before_the_twin(*arguments):
+        limited = await limit_to_patient(*arguments)
+        await receive(three.nord, image(STUDY, IDA, number=2))
+        return limited
+
+    monkeypatch.setattr("meshpacs.dicom.scp.c_get_move.limit_to_patient", before_the_twin)
     result, arrived = await move_to_shared_ae(three.west, three.sued)
     assert (result.end.status, result.end.comment) == (0xB000, OF_OTHERS)
     assert (len(arrived), {*result.failed}) == (1, images(2))

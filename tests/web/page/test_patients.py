@@ -246,3 +246,19 @@ async def test_the_view_lists_only_the_studies_that_a_link_selects_and_says_so(n
     page = (await person.get("/patients/1.1?only=1.1&only=1.2&absent=1")).body.decode()
     assert [f"/images/1.{number}" in page for number in (1, 2, 5)] == [True, False, False]
     assert "Others that it names were not found." in page
+
+
+async def test_a_nickname_stops_only_the_link_that_lacks_the_name(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        nord = await mesh.founder(issuer="NORD")
+        nickname = file("1.2", "4711", ANNA | {"PatientName": "Muster^Nani"}, "20250101")
+        await nord.take_in(tmp_path / "n", {"1": file("1.1", "4711", ANNA), "2": nickname})
+        person = await browser(nord.service, tmp_path)
+
+        async def follow(query):
+            first = await person.get(f"/IHEInvokeImageDisplay?patientID=4711{query}")
+            return await person.get(first.headers["location"])
+
+        assert (await follow("&patientName=Muster%5EAnna")).headers["location"] == "/patients/1.1"
+        refusal = (await follow("")).body.decode()
+        assert all(each in refusal for each in ("Muster, Anna", "Muster, Nani", "confirm"))

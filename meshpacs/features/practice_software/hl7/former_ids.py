@@ -82,7 +82,7 @@ async def _join(
         (patient, sex)
         for patient, sexes in studied.items()
         for sex in sexes
-        if compare(patient, former, Ids.ONE_ISSUER).is_probable
+        if compare(patient, former, Ids.ONE_ISSUER).is_probable_and_no_twin
         and not node.decisions.is_same(patient, present)
     ]
     store = node.practice_store

@@ -26,6 +26,10 @@ ID_OF_ANOTHER = phrase(
     "Another patient of this clinic has the study's Patient ID. Correct the study's patient. Then "
     "send the result."
 )
+OTHER_GIVEN_NAME = phrase(
+    "Another study with this Patient ID has a different given name. If both are of one person, "
+    "send the result. Otherwise first correct the wrong study."
+)
 
 
 class Filed(Frozen):
@@ -101,6 +105,8 @@ class Provenance(Frozen):
     """Staff have sent a result of the study to this person since its last withdrawal."""
     is_owner_unknown: bool = False
     """The study may be a program's result about another clinic's patient."""
+    is_name_doubtful: bool = False
+    """Another study with its Patient ID has another given name, and none confirms this one's."""
 
 
 def reason_to_wait(study: Provenance) -> str:
@@ -115,5 +121,7 @@ def reason_to_wait(study: Provenance) -> str:
         return NEW_ID
     if study.was_withdrawn or (study.is_reassigned and not study.is_ordered):
         return REASSIGNED
+    if study.is_name_doubtful and not (study.is_ordered or study.is_known):
+        return OTHER_GIVEN_NAME
     is_stranger = study.is_from_elsewhere and not (study.is_ordered or study.is_known)
     return FROM_ELSEWHERE if is_stranger or study.is_owner_unknown else ""

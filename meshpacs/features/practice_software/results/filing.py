@@ -10,7 +10,7 @@ from functools import partial
 from meshpacs.common.ids import SECOND
 from meshpacs.common.structs import Component, replace
 from meshpacs.common.workers import logged
-from meshpacs.dataset.attributes import PATIENT_ID
+from meshpacs.dataset.attributes import PATIENT_ID, STUDY_INSTANCE_UID, stripped_text
 from meshpacs.dataset.dates import parse_da
 from meshpacs.features.practice_software.model import charts
 from meshpacs.features.practice_software.model.charts import Fate, Filed, Provenance, StudyNow
@@ -30,12 +30,14 @@ from meshpacs.features.practice_software.studies import (
     senders_of,
 )
 from meshpacs.node.decisions.resolver import Resolver, is_another_person
+from meshpacs.node.outgoing.gate import OpenStudy
 from meshpacs.node.patients.person import patient_in
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.service import NodeService
 from meshpacs.node.worklist.practice_store import OrderNumbers, name_for
 from meshpacs.query.order import ACCESSION
 from meshpacs.query.reported_images import NO_IMAGES
+from meshpacs.query.same_person import Ids, Reason, compare
 
 RECENT_S = 7 * 24 * 3600
 """The age up to which a study without an order counts as an examination of this clinic."""
@@ -194,11 +196,26 @@ class Filing(Component):
         others = [e.patient for e in await node.practice_store.orders_for("", study.accession)]
         found = await own_studies_with(node, ACCESSION, study.accession)
         others += (patient_in(each.record) for each in found)
-        is_own = all(self._decisions.is_same(patient, each) for each in others)
+        is_own = all(self._decisions.is_probably_same(patient, each) for each in others)
         return [OrderReference()], study.accession if is_own and not is_reassigned else ""
 
-    async def reason_to_wait(self, study: OwnStudy, orders: Sequence[OrderReference]) -> str:
-        """Why only staff may send a study's results; empty if the node may."""
+    async def has_several_charts(self, study: OwnStudy, opened: OpenStudy) -> bool:
+        """Whether a study is mixed, or was received here under Patient IDs that are not linked.
+
+        Such IDs may be one person's, but nothing says which of them the receiver files by.
+        """
+        received = map(patient_in, study.records)
+        if not all(self._decisions.is_probably_same(study.patient, each) for each in received):
+            return True
+        return self._node.patients.is_mixed(await self._context.executor.read(opened.patients))
+
+    async def reason_to_wait(
+        self, study: OwnStudy, orders: Sequence[OrderReference], *, is_signed_here: bool
+    ) -> str:
+        """Why only staff may send a study's results; empty if the node may.
+
+        `is_signed_here` says that a doctor of this clinic has signed the result's report.
+        """
         patient, (withdrawals, released_for) = study.patient, await self.outbox.doubt(study.uid)
         people, store = self._decisions.known_as(patient), self._node.practice_store
         is_ordered = orders[0].numbers != OrderNumbers() or any(
@@ -207,22 +224,26 @@ class Filing(Component):
         former = await former_patients(self._context, study.records[0])
         has_own_id = is_ordered or any(each.number != patient.number for each in former)
         is_from_elsewhere = not has_own_id and await self._is_from_elsewhere(study)
-        others = [each.patient for each in await store.orders_of(patient.number)]
-        if not is_ordered:
-            found = await own_studies_with(self._node, PATIENT_ID, patient.number)
-            # An ID of another issuer casts no doubt on an examination of this clinic.
-            others += [
-                other
-                for other in {patient_in(each.record) for each in found}
-                if is_from_elsewhere or not await self._has_foreign_issuer(other)
-            ]
+        ordered = [each.patient for each in await store.orders_of(patient.number)]
+        stored = (
+            set()
+            if is_ordered
+            else await self._others_with_id(study, is_from_elsewhere=is_from_elsewhere)
+        )
+        others = {
+            e for e in (*ordered, *stored) if not self._decisions.is_probably_same(patient, e)
+        }
+        renamed = {e for e in others if e not in ordered and self._may_be_nickname(patient, e)}
+        is_name_confirmed = any(compare(patient, e, Ids.ONE_ISSUER).is_identified for e in stored)
         return charts.reason_to_wait(
             Provenance(
                 is_ordered=is_ordered,
                 is_known=bool(await self._as_ordered(patient)),
-                is_id_shared=not all(self._decisions.is_same(patient, each) for each in others),
+                is_id_shared=bool(others - renamed),
+                is_name_doubtful=bool(renamed) and not is_name_confirmed,
                 is_from_elsewhere=is_from_elsewhere,
-                is_owner_unknown=not has_own_id and await self._is_owner_unknown(study),
+                is_owner_unknown=not has_own_id
+                and await self._is_owner_unknown(study, is_signed_here=is_signed_here),
                 is_reassigned=await self.is_reassigned(study),
                 is_wrong_entry=await self._is_wrong_entry(study),
                 awaits_new_id=await awaits_new_id(self._node, patient, study.uid),
@@ -230,6 +251,24 @@ class Filing(Component):
                 is_released=released_for == _digest_of(patient),
             )
         )
+
+    async def _others_with_id(
+        self, study: OwnStudy, *, is_from_elsewhere: bool
+    ) -> set[StudyPatient]:
+        """The patients of this clinic's other studies with a study's Patient ID."""
+        found = await own_studies_with(self._node, PATIENT_ID, study.patient.number)
+        others = {
+            patient_in(each.record)
+            for each in found
+            if stripped_text(each.record, STUDY_INSTANCE_UID) != study.uid
+        }
+        # An ID of another issuer casts no doubt on an examination of this clinic.
+        return {e for e in others if is_from_elsewhere or not await self._has_foreign_issuer(e)}
+
+    def _may_be_nickname(self, one: StudyPatient, other: StudyPatient) -> bool:
+        """Whether only the given names differ, and staff have not rejected the match."""
+        is_renamed = compare(one, other, Ids.ONE_ISSUER) is Reason.GIVEN_NAME
+        return is_renamed and not self._decisions.is_rejected(one, other)
 
     async def release(self, study_uid: str) -> None:
         """Let the node send a study's results for as long as it has its present patient."""
@@ -243,7 +282,11 @@ class Filing(Component):
     async def _as_ordered(self, patient: StudyPatient) -> list[StudyPatient]:
         """A patient as the orders for this person have them."""
         orders = await self._node.practice_store.orders_of(patient.number)
-        return [each.patient for each in orders if self._decisions.is_same(patient, each.patient)]
+        return [
+            each.patient
+            for each in orders
+            if self._decisions.is_probably_same(patient, each.patient)
+        ]
 
     async def is_reassigned(self, study: OwnStudy) -> bool:
         """Whether a correction has given a study to another person."""
@@ -259,7 +302,7 @@ class Filing(Component):
             return False
         return await self._node.practice_store.has_only_other_issuers(patient.issuer)
 
-    async def _is_owner_unknown(self, study: OwnStudy) -> bool:
+    async def _is_owner_unknown(self, study: OwnStudy, *, is_signed_here: bool) -> bool:
         """Whether a study without an order may be about another clinic's patient."""
         node, context = self._node, self._context
         senders = await senders_of(context, study.uid)
@@ -268,7 +311,8 @@ class Filing(Component):
         others = await context.executor.read(node.ownership.others, study.uid)
         withdrawing = await context.executor.read(node.ownership.withdrawing, study.uid)
         has_other_owner = bool(others.versions or withdrawing)
-        if not (is_shared or marks.undecided or has_other_owner) or context.is_only_member:
+        is_undecided = bool(marks.undecided) and not is_signed_here
+        if not (is_shared or is_undecided or has_other_owner) or context.is_only_member:
             return False
         return not await node.additions.orders.includes(study.records[0])
 

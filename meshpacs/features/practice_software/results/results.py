@@ -37,7 +37,6 @@ from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.study_changes import LOOK_S
 from meshpacs.node.decisions.node_decisions import NodeDecisions
 from meshpacs.node.outgoing.gate import Gate, LocalUser, Withheld
-from meshpacs.node.patients.person import patient_in
 from meshpacs.node.worklist.practice_store import name_for
 from meshpacs.query.order import moment_of
 
@@ -57,6 +56,7 @@ DOUBTS = (
     charts.REASSIGNED,
     charts.FROM_ELSEWHERE,
     charts.ID_OF_ANOTHER,
+    charts.OTHER_GIVEN_NAME,
 )
 
 _TURNED_OFF = phrase("No receiver is set.")
@@ -237,22 +237,27 @@ class Results(Component):
         if study is None or not (study.examined or (row.report_uid and not withdrawals)):
             return None
         try:
-            part = (await self._gate.open(LocalUser(), uid, None, or_part=True)).part
+            opened = await self._gate.open(LocalUser(), uid, None, or_part=True)
         except Withheld:
             raise ResultRefused("The study's owner does not let this clinic read it.") from None
-        if part is not None:
+        if (part := opened.part) is not None:
             reports = [each for each in reports if any(each.uid == e.sop_uid for e in part)]
             if row.report_uid and row.report_uid not in (each.uid for each in reports):
                 raise ResultRefused("The report's file cannot be read.")
         if not study.patient.number:
             raise ResultRefused("The study has no Patient ID.")
-        if not all(self._decisions.is_same(study.patient, patient_in(e)) for e in study.records):
+        if await self._filing.has_several_charts(study, opened):
             raise ResultRefused("The study has images of several patients.")
         await self._filing.follow(uid, study, StudyNow(()))
         if (await self.outbox.doubt(uid))[0] > withdrawals:
             return []
         orders, accession = await self._filing.references(study, row.channel)
-        if reason := await self._filing.reason_to_wait(study, orders):
+        is_signed_here = any(
+            each.clinic == self._context.config.config.name for each in reports[-1:]
+        )
+        if reason := await self._filing.reason_to_wait(
+            study, orders, is_signed_here=is_signed_here
+        ):
             raise ResultRefused(reason)
         patient = self._decisions.known_as(study.patient)[0]
         moment = moment_of(study.records[0])

@@ -121,7 +121,7 @@ class ResultWatcher(Component):
             own = [
                 each
                 for each in placed
-                if self._decisions.is_same(study.patient, each.patient)
+                if self._decisions.is_probably_same(study.patient, each.patient)
                 and (
                     each.study_uid == study.uid
                     or not await is_imported_before(self._context, study.records[0], [each])

@@ -10,6 +10,7 @@ from meshpacs.common.errors import Damaged, LocalFault, MeshError, Unavailable, 
 from meshpacs.common.fetch_results import NoHolderFound
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.logger import log
+from meshpacs.features.research.datasets.studies import CollectionStudies
 from meshpacs.node.outgoing.instance_stream import InstanceStream
 from meshpacs.query.delivery import is_uid
 from meshpacs.query.query import CompletenessReport
@@ -167,6 +168,16 @@ def log_retrieval(request: Request, study_uid: str, instances: int) -> None:
 def absence_warning(node: Served, report: CompletenessReport | None) -> str:
     """The warning that names the members whose instances may be missing; empty if none."""
     return "" if report is None or report.covered else missing_members(report, node.names())
+
+
+async def retrieval_warning(node: Served, request: Request, source: InstanceStream) -> str:
+    """`absence_warning`, after a warning if the requested study or series may have two people."""
+    warning = absence_warning(node, source.report)
+    if "instance" in request.path_params or isinstance(node, CollectionStudies):
+        return warning
+    if node.patients.is_mixed(await source.patients()):
+        return f"The study has images of two patients. {warning}".strip()
+    return warning
 
 
 def missing_instances(count: int) -> Unavailable:

@@ -19,7 +19,7 @@ from meshpacs.web.dicomweb.http.media_types import MediaRange, accepted_media
 from meshpacs.web.dicomweb.http.responses import not_acceptable
 from meshpacs.web.dicomweb.operations import DICOM
 from meshpacs.web.dicomweb.served import Served
-from meshpacs.web.dicomweb.wado.instance_lookup import Reply, absence_warning, retrieval
+from meshpacs.web.dicomweb.wado.instance_lookup import Reply, retrieval, retrieval_warning
 from meshpacs.web.dicomweb.wado.instance_sender import InstanceSender
 from meshpacs.web.dicomweb.wado.zip_file import ZIP, send_zip
 from meshpacs.web.error_responses import error_json
@@ -88,7 +88,7 @@ async def retrieve_instances(node: Served, request: Request) -> ASGIApp:
         )
         return JSONResponse(error_json(fault), 403)
     if is_zip:
-        return retrieval(node, request, partial(send_zip, node), export=True)
+        return retrieval(node, request, partial(send_zip, node, request), export=True)
     accepted = accepted_syntaxes(media, multipart=True)
     multipart = bool(accepted.syntaxes) or "instance" not in request.path_params
     if not multipart:
@@ -115,7 +115,7 @@ async def retrieve_instances(node: Served, request: Request) -> ASGIApp:
             reply,
             multipart=multipart,
             left_out=len(entries) - len(chosen),
-            warning=absence_warning(node, source.report),
+            warning=await retrieval_warning(node, request, source),
             stored_if_damaged=accepted.default,
         )
         await sender.run(chosen)

@@ -3,6 +3,7 @@
 from datetime import UTC, datetime
 
 import trio
+from starlette.requests import Request
 from starlette.types import ASGIApp
 
 from meshpacs.common.errors import Unavailable
@@ -11,20 +12,24 @@ from meshpacs.features.export.packing import zip_stream
 from meshpacs.node.outgoing.instance_stream import InstanceStream
 from meshpacs.web.dicomweb.http.responses import warning_header
 from meshpacs.web.dicomweb.served import Served
-from meshpacs.web.dicomweb.wado.instance_lookup import Reply, absence_warning, missing_instances
+from meshpacs.web.dicomweb.wado.instance_lookup import Reply, missing_instances, retrieval_warning
 
 ZIP = "application/zip"
 
 
 async def send_zip(
-    node: Served, source: InstanceStream, entries: tuple[InstanceEntry, ...], reply: Reply
+    node: Served,
+    request: Request,
+    source: InstanceStream,
+    entries: tuple[InstanceEntry, ...],
+    reply: Reply,
 ) -> ASGIApp | None:
     """Send all instances as they are stored, each series in a folder of its own.
 
     Raises:
         MeshError: some cannot be sent. The file has no end then, and no program can open it.
     """
-    warning = absence_warning(node, source.report)
+    warning = await retrieval_warning(node, request, source)
     if source.may_lack:  # a browser does not show the header
         raise Unavailable(f"Another clinic may have more of this study. {warning}", "Try again.")
     headers = {"Content-Type": ZIP, "Content-Disposition": "attachment"} | warning_header(warning)

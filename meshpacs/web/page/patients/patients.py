@@ -11,6 +11,7 @@ from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.person_names import readable_names
 from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.corrections.findings import unlink_findings
+from meshpacs.node.patients.patients import MixedStudy
 from meshpacs.node.patients.person import Known, Person, study_uid_of
 from meshpacs.node.patients.timeline import find_timeline
 from meshpacs.node.patients.views import PatientLink, PatientView, StudyPatient
@@ -85,7 +86,12 @@ class PatientViews(Views):
         """Show the patient, and the other patients who may be the same person."""
         node, study = self._node, request.path_params["study"]
         asked, names = request.query_params, node.names()
-        timeline = await find_timeline(self._patients, study, is_asked="priors" in asked)
+        try:
+            timeline = await find_timeline(self._patients, study, is_asked="priors" in asked)
+        except MixedStudy:
+            if not caller_of(request).role.includes(UserRole.ADMINISTRATOR):
+                raise
+            return redirect(request, f"{_path(request)}/correct")
         person = timeline.person
         if only := asked.getlist("only"):  # the studies that the link of a RIS selects
             selected = (each for each in timeline.studies if study_uid_of(each[0]) in only)

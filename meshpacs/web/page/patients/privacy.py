@@ -10,7 +10,7 @@ from starlette.responses import Response
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, first_text, stripped_text, tag_of
-from meshpacs.dataset.person_names import person_name
+from meshpacs.dataset.person_names import person_name, readable_names
 from meshpacs.node.corrections.findings import move_findings
 from meshpacs.node.corrections.patient_corrections import StudyPart
 from meshpacs.node.erasure.reasons import EraseReason, HoldReason
@@ -218,12 +218,16 @@ class PrivacyViews(Views):
     async def _series(self, uid: str) -> dict[str, str]:
         """A label for each series of a study in this archive, by its UID."""
         keys = [f"StudyInstanceUID={uid}", "SeriesInstanceUID", *SERIES_LABEL]
+        keys += "PatientName", "PatientBirthDate"
         found = await self._node.finder.find_quickly(
             parse_query(keys, Level.SERIES), local_only=True
         )
         labels = {}
-        for record in (each.record for each in found.matches):
-            texts = (stripped_text(record, tag_of(keyword)) for keyword in SERIES_LABEL)
+        for match in found.matches:
+            record = match.record
+            texts = [stripped_text(record, tag_of(keyword)) for keyword in SERIES_LABEL]
+            if match.patients:  # the name shows which series is the stray one
+                texts += readable_names(first_text(record, tag_of("PatientName")))[:1]
             labels[first_text(record, tag_of("SeriesInstanceUID"))] = " · ".join(
                 filter(None, texts)
             )

@@ -24,6 +24,7 @@ from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.query.merge import Match
 from meshpacs.query.order import moment_of
+from meshpacs.query.same_person import Demographics
 from meshpacs.query.typed_search import is_in_name, typed_words
 from meshpacs.web.page.view_base import PageWriter, Views, get, redirect
 
@@ -111,7 +112,12 @@ class ImageDisplay(Views):
             selects = True
         elif "patientID" in asked:
             wanted = parse_patient_id(asked["patientID"])
-            person = await self._patients.person_with(wanted, names_patient=True)
+            described = Demographics(
+                asked.get("patientName", ""), asked.get("patientBirthDate", "")
+            )
+            person = await self._patients.person_with(
+                wanted, names_patient=True, described=described
+            )
             # A link with a merged Patient ID has the name from before the merge, too.
             named = (each for each in person.described if each.number == wanted.number)
             _check_patient(next(named, person.patient), asked)

@@ -119,8 +119,7 @@ class ReportViews(Views):
         values["reports"] = [each for each in values["reports"] if not each.is_program_result]
         query = Query(Level.STUDY, ((STUDY_INSTANCE_UID, (values["study"],)),), order=NEWEST_FIRST)
         found = (await self._node.finder.find_quickly(query)).matches
-        if found[1:]:
-            await self._node.patients.check_one_patient(values["study"])
+        self._node.patients.refuse_mixed(found)
         self._node.audit.note(Event.EXPORTED, values["study"], detail="printed the report")
         lines = config.reports_letterhead or (config.name,)
         included = replace(

@@ -35,6 +35,8 @@ def test_only_a_decision_ends_a_result(report, study, fate):
     ("facts", "reason"),
     [
         ("", ""),
+        ("is_name_doubtful", charts.OTHER_GIVEN_NAME),
+        ("is_name_doubtful is_released", ""),
         ("is_id_shared is_released", charts.ID_OF_ANOTHER),
         ("is_id_shared is_known", ""),
         ("is_wrong_entry is_ordered", charts.WRONG_ENTRY),

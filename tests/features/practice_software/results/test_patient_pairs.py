@@ -2,8 +2,10 @@
 
 import pytest
 
+from meshpacs.features.practice_software.model.charts import OTHER_GIVEN_NAME
 from tests.dicom.scp.test_mpps import today
-from tests.features.practice_software.results.practice import practice_at
+from tests.features.practice_software.results.practice import Practice, practice_at, send_first
+from tests.node.whole_nodes import local_mesh
 from tests.patient_pairs import PAIRS, keywords
 
 
@@ -21,3 +23,41 @@ async def test_a_result_waits_if_its_id_may_be_another_patients(tmp_path, pair):
         unsent = await practice.settle()
         is_sent = pair.prior == "certain"
         assert (unsent, len(practice.messages)) == (([], 1) if is_sent else (["refused"], 0))
+
+
+async def test_a_nickname_holds_only_its_own_result_until_staff_send_it(tmp_path):
+    async with practice_at(tmp_path) as practice:
+        await practice.listen()
+        await practice.store("1.1", StudyDate="20190101")
+        await practice.store("1.2", StudyDate=today(), PatientName="Müller^Evchen")
+        await practice.store("1.3", StudyDate=today())
+        await practice.settle()
+        (held,) = await practice.results.unsent()
+        assert (held.study_uid, held.reason, len(practice.messages)) == ("1.2", OTHER_GIVEN_NAME, 1)
+        assert (await send_first(practice), len(practice.messages)) == ([], 2)
+
+
+@pytest.mark.parametrize("name", ["Müller^Evva", "Müller^Ida"])
+async def test_a_result_waits_if_staff_say_that_a_twin_has_its_id(tmp_path, name):
+    async with practice_at(tmp_path) as practice:
+        await practice.listen()
+        await practice.store("1.1", StudyDate="20190101")
+        await practice.store("1.2", StudyDate="20190101", PatientName=name)
+        await practice.node.service.patients.decide("1.1", "1.2", "dora", same=False)
+        await practice.store("1.3", StudyDate=today(), PatientName=name)
+        assert (await practice.settle(), practice.messages) == (["refused"], [])
+
+
+@pytest.mark.expensive
+async def test_the_result_on_own_captures_waits_only_until_a_report_is_signed_here(tmp_path):
+    (tmp_path / "gdt").mkdir()
+    async with local_mesh(tmp_path) as mesh:
+        practice = Practice(await mesh.founder(issuer="NORD"), tmp_path / "gdt")
+        await mesh.member("Sued", practice.node)
+        await practice.start()
+        await practice.listen()
+        capture = {"SOPClassUID": "1.2.840.10008.5.1.4.1.1.7", "Modality": "OT"}
+        await practice.store("1.1", StudyDate=today(), **capture)
+        assert await practice.settle() == ["refused"]
+        await practice.node.service.reports.sign("1.1", "Normal.", signer="Dora")
+        assert (await practice.settle(), len(practice.messages)) == ([], 1)

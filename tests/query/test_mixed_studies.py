@@ -1,0 +1,63 @@
+"""The rule for a study with two people."""
+
+import pytest
+
+from meshpacs.query.mixed_studies import (
+    Decision,
+    SelectedPatient,
+    is_mixed,
+    patients_in_rows,
+    to_values,
+)
+from meshpacs.query.query import Row
+from meshpacs.query.same_person import Demographics
+from tests.patient_pairs import each_pair
+
+
+def patient(name, number="7", born="19700214"):
+    return Demographics(name, born, number)
+
+
+ANNA, IDA, BABY = map(patient, ("Muster^Anna", "Muster^Ida", "Muster^Baby"))
+
+
+@each_pair
+def test_staff_overrule_the_verdict_on_each_pair_of_the_manual(pair):
+    both = pair.one, pair.other
+    assert is_mixed(both) == pair.are_strangers
+    assert not is_mixed(both, lambda *_: Decision.LINKED)
+    assert is_mixed(both, lambda *_: Decision.REJECTED) == (pair.one != pair.other)
+
+
+def test_a_missing_value_or_a_placeholder_neither_joins_twins_nor_makes_any():
+    assert is_mixed([ANNA, IDA._replace(birth_date="")])
+    assert is_mixed([ANNA, IDA._replace(number="")])
+    assert is_mixed([BABY, ANNA, IDA])
+    assert not is_mixed(
+        [ANNA, ANNA._replace(number=""), *map(patient, ("Trauma^Alpha", "Trauma^Bravo", ""))]
+    )
+
+
+@pytest.mark.parametrize(
+    "name", ["Muster^Baby", "Muster^Baby A", "Doe^John", "Muster^A", "Muster", ""]
+)
+def test_two_ids_need_a_real_full_name(name):
+    assert is_mixed([patient(name, "7"), patient(name, "8")])
+
+
+def test_two_ids_need_a_real_birth_date_but_not_in_each_instance():
+    elsewhere = ANNA._replace(number="8")
+    assert is_mixed(each._replace(birth_date="19000101") for each in (ANNA, elsewhere))
+    assert not is_mixed([ANNA, elsewhere, elsewhere._replace(birth_date="")])
+    assert is_mixed([ANNA, elsewhere, IDA._replace(number="8")])
+
+
+def test_a_name_that_fits_two_people_is_sent_with_neither():
+    everybody = ANNA, IDA, BABY
+    for each in everybody:
+        assert [e for e in everybody if SelectedPatient({each}).has(e, everybody)] == [each]
+    assert SelectedPatient({ANNA}).has(BABY, ())
+
+
+def test_a_row_carries_the_patients_of_its_study():
+    assert patients_in_rows([Row({}, (), patients=to_values([ANNA, IDA]))]) == {ANNA, IDA}
