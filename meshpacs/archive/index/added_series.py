@@ -18,11 +18,21 @@ from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.dataset.attributes import Record
 
-IS_OWNED = (
-    "own AND NOT EXISTS (SELECT 1 FROM added_series a WHERE a.study_uid = studies.study_uid"
-    " AND signer = ?2 AND a.series_uid = series.series_uid AND owner IS NOT NULL)"
-)
-"""SQL condition: an instance was received here, and is no addition. Parameter 2 is this node."""
+
+def is_received(*, study: str = "studies", node: str = "?2") -> str:
+    """SQL condition: an instance was received here, and is not an addition.
+
+    The query must join `instances` and `series`. `study` is its name for the table of studies, and
+    `node` is an SQL expression for this node's id. `node/ownership/ownership.py` has the rules.
+    """
+    return (
+        f"own AND NOT EXISTS (SELECT 1 FROM added_series a WHERE a.study_uid = {study}.study_uid"  # noqa: S608
+        f" AND signer = {node} AND a.series_uid = series.series_uid AND owner IS NOT NULL)"
+    )
+
+
+IS_RECEIVED = is_received()
+"""The condition for a query of `INSTANCES` in which parameter 2 is this node."""
 
 INSTANCES = "studies JOIN series USING (study) JOIN instances USING (series)"
 

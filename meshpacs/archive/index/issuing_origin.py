@@ -2,7 +2,7 @@
 
 import sqlite3
 
-from meshpacs.archive.index.added_series import INSTANCES, IS_OWNED, origins_of_instances
+from meshpacs.archive.index.added_series import INSTANCES, IS_RECEIVED, origins_of_instances
 from meshpacs.archive.index.instance_header import unpack
 from meshpacs.archive.index.study_values import instance_values
 from meshpacs.common.ids import NodeId
@@ -34,7 +34,7 @@ def issuing_origin(con: sqlite3.Connection, study: int, node: NodeId) -> NodeId 
         each.sop_uid for each in instance_values(con, study) if each.patient not in without_id
     }
     origins = origins_of_instances(con, study_uid, with_id)
-    own = f"SELECT sop_uid FROM {INSTANCES} WHERE study = ?1 AND {IS_OWNED}"  # noqa: S608
+    own = f"SELECT sop_uid FROM {INSTANCES} WHERE study = ?1 AND {IS_RECEIVED}"  # noqa: S608
     if not origins and with_id and with_id <= {uid for (uid,) in con.execute(own, (study, node))}:
         return node
     return origins.pop() if len(origins) == 1 else None

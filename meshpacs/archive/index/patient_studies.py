@@ -8,7 +8,7 @@ import sqlite3
 from collections.abc import Collection, Iterable, Iterator
 from functools import lru_cache
 
-from meshpacs.archive.index.added_series import INSTANCES, IS_OWNED, listed_origins
+from meshpacs.archive.index.added_series import INSTANCES, IS_RECEIVED, listed_origins
 from meshpacs.archive.index.instance_header import header_of, unpack
 from meshpacs.archive.index.readable_parts import record_of_part
 from meshpacs.archive.index.search import was_received_first
@@ -26,7 +26,7 @@ AT_ONCE = 500
 """Patient IDs in one statement: SQLite allows at least 999 parameters."""
 
 OWN = (
-    f"SELECT 1 FROM {INSTANCES} WHERE study_uid = ?1 AND {IS_OWNED}"  # noqa: S608
+    f"SELECT 1 FROM {INSTANCES} WHERE study_uid = ?1 AND {IS_RECEIVED}"  # noqa: S608
     " UNION ALL SELECT 1 FROM losses WHERE study_uid = ?1 AND own AND NOT EXISTS"
     " (SELECT 1 FROM added_series WHERE study_uid = ?1 AND signer = ?2 AND is_all) LIMIT 1"
 )

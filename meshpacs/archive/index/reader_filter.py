@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
-from meshpacs.archive.index.added_series import IS_OWNED
+from meshpacs.archive.index.added_series import IS_RECEIVED
 from meshpacs.archive.index.conditions import Condition
 from meshpacs.archive.index.instance_header import unpack
 from meshpacs.common.ids import NodeId
@@ -21,11 +21,11 @@ from meshpacs.query.naming import BIRTH_DATE, birth_day
 FEW_STUDIES = 1_000
 """If a clinic may read fewer studies, selecting them is faster than reading a sort order."""
 
-_IS_RECEIVED = (
+_IS_ORIGIN = (
     "study IN received_studies AND (NOT EXISTS"  # noqa: S608
     " (SELECT 1 FROM added_series WHERE study_uid = studies.study_uid AND signer = ?2 AND is_all)"
     " OR EXISTS (SELECT 1 FROM series JOIN instances USING (series)"
-    f"  WHERE study = studies.study AND {IS_OWNED}))"
+    f"  WHERE study = studies.study AND {IS_RECEIVED}))"
 )
 """SQL condition: the node in parameter 2, which is this one, has received more than additions."""
 
@@ -133,7 +133,7 @@ def origins_of(con: sqlite3.Connection, study_uid: str, node: NodeId) -> set[Nod
     """
     rows = con.execute(
         "SELECT origin FROM origins WHERE study_uid = ?1 UNION ALL"  # noqa: S608
-        f" SELECT ?2 FROM studies WHERE study_uid = ?1 AND {_IS_RECEIVED}",
+        f" SELECT ?2 FROM studies WHERE study_uid = ?1 AND {_IS_ORIGIN}",
         (study_uid, node),
     )
     return {NodeId(origin) for (origin,) in rows}

@@ -11,6 +11,7 @@ from collections.abc import Collection, Iterable
 from datetime import UTC, date, datetime
 from typing import NamedTuple
 
+from meshpacs.archive.index.added_series import is_received
 from meshpacs.archive.index.instance_header import Header
 from meshpacs.archive.index.reports import COVERED, IMAGE_COUNT, IS_REPORTED
 from meshpacs.common.clock import wall_us
@@ -33,17 +34,18 @@ NEEDS_REPORT = (
 
 
 def is_owned(node: NodeId, predecessors: Iterable[NodeId]) -> str:
-    """SQL: this node owns the study `t`. Additions to another clinic's study do not count."""
+    """SQL: this node owns the study `t`. Additions to another clinic's study do not count.
+
+    Unlike for `Ownership.owns`, an erased part counts, and a mark in another's manifest does not.
+    """
     origins = ", ".join(f"x'{each.hex()}'" for each in (node, *predecessors))
-    added = "SELECT 1 FROM added_series a WHERE a.study_uid = t.study_uid"
+    received = is_received(study="t", node=f"x'{node.hex()}'")
     return (
-        "(t.study IN received_studies AND EXISTS (SELECT 1 FROM series s WHERE s.study = t.study"  # noqa: S608
-        f" AND NOT EXISTS ({added} AND signer = x'{node.hex()}' AND a.series_uid = s.series_uid"
-        "  AND owner NOT NULL)"
-        " AND EXISTS (SELECT 1 FROM instances i WHERE i.series = s.series AND own))"
+        "(t.study IN received_studies AND EXISTS (SELECT 1 FROM series"  # noqa: S608
+        f" CROSS JOIN instances USING (series) WHERE series.study = t.study AND {received})"
         " OR EXISTS (SELECT 1 FROM manifests m INDEXED BY manifests_study"
-        f" WHERE m.study_uid = t.study_uid AND origin IN ({origins})"
-        f" AND NOT EXISTS ({added} AND signer = origin AND is_all)))"
+        f" WHERE m.study_uid = t.study_uid AND origin IN ({origins}) AND NOT EXISTS (SELECT 1"
+        "  FROM added_series a WHERE a.study_uid = t.study_uid AND signer = origin AND is_all)))"
     )
 
 

@@ -15,7 +15,7 @@ from itertools import groupby, islice
 from operator import itemgetter
 from typing import Any, NamedTuple, Protocol
 
-from meshpacs.archive.index.added_series import INSTANCES, IS_OWNED
+from meshpacs.archive.index.added_series import INSTANCES, IS_RECEIVED
 from meshpacs.archive.index.alternatives import matching_alternatives
 from meshpacs.archive.index.conditions import (
     DATES,
@@ -104,16 +104,15 @@ UNIQUE_COLUMNS = {
     Level.IMAGE: "i.sop_uid",
 }  # fmt: skip
 
-OWN_OF_STUDY = f"SELECT 1 FROM {INSTANCES} WHERE study = ?1 AND {IS_OWNED} LIMIT 1"  # noqa: S608
-OWN_OF_PATIENT = f"SELECT 1 FROM {INSTANCES} WHERE patient = ?1 AND {IS_OWNED} LIMIT 1"  # noqa: S608
+OWN_OF_STUDY = f"SELECT 1 FROM {INSTANCES} WHERE study = ?1 AND {IS_RECEIVED} LIMIT 1"  # noqa: S608
+OWN_OF_PATIENT = f"SELECT 1 FROM {INSTANCES} WHERE patient = ?1 AND {IS_RECEIVED} LIMIT 1"  # noqa: S608
 
 FIRST_IS_OWN = (
-    "SELECT 1 FROM instances i JOIN contents USING (content) WHERE own AND NOT fetched"
-    " AND instance = (SELECT min(instance) FROM instances"
+    "SELECT 1 FROM instances CROSS JOIN contents USING (content)"  # noqa: S608
+    " CROSS JOIN series USING (series) CROSS JOIN studies USING (study)"
+    " WHERE instance = (SELECT min(instance) FROM instances"
     "  WHERE series = (SELECT min(series) FROM series WHERE study = ?1))"
-    " AND NOT EXISTS (SELECT 1 FROM studies CROSS JOIN added_series USING (study_uid)"
-    "  WHERE study = ?1 AND signer = ?2 AND owner IS NOT NULL"
-    "  AND +series_uid = (SELECT series_uid FROM series WHERE series = i.series))"
+    f" AND NOT fetched AND {IS_RECEIVED}"
 )
 """An SQL query: was the study received here before any of its instances was fetched?"""
 

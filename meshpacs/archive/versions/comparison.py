@@ -8,7 +8,7 @@ from typing import TypeVar
 
 from meshpacs.archive.context import Storage
 from meshpacs.archive.files.blob_store import BlobName
-from meshpacs.archive.index.added_series import IS_OWNED
+from meshpacs.archive.index.added_series import IS_RECEIVED
 from meshpacs.archive.index.instance_header import Header, scan, unpack
 from meshpacs.archive.index.stored_corrections import (
     Correction,
@@ -275,7 +275,7 @@ def examining_senders(storage: Storage, instance: Record, modality: str = "") ->
         " CROSS JOIN instances ON instance ="
         "  (SELECT min(instance) FROM instances i WHERE i.series = series.series)"
         " CROSS JOIN contents USING (content)"
-        f" WHERE instr(modalities, ?1) AND NOT fetched AND {IS_OWNED}"
+        f" WHERE instr(modalities, ?1) AND NOT fetched AND {IS_RECEIVED}"
         " AND sop_uid NOT IN (SELECT sop_uid FROM returned_instances)"
         " AND (SELECT count(*) FROM studies t WHERE t.study_uid = studies.study_uid) = 1 LIMIT ?4",
         modality, storage.node, RECENT_STUDIES, RECENT_EXAMINATIONS,
