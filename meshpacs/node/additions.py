@@ -243,7 +243,7 @@ class Additions(Component):
         if (study := self._studies.get(key)) is not None:
             return study
         others = self._ownership.others(uid)
-        is_own = self._ownership.is_own_study(uid, header.series_uid) or trio.from_thread.run(
+        is_own = self._ownership.owns_images(uid, header.series_uid) or trio.from_thread.run(
             self.orders.includes, header.record
         )
         is_misfiled = not is_own and bool(others.versions) and self._is_misfiled(header)
@@ -351,7 +351,7 @@ class Additions(Component):
         archive = self._context.archive
         if not (undecided := archive.marks(study_uid).undecided):
             return True
-        if self._ownership.is_own_study(study_uid):
+        if self._ownership.owns_images(study_uid):
             self._manifests.mark(study_uid, own=undecided)
         elif (others := self._ownership.others(study_uid)).modalities:
             self._manifests.mark(study_uid, [AddedSeries(e, others.versions) for e in undecided])

@@ -255,7 +255,7 @@ class NodeParts:
             bulk=connections.bulk,
             report_fault=connections.report_fault,
             names=context.names,
-            correct=partial(use_notes, archive, notes, context.node, self.ownership.owner_of),
+            correct=partial(use_notes, archive, notes, context.node, self.ownership),
             return_s=RETURN_S,
             codecs=self.codecs,
             report_failure=lambda holder: self.paths.note_failed_transfer(holder),  # noqa: PLW0108
@@ -274,10 +274,10 @@ class NodeParts:
             notes,
             context.node,
         )
-        lists = ReaderLists(context, self.ownership.owner_of, lambda: len(notes.table.notes))
+        lists = ReaderLists(context, self.ownership, lambda: len(notes.table.notes))
         self.access = ReadAccess(context, lists, Grants(context), self.ownership, self.audit)
-        self.activity = MemberActivity(context, self.access, self.audit)
-        self.naming = PatientNaming(context, self.access)
+        self.activity = MemberActivity(context, self.access, self.ownership, self.audit)
+        self.naming = PatientNaming(context, self.access, self.ownership)
         self.finder: Finder = Finder(
             context, self.fetcher.holdings, self.naming,
             lambda query, report: self.absences.explain(query, report),  # noqa: PLW0108 - set later
@@ -380,14 +380,10 @@ class NodeParts:
     ) -> None:
         ownership, manifests = self.ownership, self.manifest_store
         rules = StudyRules(
-            owns=ownership.looks_after,
-            added_to=ownership.added_to,
-            owners_left=ownership.parts,
-            owner_of=ownership.owner_of,
+            ownership=ownership,
             is_held=self.holds.is_held,
             is_erased=self.erasures.is_erased,
             restricted=self.recipients.kept_inside,
-            is_incomplete=ownership.is_incomplete,
             still_lost=partial(still_lost, context, notes),
             sign=manifests.signed,
             verified_by=self._hidden.held_by,
@@ -467,7 +463,9 @@ class NodeParts:
             self.patient_corrections,
             self.access_changes,
         )
-        self.audit_requests = AuditRequests(context, audit, self.recipients.withholds, self.access)
+        self.audit_requests = AuditRequests(
+            context, audit, self.recipients.withholds, self.ownership, self.access
+        )
         self.founders = Founders(context, self.membership)
         self.departures = Retirement(
             context,

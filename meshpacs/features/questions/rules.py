@@ -39,7 +39,7 @@ class QuestionRules(Component):
                 "First: `meshpacs migrate --release-study {uid}`.",
             ).format(uid=study_uid)
         if study_uid in studies(No.CONFINED):
-            raise self._not_ours(self._access.owners(study_uid) - {context.node})
+            raise self._not_ours(self._ownership.known_owners(study_uid) - {context.node})
         parts = self._ownership.origins(study_uid)
         is_here = parts and not context.archive.absent_studies([study_uid])
         if not (is_here and self._access.may_read(context.node, study_uid)):

@@ -247,8 +247,8 @@ class Reports(Component):
             return True
         with without_names(), suppress(MeshError):  # signing reports the error
             await self._attachments.learn_owners(study_uid)
-        origins = await self._context.executor.read(self._ownership.origins, study_uid)
-        others = {*map(self._ownership.owner_of, origins)} - holders
+        owners = await self._context.executor.read(self._ownership.remaining_owners, study_uid)
+        others = owners - holders
         asked = found.report.asked if found.report else ()
         return any(each.node in others and each.status is Status.ANSWERED for each in asked)
 

@@ -36,10 +36,14 @@ Withholds = Callable[[NodeId, Collection[str], str], Awaitable[bool]]
 """Returns whether any of these studies, or this patient, must be withheld from a member."""
 
 
-class Readers(Protocol):
-    """The owners and readers of studies; see `readers/access.py`. For worker threads."""
+class Owners(Protocol):
+    """The owners of studies; see `ownership/ownership.py`. For worker threads."""
 
-    def owners(self, study_uid: str) -> set[NodeId]: ...
+    def known_owners(self, study_uid: str) -> set[NodeId]: ...
+
+
+class Readers(Protocol):
+    """The readers of studies; see `readers/access.py`. For worker threads."""
 
     def may_read(self, reader: NodeId, study_uid: str, *, also_absent: bool) -> bool: ...
 
@@ -48,6 +52,7 @@ class AuditRequests(Component):
     _context: NodeContext
     _record: AuditLog
     _withholds: Withholds
+    _ownership: Owners
     _readers: Readers
 
     def __post_init__(self) -> None:
@@ -99,17 +104,16 @@ class AuditRequests(Component):
 
         It never does from the owner.
         """
-        owners = await self._context.executor.read(self._readers.owners, study_uid)
+        owners = await self._context.executor.read(self._ownership.known_owners, study_uid)
         return owners != {peer} and await self._withholds(peer, [study_uid], "")
 
     def _told(self, peer: NodeId, study_uids: Collection[str], *, shared: bool = False) -> set[str]:
         """The given studies whose audit entries a member may get. For worker threads."""
-        readers = self._readers
         return {
             uid
             for uid in study_uids
-            if (shared or peer in readers.owners(uid))
-            and readers.may_read(peer, uid, also_absent=True)
+            if (shared or peer in self._ownership.known_owners(uid))
+            and self._readers.may_read(peer, uid, also_absent=True)
         }
 
     # ------------------------------------------------------------ requests

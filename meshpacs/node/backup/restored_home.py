@@ -184,7 +184,7 @@ class RestoredHome(Component):
             return ()  # `check` refuses them with the true reason
         if not (unheard := self._unheard() - {to.node}):
             return ()
-        return StudiesWhere(self._context.archive, partial(self._is_copy_from, unheard))
+        return StudiesWhere(self._context.archive, partial(self._ownership.is_copy_from, unheard))
 
     async def holds_back(self, to: Recipient, study_uid: str) -> bool:
         """Whether a recipient must wait for a study's images.
@@ -200,7 +200,7 @@ class RestoredHome(Component):
         if isinstance(to, OtherMember | CopyHolder):
             unheard.discard(to.node)
         return bool(unheard) and await self._context.executor.read(
-            self._may_belong_to, unheard, study_uid
+            self._ownership.may_belong_to, unheard, study_uid
         )
 
     async def check(self, to: Recipient, study_uid: str) -> None:
@@ -212,22 +212,6 @@ class RestoredHome(Component):
         """
         if await self.holds_back(to, study_uid):
             raise Withheld if isinstance(to, CopyHolder) else AwaitsNotes
-
-    def _may_belong_to(self, members: Collection[NodeId], study_uid: str) -> bool:
-        """Whether one of the members owns a study, or its owner is unknown. For worker threads."""
-        archive = self._context.archive
-        if origins := archive.listed_origins(study_uid):
-            owners = map(self._ownership.owner_of, origins)
-            return any(each in members for each in (*origins, *owners))
-        is_here = not archive.absent_studies([study_uid])
-        return is_here and not self._ownership.owns(study_uid)
-
-    def _is_copy_from(self, members: Collection[NodeId], study_uid: str) -> bool:
-        """Like `_may_belong_to`, but false for a study of which this clinic owns a part."""
-        if not self._may_belong_to(members, study_uid):
-            return False
-        study = self._context.archive.study_patients([study_uid]).get(study_uid)
-        return study is None or not (study.received or self._context.node in study.origins)
 
     # ------------------------------------------------------------ reports
 

@@ -127,7 +127,7 @@ class Corrections:
         archive, store = self._context.archive, self._store
         digest, whole = store.digest(study_uid), True
         correction = await self._context.executor.read(archive.correction, study_uid)
-        owners = await self._context.executor.read(lambda: self.ownership.parts(study_uid).keys())
+        owners = await self._context.executor.read(self.ownership.remaining_owners, study_uid)
         signed = {rule: note for note, rule in _rules(store, study_uid, owners)}
         latest_s = max((note.note.at_s for note in signed.values()), default=0)
         own = await self._context.executor.read(self.ownership.owns, study_uid)
@@ -203,12 +203,12 @@ class Corrections:
 
     def _use_notes_about(self, study_uid: str) -> None:
         archive, node = self._context.archive, self._context.node
-        origins = archive.listed_origins(study_uid)
+        origins = self.ownership.listed_origins(study_uid)
         if origins:
             self._without_manifests.discard(study_uid)
         else:
             self._without_manifests.add(study_uid)
-        if use_notes(archive, self._store, node, self.ownership.owner_of, study_uid, origins):
+        if use_notes(archive, self._store, node, self.ownership, study_uid, origins):
             self._context.revision.advance()
 
     def _is_ours(self, signed: SignedNote) -> bool:
@@ -248,7 +248,7 @@ class Corrections:
 
     def _check_can_describe(self, study_uid: str) -> None:
         """Refuse to give another clinic's study the description that an AE has sent here."""
-        owners = self.ownership.parts(study_uid)
+        owners = sorted(self.ownership.remaining_owners(study_uid))
         if not owners or self.ownership.owns(study_uid):
             return
         if any(
@@ -296,7 +296,7 @@ def use_notes(
     archive: Archive,
     store: NoteStore,
     node: NodeId,
-    owner_of: Callable[[NodeId], NodeId],
+    ownership: Ownership,
     study_uid: str,
     origins: Collection[NodeId],
 ) -> bool:
@@ -308,13 +308,13 @@ def use_notes(
     notes, digest = store.table.notes, store.digest(study_uid)
     if not notes.about(digest, Act.CORRECT):
         return False
-    owners = {owner_of(each) for each in (node, *origins)}
+    owners = {ownership.owner_of(each) for each in (node, *origins)}
     # Until a rebuilt index has its manifests again, a copy must not show the wrong patient.
     unknown = not origins and archive.lacks_manifests() and not archive.own_entries(study_uid)
     valid = [
         (signed.note.at_s, signed.note.number, signed.digest, signed.note.by.hex(), rule)
         for signed, rule in _rules(store, study_uid, owners)
-        if unknown or signed.by_founder or owner_of(NodeId(signed.note.by)) in owners
+        if unknown or signed.by_founder or ownership.owner_of(NodeId(signed.note.by)) in owners
     ]
     correction: dict[bytes, Rule] = {}
     valid.sort(reverse=True, key=lambda each: each[:3])  # the newest first

@@ -89,7 +89,7 @@ class CopiesRemoval:
         # Checked after reading the entries: the archive refuses the removal if more arrive.
         if await read(partial(self._ownership.owns, study_uid)):
             raise LocalFault("This clinic has received instances of it in the meantime.")
-        owners = await read(partial(self._ownership.parts, study_uid))
+        owners = await read(partial(self._ownership.remaining_owners, study_uid))
         holdings = await self._ask(study_uid, [each for each in staying if each in owners])
         if not contents_of(entries) <= holdings.elsewhere(context.node):
             holdings = await self._ask(study_uid, staying)

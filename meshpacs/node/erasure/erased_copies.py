@@ -6,6 +6,7 @@ Erased instances are hidden at once and deleted after seven days. The node signs
 import re
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
+from functools import partial
 from itertools import chain
 
 import trio
@@ -214,12 +215,7 @@ class ErasedCopies(Component):
 
     async def _has_manifests(self, study_uid: str) -> bool:
         """Whether a study's owners are known. After a rebuild of the index, asks the holders."""
-        archive = self._context.archive
-
-        def is_known() -> bool:
-            is_own = archive.own_entries(study_uid) and not archive.lacks_manifests()
-            return bool(is_own or archive.manifests(study_uid))
-
+        is_known = partial(self._ownership.knows_owners, study_uid)
         if await self._context.executor.read(is_known):
             return True
         located = await self._services.locate(study_uid)

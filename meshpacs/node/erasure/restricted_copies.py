@@ -169,8 +169,7 @@ class RestrictedCopies(Component):
         context, store = self._context, self._store
 
         def is_shared(study_uid: str) -> bool:
-            origins = context.archive.origins_of(study_uid, context.node)
-            return peer in map(self._ownership.owner_of, origins)
+            return peer in self._ownership.known_owners(study_uid)
 
         uids = await context.executor.read(lambda: {*filter(is_shared, self.without_consent())})
         named = await store.call(store.table.study_uids, map(store.digest, uids))
@@ -375,7 +374,7 @@ class RestrictedCopies(Component):
             verified = self._manifests.check(study_uid, received, link.peer)
             self._manifests.recover_own(study_uid, [(received, verified)])
             self._manifests.keep(study_uid, [received.signed], coming=verified.held)
-            self._correct(study_uid, self._context.archive.listed_origins(study_uid))
+            self._correct(study_uid, self._ownership.listed_origins(study_uid))
             return self._lacking(study_uid)
 
         await self._store.name_study(study_uid)

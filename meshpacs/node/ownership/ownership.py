@@ -1,12 +1,36 @@
 """`Ownership`: determines who owns a study, from signed manifests and notes (PROTOCOL 11.9).
 
-A clinic owns the instances that it has received from outside the mesh, until it erases them or
-hands them over. It does not matter where their bytes are. Additions belong to the owners of their
-study, whoever has received them (11.11).
+A study's owners decide who may read it, where it is copied, and when it is erased. A clinic owns
+the instances that it has received from outside the mesh. It is their *origin*, and lists them in a
+signed manifest. The simpler rule, "the owner is the clinic that has the files" or "that has signed
+the manifest", fails in these cases:
+
+- Copied or lost: fetching files gives no ownership, and losing them does not end it.
+- New: a manifest is signed only when it is needed, so at first only the index knows the origin.
+- Joint: several clinics have received instances with one Study Instance UID. Each owns its *part*.
+- Added to: a capture or report for another clinic's study belongs to that study's owners (11.11).
+  The clinic that has received the addition must keep it, but gains no rights.
+- Handed over: the owner is the origin's successor, although the manifest still names the origin.
+- Erased: the manifest outlasts the erasure, which can still be stopped.
+
+So "who owns it?" has three answers. Each is available before and after applying handovers:
+
+    origins          owners             erased parts   not yet signed   reads
+    origins          remaining_owners   left out       included         all manifests
+    known_origins    known_owners       included       included         the index
+    listed_origins   listed_owners      included       left out         the index
+
+Erasures use the first, as do `parts` and `owns`. Read access begins with the second, which is cheap
+enough for each row of a search. Replication uses the third to find a copy's coordinators.
+
+Searches ask in SQL, with `is_received` of `archive/index/added_series.py`. The table in
+`tests/node/ownership/test_ownership.py` shows the answers for each case.
 """
 
-from collections.abc import Collection, Iterator, Sequence
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator, Sequence
 
+from meshpacs.archive.index.patient_studies import PatientStudy, StudyPatients
 from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.structs import Frozen, replace
@@ -45,6 +69,8 @@ class Ownership:
         self._manifests = manifests
         self._notes = notes
 
+    # ------------------------------------------------------------ origins and their successors
+
     def owner_of(self, origin: bytes) -> NodeId:
         """The owner of an origin's studies: the origin itself, or its successor. Any thread."""
         return self._notes.table.notes.line_of(origin)[-1]
@@ -57,12 +83,100 @@ class Ownership:
         """Whether an owner is retired or revoked. For any thread."""
         return self._notes.has_left(owner)
 
+    # ------------------------------------------------------------ the owners of a study
+
+    def origins(self, study_uid: str) -> dict[NodeId, tuple[InstanceEntry, ...]]:
+        """The instances that belong to each origin and that are not erased, sorted."""
+        found: dict[NodeId, dict[str, InstanceEntry]] = {}
+        for origin, entries in self._received(study_uid):
+            listed = found.setdefault(origin, {})
+            for entry in entries:
+                listed.setdefault(entry.sop_uid, entry)
+        return {origin: tuple(sorted(listed.values())) for origin, listed in found.items()}
+
+    def parts(self, study_uid: str) -> dict[NodeId, tuple[InstanceEntry, ...]]:
+        """Like `origins`, but by present owner. Restricted instances are included."""
+        found: dict[NodeId, set[InstanceEntry]] = {}
+        for origin, entries in self.origins(study_uid).items():
+            found.setdefault(self.owner_of(origin), set()).update(entries)
+        return {owner: tuple(sorted(found[owner])) for owner in sorted(found)}
+
+    def remaining_owners(self, study_uid: str) -> set[NodeId]:
+        """The owners that have not erased their whole part of a study."""
+        return {self.owner_of(origin) for origin, _ in self._received(study_uid)}
+
+    def known_origins(self, study_uid: str) -> set[NodeId]:
+        """The `listed_origins`, and this node if it has received more than additions."""
+        return self._context.archive.origins_of(study_uid, self._context.node)
+
+    def known_owners(self, study_uid: str) -> set[NodeId]:
+        """The owners of a study's parts, including erased parts and those not yet signed."""
+        return {*map(self.owner_of, self.known_origins(study_uid))}
+
+    def count_by_owner(self, study_uids: Iterable[str]) -> Counter[NodeId]:
+        """Count these studies for each of their `known_owners`."""
+        context, counts = self._context, Counter[NodeId]()
+        for origins, count in context.archive.count_by_origins(study_uids, context.node).items():
+            counts.update(dict.fromkeys(map(self.owner_of, origins), count))
+        return counts
+
+    def listed_origins(self, study_uid: str) -> tuple[NodeId, ...]:
+        """The origins that a study's stored manifests name, even for erased parts, sorted."""
+        return self._context.archive.listed_origins(study_uid)
+
+    def listed_owners(self, study_uid: str) -> list[NodeId]:
+        """The owners of the parts that stored manifests list, including erased parts, sorted."""
+        return sorted({*map(self.owner_of, self.listed_origins(study_uid))})
+
+    def ever_owned_by(self, study_uid: str) -> set[NodeId]:
+        """The `listed_origins` of a study, and all their successors."""
+        line_of = self._notes.table.notes.line_of
+        return {node for origin in self.listed_origins(study_uid) for node in line_of(origin)}
+
+    def knows_owners(self, study_uid: str) -> bool:
+        """Whether this node can name a study's owners. A rebuilt index may lack the manifests."""
+        archive = self._context.archive
+        is_own = archive.own_entries(study_uid) and not archive.lacks_manifests()
+        return bool(is_own or archive.manifests(study_uid))
+
+    def may_belong_to(self, members: Collection[NodeId], study_uid: str) -> bool:
+        """Whether one of the members is a listed origin or owner, or a copy's owner is unknown."""
+        if origins := self.listed_origins(study_uid):
+            return any(each in members for each in (*origins, *map(self.owner_of, origins)))
+        is_here = not self._context.archive.absent_studies([study_uid])
+        return is_here and not self.owns(study_uid)
+
+    def is_copy_from(self, members: Collection[NodeId], study_uid: str) -> bool:
+        """Like `may_belong_to`, but false for a study here of which this node is an origin."""
+        if not self.may_belong_to(members, study_uid):
+            return False
+        study = self._context.archive.study_patients([study_uid]).get(study_uid)
+        return study is None or not (study.received or self._context.node in study.origins)
+
+    # ------------------------------------------------------------ this clinic's part, and others'
+
     def owns(self, study_uid: str) -> bool:
         """Whether this clinic owns instances of a study.
 
         A retired clinic remains an owner beside its successor, so that it removes nothing.
         """
         return any(self.is_ours(origin) for origin, _ in self._received(study_uid))
+
+    def our_instances(self, study_uid: str) -> set[InstanceEntry]:
+        """The instances of a study that this clinic `owns`, whether or not they are here."""
+        origins = self.origins(study_uid)
+        return {entry for origin in filter(self.is_ours, origins) for entry in origins[origin]}
+
+    def our_origins(self, study_uid: str, study: PatientStudy | StudyPatients) -> set[NodeId]:
+        """The origins through which this clinic owns a study that was found in the index.
+
+        Unlike `owns`, it reads no manifest for a study that was received here, and it counts
+        instances that were lost before a manifest listed them.
+        """
+        origins = set(filter(self.is_ours, study.origins))
+        if study.received:
+            return {*origins, self._context.node}
+        return origins if origins and self.owns(study_uid) else set()
 
     def added_to(self, study_uid: str) -> NodeId | None:
         """An origin of a study, if this clinic has only received additions to it.
@@ -86,7 +200,7 @@ class Ownership:
         is_added = self.added_to(study_uid) is not None
         return is_added and not self._context.archive.absent_studies([study_uid])
 
-    def is_own_study(self, study_uid: str, series_uid: str = "") -> bool:
+    def owns_images(self, study_uid: str, series_uid: str = "") -> bool:
         """Whether this clinic owns images of a study, or instances of this series of it.
 
         Undecided series do not count.
@@ -157,21 +271,7 @@ class Ownership:
         lacking = {entry for entry in owned if entry.sop_uid not in here}
         return bool(lacking and lacking - self.additions(study_uid))
 
-    def origins(self, study_uid: str) -> dict[NodeId, tuple[InstanceEntry, ...]]:
-        """The instances that belong to each origin and that are not erased, sorted."""
-        found: dict[NodeId, dict[str, InstanceEntry]] = {}
-        for origin, entries in self._received(study_uid):
-            listed = found.setdefault(origin, {})
-            for entry in entries:
-                listed.setdefault(entry.sop_uid, entry)
-        return {origin: tuple(sorted(listed.values())) for origin, listed in found.items()}
-
-    def parts(self, study_uid: str) -> dict[NodeId, tuple[InstanceEntry, ...]]:
-        """Like `origins`, but by present owner. Restricted instances are included."""
-        found: dict[NodeId, set[InstanceEntry]] = {}
-        for origin, entries in self.origins(study_uid).items():
-            found.setdefault(self.owner_of(origin), set()).update(entries)
-        return {owner: tuple(sorted(found[owner])) for owner in sorted(found)}
+    # ------------------------------------------------------------ erasures and restrictions
 
     def erased_among(self, study_uid: str, sop_uids: Collection[str]) -> set[str]:
         """Those of a study's instances that an erasure of a part has left without an owner."""

@@ -5,7 +5,6 @@ from owners that have not blocked it. Otherwise it reads only the instances that
 other members, and this clinic's users when they read its copies (PROTOCOL 5.12).
 """
 
-from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 from functools import partial
 from math import inf
@@ -78,12 +77,11 @@ class ReadAccess(Component):
         """
         if (limits := self.lists.limits(reader)) is None:
             return True
-        archive = self._context.archive
-        origins = archive.origins_of(study_uid, self.node)
+        origins = self._ownership.known_origins(study_uid)
         if origins and origins <= limits.open_origins:
             return True
         owners = {*map(self._ownership.owner_of, origins)}
-        if not (patients := archive.indexed_patients([study_uid])):
+        if not (patients := self._context.archive.indexed_patients([study_uid])):
             return not also_absent or reader in (owners or {self.node})
         if not origins.isdisjoint(limits.open_origins) and self._reads_shared(
             reader, limits, study_uid
@@ -105,7 +103,7 @@ class ReadAccess(Component):
         """The owners of a study that do not let a clinic browse. For worker threads."""
         if (limits := self.lists.limits(reader)) is None:
             return set()
-        origins = self._context.archive.origins_of(study_uid, self.node)
+        origins = self._ownership.known_origins(study_uid)
         return {*map(self._ownership.owner_of, origins - limits.open_origins)}
 
     def _reads_shared(self, reader: NodeId, limits: Limits, uid: str) -> bool:
@@ -173,7 +171,7 @@ class ReadAccess(Component):
 
     def own_part(self, reader: NodeId, study_uid: str) -> tuple[InstanceEntry, ...]:
         """The instances here that a clinic owns, and so may always read. For worker threads."""
-        if reader not in self.owners(study_uid):
+        if reader not in self._ownership.known_owners(study_uid):
             return ()
         own = _contents(self._ownership.parts(study_uid).get(reader, ()))
         here = self._context.archive.study_entries(study_uid)
@@ -186,18 +184,6 @@ class ReadAccess(Component):
         return (
             bool(own) and not _has_examination(own) and any(map(_has_examination, parts.values()))
         )
-
-    def owners(self, study_uid: str) -> set[NodeId]:
-        """The owners of a study, as far as the index knows them. For worker threads."""
-        origins = self._context.archive.origins_of(study_uid, self.node)
-        return {*map(self._ownership.owner_of, origins)}
-
-    def count_by_owner(self, study_uids: Iterable[str]) -> Counter[NodeId]:
-        """How many of these studies each clinic owns. For worker threads."""
-        counts = Counter[NodeId]()
-        for origins, count in self._context.archive.count_by_origins(study_uids, self.node).items():
-            counts.update(dict.fromkeys(map(self._ownership.owner_of, origins), count))
-        return counts
 
     # ------------------------------------------------------------ new grants
 
@@ -255,7 +241,7 @@ class ReadAccess(Component):
                 for subject in new
                 for patient in self.grants.candidates([subject])
                 if subject.covers(patient)
-                and self.owners(patient.study_uid).intersection(limits.named_only)
+                and self._ownership.known_owners(patient.study_uid).intersection(limits.named_only)
                 and self.may_read(reader, patient.study_uid)
             }
 

@@ -20,6 +20,7 @@ from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event, listing_of
 from meshpacs.node.core.checks import day_of
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.readers.access import ReadAccess
 from meshpacs.node.readers.grants import Reason, digest
 from meshpacs.query.naming import exact_values, is_for_upkeep
@@ -47,6 +48,7 @@ class _Listing(Mutable):
 class MemberActivity(Component):
     _context: NodeContext
     _access: ReadAccess
+    _ownership: Ownership
     _audit: AuditLog
 
     def __post_init__(self) -> None:
@@ -92,7 +94,7 @@ class MemberActivity(Component):
             if is_over := is_over or len(studies) > MAX_LISTED_ROWS:
                 del self._listings[member]
             if (count := len(studies)) > listing.audited * (1 if is_over else 2):
-                self._audit_listing(member, await read(self._access.count_by_owner, [*studies]))
+                self._audit_listing(member, await read(self._ownership.count_by_owner, [*studies]))
                 listing.audited = count
         if retrieved := {*self._retrieved}:
             rows = await read(lambda: [*self._patients_of(retrieved)])
@@ -115,7 +117,7 @@ class MemberActivity(Component):
         """
         now_s = self._context.clock.wall_s()
         for member, uid, prefetch in retrieved:
-            if self._access.owners(uid) != {member}:
+            if self._ownership.known_owners(uid) != {member}:
                 for each in self._context.archive.indexed_patients([uid]):
                     patient = digest(each.birth_day, f"{each.patient_id or uid} {each.name}")
                     yield member, patient, prefetch, now_s

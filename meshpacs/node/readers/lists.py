@@ -9,6 +9,7 @@ from collections.abc import Callable
 from meshpacs.common.ids import NodeId
 from meshpacs.common.structs import Component, Frozen
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.ownership.ownership import Ownership
 
 
 class Limits(Frozen):
@@ -26,7 +27,7 @@ class Limits(Frozen):
 
 class ReaderLists(Component):
     _context: NodeContext
-    _owner_of: Callable[[bytes], NodeId]
+    _ownership: Ownership
     _note_count: Callable[[], int]
     """Returns the number of signed notes: a new one may be a handover."""
 
@@ -51,7 +52,7 @@ class ReaderLists(Component):
         lists = {**context.roster.reader_lists, context.node: context.own_reader_lists()}
         opened, named_only, blocked_by = {reader}, set(), set()
         for origin in {context.node, *context.chosen_names()} - {reader}:
-            owner = self._owner_of(origin)
+            owner = self._ownership.owner_of(origin)
             browsers, blocked = lists.get(owner, ((), ()))
             if reader in blocked:
                 blocked_by.add(owner)

@@ -24,6 +24,7 @@ from meshpacs.dataset.attributes import (
     Level,
 )
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.patients.person import PERSON_TAGS, patient_in
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.readers.access import ReadAccess
@@ -59,6 +60,7 @@ class PatientNaming(Component):
 
     _context: NodeContext
     _access: ReadAccess
+    _ownership: Ownership
 
     def __post_init__(self) -> None:
         self.kept_inside: Callable[[Collection[PatientId]], Awaitable[Collection[PatientId]]]
@@ -162,7 +164,7 @@ class PatientNaming(Component):
                 continue
             rows = self._context.archive.indexed_patients((), [day])
             uids = (each.study_uid for each in rows if each.patient_id == patient.number)
-            own = [uid for uid in uids if access.node in access.owners(uid)]
+            own = [uid for uid in uids if access.node in self._ownership.known_owners(uid)]
             if own and all(map(access.has_only_attached, own)):
                 found.add(patient)
         return found
@@ -192,7 +194,7 @@ class PatientNaming(Component):
 
         Another owner may have misfiled one of its patients in that study.
         """
-        archive, owners = self._context.archive, self._access.owners(study_uid)
+        archive, owners = self._context.archive, self._ownership.known_owners(study_uid)
         if self._context.node not in owners:
             return False
         if len(owners) == 1:

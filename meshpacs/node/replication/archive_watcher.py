@@ -79,6 +79,7 @@ class ArchiveWatcher:
         self._on_change = on_change
         self._on_lost = on_lost
         self._rules = rules
+        self._ownership = rules.ownership
         self.compared = trio.Event()
         """Set once the archive was compared; replaced when the archive cannot be read."""
         self._changing: dict[str, _ChangingStudy] = {}
@@ -229,13 +230,13 @@ class ArchiveWatcher:
             entries = archive.study_entries(uid)
             size = sum(entry.size_bytes for entry in entries)
             study = LeasedStudy(uid, self._node, study_root(entries), len(entries), size)
-            own, erased = self._rules.owns(uid), self._rules.is_erased(uid)
+            own, erased = self._ownership.looks_after(uid), self._rules.is_erased(uid)
             if own:  # if another owner's copies suffice, nobody else triggers the signing
                 self._rules.sign(uid)
             # An incomplete study counts as lost, so that its missing instances are fetched back.
-            lacks = uid in lost or self._rules.is_incomplete(uid)
+            lacks = uid in lost or self._ownership.is_incomplete(uid)
             given_up = self._rules.is_given_up(uid, archive)
-            added_to = self._rules.added_to(uid) if own else None
+            added_to = self._ownership.added_to(uid) if own else None
             studies.append(
                 _StudyNow(
                     study, own, lacks, uid in restricted, erased, given_up, days[uid], added_to
@@ -290,7 +291,7 @@ class ArchiveWatcher:
 
         def read() -> set[str]:
             lost = {loss.study_uid for loss in archive.losses()}
-            return {uid for uid in known if uid not in lost and self._rules.is_incomplete(uid)}
+            return {uid for uid in known if uid not in lost and self._ownership.is_incomplete(uid)}
 
         left = await self._executor.read(read)
         if over := set(known) - left:
@@ -315,7 +316,7 @@ class ArchiveWatcher:
 
         def own() -> list[str]:
             here = unknown.difference(archive.absent_studies(unknown))
-            return sorted(filter(self._rules.owns, here))
+            return sorted(filter(self._ownership.looks_after, here))
 
         if unknown and (new := await self._executor.read(own)):
             await self.compare(new)

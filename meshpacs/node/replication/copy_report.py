@@ -160,7 +160,8 @@ class CopyReport(Component):
         It owns part of the study or has added to it, or the study's true owner allows it.
         """
         table, archive, rules = self._store.table, self._context.archive, self._rules
-        origins = [each for each in self._context.names() if holder in (each, rules.owner_of(each))]
+        owner_of = rules.ownership.owner_of
+        origins = [each for each in self._context.names() if holder in (each, owner_of(each))]
         signed = {uid for origin in origins for uid in archive.studies_from(origin)}
         added = {uid for origin in origins for uid in archive.studies_added_by(origin)}
         con = self._store.connect()
@@ -178,7 +179,7 @@ class CopyReport(Component):
 
         def owns(uid: str) -> bool:
             if uid in signed:  # a manifest outlasts its erasure
-                return not rules.is_erased(uid) or holder in rules.owners_left(uid)
+                return not rules.is_erased(uid) or holder in rules.ownership.remaining_owners(uid)
             return uid in named
 
         return sum(

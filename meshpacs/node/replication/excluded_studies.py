@@ -15,8 +15,8 @@ from meshpacs.common.ids import NodeId
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.study_changes import Changed, StudyChanges
 from meshpacs.node.outgoing.gate import CopyHolder, OtherMember, Recipient
+from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.replication.copy_store import CopyStore
-from meshpacs.node.replication.study_rules import StudyRules
 from meshpacs.node.study_state.allowed_holders import allowed_holders
 
 ROSTER_S = 1.0
@@ -27,11 +27,11 @@ class ExcludedStudies:
     """The gate's rule for these studies. It applies even while this node's replication is off."""
 
     def __init__(
-        self, context: NodeContext, rules: StudyRules, store: Callable[[], CopyStore | None]
+        self, context: NodeContext, ownership: Ownership, store: Callable[[], CopyStore | None]
     ) -> None:
         """`store` returns the open `CopyStore`, if any."""
         self._context = context
-        self._rules = rules
+        self._ownership = ownership
         self._store = store
         self._lists: Mapping[NodeId, tuple[NodeId, ...]] = {}
         """For each origin whose owner excludes this node, the members that the owner allows."""
@@ -50,7 +50,7 @@ class ExcludedStudies:
         if isinstance(to, OtherMember) and to.delivery:
             return ()
         await self._list_studies(lists.keys())
-        owned = {origin for origin in lists if self._rules.owner_of(origin) == to.node}
+        owned = {origin for origin in lists if self._ownership.owner_of(origin) == to.node}
         allowing = {origin for origin, allowed in lists.items() if to.node in allowed}
         given, leased = (
             (allowing, ()) if isinstance(to, CopyHolder) else (owned, await self._leased(allowing))
@@ -68,7 +68,7 @@ class ExcludedStudies:
             self._lists = {
                 origin: allowed
                 for origin in context.names()
-                if (allowed := allowed_holders(context, origin, self._rules.owner_of(origin)))
+                if (allowed := allowed_holders(context, origin, self._ownership.owner_of(origin)))
                 and context.node not in allowed
             }
         return self._lists
@@ -110,11 +110,11 @@ class ExcludedStudies:
         self, excluding: frozenset[NodeId], uids: Iterable[str]
     ) -> dict[str, tuple[NodeId, ...]]:
         """The given studies whose origins all exclude this node. For worker threads."""
-        origins = ((uid, self._context.archive.listed_origins(uid)) for uid in uids)
+        origins = ((uid, self._ownership.listed_origins(uid)) for uid in uids)
         return {
             uid: its
             for uid, its in origins
             if its
             and excluding.issuperset(its)
-            and (not self._rules.owns(uid) or self._rules.added_to(uid))
+            and (not self._ownership.looks_after(uid) or self._ownership.added_to(uid))
         }

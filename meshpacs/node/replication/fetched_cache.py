@@ -162,7 +162,7 @@ class FetchedCache(Component):
             return [
                 (uid, count, sum(e.size_bytes for e in archive.study_entries(uid)), since[uid])
                 for uid, count in archive.instance_counts(listed).items()
-                if count != listed[uid] and not self._rules.owns(uid)
+                if count != listed[uid] and not self._rules.ownership.looks_after(uid)
             ]
 
         if rows := await self._context.executor.read(changed, await store.do(unleased)):
@@ -204,11 +204,11 @@ class FetchedCache(Component):
         conflicts = archive.conflicts()
         for copy in copies:
             uid = copy.study_uid
-            entries, origins = archive.study_entries(uid), archive.listed_origins(uid)
+            entries, origins = archive.study_entries(uid), self._rules.ownership.listed_origins(uid)
             if entries and not self._rules.must_stay(uid):
                 aside = {(each.sop_uid, each.aside) for each in conflicts if each.study_uid == uid}
                 origin = NodeId(min(origins, default=self._context.node))
-                owners = self._rules.owners(uid, archive)
+                owners = self._rules.ownership.listed_owners(uid)
                 found.append(_Study(copy, entries, contents_of(entries) | aside, origin, owners))
         return found
 

@@ -13,6 +13,7 @@ from meshpacs.common.structs import Component
 from meshpacs.mesh.protocol.messages import AskOffered, Offered
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.member_requests import NoAnswer, ask_members, request
+from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.readers.access import ReadAccess
 from meshpacs.node.replication.copy_store import CopyStore
 
@@ -22,6 +23,7 @@ ANSWER_S = 5.0
 class OfferCheck(Component):
     _context: NodeContext
     _access: ReadAccess
+    _ownership: Ownership
     _store: Callable[[], CopyStore | None]
     """Returns the open `CopyStore`, if any."""
 
@@ -31,7 +33,7 @@ class OfferCheck(Component):
     async def may_copy(self, member: NodeId, study_uid: str) -> bool:
         """Whether a member owns a study, has a lease for it, or was offered it."""
         context, access = self._context, self._access
-        owners = await context.executor.read(access.owners, study_uid)
+        owners = await context.executor.read(self._ownership.known_owners, study_uid)
         if member in owners and not await access.unreadable(member, [study_uid]):
             return True
         if any(context.is_shut_out(member, owner) for owner in owners):

@@ -113,6 +113,7 @@ class Replicator:
         self._sources = sources
         self._manifests = manifests
         self._rules = rules
+        self._ownership = rules.ownership
         self._times = times or Intervals()
         self.lost: Mapping[str, bool] = {}
         """A recent result of `LeaseTable.lost`, for searches."""
@@ -126,8 +127,8 @@ class Replicator:
         self.pinned: list[Callable[[], Collection[str]]] = []
         """Functions that each return the studies that the cache must keep for another feature."""
         self.popular = PopularStudies(context, access, lambda: self.store)
-        self.offer_check = OfferCheck(context, access, lambda: self.store)
-        self.excluded = ExcludedStudies(context, rules, lambda: self.store)
+        self.offer_check = OfferCheck(context, access, self._ownership, lambda: self.store)
+        self.excluded = ExcludedStudies(context, self._ownership, lambda: self.store)
         self._disk_lock = trio.Lock()
         """Held while a portable disk is written or read."""
         context.requests.serve_links(LinkPurpose.COPIES, self._serve_copies)
@@ -269,7 +270,7 @@ class Replicator:
 
         watcher = ArchiveWatcher(context, store, times, offers.worker.wake, renew_now, self._rules)
         demand = UsageReports(
-            context, store, self._fetcher, watcher, self._rules, self._uses, offers.worker.wake
+            context, store, self._fetcher, watcher, self._ownership, self._uses, offers.worker.wake
         )
         contacts = HourlyContacts(
             context,
@@ -294,7 +295,7 @@ class Replicator:
             for owner in await store.call(store.partners):  # it may be a new coordinator
                 contacts.renew_now(owner)
 
-        takeover = Takeover(context, store, self._rules, recount)
+        takeover = Takeover(context, store, self._ownership, recount)
         forgotten = ForgottenInstances(context, store, self._manifests, watcher)
         server = CopyServer(
             context, store, maker, contacts, proofs, self._bulk_server, offers.note_copied,
@@ -516,9 +517,9 @@ class Replicator:
             return
 
         def read() -> LeasedStudy | None:
-            origins = archive.listed_origins(study_uid)
+            origins = self._ownership.listed_origins(study_uid)
             entries = archive.study_entries(study_uid)
-            if self._rules.owns(study_uid) or not origins or not entries:
+            if self._ownership.looks_after(study_uid) or not origins or not entries:
                 return None
             if {*entries} - {e for each in self._manifests.kept(study_uid) for e in each.entries}:
                 return None  # the owner's offer brings the manifest that lists them again

@@ -12,8 +12,8 @@ from meshpacs.common.logger import log
 from meshpacs.common.structs import Component
 from meshpacs.mesh.protocol.messages import LeasedStudy
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.replication.copy_store import CopyStore
-from meshpacs.node.replication.study_rules import StudyRules
 from meshpacs.node.study_state.allowed_holders import allowed_holders
 
 BATCH = 1_000
@@ -28,7 +28,7 @@ class Takeover(Component):
 
     _context: NodeContext
     _store: CopyStore
-    _rules: StudyRules
+    _ownership: Ownership
     _on_change: Callable[[], Awaitable[None]]
     """Recounts the copies."""
 
@@ -58,7 +58,7 @@ class Takeover(Component):
         called for each request.
         """
         context = self._context
-        owners = {origin: self._rules.owner_of(origin) for origin in context.names()}
+        owners = {origin: self._ownership.owner_of(origin) for origin in context.names()}
         successors = {origin: owner for origin, owner in owners.items() if owner != origin}
         allowed = {o: allowed_holders(context, o, owner) for o, owner in owners.items()}
 
@@ -98,7 +98,7 @@ class Takeover(Component):
         def read(unknown: Sequence[str]) -> list[LeasedStudy]:
             found = []
             for uid in unknown:
-                origins = {*archive.listed_origins(uid)}
+                origins = {*self._ownership.listed_origins(uid)}
                 if (
                     origins
                     and origins.isdisjoint(members)

@@ -24,13 +24,13 @@ from meshpacs.mesh.protocol.messages import (
 from meshpacs.mesh.replication.copy_count import DAY_S, KEPT_DAYS, DailyLimit
 from meshpacs.mesh.transport.link import Link
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.replication.archive_watcher import ArchiveWatcher
 from meshpacs.node.replication.copy_store import CopyStore
 from meshpacs.node.replication.hourly_contacts import HourlyContacts
 from meshpacs.node.replication.intervals import Intervals
 from meshpacs.node.replication.link_pool import Requests
 from meshpacs.node.replication.pending_writes import PendingWrites
-from meshpacs.node.replication.study_rules import StudyRules
 
 DECIDED_AT_ONCE = 250
 """Studies about which a user's policy is asked in one transaction."""
@@ -46,7 +46,7 @@ class UsageReports(Component):
     _store: CopyStore
     _fetcher: FetchManager
     _watcher: ArchiveWatcher
-    _rules: StudyRules
+    _ownership: Ownership
     _pending: PendingUses
     _on_change: Callable[[], None]
     """Called when a study needs more copies."""
@@ -141,7 +141,7 @@ class UsageReports(Component):
         uids, day = {uid: None for uid, _ in uses}, now_s // DAY_S
 
         def read() -> tuple[dict[str, int], dict[str, list[NodeId]]]:
-            owners = {uid: self._rules.owners(uid, archive) for uid in uids}
+            owners = {uid: self._ownership.listed_owners(uid) for uid in uids}
             return archive.instance_counts(uids), owners
 
         await self._watcher.note_new(uids)

@@ -48,7 +48,7 @@ class ConfinedStudies(Component):
                 confining := {*map(owner_of, senders.get(uid, ()))} - {member, self._context.node}
             ):
                 return False
-            owners = {*map(owner_of, archive.origins_of(uid, self._context.node))}
+            owners = self._ownership.known_owners(uid)
             return not owners or not owners.isdisjoint(confining)
 
         return StudiesWhere(archive, is_kept, among=senders)

@@ -13,7 +13,7 @@ from itertools import product
 import trio
 
 from meshpacs.archive.archive import Archive
-from meshpacs.archive.index.patient_studies import PatientStudy, StudyPatients
+from meshpacs.archive.index.patient_studies import PatientStudy
 from meshpacs.common.ids import NodeId
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Component, Frozen, Mutable, field, replace
@@ -252,7 +252,7 @@ class PatientStudies(Component):
         study = self._context.archive.study_patients([study_uid]).get(study_uid)
         if study is None or not (study.received or study.origins):
             return None
-        origins, people = self._own_origins(study_uid, study), []
+        origins, people = self._ownership.our_origins(study_uid, study), []
         for patient in map(patient_in, study.records if origins else ()):
             ids = [self.with_issuer(patient.patient_id, origin) for origin in origins]
             if not patient.number:
@@ -269,13 +269,7 @@ class PatientStudies(Component):
         With `as_shown`, an own study that began as a copy also has the issuer that searches show.
         """
         for study in self._context.archive.patient_studies(numbers):
-            own = self._own_origins(study.study_uid, study)
+            own = self._ownership.our_origins(study.study_uid, study)
             others = study.origins if not own or (as_shown and study.began_as_copy) else ()
             ids = {self.with_issuer(study.patient, origin) for origin in (*own, *others)}
             yield from ((replace(study, patient=each), bool(own)) for each in sorted(ids))
-
-    def _own_origins(self, study_uid: str, study: PatientStudy | StudyPatients) -> set[NodeId]:
-        origins = set(filter(self._ownership.is_ours, study.origins))
-        if study.received:
-            return {*origins, self._context.node}
-        return origins if origins and self._ownership.owns(study_uid) else set()

@@ -116,31 +116,28 @@ async def create_studies(north, south, west, folder):
 
 
 def python_answers(north, clinics, uid):
-    service, archive = north.service, north.context.archive
-    ownership, rules, restored = service.ownership, service.copies._rules, service.restored_home
-    own_origins = service.restrictions.resolver._own_origins
-    line_of = service.stores.notes.table.notes.line_of
+    ownership, archive = north.service.ownership, north.context.archive
     indexed = [each for each in archive.patient_studies(["7"]) if each.study_uid == uid]
     return {
         "origins": {*ownership.origins(uid)},
-        "known_origins": archive.origins_of(uid, service.node),
-        "listed_origins": {*archive.listed_origins(uid)},
-        "remaining_owners": {*rules.owners_left(uid)},
-        "known_owners": service.access.owners(uid),
-        "count_by_owner": {*service.access.count_by_owner([uid])},
-        "listed_owners": {*rules.owners(uid, archive)},
-        "ever_owned_by": {node for e in archive.listed_origins(uid) for node in line_of(e)},
-        "may_belong_to": {each for each in clinics if restored._may_belong_to([each], uid)},
-        "is_copy_from": {each for each in clinics if restored._is_copy_from([each], uid)},
+        "known_origins": ownership.known_origins(uid),
+        "listed_origins": {*ownership.listed_origins(uid)},
+        "remaining_owners": ownership.remaining_owners(uid),
+        "known_owners": ownership.known_owners(uid),
+        "count_by_owner": {*ownership.count_by_owner([uid])},
+        "listed_owners": {*ownership.listed_owners(uid)},
+        "ever_owned_by": ownership.ever_owned_by(uid),
+        "may_belong_to": {each for each in clinics if ownership.may_belong_to([each], uid)},
+        "is_copy_from": {each for each in clinics if ownership.is_copy_from([each], uid)},
         "others": {origin for origin, _ in ownership.others(uid).versions},
         "withdrawing": {*ownership.withdrawing(uid)},
         "added_to": {ownership.added_to(uid)} - {None},
-        "our_origins": {origin for each in indexed for origin in own_origins(uid, each)},
-        "our_instances": any(map(ownership.is_ours, ownership.origins(uid))),
-        "knows_owners": bool(archive.own_entries(uid) or archive.manifests(uid)),
+        "our_origins": {origin for each in indexed for origin in ownership.our_origins(uid, each)},
+        "our_instances": bool(ownership.our_instances(uid)),
+        "knows_owners": ownership.knows_owners(uid),
         "owns": ownership.owns(uid),
-        "owns_images": ownership.is_own_study(uid),
-        "looks_after": rules.owns(uid),
+        "owns_images": ownership.owns_images(uid),
+        "looks_after": ownership.looks_after(uid),
     }
 
 

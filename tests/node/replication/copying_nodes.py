@@ -19,12 +19,35 @@ from meshpacs.mesh.replication.presence import ALWAYS, pack_hours
 from meshpacs.node.core.member_requests import MemberRequests
 from meshpacs.node.core.seen_states import SeenStates
 from meshpacs.node.core.study_events import StudyEvents
+from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.readers.access import ReadAccess
 from meshpacs.node.replication.replicator import Replicator
 from meshpacs.node.replication.study_rules import StudyRules
 from tests.mesh.fetching.fetch_nodes import STUDY, FetchNode, FetchNodes
 from tests.mesh.fetching.memory_link import pipe
 from tests.mesh.replication.mesh_of_tables import NOW
+
+
+class SimpleOwnership(Ownership):
+    """Ownership without signed notes or additions. The test names the successors."""
+
+    def __init__(self, node):
+        super().__init__(context=node, manifests=None, notes=None)
+
+    def owner_of(self, origin):
+        return self._context.nodes.successors.get(origin, origin)
+
+    def remaining_owners(self, study_uid):
+        return self.known_owners(study_uid)
+
+    def owns(self, study_uid):
+        return self._context.node in self.known_owners(study_uid)
+
+    def added_to(self, _study_uid):
+        return None
+
+    def is_incomplete(self, _study_uid):
+        return False
 
 
 class CopyingNode(FetchNode):
@@ -46,21 +69,14 @@ class CopyingNode(FetchNode):
         )
         self.ended = trio.Event()
         self.rules = StudyRules(
-            owns=lambda uid: self.node in map(self.rules.owner_of, self.origins(uid)),
-            owner_of=lambda origin: nodes.successors.get(origin, origin),
-            owners_left=lambda uid: [*map(self.rules.owner_of, self.origins(uid))],
-            added_to=lambda _: None,
+            ownership=SimpleOwnership(self),
             is_held=lambda _: False,
             is_erased=lambda _: False,
             restricted=tuple,
-            is_incomplete=lambda _: False,
             still_lost=tuple,
             sign=lambda _: None,
             verified_by=lambda *_: trio.lowlevel.checkpoint(),
         )
-
-    def origins(self, uid):
-        return [*self.archive.manifests(uid), *[self.node] * bool(self.archive.own_entries(uid))]
 
     def allowed_holders(self):
         names = self.settings.copies_members
@@ -100,7 +116,11 @@ class CopyingNode(FetchNode):
             manifests=self.manifest_store,
             rules=self.rules,
             access=ReadAccess(
-                self.context, SimpleNamespace(limits=lambda _: None), None, self.rules, None
+                self.context,
+                SimpleNamespace(limits=lambda _: None),
+                None,
+                self.rules.ownership,
+                None,
             ),
             times=self.times,
         )

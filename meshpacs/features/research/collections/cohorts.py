@@ -4,7 +4,6 @@ import hmac
 from collections.abc import Collection, Iterable, Iterator
 from itertools import islice
 
-from meshpacs.common.ids import NodeId
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Component, replace
 from meshpacs.dataset.person_names import fold_name
@@ -46,7 +45,7 @@ class Cohorts(Component):
     """Selects the studies of cohorts. Its methods are for worker threads."""
 
     _context: NodeContext
-    _ownership: Ownership
+    ownership: Ownership
     _notes: NoteStore
     _links: PatientLinks
     recipients: Recipients
@@ -58,18 +57,15 @@ class Cohorts(Component):
 
     def eligible(self, study_uids: Iterable[str]) -> dict[str, StudyPatient]:
         """The given studies that this clinic owns and may release, with their patients."""
-        excluded, notes, owners = self.recipients.kept_from_research(), self._notes, self._ownership
+        excluded, notes = self.recipients.kept_from_research(), self._notes
         found = self._context.archive.study_patients(u for u in study_uids if u not in excluded)
         return {
             uid: patient_in(study.records[0])
             for uid, study in found.items()
             if len(study.records) == 1  # else it has images of two patients
-            and (study.received or (any(map(owners.is_ours, study.origins)) and owners.owns(uid)))
+            and self.ownership.our_origins(uid, study)
             and not (len(notes.table.notes) and notes.table.notes.restrictions(notes.digest(uid)))
         }
-
-    def owners(self, study_uid: str) -> set[NodeId]:
-        return set(self._ownership.parts(study_uid))
 
     def matching(self, text: str) -> dict[str, StudyPatient]:
         """The eligible studies that match."""
@@ -121,10 +117,7 @@ class Cohorts(Component):
         """The eligible studies, without the series that another clinic partly owns."""
         subjects = []
         for uid, patient in self.eligible(study_uids).items():
-            owned = self._ownership.origins(uid)
-            ours = {
-                e for node, some in owned.items() if self._ownership.is_ours(node) for e in some
-            }
+            ours = self.ownership.our_instances(uid)
             here = self._context.archive.study_entries(uid)
             series = {e.series_uid for e in here} - {e.series_uid for e in here if e not in ours}
             if series:

@@ -100,10 +100,7 @@ class SentStudies(Component):
         former = [each.note for each in self._notes() if self._store.has_left(NodeId(each.note.by))]
         if not former or not study_uids:
             return ()
-        origins = {
-            origin for uid in study_uids for origin in self._context.archive.listed_origins(uid)
-        }
-        owners = {node for each in origins for node in self._store.table.notes.line_of(each)}
+        owners = {node for uid in study_uids for node in self._cohorts.ownership.ever_owned_by(uid)}
         was_ours = self._cohorts.opt_outs.resolver.is_this_clinic
         return self._names(each.about for each in former if each.by in owners or was_ours(each.by))
 

@@ -158,7 +158,7 @@ class CollectionStatusReporter:
         sent: Mapping[Collection, Sent],
     ) -> OptOutView:
         context, own = self._context, [uid for uid in studies if uid in found.studies]
-        owners = [self._sources.cohorts.owners(uid) for uid in studies]
+        owners = [self._sources.cohorts.ownership.remaining_owners(uid) for uid in studies]
         received, deleted = Counter[tuple[str, str]](), Counter[tuple[str, str]]()
         for collection, rows in sent.items():
             for _, reader, is_deleted in self._rows_of(collection, rows, studies, numbers):
