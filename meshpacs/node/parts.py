@@ -70,6 +70,7 @@ from meshpacs.node.health.ping import Pinger
 from meshpacs.node.health.query_path import QueryPath
 from meshpacs.node.health.status_reporter import StatusReporter
 from meshpacs.node.incoming.recent_callers import RecentCallers
+from meshpacs.node.local_ids.local_patients import LocalPatients
 from meshpacs.node.membership import last_heard
 from meshpacs.node.membership.founders import Founders
 from meshpacs.node.membership.relay_links import RelayLinks, RelayTimes
@@ -443,6 +444,7 @@ class NodeParts:
             context, self.membership, self.gate, self.access, self.retrievals
         )
         orders = OrderedStudies(context.home, self.practice_store, self.performed_steps)
+        self.local_patients = LocalPatients(context, self.patients, self.ownership, orders)
         self.additions = Additions(
             context, self._services, self.stores.notes, self.ownership, self._erased, self.audit,
             orders, self.delivery.is_shared_here, self.recipients.kept_inside,

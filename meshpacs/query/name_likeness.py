@@ -6,9 +6,10 @@ from difflib import SequenceMatcher
 from enum import IntEnum, auto
 from functools import lru_cache
 from itertools import product
+from typing import NamedTuple
 
 from meshpacs.dataset.person_names import TRANSLITERATED, are_same_name, fold_groups, wild_card
-from meshpacs.query.naming import DESCRIPTIONS, is_abbreviated, is_placeholder
+from meshpacs.query.naming import DESCRIPTIONS, PARTICLES, is_abbreviated, is_placeholder
 
 MOST_CHARACTERS = 256
 """Only so much of a name is searched for spellings. A valid PN value has at most 194."""
@@ -78,6 +79,61 @@ def likeness(one: str, other: str) -> Likeness:
         return Likeness.PLACEHOLDER
     comparable = (pair for pair in product(ours, theirs) if pair[0].scripts & pair[1].scripts)
     return min((_of_groups(*pair) for pair in comparable), default=Likeness.INCOMPARABLE)
+
+
+class Nearness(IntEnum):
+    """How two family names, or two given names, compare."""
+
+    DIFFERENT = auto()
+    NEAR = auto()
+    """One is mistyped, or has a further word."""
+    EQUAL = auto()
+
+
+class NameParts(NamedTuple):
+    """How the family names and the given names of two patients compare."""
+
+    family: Nearness = Nearness.DIFFERENT
+    given: Nearness = Nearness.DIFFERENT
+    are_swapped: bool = False
+    """Whether they compare better if one patient's family name is taken for the given name."""
+
+    @property
+    def alike(self) -> int:
+        """The number of parts that are equal or near."""
+        return sum(each is not Nearness.DIFFERENT for each in (self.family, self.given))
+
+
+@lru_cache(maxsize=1024)
+def compare_parts(one: str, other: str) -> NameParts:
+    """Compare the parts of two PN values, in either order. A placeholder is like no other name."""
+    if _names_nobody(one) or _names_nobody(other):
+        return NameParts()
+    found = [NameParts()]
+    for ours, theirs in product(_groups(one), _groups(other)):
+        (family, given), (first, second) = _parts(ours), _parts(theirs)
+        found.append(NameParts(_nearness(family, first), _nearness(given, second)))
+        found.append(
+            NameParts(_nearness(family, second), _nearness(given, first), are_swapped=True)
+        )
+    return max(found, key=lambda each: each.alike)
+
+
+def _parts(group: _Group) -> tuple[list[str], list[str]]:
+    """The words of the family and the given name. Some modalities have one field for both."""
+    if group.is_newborn:
+        return group.family, []
+    return (group.family, group.given) if group.given else (group.family[:1], group.family[1:])
+
+
+def _nearness(one: list[str], other: list[str]) -> Nearness:
+    if one and one == other:
+        return Nearness.EQUAL
+    ours, theirs = {*one} - PARTICLES, {*other} - PARTICLES
+    has_further_word = bool(ours and theirs) and (ours <= theirs or theirs <= ours)
+    if has_further_word or _are_near(one, other) or _is_mistyped("".join(one), "".join(other)):
+        return Nearness.NEAR
+    return Nearness.DIFFERENT
 
 
 def is_full_name(name: str) -> bool:

@@ -73,10 +73,10 @@ DESCRIPTIONS = _folded(
 )
 """Words that describe a patient. Beside a family name they stand for a missing given name."""
 
-_PARTICLES = _folded("thi van von der den de la del di da al el bin binti")
+PARTICLES = _folded("thi van von der den de la del di da al el bin binti")
 """Parts of names that a large share of a population has."""
 
-_COMMON = _UNIDENTIFIED | DESCRIPTIONS | _PARTICLES
+_COMMON = _UNIDENTIFIED | DESCRIPTIONS | PARTICLES
 """The words that do not tell two patients apart."""
 
 

@@ -18,7 +18,7 @@ from meshpacs.dataset.attributes import (
     Record,
     stripped_text,
 )
-from meshpacs.query.name_likeness import Likeness, likeness
+from meshpacs.query.name_likeness import Likeness, compare_parts, likeness
 from meshpacs.query.naming import BIRTH_DATE, birth_day
 
 
@@ -211,6 +211,16 @@ def compare(one: Patient, other: Patient, ids: Ids = Ids.AS_WRITTEN) -> Reason:
 def compare_records(one: Record, other: Record, ids: Ids = Ids.AS_WRITTEN) -> Reason:
     """`compare` for the patients of two studies or instances."""
     return compare(_demographics(one), _demographics(other), ids)
+
+
+def alike_names(one: Patient, other: Patient) -> int:
+    """How many of family name and given name are equal or near; 0 without one real birth date.
+
+    Such patients are only offered to staff: some strangers share a birth date and a name, too.
+    """
+    if _births(one.birth_date, other.birth_date) is not _Births.EQUAL:
+        return 0
+    return compare_parts(one.patient_name, other.patient_name).alike
 
 
 def contradicts(one: Patient, other: Patient) -> bool:

@@ -469,6 +469,10 @@ class FakeNodeService:
         return patients
 
     @cached_property
+    def local_patients(self):
+        return SimpleNamespace(without_strangers=AsyncMock(side_effect=lambda *asked: asked))
+
+    @cached_property
     def former_ids(self) -> FormerIds:
         return FormerIds(self.patients.decisions.survivors, lambda _: ())
 

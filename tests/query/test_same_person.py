@@ -3,7 +3,14 @@
 import pytest
 
 from meshpacs.dataset.attributes import tag_of
-from meshpacs.query.same_person import Demographics, Ids, Reason, compare, compare_records
+from meshpacs.query.same_person import (
+    Demographics,
+    Ids,
+    Reason,
+    alike_names,
+    compare,
+    compare_records,
+)
 from tests.patient_pairs import PAIRS, each_pair, keywords
 
 EVA = Demographics("Müller^Eva", "19700214", "4711", "NORTH")
@@ -112,3 +119,20 @@ def test_a_near_given_name_is_a_typing_error_only_if_all_else_agrees(names):
         {"patient_name": married},
     ):
         assert not compare(one, other._replace(**change)).is_probable
+
+
+@pytest.mark.parametrize(
+    ("one", "other", "alike"),
+    [
+        ("Meier^Eva", "Eva Meyer", 2),
+        ("Meier^Eva", "Roth-Meier^Evva", 2),
+        ("Meier^Eva", "Roth^Eva", 1),
+        ("von Meier^Eva", "von Roth^Ida", 0),
+        ("Meier^Baby", "Roth^Baby", 0),
+        ("Unknown^Female", "Unknown^Female", 0),
+    ],
+)
+def test_names_are_alike_only_by_real_words_and_with_one_birth_date(one, other, alike):
+    one, other = (EVA._replace(patient_name=name) for name in (one, other))
+    assert alike_names(one, other) == alike_names(other, one) == alike
+    assert alike_names(one, other._replace(birth_date="19700215")) == 0

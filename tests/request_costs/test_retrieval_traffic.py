@@ -7,8 +7,11 @@ import pytest
 import trio
 
 from meshpacs.node.outgoing.holder_checks import SHARED_S
+from meshpacs.node.patients.timeline import find_timeline
 from tests.node.outgoing.two_holders import SERIES, with_two_holders
+from tests.node.readers.practices import receive
 from tests.request_costs.test_counts import TABLE
+from tests.web.page.test_patients import ANNA, file
 
 pytestmark = pytest.mark.expensive
 
@@ -54,3 +57,16 @@ def test_traffic_is_that_of_the_table_at_any_size_of_study(tmp_path, instances):
         for name, counts in TABLE["local_retrievals"].items()
     }
     assert with_two_holders(tmp_path, measure, instances) == expected
+
+
+async def measure_searches(north, _south):
+    works = {
+        "a Patient ID by QIDO-RS": partial(north.search, "PatientID=7"),
+        "the priors of a study": partial(find_timeline, north.node.service.patients, "1.1"),
+    }
+    await receive(north.node, file("1.1", "7", ANNA))
+    return {name: (await cost(north, work, 0))["messages"] for name, work in works.items()}
+
+
+def test_searches_for_a_patient_take_the_messages_of_the_table(tmp_path):
+    assert with_two_holders(tmp_path, measure_searches) == TABLE["search_messages"]

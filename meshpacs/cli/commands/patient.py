@@ -1,6 +1,7 @@
 """`meshpacs patient`: lists priors, and decides which patients are one person."""
 
 from collections.abc import Iterator
+from typing import Any
 
 import click
 
@@ -27,6 +28,7 @@ UNSOUGHT = {
 RELATIONS = {
     "same": "The studies belong to one person.",
     "possible": "The studies may belong to one person.",
+    "similar": "The patients are only similar.",
     "rejected": "The studies belong to different persons.",
     "other": "The studies belong to different persons.",
 }
@@ -40,7 +42,7 @@ def patient() -> None:
 @node_command(patient)
 @click.argument("study_uid")
 def priors(study_uid: str, home: Home) -> Output:
-    """List the certain and the possible priors of a study, at all clinics.
+    """List a study's certain and possible priors at all clinics, and similar patients.
 
     Exits with 1 if a clinic has not answered.
     """
@@ -58,7 +60,7 @@ def priors(study_uid: str, home: Home) -> Output:
             each["study_uid"],
         )
     yield table or "No other study of this patient was found."
-    if any(each["relation"] == "possible" for each in others):
+    if any(each["relation"] in ("possible", "similar") for each in others):
         yield f"Decide with `meshpacs patient confirm {study_uid} UID`, or reject."
     uncovered = found["uncovered" if "uncovered" in found else "missing"]  # 0.5.0 lacks the key
     if uncovered:
@@ -84,8 +86,16 @@ def confirm(study_uid: str, other_uid: str, *, undo: bool, yes: bool, home: Home
     if not (yes or undo):
         body = {"study_uids": [study_uid, other_uid]}
         look = Client(home).post("/v1/patients/match", body, answer_s=FIND_S)
-        ask("Is this one person?", *map(_patient, look["patients"]))
+        ask("Is this one person?", *map(_patient, look["patients"]), *_differences(look))
     yield from _decide(home, study_uid, other_uid, "undo" if undo else "confirm")
+
+
+def _differences(match: dict[str, Any]) -> Iterator[str]:
+    comparison = match.get("comparison", {})  # a node of 0.6.0 sends none
+    if differences := comparison.get("differences"):
+        yield f"They differ in: {', '.join(differences).replace('_', ' ')}."
+    if comparison.get("may_be_twin"):
+        yield "They could be twins. Ask the patient before you confirm."
 
 
 @node_command(patient)

@@ -52,6 +52,9 @@ async def serve_find(received: accepted_association.ReceivedQuery, request: Find
         query, selects = asked.query, None
         if context.abstract_syntax in association.connection.agreement.fuzzy:
             query, selects = fuzzy_query(query)
+        query, selects = await association.node_service.local_patients.without_strangers(
+            query, selects
+        )
         query, selects = association.node_service.finder.former_ids.in_query(query, selects)
 
         async def send(page: QueryResult) -> None:

@@ -13,7 +13,6 @@ from itertools import product
 import trio
 
 from meshpacs.common.structs import Component, replace
-from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID, PATIENT_ID, PATIENT_NAME, Record
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.decisions.erased_patients import PatientErasure
 from meshpacs.node.decisions.node_decisions import NodeDecisions
@@ -21,8 +20,8 @@ from meshpacs.node.erasure.erasure_plan import ErasurePlan
 from meshpacs.node.erasure.views import TracesView
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.patients.patients import Patients
-from meshpacs.node.patients.person import BIRTH_DATE, Person, patient_in
-from meshpacs.node.patients.views import PatientLink, StudyPatient
+from meshpacs.node.patients.person import Person, patient_in, record_of
+from meshpacs.node.patients.views import PatientLink
 from meshpacs.node.signed_notes.store import NoteStore
 from meshpacs.node.worklist.entry_files import entry_files
 from meshpacs.node.worklist.work_items import WorkItems
@@ -94,7 +93,7 @@ class PatientTraces(Component):
                 people.setdefault(erased.describe(person.patient, uid), [person])
                 for former in self._decisions.identities.former(person.patient):
                     as_former = self._patients.person(
-                        replace(person.study, record=_record_of(former))
+                        replace(person.study, record=record_of(former))
                     )
                     people[erased.describe(former, uid)] = [person, as_former]
         for each, named in (await self._decisions.named_in_stores(people)).items():
@@ -136,12 +135,3 @@ class PatientTraces(Component):
         # A holder may not have heard of an earlier erasure yet.
         erasure = self._store.erased(study_uid, self._context.node, restricted=False)
         return erasure is not None and not left
-
-
-def _record_of(patient: StudyPatient) -> Record:
-    return {
-        PATIENT_ID: (patient.number,),
-        ISSUER_OF_PATIENT_ID: (patient.issuer,),
-        PATIENT_NAME: (patient.patient_name,),
-        BIRTH_DATE: (patient.birth_date,),
-    }

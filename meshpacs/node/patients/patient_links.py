@@ -11,7 +11,7 @@ from meshpacs.common.json_file import JsonFile
 from meshpacs.common.limits import MAX_IDS_OF_PERSON, MAX_PATIENT_LINKS
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Frozen, replace
-from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID, PATIENT_ID, PATIENT_NAME, Record
+from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID
 from meshpacs.node.core.pending_changes import record_change
 from meshpacs.node.patients.person import (
     Known,
@@ -21,11 +21,11 @@ from meshpacs.node.patients.person import (
     is_unidentified,
     may_be_twins,
     patient_in,
+    record_of,
 )
 from meshpacs.node.patients.views import PatientLink, StudyPatient
 from meshpacs.query.merge import Match
 from meshpacs.query.mixed_studies import Decision
-from meshpacs.query.naming import BIRTH_DATE
 from meshpacs.query.same_person import Patient
 
 
@@ -310,11 +310,7 @@ class PatientLinks:
         """A patient under each issuer with which a decision names their Patient ID."""
         graph = self._read()
         naming = *graph.links.naming(patient.number), *graph.rejections.naming(patient.number)
-        record: Record = {
-            PATIENT_ID: (patient.number,),
-            PATIENT_NAME: (patient.patient_name,),
-            BIRTH_DATE: (patient.birth_date,),
-        }
+        record = record_of(patient)
         issuers = {named.issuer for _, named, _ in naming}
         return [self.person(Match(record | {ISSUER_OF_PATIENT_ID: (e,)}, ())) for e in issuers]
 

@@ -517,7 +517,9 @@ class Patients(Component):
             LocalFault, NoHolderFound: as for `person_of`.
         """
         one, other = await self.person_of(study_uid), await self.person_of(other_uid)
-        return MatchView((one.patient, other.patient), one.relation(other.study))
+        return MatchView(
+            (one.patient, other.patient), one.relation(other.study), one.comparison(other.study)
+        )
 
     async def decide(
         self, study_uid: str, other_uid: str, by: str, *, same: bool | None
@@ -539,6 +541,17 @@ class Patients(Component):
             )
         await self.keep_decision(one, other, by, same=same)
         return await self.match(study_uid, other_uid)
+
+    async def decide_scheduled(
+        self, scheduled: Match, other_uid: str, by: str, *, same: bool
+    ) -> None:
+        """Like `decide`, for the patient of a worklist entry, who need not have a study yet."""
+        own_id = self._with_issuer(parse_patient_id(patient_id_in(scheduled.record).number))
+        patient, other = patient_in(scheduled.record), (await self.person_of(other_uid)).patient
+        await self.keep_decision(patient, other, by, same=same)
+        if patient.issuer not in (own_id.issuer, *self.issuers().values()):
+            # The modality may drop the practice software's issuer; see `scheduled_person`.
+            await self.keep_decision(replace(patient, issuer=own_id.issuer), other, by, same=same)
 
     async def keep_decision(
         self,

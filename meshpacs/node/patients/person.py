@@ -2,7 +2,8 @@
 
 It adds the decisions of staff to the comparison of `query/same_person.py`. A study is certainly of
 a person if the comparison makes that probable, or staff have confirmed it. Other studies with this
-Patient ID and issuer, and those of namesakes, are possibly of this person.
+Patient ID and issuer, and those with this birth date and nearly this name, are possibly of this
+person. A patient with this birth date and only one of the two names is merely similar.
 
 Within one study, instances whose patients differ only in the issuer are of one person.
 """
@@ -23,14 +24,16 @@ from meshpacs.dataset.attributes import (
     tag_of,
 )
 from meshpacs.dataset.dates import parse_da
-from meshpacs.dataset.person_names import fold_name, readable_names
-from meshpacs.node.patients.views import Relation, StudyPatient
+from meshpacs.dataset.person_names import are_same_name, fold_name, readable_names
+from meshpacs.node.patients.views import Comparison, Difference, Relation, StudyPatient
 from meshpacs.query.matching import matches, universal
 from meshpacs.query.merge import Match
+from meshpacs.query.name_likeness import Nearness, compare_parts, is_full_name
 from meshpacs.query.query import Query, Rules
-from meshpacs.query.same_person import Ids, Patient, Reason, compare
+from meshpacs.query.same_person import Ids, Patient, Reason, alike_names, compare
 
 BIRTH_DATE = tag_of("PatientBirthDate")
+SEX = tag_of("PatientSex")
 
 PERSON_TAGS = frozenset({PATIENT_ID, ISSUER_OF_PATIENT_ID, PATIENT_NAME, BIRTH_DATE})
 
@@ -56,6 +59,16 @@ def patient_in(record: Record) -> StudyPatient:
         born.replace(".", "") if parse_da(born) else "",
         "" if patient_id.number else stripped_text(record, STUDY_INSTANCE_UID),
     )
+
+
+def record_of(patient: Patient) -> Record:
+    """A record with a patient's ID, issuer, name and birth date."""
+    return {
+        PATIENT_NAME: (patient.patient_name,),
+        PATIENT_ID: (patient.number,),
+        ISSUER_OF_PATIENT_ID: (patient.issuer,),
+        BIRTH_DATE: (patient.birth_date,),
+    }
 
 
 def study_uid_of(match: Match) -> str:
@@ -173,7 +186,36 @@ class Person(Frozen):
         ids = {*self.numbers, *(each.patient_id for each in self.described)}
         has_own_id = other.number and other.issuer and other.patient_id in ids
         is_namesake = any(compare(e, other).is_same_or(Reason.NAMESAKE) for e in self.described)
-        return Relation.POSSIBLE if has_own_id or is_namesake else Relation.OTHER
+        alike = max(alike_names(each, other) for each in self.described)
+        if has_own_id or is_namesake or alike == 2:
+            return Relation.POSSIBLE
+        return Relation.SIMILAR if alike and not self._has_other_sex(match) else Relation.OTHER
+
+    def comparison(self, match: Match) -> Comparison:
+        """How the patient of a study differs from this person."""
+        own, other = self.patient, patient_in(match.record)
+        parts = compare_parts(own.patient_name, other.patient_name)
+        has_other_name = not are_same_name(own.patient_name, other.patient_name)
+        differs = {
+            Difference.FAMILY_NAME: has_other_name and parts.family is not Nearness.EQUAL,
+            Difference.GIVEN_NAME: has_other_name and parts.given is not Nearness.EQUAL,
+            Difference.NAME_ORDER: parts.are_swapped,
+            Difference.BIRTH_DATE: own.birth_date != other.birth_date,
+            Difference.SEX: self._has_other_sex(match),
+        }
+        is_of_family = parts.family is not Nearness.DIFFERENT and not differs[Difference.BIRTH_DATE]
+        is_identified = is_full_name(own.patient_name) and compare(own, other, Ids.LINKED).is_same
+        has_other_given_name = parts.given is not Nearness.EQUAL and not is_identified
+        return Comparison(
+            differences=tuple(each for each in Difference if differs[each]),
+            may_be_twin=is_of_family and (has_other_given_name or differs[Difference.SEX]),
+        )
+
+    def _has_other_sex(self, match: Match) -> bool:
+        return {stripped_text(each.record, SEX).upper() for each in (self.study, match)} == {
+            "F",
+            "M",
+        }
 
     def rejects(self, other: StudyPatient) -> bool:
         """Whether staff say that a patient is not this person."""

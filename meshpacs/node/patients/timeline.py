@@ -45,10 +45,10 @@ class Timeline(Frozen):
     def of(self, relation: Relation) -> list[Match]:
         return [match for match, each in self.studies if each is relation]
 
-    def possible(self) -> list[list[Match]]:
-        """The possible priors, in a list for each patient."""
+    def by_patient(self, relation: Relation) -> list[list[Match]]:
+        """The studies with this relation, in a list for each patient."""
         groups: dict[StudyPatient, list[Match]] = {}
-        for match in self.of(Relation.POSSIBLE):
+        for match in self.of(relation):
             groups.setdefault(patient_in(match.record), []).append(match)
         return list(groups.values())
 
@@ -58,6 +58,7 @@ class Timeline(Frozen):
             yield PriorView(
                 study_uid=study_uid_of(match),
                 relation=relation,
+                comparison=self.person.comparison(match),
                 patient=patient_in(record),
                 date=stripped_text(record, tag_of("StudyDate")),
                 time=stripped_text(record, tag_of("StudyTime")),

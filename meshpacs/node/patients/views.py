@@ -30,8 +30,27 @@ class Relation(StrEnum):
     SAME = "same"
     POSSIBLE = "possible"
     """Staff must confirm or reject the match."""
+    SIMILAR = "similar"
+    """The birth date and one name fit, as after a marriage. Staff may decide, but need not."""
     REJECTED = "rejected"
     OTHER = "other"
+
+
+class Difference(StrEnum):
+    """What differs between two patients, beside their Patient IDs."""
+
+    FAMILY_NAME = "family_name"
+    GIVEN_NAME = "given_name"
+    NAME_ORDER = "name_order"
+    BIRTH_DATE = "birth_date"
+    SEX = "sex"
+
+
+class Comparison(Frozen):
+    """What staff should know before they confirm that two patients are one person."""
+
+    differences: tuple[Difference, ...] = ()
+    may_be_twin: bool = False
 
 
 class Unsought(StrEnum):
@@ -108,6 +127,7 @@ class MatchView(Frozen):
 
     patients: tuple[StudyPatient, StudyPatient]
     relation: Relation
+    comparison: Comparison
 
 
 class PriorView(Frozen, kw_only=True):
@@ -115,6 +135,7 @@ class PriorView(Frozen, kw_only=True):
 
     study_uid: str
     relation: Relation
+    comparison: Comparison
     patient: StudyPatient
     date: str
     time: str

@@ -49,6 +49,13 @@ class OrderedStudies(Component):
             *((e.study_uid, e.accession, e.patient.number) for e in others),
         ]
 
+    async def patients_with(self, number: str) -> list[StudyPatient]:
+        """The patients of the worklist entries with this Patient ID."""
+        entries = await trio.to_thread.run_sync(entry_files, self._home)
+        others = await self.in_worklist_folder() if self.in_worklist_folder else ()
+        patients = [each.patient for each in entries] + [each.patient for each in others]
+        return [each for each in patients if each.number == number]
+
     async def includes(self, instance: Record) -> bool:
         """Whether an order has the instance's study, or its accession number and its patient.
 

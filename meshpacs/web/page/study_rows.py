@@ -9,6 +9,8 @@ from meshpacs.dataset.attributes import PATIENT_NAME, stripped_text, tag_of
 from meshpacs.dataset.person_names import person_name, readable_names
 from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.patients.person import study_uid_of
+from meshpacs.node.patients.timeline import Timeline
+from meshpacs.node.patients.views import Comparison, Relation
 from meshpacs.query.merge import Match
 from meshpacs.query.query import Snippet
 from meshpacs.query.reported_images import NO_IMAGES
@@ -98,6 +100,24 @@ def study_row(node: WholeNode, match: Match, names: Mapping[NodeId, str]) -> Stu
         snippet=match.snippet,
         is_mixed=node.patients.is_mixed(match.patients),
     )
+
+
+class Candidate(Frozen):
+    """A patient who may be the person of a timeline."""
+
+    rows: list[StudyRow]
+    comparison: Comparison
+
+
+def candidates(node: WholeNode, timeline: Timeline, relation: Relation) -> list[Candidate]:
+    """The possible or the similar patients of a timeline."""
+    names = node.names()
+    return [
+        Candidate(
+            [study_row(node, e, names) for e in studies], timeline.person.comparison(studies[0])
+        )
+        for studies in timeline.by_patient(relation)
+    ]
 
 
 def issuer_name(

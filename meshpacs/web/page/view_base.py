@@ -1,7 +1,7 @@
 """The base of all views of the page: access control, rendering and errors."""
 
 import hashlib
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from datetime import UTC, datetime
 from functools import cache, partial
 from pathlib import Path
@@ -338,6 +338,16 @@ async def read_own_json(request: Request, kind: type[Own]) -> Own:
 def filled(form: ImmutableMultiDict[str, str], name: str) -> tuple[str, ...]:
     """The values of a repeated field that are not empty."""
     return tuple(filter(None, form.getlist(name)))
+
+
+def decision_in(form: Mapping[str, str]) -> tuple[str, bool]:
+    """The other study in the form of a match, and whether staff have confirmed it."""
+    if form.get("same") not in ("yes", "no"):
+        raise LocalFault(
+            "The submitted form is incomplete or invalid.",
+            "Reload the page, and send it from there.",
+        )
+    return form.get("other", ""), form["same"] == "yes"
 
 
 def day_in(text: str) -> str:

@@ -90,6 +90,10 @@ class Clinic:
             self._app, "GET", f"/dicomweb/studies/{STUDY}{path}", headers=self._headers
         )
 
+    async def search(self, query):
+        reply = await ask(self._app, "GET", f"/dicomweb/studies?{query}", headers=self._headers)
+        assert reply.status == 200
+
     async def wado(self, path=""):
         """The number of instances or their metadata, the warning, and the seconds taken."""
         began_s = trio.current_time()

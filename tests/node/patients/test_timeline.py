@@ -76,5 +76,5 @@ async def test_a_prior_is_as_certain_as_the_manual_says(tmp_path, pair):
         nord = await mesh.founder()
         await send(nord, image("1.1", **keywords(pair.one)))
         await send(nord, image("1.2", **keywords(pair.other)))
-        expected = {"certain": "same", "possible": "possible", "no": None}[pair.prior]
+        expected = {"certain": "same", "no": None}.get(pair.prior, pair.prior)
         assert (await relations(nord, "1.1")).get("1.2") == expected

@@ -27,6 +27,7 @@ from meshpacs.node.audit.messages import NAMED
 from meshpacs.node.corrections.patient_corrections import StudyPart, typed_values
 from meshpacs.node.ownership.holder_manifests import ask_manifests
 from meshpacs.node.patients.timeline import find_timeline
+from meshpacs.node.patients.views import Relation
 from meshpacs.node.repair.archive_check import _fill_index
 from meshpacs.node.replication.checks import older_holders
 from meshpacs.node.search.all_studies import _query as upkeep_query
@@ -153,7 +154,7 @@ async def test_a_clinic_names_its_own_patient_unless_restricted(three, occasion,
 
     if occasion == "timeline":
         timeline = await find_timeline(sued.service.patients, OWN)
-        assert bool(timeline.withholding) == is_restricted != bool(timeline.possible())
+        assert bool(timeline.withholding) == is_restricted != bool(timeline.of(Relation.POSSIBLE))
     elif occasion == "worklist":
         service = sued.service
         await ScheduledNames(service.finder, service.naming, service.decisions).name_due(worklist)

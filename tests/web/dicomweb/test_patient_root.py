@@ -33,7 +33,7 @@ async def test_a_viewer_that_knows_only_the_patient_id_sees_one_person(tmp_path)
 
         async with web_client(nord.service, tmp_path) as web:
             by_number = {"search_filters": {"PatientID": "4711"}}
-            assert uids(await web("search_for_studies", **by_number)) == {"1.1", "1.2"}
+            assert uids(await web("search_for_studies", **by_number)) == {"1.1"}
             root = f"{web.url}/patients/1.1"
             anna = WebClient(DICOMwebClient(root, session=web.session), web.session, root)
             assert uids(await anna("search_for_studies", **by_number)) == {"1.1", "1.3"}

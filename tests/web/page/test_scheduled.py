@@ -2,12 +2,14 @@
 
 import json
 import re
+from functools import partial
 
 import pytest
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import first_text
+from meshpacs.dicom.scp.modality_worklist import Worklist
 from meshpacs.dicom.scp.worklist_day import find_scheduled
 from meshpacs.dicom.scp.worklist_entries import (
     Entry,
@@ -17,11 +19,15 @@ from meshpacs.dicom.scp.worklist_entries import (
     read_entries,
 )
 from meshpacs.dicom.scp.worklist_files import STUDY_UID
+from meshpacs.features.prefetch.worklist import appointments
 from meshpacs.web.users import UserRole
 from tests.dicom.running_server import run_dcmtk, running_server
 from tests.dicom.scp.test_c_find import printed_values
+from tests.dicom.scp.test_mpps import today
 from tests.features.attachments.test_attachments import PDF
+from tests.node.replication.test_replicator import COPYING
 from tests.node.whole_nodes import local_mesh, uids
+from tests.waiting import until
 from tests.web.page.test_patients import ANNA, browser, file
 
 FORM = {
@@ -207,3 +213,31 @@ async def test_a_referral_stays_inside_like_the_patients_images(tmp_path, reason
         person = await browser(nord.service, tmp_path)
         letter = (await attach(person, await referral_address(person))).json["study"]
         assert (uids(await nord.find()), uids(await sued.find())) == ([letter], [])
+
+
+@pytest.mark.expensive
+async def test_reception_confirms_a_prior_before_the_examination_and_prefetch_follows(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        nord = await mesh.founder(prefetch_enabled=True, **COPYING)
+        sued = await mesh.member("Sued", nord)
+        names = {"1.2": "Muster^Ana", "1.3": "Roth^Anna"}
+        await sued.take_in(
+            tmp_path / "s", {e: file(e, e, ANNA | {"PatientName": names[e]}) for e in names}
+        )
+        worklist = Worklist.of(nord.home, nord.context.config.config)
+        nord.nursery.start_soon(
+            nord.service.prefetch.run, partial(appointments, worklist, nord.service)
+        )
+        person = await browser(nord.service, tmp_path)
+        day = (await person.post("/scheduled/new", FORM | {"date": today()})).headers["location"]
+        shown, _, folded = (await text_of(person, day)).partition("1 similar patient")
+        assert all(each in shown for each in ("Muster, Ana", "Different: given name", "twin"))
+        assert "Roth, Anna" in folded
+        assert not nord.context.archive.study_uids()
+
+        address = re.search(r'action="(/scheduled/\w+/match[^"&]*)', shown)[1]
+        assert (await person.post(address, {"other": "1.2", "same": "yes"})).status == 303
+        assert "Muster, Ana" not in await text_of(person, day)
+        await until(lambda: nord.context.archive.study_uids() == ("1.2",))
+        await person.post(address, {"other": "1.3", "same": "no"})
+        assert "similar patient" not in await text_of(person, day)

@@ -68,6 +68,8 @@ class SearchRequest(Frozen):
     offset: int
     selects: Predicate | None = None
     """A further filter on the matches of `query`, for fuzzy names or a former Patient ID."""
+    includes_issuer: bool = False
+    """Whether `includefield` names the Issuer of Patient ID, so the client tells issuers apart."""
 
 
 def read_search(
@@ -130,6 +132,7 @@ def read_search(
         min(_number(options, "limit", MAX_WEB_MATCHES), MAX_WEB_MATCHES),
         offset,
         selects,
+        includes_issuer=any(attributes.ISSUER_OF_PATIENT_ID in _field(each) for each in fields),
     )
 
 

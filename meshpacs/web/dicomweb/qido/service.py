@@ -43,7 +43,10 @@ async def search(level: Level, node: Served, request: Request) -> Response:
     }
     asked = read_search(level, path, request.query_params.multi_items())
     if isinstance(node, WholeNode):  # a collection has only pseudonyms
-        query, selects = node.finder.former_ids.in_query(asked.query, asked.selects)
+        query, selects = asked.query, asked.selects
+        if not asked.includes_issuer and person_in(request) is None:
+            query, selects = await node.local_patients.without_strangers(query, selects)
+        query, selects = node.finder.former_ids.in_query(query, selects)
         asked = replace(asked, query=query, selects=selects)
     answer = await _find_page(node, request, asked)
     if answer is None:

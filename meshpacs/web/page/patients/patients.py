@@ -99,6 +99,7 @@ class PatientViews(Views):
         return self._writer.page(
             request,
             "patient.html",
+            shows_similar="similar" in asked,
             study=study,
             findings=findings,
             is_selection=bool(only),

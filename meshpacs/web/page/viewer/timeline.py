@@ -6,19 +6,19 @@ from urllib.parse import quote
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
-from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import short
 from meshpacs.features.prefetch.kept_searches import can_be_kept
 from meshpacs.features.reports.report_states import ReportStates
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.patients.timeline import Timeline, find_timeline
 from meshpacs.node.patients.views import Relation, StudyPatient
-from meshpacs.web.page.study_rows import study_row
+from meshpacs.web.page.study_rows import candidates, study_row
 from meshpacs.web.page.view_base import (
     HEADERS,
     PageWriter,
     Views,
     caller_of,
+    decision_in,
     get,
     post,
     read_form,
@@ -75,12 +75,7 @@ class TimelineViews(Views):
     async def decide(self, request: Request) -> Response:
         """Confirm or reject a match, and return to the view with the form."""
         form, study = await read_form(request), request.path_params["study"]
-        if form.get("same") not in ("yes", "no"):
-            raise LocalFault(
-                "The submitted form is incomplete or invalid.",
-                "Reload the page, and send it from there.",
-            )
-        other, same = form.get("other", ""), form["same"] == "yes"
+        other, same = decision_in(form)
         await self._node.patients.decide(study, other, caller_of(request).name, same=same)
         if form.get("view") == "patient":
             return redirect(request, f"/patients/{quote(study)}")
@@ -99,7 +94,8 @@ async def timeline_values(
     return {
         "states": await states.of(match for match, _ in timeline.studies),
         "certain": [study_row(node, match, names) for match in timeline.of(Relation.SAME)],
-        "possible": [[study_row(node, m, names) for m in each] for each in timeline.possible()],
+        "possible": candidates(node, timeline, Relation.POSSIBLE),
+        "similar": candidates(node, timeline, Relation.SIMILAR),
         "missing": [names.get(member) or short(member) for member in timeline.uncovered],
         "gaps": [each.what for each in timeline.absences.values() if not each.covered],
         "covered": [each.what for each in timeline.absences.values() if each.covered],

@@ -16,7 +16,15 @@ from meshpacs.dataset.attributes import stripped_text, tag_of
 from meshpacs.dataset.person_names import person_name, readable_names
 from meshpacs.dicom.ae_registry import read_ae_registry
 from meshpacs.dicom.scp.modality_worklist import Worklist
-from meshpacs.dicom.scp.worklist_day import PAGE_ROWS, Examination, key_of, read_day, timelines_of
+from meshpacs.dicom.scp.worklist_day import (
+    PAGE_ROWS,
+    Examination,
+    as_study,
+    find_scheduled,
+    key_of,
+    read_day,
+    timelines_of,
+)
 from meshpacs.dicom.scp.worklist_entries import (
     Entry,
     cancel_entry,
@@ -40,13 +48,23 @@ from meshpacs.node.restrictions.views import ConsentView
 from meshpacs.node.worklist.mpps_status import State
 from meshpacs.node.worklist.performed_steps import PerformedView
 from meshpacs.typed.modalities import MODALITIES, codes_of, unusual_modality
-from meshpacs.web.page.study_rows import StudyRow, study_row
+from meshpacs.web.page.study_rows import Candidate, StudyRow, candidates, study_row
 from meshpacs.web.page.texts import Texts
-from meshpacs.web.page.view_base import Views, day_in, get, post, read_form, redirect, texts_of
+from meshpacs.web.page.view_base import (
+    Views,
+    caller_of,
+    day_in,
+    decision_in,
+    get,
+    post,
+    read_form,
+    redirect,
+    texts_of,
+)
 from meshpacs.web.users import UserRole
 
 PRIORS_SHOWN = 3
-"""Maximum certain priors that are listed for an entry, and likewise possible priors."""
+"""Maximum certain priors that are listed for an entry, and likewise for each possible patient."""
 
 DAYS_SHOWN = 7
 """Days with entries, from today on, that are offered."""
@@ -66,9 +84,10 @@ class _Row(Frozen, kw_only=True):
     """Identifies the examination when a file is attached to it."""
     attached: list[StudyRow]
     certain: list[StudyRow]
-    possible: list[StudyRow]
+    possible: list[Candidate]
+    similar: list[Candidate]
     further: int
-    """The number of priors that are not listed."""
+    """The number of certain priors that are not listed."""
     state: State
     performed: list[PerformedView]
     has_entry: bool
@@ -95,7 +114,7 @@ class ScheduledViews(Views):
         """
         today, asked = f"{datetime.now(UTC).astimezone():%Y%m%d}", request.query_params
         day = day_in(asked.get("day", "")).replace("-", "") or today
-        start = int(asked["start"][:6]) if asked.get("start", "").isdecimal() else 0
+        start = _start_in(asked)
         found = await read_day(self._worklist, self._node.performed_steps, day)
         of_day, counts, names = found.examinations, found.counts, self._node.names()
         shown = of_day[start : start + PAGE_ROWS]
@@ -126,6 +145,9 @@ class ScheduledViews(Views):
                 if each.kept and each.decision is Decision.UNDECIDED
             ],
             iso_day=_iso_day,
+            start=start,
+            priors_shown=PRIORS_SHOWN,
+            has_issuer=bool(self._node.patients.own_issuer),
         )
 
     async def _row(
@@ -136,7 +158,6 @@ class ScheduledViews(Views):
         all_own, attached, certain = examination.studies(self._node, timeline)
         is_done = {uid: states.get(uid) in (ReportState.REPORTED, None) for uid in all_own}
         own = min(all_own, key=is_done.__getitem__, default="")
-        possible = timeline.of(Relation.POSSIBLE)
         prefetched = prefetched_priors(self._node.prefetch, examination, own)
         selected = prefetched.studies if prefetched else ()
         certain.sort(key=lambda match: study_uid_of(match) not in selected)
@@ -150,8 +171,9 @@ class ScheduledViews(Views):
             key=key_of(step),
             attached=[study_row(self._node, match, names) for match in attached],
             certain=[study_row(self._node, match, names) for match in certain[:shown]],
-            possible=[study_row(self._node, match, names) for match in possible[:PRIORS_SHOWN]],
-            further=len(certain[shown:]) + len(possible[PRIORS_SHOWN:]),
+            possible=candidates(self._node, timeline, Relation.POSSIBLE),
+            similar=candidates(self._node, timeline, Relation.SIMILAR),
+            further=len(certain[shown:]),
             state=progress.state,
             performed=[await self._node.performed_steps.view(each) for each in progress.steps],
             has_entry=examination.has_entry,
@@ -161,6 +183,18 @@ class ScheduledViews(Views):
             unsought=timeline.unsought,
             warnings=warnings_of(step),
         )
+
+    @post("/scheduled/{entry}/match", UserRole.STAFF)
+    async def decide(self, request: Request) -> Response:
+        """Confirm or reject a scheduled patient's possible prior, and return to the entry's row."""
+        key, asked = request.path_params["entry"], request.query_params
+        other, same = decision_in(await read_form(request))
+        step = await find_scheduled(self._node, key)
+        await self._node.patients.decide_scheduled(
+            as_study(step, self._node), other, caller_of(request).name, same=same
+        )
+        day = day_in(asked.get("day", ""))
+        return redirect(request, f"/scheduled?day={day}&start={_start_in(asked)}#{key_of(step)}")
 
     # ------------------------------------------------------------ the form
 
@@ -279,6 +313,10 @@ def _with_untouched(typed: Entry, stored: Entry, texts: Texts) -> Entry:
     if typed.patient_id != stored.patient_id:
         untouched.discard("issuer")
     return replace(typed, **{name: getattr(stored, name) for name in untouched})
+
+
+def _start_in(asked: Mapping[str, str]) -> int:
+    return int(asked["start"][:6]) if asked.get("start", "").isdecimal() else 0
 
 
 def _iso_day(day: str) -> str:

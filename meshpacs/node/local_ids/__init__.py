@@ -1,0 +1,1 @@
+"""What this clinic's Patient IDs mean to its workstations."""

@@ -1,0 +1,128 @@
+"""`LocalPatients`: takes a Patient ID in a workstation's query for this clinic's patient.
+
+Workstations ask for priors by the Patient ID alone, and hang whatever they get. Another clinic may
+have given the same number to a stranger.
+"""
+
+from collections.abc import Collection
+from contextlib import suppress
+
+from meshpacs.common.errors import MeshError
+from meshpacs.common.structs import Component, replace
+from meshpacs.dataset.attributes import (
+    ISSUER_OF_PATIENT_ID,
+    PATIENT_ID,
+    PATIENT_NAME,
+    UNIQUE_KEYS,
+    Level,
+    Record,
+)
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.core.init_join import is_default_issuer
+from meshpacs.node.ownership.ownership import Ownership
+from meshpacs.node.patients.patients import Patients
+from meshpacs.node.patients.person import (
+    BIRTH_DATE,
+    PERSON_TAGS,
+    Person,
+    patient_in,
+    record_of,
+    study_uid_of,
+)
+from meshpacs.node.worklist.ordered_studies import OrderedStudies
+from meshpacs.query.matching import Predicate, matches
+from meshpacs.query.merge import Match
+from meshpacs.query.naming import exact_values
+from meshpacs.query.order import ACCESSION, STUDY_DATE, STUDY_TIME, moment_of
+from meshpacs.query.query import Query
+from meshpacs.query.same_person import Ids, compare
+
+_NAMING_A_STUDY = ACCESSION, *(UNIQUE_KEYS[e] for e in (Level.STUDY, Level.SERIES, Level.IMAGE))
+
+
+class LocalPatients(Component):
+    _context: NodeContext
+    _patients: Patients
+    _ownership: Ownership
+    _orders: OrderedStudies
+
+    async def with_id(self, number: str) -> list[Person]:
+        """This clinic's patients with an ID, the newest first: of its studies, or else scheduled.
+
+        No other clinic is asked.
+        """
+        returns = tuple(sorted({*PERSON_TAGS, STUDY_DATE, STUDY_TIME}))
+        query = Query(Level.STUDY, ((PATIENT_ID, (number,)),), returns)
+        found = (await self._patients.search(query, local_only=True)).matches
+        studies = [each for each in found if await self._has_local_id(each)]
+        studies.sort(key=lambda each: moment_of(each.record), reverse=True)
+        if not studies:
+            for each in await self._orders.patients_with(number):
+                patient = replace(each, issuer=each.issuer or self._patients.own_issuer)
+                studies.append(Match(record_of(patient), ()))
+        newest: dict[object, Match] = {}
+        for study in studies:
+            newest.setdefault(patient_in(study.record), study)
+        return [*map(self._patients.person, newest.values())]
+
+    async def _has_local_id(self, study: Match) -> bool:
+        """Whether this clinic has issued a study's Patient ID.
+
+        Until an administrator has configured the issuer that a RIS writes into the images, any
+        outside issuer of an own study may be that one.
+        """
+        context, own = self._context, self._patients.own_issuer
+        issuer = patient_in(study.record).issuer
+        if issuer and issuer == own:
+            return True
+        is_configured = own and not is_default_issuer(own, context.node)
+        if is_configured or (issuer and issuer in context.issuers().values()):
+            return False
+        owners = await context.executor.read(self._ownership.known_owners, study_uid_of(study))
+        return context.node in owners
+
+    async def without_strangers(
+        self, query: Query, selects: Predicate | None
+    ) -> tuple[Query, Predicate | None]:
+        """A query, and `selects` with a filter for the strangers who have its one Patient ID.
+
+        Nothing changes if the query has the issuer as a key, or names a study or another person.
+        """
+        numbers = exact_values(query, PATIENT_ID)
+        names_study = any(exact_values(query, tag) for tag in _NAMING_A_STUDY)
+        if len(numbers) != 1 or names_study or ISSUER_OF_PATIENT_ID in dict(query.keys):
+            return query, selects
+        people: list[Person] = []
+        with suppress(MeshError):  # the query itself reports a failing archive
+            people = await self.with_id(numbers[0])
+        if not any(fits(query, each.study.record) for each in people):
+            return query, selects
+
+        def is_wanted(record: Record) -> bool:
+            return not _is_stranger(record, people) and (not selects or selects(record))
+
+        return with_person_tags(query), is_wanted
+
+
+def fits(query: Query, patient: Record) -> bool:
+    """Whether a patient has the name and birth date that a query asks for, if it asks for any."""
+    keys = tuple(each for each in query.keys if each[0] in (PATIENT_NAME, BIRTH_DATE))
+    return matches(Query(Level.PATIENT, keys), patient, query.rules)
+
+
+def with_person_tags(query: Query) -> Query:
+    """A query whose matches can be compared with a person."""
+    return replace(query, returns=query.returns and tuple(sorted({*query.returns, *PERSON_TAGS})))
+
+
+def _is_stranger(record: Record, people: Collection[Person]) -> bool:
+    """Whether a match has these people's ID from another issuer, and is clearly none of them."""
+    other = patient_in(record)
+    for person in people:
+        own = person.patient
+        if other.number != own.number or (own.issuer and other.issuer == own.issuer):
+            return False
+        may_be_same = person.is_linked_with(other) or not compare(own, other, Ids.LINKED).is_other
+        if may_be_same and not person.rejects(other):
+            return False
+    return True
