@@ -36,6 +36,7 @@ from meshpacs.common.phrases import phrase
 from meshpacs.dataset.byte_stream import Read
 from meshpacs.dataset.uids import DEFLATED_SYNTAXES
 from meshpacs.transcoding.frames import end_of_header
+from meshpacs.transcoding.relabelling import Label
 
 FILE_MISSING = phrase("its file is missing")
 
@@ -241,14 +242,16 @@ class Contents:
 
         return self._storage.index.write(remove)
 
-    def read_corrected(self, content: Content, correction: Correction) -> bytes:
+    def read_corrected(
+        self, content: Content, correction: Correction, labels: Sequence[Label] = ()
+    ) -> bytes:
         """Read a whole data set as receivers get it; `correction` is the correction of its study.
 
         Raises:
             Unavailable, Damaged: see `read_leaf`.
             Refused: it is too large or malformed.
         """
-        if correction and content.size_bytes > MAX_CONVERTED_BYTES:
+        if (correction or labels) and content.size_bytes > MAX_CONVERTED_BYTES:
             raise Refused(
                 Reason.TOO_LARGE,
                 "The instance has {bytes} bytes; instances of more than {limit} bytes cannot be "
@@ -258,10 +261,12 @@ class Contents:
         syntax = content.transfer_syntax
         leaves = range(leaf_count(content.size_bytes))
         data = b"".join(self.read_leaf(content.root, index, syntax) for index in leaves)
-        return corrected_data(data, syntax, correction, self._storage.codec) if correction else data
+        if not (correction or labels):
+            return data
+        return corrected_data(data, syntax, correction, self._storage.codec, labels)
 
     def read_corrected_beginning(
-        self, content: Content, correction: Correction
+        self, content: Content, correction: Correction, labels: Sequence[Label] = ()
     ) -> tuple[bytes, int] | None:
         """The corrected beginning of a data set, and the number of the chunk that follows it.
 
@@ -278,7 +283,7 @@ class Contents:
         end = end_of_header(read, size, syntax)
         if end is None:
             return None
-        header = corrected_data(read(0, end), syntax, correction, self._storage.codec)
+        header = corrected_data(read(0, end), syntax, correction, self._storage.codec, labels)
         following = end // LEAF_BYTES + 1
         return header + read(end, following * LEAF_BYTES - end), following
 

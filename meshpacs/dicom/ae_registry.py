@@ -11,7 +11,7 @@ import difflib
 import ipaddress
 import re
 import socket
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from pathlib import Path
 
 import msgspec
@@ -89,6 +89,8 @@ class RemoteAe(Frozen, forbid_unknown_fields=True):
     """Whether a missing member makes the AE's C-FIND fail, and its retrievals warn."""
     may_reject: bool = False
     """Whether the AE's rejection notes also count for instances that others have sent."""
+    local_ids: bool = False
+    """Whether the AE finds and gets confirmed priors under this clinic's Patient IDs."""
 
     def __post_init__(self) -> None:
         """Normalise a typed host."""
@@ -173,6 +175,8 @@ def write_ae_registry(file: Path, entries: Iterable[RemoteAe]) -> None:
     for entry in sorted(entries, key=lambda entry: (entry.title, entry.host)):
         text.append("\n[[ae]]\n")
         for name in entry.__struct_fields__:
+            if name == "local_ids" and not entry.local_ids:  # releases before 0.7.0 refuse the key
+                continue
             value = msgspec.json.encode(getattr(entry, name)).decode()
             text.append(f"{name} = {value}\n")
     write_durably(file, "".join(text).encode())
@@ -190,6 +194,7 @@ def add_ae(
     online: bool = False,
     incomplete_fails: bool = False,
     may_reject: bool = False,
+    local_ids: bool = False,
 ) -> RemoteAe:
     """List an AE at `HOST` or `HOST:PORT`, and return its entry.
 
@@ -216,6 +221,7 @@ def add_ae(
             online=online or before.online,
             incomplete_fails=incomplete_fails or before.incomplete_fails,
             may_reject=may_reject or before.may_reject,
+            local_ids=local_ids or before.local_ids,
         )
         check_entry(entry, phrase("The new AE"))
         write_ae_registry(file, [*others, entry])
@@ -256,6 +262,17 @@ def withdraw_ae_rights(file: Path, is_removed: Callable[[str], bool]) -> bool:
         detail = f"AE {entry.title} at {entry.host}: rights withdrawn again after a restore"
         record_change(file.parent, detail)
     return True
+
+
+def relabelled_images_note(file: Path) -> Iterator[str]:
+    """Yield what staff must know after taking back a match, if any AE has `local_ids`."""
+    with contextlib.suppress(LocalFault):  # `status` reports a file that cannot be read
+        if titles := sorted({each.title for each in read_ae_registry(file) if each.local_ids}):
+            yield phrase(
+                "Workstations keep any priors that they have got under this clinic's Patient ID. "
+                "If the match was wrong, delete those at {titles}.",
+                titles=", ".join(titles),
+            )
 
 
 def _split_port(host: str) -> tuple[str, int]:
@@ -462,6 +479,12 @@ class AeRegistry:
         """Whether this AE title may reject any instance, from whichever listed host it calls."""
         entries = [entry for entry in self._entries if entry.title == title]
         return bool(entries) and all(entry.may_reject for entry in entries)
+
+    def has_local_ids(self, title: str, host: str) -> bool:
+        """Whether an entry with `local_ids` applies to this caller. Each C-STORE asks."""
+        return any(
+            e.local_ids and e.title == title and self._applies(e, host) for e in self._entries
+        )
 
     def prefers(self, title: str, host: str) -> str | None:
         """UID of the transfer syntax that this caller prefers to receive."""

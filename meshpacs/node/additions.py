@@ -20,7 +20,7 @@ from meshpacs.common.errors import Reason, Refused
 from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import MAX_STUDY_INSTANCES
-from meshpacs.common.structs import Component, Frozen
+from meshpacs.common.structs import Component, Frozen, replace
 from meshpacs.common.workers import Worker
 from meshpacs.dataset.attributes import PATIENT_ID, Record, stripped_text, tag_of
 from meshpacs.dataset.dates import DAY_US
@@ -30,6 +30,7 @@ from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.study_changes import LOOK_S, Changed, StudyChanges
 from meshpacs.node.erasure.erased_copies import ErasedCopies
+from meshpacs.node.local_ids.returned import Returned, ReturnedInstances
 from meshpacs.node.ownership.attribution import (
     Arrival,
     Attribution,
@@ -37,6 +38,7 @@ from meshpacs.node.ownership.attribution import (
     SenderSigns,
     attribute,
     is_image,
+    is_new_acquisition,
     sender_of,
 )
 from meshpacs.node.ownership.holder_manifests import ask_manifests
@@ -96,6 +98,7 @@ class Additions(Component):
     _is_shared: Callable[[str], bool]
     """Whether this clinic shares the AE with this title."""
     _kept_inside: Callable[[], Collection[str]]
+    _returned: ReturnedInstances
 
     def __post_init__(self) -> None:
         self._manifests, notes = self._services.manifest_store, self._notes
@@ -114,13 +117,21 @@ class Additions(Component):
 
     # ------------------------------------------------------------ on receipt
 
-    def commit(self, calling_ae: str | None, writer: InstanceWriter) -> StoreResult:
-        """Store an instance like `InstanceWriter.commit`. A STOW-RS client has no `calling_ae`."""
+    def commit(
+        self, calling_ae: str | None, writer: InstanceWriter, *, has_local_ids: bool = False
+    ) -> StoreResult:
+        """Store an instance like `InstanceWriter.commit`. A STOW-RS client has no `calling_ae`.
+
+        `has_local_ids` says that the AE gets other clinics' priors under local Patient IDs.
+        """
         if (unchanged := writer.finish()) is not None:
             return unchanged
         written, context = writer.written, self._context
         assert written is not None, "it is finished"
         uid, entry = written.header.study_uid, written.entry
+        returned = self._returned.recognise(writer, has_local_ids=has_local_ids)
+        if returned and (result := self._store_returned(writer, written, returned)):
+            return result
         added = self._own.get(uid)
         if added is not None and entry.series_uid not in added:
             return writer.store()
@@ -129,7 +140,34 @@ class Additions(Component):
         if is_plain and is_image(entry):  # as `attribute` decides, without gathering the facts
             return self._store_own(writer, written, traces)
         study = self._study(written, calling_ae, traces)
-        match attribute(self._arrival(written, study, traces)):
+        return self._store_as(
+            attribute(self._arrival(written, study, traces)), writer, study, traces
+        )
+
+    def _store_returned(
+        self, writer: InstanceWriter, written: WrittenInstance, returned: Returned
+    ) -> StoreResult | None:
+        """Store an instance with its study's patient; None if it is a new acquisition instead."""
+        archive, header = self._context.archive, written.header
+        traces = archive.traces(header.study_uid, header.sop_uid)
+        study = self._study(written, written.came_from, traces)
+        study = replace(study, sender=Sender.WORKSTATION, is_misfiled=False)
+        arrival = self._arrival(written, study, traces)
+        if returned.is_original:
+            # Without a known owner it is not a mere copy, which the cache could drop.
+            arrival = replace(arrival, is_known=arrival.has_other_owner)
+        elif is_new_acquisition(arrival):
+            return None
+        with writer.rewritten(returned.undo) as undone:
+            return undone.finish() or self._store_as(attribute(arrival), undone, study, traces)
+
+    def _store_as(
+        self, attribution: Attribution, writer: InstanceWriter, study: _Study, traces: Traces
+    ) -> StoreResult:
+        written, context = writer.written, self._context
+        assert written is not None, "it is finished"
+        uid, entry = written.header.study_uid, written.entry
+        match attribution:
             case Attribution.OWN:
                 return self._store_own(writer, written, traces)
             case Attribution.COPY if self._is_hidden(uid, study.others.versions):

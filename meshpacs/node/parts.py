@@ -70,7 +70,9 @@ from meshpacs.node.health.ping import Pinger
 from meshpacs.node.health.query_path import QueryPath
 from meshpacs.node.health.status_reporter import StatusReporter
 from meshpacs.node.incoming.recent_callers import RecentCallers
+from meshpacs.node.local_ids.local_labels import LocalLabels
 from meshpacs.node.local_ids.local_patients import LocalPatients
+from meshpacs.node.local_ids.returned import ReturnedInstances
 from meshpacs.node.membership import last_heard
 from meshpacs.node.membership.founders import Founders
 from meshpacs.node.membership.relay_links import RelayLinks, RelayTimes
@@ -445,9 +447,13 @@ class NodeParts:
         )
         orders = OrderedStudies(context.home, self.practice_store, self.performed_steps)
         self.local_patients = LocalPatients(context, self.patients, self.ownership, orders)
+        self.local_labels = LocalLabels(
+            self.patients, self.local_patients, self.naming, self.practice_store
+        )
         self.additions = Additions(
             context, self._services, self.stores.notes, self.ownership, self._erased, self.audit,
             orders, self.delivery.is_shared_here, self.recipients.kept_inside,
+            ReturnedInstances(context.archive, self.local_labels),
         )  # fmt: skip
         self.commitment_check = CommitmentCheck(context.executor)
         self.dicom_callers = RecentCallers()

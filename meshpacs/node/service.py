@@ -104,19 +104,21 @@ class NodeService(NodeParts):
         calling_ae: str,
         *,
         is_sub_operation: bool = False,
+        has_local_ids: bool = False,
     ) -> InstanceReceiver:
         """Receive one data set in pieces, as a C-STORE request has announced it.
 
-        `is_sub_operation` means that an archive sends it for a C-MOVE.
+        `is_sub_operation` means that an archive sends it for a C-MOVE. `has_local_ids` is the
+        option of the calling AE.
         """
         announced = AnnouncedInstance(sop_class, sop_uid, transfer_syntax, calling_ae)
         admit = None if self.store_hook is None else self.store_hook.admit_for(calling_ae)
         if admit is not None:  # a migration is an import
             return InstanceReceiver(self.context.executor, announced, admit=admit, is_import=True)
         if is_sub_operation:
-            commit = partial(self.additions.commit, calling_ae)
+            commit = partial(self.additions.commit, calling_ae, has_local_ids=has_local_ids)
             return InstanceReceiver(self.context.executor, announced, commit=commit)
-        return self._receive_new(announced, calling_ae)
+        return self._receive_new(announced, calling_ae, has_local_ids=has_local_ids)
 
     def receive_from_client(self, came_from: str, study_uid: str = "") -> InstanceReceiver:
         """Like `receive_file`, for STOW-RS: the file may belong to another clinic's study."""
@@ -129,13 +131,16 @@ class NodeService(NodeParts):
         *,
         came_from: str = "",
         study_uid: str = "",
+        has_local_ids: bool = False,
     ) -> InstanceReceiver:
         """A receiver that enters `receiving` as soon as its commit has read the header."""
         storing = ExitStack()
 
         def commit(writer: InstanceWriter) -> StoreResult:
             with storing:
-                return self.additions.commit(None if announced is None else sender, writer)
+                return self.additions.commit(
+                    None if announced is None else sender, writer, has_local_ids=has_local_ids
+                )
 
         return InstanceReceiver(
             self.context.executor,

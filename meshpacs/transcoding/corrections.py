@@ -12,6 +12,7 @@ Receivers find the replaced values in the Original Attributes Sequence (PS3.3 C.
 
 from collections.abc import Collection, Iterator, Mapping
 from datetime import UTC, datetime
+from typing import NamedTuple
 
 from meshpacs.dataset import encoding
 from meshpacs.dataset.attributes import ATTRIBUTES, CHARACTER_SET, Level
@@ -45,6 +46,11 @@ STUDY_TAGS = frozenset(
 )
 
 ORIGINAL_ATTRIBUTES = 0x0400_0561
+MODIFIED_ATTRIBUTES = 0x0400_0550
+MODIFYING_SYSTEM = 0x0400_0563
+
+Elements = dict[int, NewElement]
+"""The VR and value of some elements, by tag."""
 
 RECORDS_OF_CREATION = frozenset({0x0008_0012, 0x0008_0013, 0x0008_0014, ORIGINAL_ATTRIBUTES})
 """Attributes that a device may write anew when it sends an image again.
@@ -88,7 +94,7 @@ def new_values(
             changes[element.tag] = None
     changes |= {tag: (vr_of(tag).encode("ascii"), b"") for tag in missing}
     found = rewrite(data, transfer_syntax, EXPLICIT_LITTLE, {0: changes})
-    return merged(b"", _in_utf_8(found, EXPLICIT_LITTLE, default))
+    return merged(b"", in_utf_8(found, EXPLICIT_LITTLE, default))
 
 
 def texts_beyond_ascii(
@@ -124,13 +130,13 @@ def texts_beyond_ascii(
 
 def merged(correction: bytes, newer: bytes | bytearray) -> bytes:
     """Merge two corrections. Where their values differ, the newer one wins."""
-    return bytes(rewrite(correction, EXPLICIT_LITTLE, EXPLICIT_LITTLE, {0: _elements(newer)}))
+    return bytes(rewrite(correction, EXPLICIT_LITTLE, EXPLICIT_LITTLE, {0: read_elements(newer)}))
 
 
 def text_values(values: Mapping[int, str]) -> bytes:
     """Build a correction that sets text elements to these values."""
     elements = {tag: (vr_of(tag).encode("ascii"), text.encode()) for tag, text in values.items()}
-    return _data_set({CHARACTER_SET: (b"CS", encoding.UTF_8[0].encode("ascii")), **elements})
+    return write_elements({CHARACTER_SET: (b"CS", encoding.UTF_8[0].encode("ascii")), **elements})
 
 
 def with_original_attributes(
@@ -144,46 +150,78 @@ def with_original_attributes(
     Raises:
         Refused: the data set is malformed.
     """
-    data = inflate(data, transfer_syntax)
-    explicit: bytes | bytearray = data
-    if transfer_syntax in {IMPLICIT_LITTLE, EXPLICIT_BIG}:
-        explicit = rewrite(data, transfer_syntax, EXPLICIT_LITTLE)
-    new = _elements(correction)
-    found = _data_set(_elements(explicit, {*new, ORIGINAL_ATTRIBUTES}))
-    old = _elements(_in_utf_8(found, EXPLICIT_LITTLE, default))
-    _, earlier = old.pop(ORIGINAL_ATTRIBUTES, (b"SQ", b""))
+    new = read_elements(correction)
+    old = elements_in_utf_8(data, transfer_syntax, {*new, ORIGINAL_ATTRIBUTES}, default)
+    return write_elements(recorded(new, old, Modification(at_s=at_s, source=source)))
+
+
+class Modification(NamedTuple):
+    """When, by which system and why values were replaced, and where the old ones were from."""
+
+    at_s: int
+    source: str
+    system: str = "meshpacs"
+    reason: str = "CORRECT"
+
+
+def recorded(new: Elements, old: Elements, modification: Modification) -> Elements:
+    """The `new` elements, and an Original Attributes Sequence with the values they replace."""
     replaced = {
         tag: old.get(tag, (vr, b""))
         for tag, (vr, value) in new.items()
         if tag != CHARACTER_SET and old.get(tag, (vr, b""))[1] != value
     }
     if not replaced:
-        return correction
-    at = datetime.fromtimestamp(at_s, UTC).strftime("%Y%m%d%H%M%S+0000")
+        return new
+    at = datetime.fromtimestamp(modification.at_s, UTC).strftime("%Y%m%d%H%M%S+0000")
     entry = {
-        0x0400_0550: (b"SQ", _item(replaced)),
+        MODIFIED_ATTRIBUTES: (b"SQ", write_item(replaced)),
         0x0400_0562: (b"DT", at.encode("ascii")),
-        0x0400_0563: (b"LO", b"meshpacs"),
-        0x0400_0564: (b"LO", source.encode()),
-        0x0400_0565: (b"CS", b"CORRECT"),
+        MODIFYING_SYSTEM: (b"LO", modification.system.encode()),
+        0x0400_0564: (b"LO", modification.source.encode()),
+        0x0400_0565: (b"CS", modification.reason.encode()),
     }
-    return merged(correction, _data_set({ORIGINAL_ATTRIBUTES: (b"SQ", earlier + _item(entry))}))
+    _, earlier = old.get(ORIGINAL_ATTRIBUTES, (b"SQ", b""))
+    return new | {ORIGINAL_ATTRIBUTES: (b"SQ", earlier + write_item(entry))}
 
 
-def _data_set(elements: Mapping[int, NewElement]) -> bytes:
+def elements_in_utf_8(
+    data: bytes, transfer_syntax: str, tags: Collection[int], default: str
+) -> Elements:
+    """The elements of a data set that have these tags, as a correction would have them."""
+    explicit: bytes | bytearray = inflate(data, transfer_syntax)
+    if transfer_syntax in {IMPLICIT_LITTLE, EXPLICIT_BIG}:
+        explicit = rewrite(explicit, transfer_syntax, EXPLICIT_LITTLE)
+    found = write_elements(read_elements(explicit, {CHARACTER_SET, *tags}))
+    return read_elements(in_utf_8(found, EXPLICIT_LITTLE, default))
+
+
+def write_elements(elements: Mapping[int, NewElement]) -> bytes:
+    """Encode elements as a data set in explicit little endian."""
     return bytes(rewrite(b"", EXPLICIT_LITTLE, EXPLICIT_LITTLE, {0: elements}))
 
 
-def _item(elements: Mapping[int, NewElement]) -> bytes:
+def read_items(sequence: bytes) -> list[Elements]:
+    """The elements of each item in the value of a sequence, in explicit little endian."""
+    data = write_elements({MODIFIED_ATTRIBUTES: (b"SQ", sequence)})  # any sequence's tag will do
+    reader = ElementReader(data, EXPLICIT_LITTLE)
+    return [_collect(reader, item.elements) for item in reader.items(next(reader.elements()))]
+
+
+def write_item(elements: Mapping[int, NewElement]) -> bytes:
     """Encode elements as one item of a sequence."""
-    content = _data_set(elements)
+    content = write_elements(elements)
     return encoding.element_header(encoding.ITEM, len(content)) + content
 
 
 def corrected(
-    data: bytes | bytearray, transfer_syntax: str, correction: bytes, default: str
+    data: bytes | bytearray,
+    transfer_syntax: str,
+    correction: bytes,
+    default: str,
+    removed: Collection[int] = (),
 ) -> bytes | bytearray:
-    """Apply a correction to a data set, keeping its transfer syntax.
+    """Apply a correction to a data set, and drop the `removed` tags. Its transfer syntax stays.
 
     If the data set's character sets lack a character of the correction, all its text becomes UTF-8.
 
@@ -192,30 +230,34 @@ def corrected(
     """
     if transfer_syntax in DEFLATED_SYNTAXES:
         data = inflate(bytes(data), transfer_syntax)
-        return deflate(corrected(data, EXPLICIT_LITTLE, correction, default))
+        return deflate(corrected(data, EXPLICIT_LITTLE, correction, default, removed))
     if transfer_syntax in {IMPLICIT_LITTLE, EXPLICIT_BIG}:  # sequences of corrections are explicit
         explicit = rewrite(data, transfer_syntax, EXPLICIT_LITTLE)
         return rewrite(
-            corrected(explicit, EXPLICIT_LITTLE, correction, default),
+            corrected(explicit, EXPLICIT_LITTLE, correction, default, removed),
             EXPLICIT_LITTLE,
             transfer_syntax,
         )
     encoded = _encoded(correction, EXPLICIT_LITTLE, _terms(data, transfer_syntax), default)
     if encoded is None:
-        data = _in_utf_8(data, transfer_syntax, default)
+        data = in_utf_8(data, transfer_syntax, default)
         encoded = bytearray(correction)
-    new = _elements(encoded)
+    new = read_elements(encoded)
     new.pop(CHARACTER_SET, None)
-    return rewrite(data, transfer_syntax, transfer_syntax, {0: new})
+    return rewrite(data, transfer_syntax, transfer_syntax, {0: {**new, **dict.fromkeys(removed)}})
 
 
-def _elements(
-    data: bytes | bytearray, tags: Collection[int] | None = None
-) -> dict[int, NewElement]:
+def read_elements(data: bytes | bytearray, tags: Collection[int] | None = None) -> Elements:
     """Read the elements of a correction or data set, by tag; only those in `tags` if given."""
     reader = ElementReader(data, EXPLICIT_LITTLE)
-    found: dict[int, NewElement] = {}
-    for element in reader.elements():
+    return _collect(reader, reader.elements(), tags)
+
+
+def _collect(
+    reader: ElementReader, elements: Iterator[Element], tags: Collection[int] | None = None
+) -> Elements:
+    found: Elements = {}
+    for element in elements:
         if tags is not None and element.tag not in tags:
             reader.skip(element)
             continue
@@ -242,7 +284,8 @@ def _terms(data: bytes | bytearray, transfer_syntax: str) -> tuple[str, ...]:
     return ("",)
 
 
-def _in_utf_8(data: bytes | bytearray, transfer_syntax: str, default: str) -> bytearray:
+def in_utf_8(data: bytes | bytearray, transfer_syntax: str, default: str) -> bytearray:
+    """Re-encode all text of a data set that is not deflated in UTF-8."""
     encoded = _encoded(data, transfer_syntax, encoding.UTF_8, default)
     assert encoded is not None, "UTF-8 has all characters"
     return encoded

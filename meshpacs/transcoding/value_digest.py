@@ -17,6 +17,9 @@ from meshpacs.transcoding.transfer_syntax import PIXEL_DATA, inflate
 
 TEXTS = CHARACTER_SET_VRS | DIVIDED | UNDIVIDED
 
+EMPTY = sha256().digest()
+"""The digest of an element without a value or items."""
+
 TRAILING_PADDING = 0xFFFC_FFFC
 """Data Set Trailing Padding (PS3.10 7.2)."""
 

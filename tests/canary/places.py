@@ -8,16 +8,17 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import trio
-from pynetdicom import AE
+from pynetdicom import AE, build_role, evt
 
 from meshpacs.common.home_layout import home_file
-from meshpacs.dataset.uids import EXPLICIT_LITTLE, MODALITY_WORKLIST_FIND
+from meshpacs.dataset.uids import EXPLICIT_LITTLE, MODALITY_WORKLIST_FIND, PATIENT_ROOT_GET
 from meshpacs.web import admin_api
 from meshpacs.web.dicomweb.app import OPERATIONS
 from meshpacs.web.page.app import page_app
 from meshpacs.web.page.view_base import ViewHandler
 from meshpacs.web.sharing.app import Sharing
 from tests.canary.patients import data_set
+from tests.dicom.running_server import CT
 from tests.node.whole_nodes import local_mesh
 from tests.web.page.browser import Browser
 
@@ -80,6 +81,36 @@ def found_by_c_find(clinic):
     for place, (model, query) in queries.items():
         yield place, str([str(each) for _, each in association.send_c_find(query, model)]).encode()
     association.release()
+
+
+def as_workstation(clinic, patient_id):
+    """What an AE with `--local-ids` finds and retrieves for a Patient ID."""
+    viewer, received = AE("DESK"), []
+
+    def keep(event):
+        received.append(event.request.DataSet.getvalue())
+        return 0
+
+    for sop_class in (STUDY_ROOT_FIND, PATIENT_ROOT_GET, CT):
+        viewer.add_requested_context(sop_class, EXPLICIT_LITTLE)
+    association = viewer.associate(
+        "127.0.0.1",
+        clinic.ports["dicom"],
+        ae_title="MESHPACS",
+        ext_neg=[build_role(CT, scp_role=True)],
+        evt_handlers=[(evt.EVT_C_STORE, keep)],
+    )
+    query = data_set(
+        PatientID=patient_id, PatientName="", StudyDescription="", QueryRetrieveLevel="STUDY"
+    )
+    found = [str(each) for _, each in association.send_c_find(query, STUDY_ROOT_FIND)]
+    patient = data_set(PatientID=patient_id, QueryRetrieveLevel="PATIENT")
+    list(association.send_c_get(patient, PATIENT_ROOT_GET))
+    association.release()
+    return [
+        ("C-FIND with local IDs", str(found).encode()),
+        ("C-GET with local IDs", b"".join(received)),
+    ]
 
 
 def files(clinic):

@@ -74,6 +74,13 @@ class Canary:
         numbers = [CONTROL.id, f"{BLOCKED.id}^^^SOUTH"]
         north.post("/v1/patients/link", numbers=numbers, by="doctor", confirmed=True)
         self.faults = {}
+        self.has_workstation = False
+
+    def add_workstation(self):
+        """Let North's workstation get South's patient as a confirmed prior of the control."""
+        self.north.say("dicom", "ae", "add", "DESK", "127.0.0.1", "--local-ids")
+        wait_until(lambda: self.finds(self.north, places.as_workstation(self.north, CONTROL.id)))
+        self.has_workstation = True
 
     def start(self):
         with ThreadPoolExecutor() as pool:
@@ -154,6 +161,8 @@ class Canary:
 
     def shown(self, clinic):
         answers = ((place, body) for place, _, body in places.answers(clinic, self.planted))
+        if self.has_workstation and clinic is self.north:
+            answers = chain(answers, places.as_workstation(clinic, CONTROL.id))
         return self.finds(clinic, chain(answers, places.found_by_c_find(clinic)))
 
     def stored(self):
@@ -247,6 +256,7 @@ def test_no_copy_of_a_patient_outlasts_a_decision(tmp_path):
         canary = Canary(*clinics, None if commit else Destinations(scp, hook))
         if not commit:
             wait_until(canary.has_filed)
+            canary.add_workstation()
         canary.stop()
         unreached = {*canary.without_patient()}
         for clinic in canary.clinics:

@@ -588,6 +588,7 @@ class FakeNodeService:
         calling_ae: str,
         *,
         is_sub_operation: bool = False,
+        has_local_ids: bool = False,
     ) -> FakeInstanceReceiver:
         self._remember("arrival", sop_class, sop_uid, transfer_syntax, calling_ae)
         return FakeInstanceReceiver(self)

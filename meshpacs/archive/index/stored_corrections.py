@@ -31,7 +31,9 @@ from meshpacs.dataset.attributes import (
 from meshpacs.dataset.byte_stream import FileWindow, memory_reader
 from meshpacs.dataset.header_scanner import HeaderScanner
 from meshpacs.dataset.uids import EXPLICIT_LITTLE
+from meshpacs.query.mixed_studies import is_mixed, patient_of
 from meshpacs.transcoding import corrections
+from meshpacs.transcoding.relabelling import Label, relabelled
 from meshpacs.transcoding.value_digest import value_digests
 
 BIRTH_DATE = 0x0010_0030
@@ -229,8 +231,14 @@ def corrected_header(con: sqlite3.Connection, header: Header) -> Header:
     return header if rule is None else header_of({**header.record, **rule.values})
 
 
-def corrected_data(data: bytes, transfer_syntax: str, correction: Correction, codec: str) -> bytes:
-    """An instance's data set as receivers get it.
+def corrected_data(
+    data: bytes,
+    transfer_syntax: str,
+    correction: Correction,
+    codec: str,
+    labels: Iterable[Label] = (),
+) -> bytes:
+    """An instance's data set as receivers get it: corrected, and then with its patient's label.
 
     Raises:
         Refused: the data set is malformed.
@@ -238,11 +246,16 @@ def corrected_data(data: bytes, transfer_syntax: str, correction: Correction, co
     header = scan(
         memory_reader(data), len(data), transfer_syntax, codec, sop_class="1.2", sop_uid="1.2"
     )
-    rule = find_rule(correction, header.record)
-    if rule is None:
-        return data
-    new = rule.correct(data, transfer_syntax, codec)
-    return bytes(corrections.corrected(data, transfer_syntax, new, codec))
+    record = header.record
+    if rule := find_rule(correction, record):
+        new = rule.correct(data, transfer_syntax, codec)
+        data = bytes(corrections.corrected(data, transfer_syntax, new, codec))
+        record = record | rule.values
+    for label in labels:
+        own, labelled = patient_of(record), patient_of(label.stored)
+        if own.number in ("", labelled.number) and not is_mixed((own, labelled)):
+            return relabelled(data, transfer_syntax, record, label, codec)
+    return data
 
 
 def stored_correction(con: sqlite3.Connection, study_uid: str) -> Correction:

@@ -26,10 +26,11 @@ from meshpacs.common.structs import Frozen
 from meshpacs.dataset.attributes import CHARACTER_SET, Record, stripped_text, tag_of
 from meshpacs.dataset.byte_stream import memory_reader
 from meshpacs.dataset.part10 import read_file_meta
-from meshpacs.dataset.uids import EXPLICIT_LITTLE, UNCOMPRESSED_SYNTAXES
+from meshpacs.dataset.uids import DEFLATED_SYNTAXES, EXPLICIT_LITTLE, UNCOMPRESSED_SYNTAXES
 from meshpacs.transcoding import corrections
-from meshpacs.transcoding.transfer_syntax import PIXEL_DATA
-from meshpacs.transcoding.value_digest import value_digests
+from meshpacs.transcoding.relabelling import CHANGED_TAGS
+from meshpacs.transcoding.transfer_syntax import PIXEL_DATA, inflate
+from meshpacs.transcoding.value_digest import EMPTY, value_digests
 
 T = TypeVar("T")
 
@@ -128,6 +129,11 @@ def differing_elements(storage: Storage, conflict: Conflict) -> frozenset[int] |
     if compressed and differing is not None and PIXEL_DATA in differing:
         decoded = _differing(*(_decoded_digests(storage, each) for each in versions))
         differing = differing if decoded is None else decoded
+    if differing and not differing.isdisjoint({CHARACTER_SET, *CHANGED_TAGS}):
+        normalise = partial(_normalised_digests, codec=storage.codec)
+        normalised = _differing(*(_with_data(storage, each, normalise) for each in versions))
+        if normalised is not None and PIXEL_DATA not in differing and normalised <= {PIXEL_DATA}:
+            return frozenset()
     if differing is None or CHARACTER_SET not in differing:
         return differing
     # The same bytes may be another text, such as a name whose character set was declared wrongly.
@@ -137,6 +143,17 @@ def differing_elements(storage: Storage, conflict: Conflict) -> frozenset[int] |
     if changed is None:
         return None
     return differing | changed if any(texts) else differing - {CHARACTER_SET}
+
+
+def _normalised_digests(data: memoryview, syntax: str, *, codec: str) -> Mapping[int, bytes]:
+    """The digests of a data set's values in UTF-8, without empty elements of the patient.
+
+    An instance that was relabelled and restored can differ from its original in just these ways.
+    """
+    plain = EXPLICIT_LITTLE if syntax in DEFLATED_SYNTAXES else syntax
+    encoded = corrections.in_utf_8(inflate(bytes(data), syntax), plain, codec)
+    digests = value_digests(memoryview(encoded), plain).items()
+    return {tag: digest for tag, digest in digests if digest != EMPTY or tag not in CHANGED_TAGS}
 
 
 def _differing(

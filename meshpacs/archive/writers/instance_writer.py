@@ -10,8 +10,8 @@ instances, which are acknowledged one by one, wait less in prepared_files.py.
 """
 
 import errno
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from typing import BinaryIO, Self
 
 from meshpacs.archive.context import Storage
@@ -31,10 +31,12 @@ from meshpacs.archive.versions.conflicts import forget_returned, settle
 from meshpacs.common.disk import disk_fault, disk_faults, remove_file, write_all
 from meshpacs.common.errors import Reason, Refused, Unavailable
 from meshpacs.common.instances import DIGEST_BYTES, Content, InstanceEntry, LeafDigests
-from meshpacs.common.limits import MAX_FILE_META_BYTES, MAX_INSTANCE_BYTES
+from meshpacs.common.limits import MAX_CONVERTED_BYTES, MAX_FILE_META_BYTES, MAX_INSTANCE_BYTES
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset import part10
 from meshpacs.dataset.byte_stream import Read, file_reader, memory_reader
+from meshpacs.dataset.uids import DEFLATED_SYNTAXES
+from meshpacs.transcoding.frames import end_of_header
 
 Buffer = bytes | bytearray | memoryview
 
@@ -60,6 +62,10 @@ NOT_ANNOUNCED = AnnouncedInstance("", "", "")
 
 Admit = Callable[[Header, InstanceEntry], None]
 """A check that gets an instance before it is stored, and may raise `Refused`."""
+
+
+HeaderChange = Callable[[bytes, str, str], bytes]
+"""Changes a data set, given its transfer syntax and the codec for undeclared characters."""
 
 
 class InstanceWriter:
@@ -218,6 +224,35 @@ class InstanceWriter:
             forget_returned(self._storage, entry.sop_uid, entry.content, self._came_from)
         return result
 
+    def reader(self) -> Read:
+        """A function that reads the data set that was written."""
+        if len(self._in_memory) < self._digests.size:
+            return file_reader(self._file, self._offset, self._digests.size)
+        return memory_reader(self._in_memory)
+
+    @contextmanager
+    def rewritten(self, change: HeaderChange) -> Iterator["InstanceWriter"]:
+        """A writer with this finished instance after a change of its header, to store instead.
+
+        Raises:
+            Refused: the instance is malformed, or too large.
+            MeshError: the disk is full or failing.
+        """
+        assert self.written is not None, "it is finished"
+        header, storage = self.written.header, self._storage
+        read, size, syntax = self.reader(), self._digests.size, self._transfer_syntax
+        announced = self._announced or AnnouncedInstance(header.sop_class, header.sop_uid, syntax)
+        with InstanceWriter(storage, announced, came_from=self._came_from) as writer:
+            with disk_faults(storage.blobs.folder):
+                pixels = None if syntax in DEFLATED_SYNTAXES else end_of_header(read, size, syntax)
+                if (end := pixels or size) > MAX_CONVERTED_BYTES:
+                    what = "The instance is larger than {limit} bytes."
+                    raise Refused(Reason.TOO_LARGE, what).format(limit=MAX_CONVERTED_BYTES)
+                writer.write(change(read(0, end), syntax, storage.codec))
+                for at in range(end, size, COPY_BYTES):
+                    writer.write(read(at, COPY_BYTES))
+            yield writer
+
     def leave_prepared_file(self) -> WrittenInstance:
         """Move a finished instance to a file that no start after a crash would store as own."""
         assert self.written is not None, "it is finished"
@@ -278,11 +313,7 @@ class InstanceWriter:
         self.hash_held()
         leaves, root = self._digests.finish()
         content = Content(self._transfer_syntax, self._digests.size, root)
-        if len(self._in_memory) < content.size_bytes:
-            read = file_reader(self._file, self._offset, content.size_bytes)
-        else:
-            read = memory_reader(self._in_memory)
-        header = scan_data(self._storage, read, content, self._media, is_new=self._is_new)
+        header = scan_data(self._storage, self.reader(), content, self._media, is_new=self._is_new)
         announced = self._announced
         if announced is not None and (announced.sop_class, announced.sop_uid) != (
             header.sop_class, header.sop_uid,

@@ -112,6 +112,8 @@ def _decide(home: Home, study_uid: str, other_uid: str, decision: str) -> Output
     match = Client(home).post("/v1/patients/match", body, answer_s=FIND_S)
     yield Answer(match)
     yield "\n".join([*map(_patient, match["patients"]), RELATIONS[match["relation"]]])
+    if match.get("was_linked") and match["relation"] != "same":
+        yield from _relabelled_images(home)
 
 
 @node_command(patient)
@@ -146,6 +148,13 @@ def unlink(patient_id: str, home: Home) -> Output:
     yield Answer(document)
     yield f"Removed {plural(document['removed'], 'link')} of {patient_id}."
     yield from _undone_merges(document)
+    yield from _relabelled_images(home)
+
+
+def _relabelled_images(home: Home) -> Iterator[str]:
+    from meshpacs.dicom.ae_registry import relabelled_images_note
+
+    return relabelled_images_note(home.ae_registry_file)
 
 
 def _undone_merges(document: Json) -> Iterator[str]:

@@ -148,6 +148,11 @@ class AcceptedAssociation(Mutable):
         entries = self.ae_registry.entries_for(self.calling_title, self.host)
         return any(entry.incomplete_fails for entry in entries)
 
+    @property
+    def has_local_ids(self) -> bool:
+        """Whether the caller is to get confirmed priors under this clinic's Patient IDs."""
+        return self.ae_registry.has_local_ids(self.calling_title, self.host)
+
     def context(self, number: int) -> Context:
         """The accepted presentation context with this ID."""
         return self.connection.agreement.contexts[number]

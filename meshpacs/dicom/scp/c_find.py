@@ -20,6 +20,7 @@ from meshpacs.dicom.protocol.identifiers import FindIdentifier, read_find_identi
 from meshpacs.dicom.protocol.messages import FindRequest, FindResponse
 from meshpacs.dicom.scp import accepted_association
 from meshpacs.node.core.init_join import is_default_issuer
+from meshpacs.node.local_ids.labelled_search import LabelledSearch
 from meshpacs.query.fuzzy_names import fuzzy_query
 from meshpacs.query.matching import universal
 from meshpacs.query.merge import Match, QueryResult
@@ -56,9 +57,18 @@ async def serve_find(received: accepted_association.ReceivedQuery, request: Find
             query, selects
         )
         query, selects = association.node_service.finder.former_ids.in_query(query, selects)
+        labelled = None
+        if association.has_local_ids:
+            node = association.node_service
+            labelled = LabelledSearch(node.local_labels, node.patients)
+            query = await labelled.widened(query)
 
         async def send(page: QueryResult) -> None:
             nonlocal unsent, status, comment
+            if labelled is not None:
+                page = replace(
+                    page, matches=tuple(await labelled.relabelled(page.matches, query.level))
+                )
             if selects is not None:
                 page = replace(page, matches=tuple(m for m in page.matches if selects(m.record)))
             unsent = await _send_matches(received, asked, page, final, unsent)

@@ -206,29 +206,39 @@ class _Retrieval(Generic[R]):
             comment or "No instance could be sent; see the log of this node.",
         )
 
-    async def _studies(self, selected: RetrieveIdentifier) -> FoundStudies:
+    async def _studies(self, selected: RetrieveIdentifier, *, with_priors: bool) -> FoundStudies:
         """The selected studies; none after a C-CANCEL."""
         with self._operation.cancellable():
-            found = await find_studies(self._association, selected)
+            found = await find_studies(self._association, selected, with_priors=with_priors)
             self._tally.doubt, self._tally.incomplete = found.doubt, found.incomplete
             return found
         return FoundStudies(())
 
-    async def _send(self, selected: RetrieveIdentifier, open_destination: OpenDestination) -> None:
-        """Send the selected instances from this node."""
+    async def _send(
+        self,
+        selected: RetrieveIdentifier,
+        open_destination: OpenDestination,
+        *,
+        has_local_ids: bool,
+    ) -> None:
+        """Send the selection from this node. `has_local_ids` is the destination's option."""
         association = self._association
+        with_priors = has_local_ids or association.has_local_ids
         confirm = None
-        if studies := await find_local_studies(association, selected):
-            confirm = partial(confirm_studies, association, selected, studies)
+        if studies := await find_local_studies(association, selected, with_priors=with_priors):
+            confirm = partial(
+                confirm_studies, association, selected, studies, with_priors=with_priors
+            )
             found = FoundStudies(studies)
         else:
-            found = await self._studies(selected)
+            found = await self._studies(selected, with_priors=with_priors)
         sub_operations = SubOperations(
             association.node_service,
             self._operation,
             self._tally,
             association.calling_title,
             open_destination,
+            has_local_ids=has_local_ids,
         )
         series, instances = _series_and_instances(selected)
         await sub_operations.run(found.uids, series, instances, confirm, found.patients)
@@ -248,7 +258,11 @@ class _Get(_Retrieval[messages.GetRequest]):
     async def _perform(self, selected: RetrieveIdentifier) -> None:
         caller = _Caller(self._association, self._request.priority)
         with sending_to(self._association.calling_title):
-            await self._send(selected, lambda _: nullcontext(caller))
+            await self._send(
+                selected,
+                lambda _: nullcontext(caller),
+                has_local_ids=self._association.has_local_ids,
+            )
 
 
 class _Caller(Mutable):
@@ -344,12 +358,12 @@ class _Move(_Retrieval[messages.MoveRequest]):
         destination = connect_to(
             endpoint, request.priority, originator, association.node_service.decodable
         )
-        await self._send(selected, destination)
+        await self._send(selected, destination, has_local_ids=known.local_ids)
 
     async def _send_through(self, member: NodeId, selected: RetrieveIdentifier) -> None:
         """Order the delivery from a member (PROTOCOL 12.2)."""
         title, request = self._association.calling_title, self._request
-        found = await self._studies(selected)
+        found = await self._studies(selected, with_priors=self._association.has_local_ids)
         order = DeliveryOrder(
             request.destination,
             found.uids,

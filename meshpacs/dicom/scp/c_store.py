@@ -114,6 +114,7 @@ class _IncomingInstance:
                 context.transfer_syntax,
                 association.calling_title,
                 is_sub_operation=bool(request.originator),
+                has_local_ids=association.has_local_ids,
             )
         else:
             self._status = SOP_CLASS_NOT_SUPPORTED

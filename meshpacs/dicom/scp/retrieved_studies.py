@@ -33,6 +33,7 @@ from meshpacs.dicom.scp.sub_operations import (
     not_found_yet,
     not_named,
 )
+from meshpacs.node.patients.patients import may_be
 from meshpacs.node.patients.person import (
     PERSON_TAGS,
     Person,
@@ -45,7 +46,7 @@ from meshpacs.node.patients.person import (
 from meshpacs.query.delivery import DeliveryOrder
 from meshpacs.query.merge import Match, QueryResult
 from meshpacs.query.mixed_studies import SelectedPatient, is_mixed, patient_of, to_values
-from meshpacs.query.query import Query, Status
+from meshpacs.query.query import NamedPatient, Query, Status
 from meshpacs.query.same_person import Ids, Reason, compare
 
 STUDIES_IN_QUERY = 64
@@ -75,13 +76,14 @@ class _Answer(Frozen):
 
 
 async def find_studies(
-    association: AcceptedAssociation, selected: RetrieveIdentifier
+    association: AcceptedAssociation, selected: RetrieveIdentifier, *, with_priors: bool
 ) -> FoundStudies:
     """Find the distinct studies of a retrieval.
 
     A Patient ID without issuer is taken to be from the configured issuer, or from this archive if
     none is configured, because another clinic may have given it to another person. If the request
-    has Study Instance UIDs, any issuer is accepted, as C-FIND returns it.
+    has Study Instance UIDs, any issuer is accepted, as C-FIND returns it. `with_priors` lets a
+    local Patient ID also select its patient's confirmed priors.
 
     Raises:
         RetrievalFailed: they cannot be determined.
@@ -91,12 +93,16 @@ async def find_studies(
         return FoundStudies(tuple(dict.fromkeys(selected.keys[Level.STUDY])))
     (patient_id,) = patient_ids
     if selected.level is Level.PATIENT:
-        return await _studies_of_patient(association, patient_id, selected.issuer)
-    return FoundStudies(await _named_studies(association, selected, local_only=False))
+        return await _studies_of_patient(
+            association, patient_id, selected.issuer, with_priors=with_priors
+        )
+    return FoundStudies(
+        await _named_studies(association, selected, local_only=False, with_priors=with_priors)
+    )
 
 
 async def find_local_studies(
-    association: AcceptedAssociation, selected: RetrieveIdentifier
+    association: AcceptedAssociation, selected: RetrieveIdentifier, *, with_priors: bool
 ) -> tuple[str, ...]:
     """The studies that a request names beside a Patient ID, if all are here and that patient's.
 
@@ -106,17 +112,26 @@ async def find_local_studies(
     if Level.PATIENT not in selected.keys or selected.level is Level.PATIENT:
         return ()
     try:
-        studies = await _named_studies(association, selected, local_only=True)
+        studies = await _named_studies(
+            association, selected, local_only=True, with_priors=with_priors
+        )
     except RetrievalFailed:
         return ()
     return studies if {*studies} == {*selected.keys[Level.STUDY]} else ()
 
 
 async def confirm_studies(
-    association: AcceptedAssociation, selected: RetrieveIdentifier, studies: tuple[str, ...]
+    association: AcceptedAssociation,
+    selected: RetrieveIdentifier,
+    studies: tuple[str, ...],
+    *,
+    with_priors: bool,
 ) -> None:
     """Raise `RetrievalFailed` unless these studies are the selected patient's at all members."""
-    if await _named_studies(association, selected, local_only=False) != studies:
+    if (
+        await _named_studies(association, selected, local_only=False, with_priors=with_priors)
+        != studies
+    ):
         raise _two_patients()
 
 
@@ -126,7 +141,11 @@ def _two_patients() -> RetrievalFailed:
 
 
 async def _named_studies(
-    association: AcceptedAssociation, selected: RetrieveIdentifier, *, local_only: bool
+    association: AcceptedAssociation,
+    selected: RetrieveIdentifier,
+    *,
+    local_only: bool,
+    with_priors: bool,
 ) -> tuple[str, ...]:
     """The studies that a request names, and that belong to the patient whom it names."""
     (patient_id,) = selected.keys[Level.PATIENT]
@@ -135,13 +154,18 @@ async def _named_studies(
     for at in range(0, len(studies), STUDIES_IN_QUERY):
         batch = studies[at : at + STUDIES_IN_QUERY]
         found += await _studies_with_patient(
-            association, patient_id, selected.issuer, batch, local_only=local_only
+            association,
+            patient_id,
+            selected.issuer,
+            batch,
+            local_only=local_only,
+            with_priors=with_priors,
         )
     return tuple(found)
 
 
 async def _studies_of_patient(
-    association: AcceptedAssociation, patient_id: str, asked_issuer: str
+    association: AcceptedAssociation, patient_id: str, asked_issuer: str, *, with_priors: bool
 ) -> FoundStudies:
     """All studies of one patient. The identifier cannot say which of two people is meant."""
     issuer = asked_issuer or association.issuer
@@ -153,6 +177,9 @@ async def _studies_of_patient(
         answer = await _find_patient(association, survivor)
         found = [each for each in answer.matches if patient_id_in(each.record) == survivor]
     patients = _one_person(association, found, outside)
+    if with_priors and (priors := await _confirmed_priors(association, patient_id, asked_issuer)):
+        patients = _selected(association, priors.matches) | patients
+        found, answer = [*found, *priors.matches], priors
     doubt = ""
     if issuer == association.issuer and await _omits_own_images(
         association, patient_id, patients, outside
@@ -165,6 +192,29 @@ async def _studies_of_patient(
     if answer.doubt and answer.doubt.comment == MAY_BE_LOST:
         doubt = "LOST STUDIES MAY MATCH"
     return FoundStudies(tuple(patients), patients, doubt, _incomplete(association, answer, found))
+
+
+async def _confirmed_priors(
+    association: AcceptedAssociation, patient_id: str, issuer: str
+) -> _Answer | None:
+    """The studies that are relabelled with a local Patient ID; None if it has no confirmed IDs."""
+    with as_status(association.calling_title):
+        confirmed = await association.node_service.local_labels.confirmed_ids(patient_id)
+    if confirmed is None:
+        return None
+    key = PATIENT_ID, tuple(sorted({each.number for each in confirmed.ids}))
+    answer = await _find_matches(association, key, named=confirmed.named, local_only=False)
+    priors = [e for e in answer.matches if await _is_prior(association, e, patient_id, issuer)]
+    return replace(answer, matches=priors)
+
+
+async def _is_prior(
+    association: AcceptedAssociation, study: Match, patient_id: str, issuer: str
+) -> bool:
+    """Whether a study is relabelled with this Patient ID, and with this issuer if one is named."""
+    with as_status(association.calling_title):
+        label = await association.node_service.local_labels.of_match(study)
+    return label is not None and may_be(patient_id_in(label.local), PatientId(patient_id, issuer))
 
 
 def _incomplete(association: AcceptedAssociation, answer: _Answer, found: Sequence[Match]) -> str:
@@ -203,11 +253,14 @@ def _one_person(
     if not are_one_person(people):
         raise RetrievalFailed(statuses.UNABLE_TO_PROCESS, _several_patients(people), (PATIENT_ID,))
     people += [person_of(each) for each in outside if any(one.has(each) for one in people)]
+    return _selected(association, [each.study for each in people])
+
+
+def _selected(
+    association: AcceptedAssociation, studies: Sequence[Match]
+) -> dict[str, SelectedPatient]:
     decisions = association.node_service.patients.decisions.decision
-    return {
-        study_uid_of(each.study): SelectedPatient({patient_of(each.study.record)}, decisions)
-        for each in people
-    }
+    return {study_uid_of(e): SelectedPatient({patient_of(e.record)}, decisions) for e in studies}
 
 
 def _several_patients(people: Sequence[Person]) -> str:
@@ -323,15 +376,18 @@ async def _studies_with_patient(
     studies: Sequence[str],
     *,
     local_only: bool,
+    with_priors: bool,
 ) -> tuple[str, ...]:
     """The given studies that belong to this patient."""
     key = STUDY_INSTANCE_UID, tuple(studies)
     found, doubt = await _find_for_issuer(association, key, issuer, local_only=local_only)
     survivors = _survivors(association, patient_id, issuer)
     matches: dict[str, set[bool]] = {}
-    for record in (each.record for each in found):
+    for study in found:
+        record = study.record
         match = stripped_text(record, PATIENT_ID) == patient_id and issuer in ("", _issuer(record))
         match |= patient_id_in(record) in survivors
+        match |= with_priors and await _is_prior(association, study, patient_id, issuer)
         matches.setdefault(stripped_text(record, STUDY_INSTANCE_UID), set()).add(match)
     if any(association.node_service.patients.is_mixed(each.patients) for each in found):
         raise _two_patients()  # a study can only be retrieved as a whole
@@ -376,11 +432,12 @@ async def _find_matches(
     association: AcceptedAssociation,
     *keys: tuple[int, Value],
     level: Level = Level.STUDY,
+    named: tuple[NamedPatient, ...] = (),
     local_only: bool,
 ) -> _Answer:
     """Find the matching studies or series, each with its patient and UIDs."""
     returns = tuple(sorted({*PERSON_TAGS, STUDY_INSTANCE_UID}))
-    query = Query(level, tuple(sorted(keys)), returns=returns)
+    query = Query(level, tuple(sorted(keys)), returns=returns, named=named or None)
     with as_status(association.calling_title):
         result = await search(association, query, local_only=local_only)
         if result.report is None:

@@ -109,7 +109,14 @@ async def _send(
     credentials = await trio.to_thread.run_sync(read_credentials, home) if known.tls else None
     own_title = node.context.config.config.ae_titles[0]
     return await deliver_to_ae(
-        node, known, order, tally, Operation(0), calling_title=own_title, credentials=credentials
+        node,
+        known,
+        order,
+        tally,
+        Operation(0),
+        calling_title=own_title,
+        credentials=credentials,
+        has_local_ids=known.local_ids,
     )
 
 

@@ -135,6 +135,8 @@ class SubOperations(Component):
     _open_destination: OpenDestination
     _limit: float = math.inf
     """The maximum number of instances."""
+    has_local_ids: bool = False
+    """Whether the destination gets confirmed priors under this clinic's Patient IDs."""
 
     def __post_init__(self) -> None:
         self._series = self._instances = frozenset[str]()
@@ -211,11 +213,18 @@ class SubOperations(Component):
             uid, series=self._series, instances=self._instances
         )
         if (source := await self._streams.enter_async_context(retrieval)) is not None:
-            self._local[uid] = self._part(uid, source, await source.entries())
+            self._local[uid] = await self._part(uid, source, await source.entries())
 
-    def _part(self, uid: str, source: InstanceStream, entries: tuple[InstanceEntry, ...]) -> _Part:
+    async def _part(
+        self, uid: str, source: InstanceStream, entries: tuple[InstanceEntry, ...]
+    ) -> _Part:
         if self._patient is not None:
             source.keep_to_patient(self._patient[uid])
+        node = self._node_service
+        if self.has_local_ids and entries:
+            labels = await node.local_labels.of_study(uid)
+            if labels and not node.patients.is_mixed(await source.patients()):
+                source.study.labels = labels
         return _Part(source, entries)
 
     async def _search_mesh(
@@ -242,17 +251,16 @@ class SubOperations(Component):
         retrieval = self._node_service.retrievals.retrieve(
             uid, series=self._series, instances=self._instances
         )
+        local = set(self._local[uid].entries if uid in self._local else ())
         try:
             with as_status(self._calling_title):
                 source = await self._streams.enter_async_context(retrieval)
-                entries = await _entries(source)
+                further = tuple(entry for entry in await _entries(source) if entry not in local)
+                self._further[uid] = await self._part(uid, source, further)
         except RetrievalFailed as failure:
             self._failure = self._failure or failure
             return
-        local = set(self._local[uid].entries if uid in self._local else ())
         source.leave_out(local)
-        further = tuple(entry for entry in entries if entry not in local)
-        self._further[uid] = self._part(uid, source, further)
         self._tally.incomplete = incomplete_comment(source.report) or self._tally.incomplete
         if source.may_lack:
             self._tally.doubt = UNCHECKED
@@ -471,6 +479,7 @@ async def deliver_to_ae(
     *,
     calling_title: str,
     credentials: TlsCredentials | None,
+    has_local_ids: bool = False,
 ) -> DeliveryResult:
     """Send the ordered instances to one of this node's own AEs. Raises no `MeshError`."""
     try:
@@ -485,6 +494,7 @@ async def deliver_to_ae(
                 order.originator,
                 destination,
                 MAX_DELIVERY_INSTANCES,
+                has_local_ids=has_local_ids,
             )
             await sub_operations.run(
                 order.studies, order.series, order.instances, patient=_patient_of(order)

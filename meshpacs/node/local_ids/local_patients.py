@@ -95,7 +95,7 @@ class LocalPatients(Component):
         people: list[Person] = []
         with suppress(MeshError):  # the query itself reports a failing archive
             people = await self.with_id(numbers[0])
-        if not any(fits(query, each.study.record) for each in people):
+        if not any(_fits(query, each.study.record) for each in people):
             return query, selects
 
         def is_wanted(record: Record) -> bool:
@@ -104,7 +104,7 @@ class LocalPatients(Component):
         return with_person_tags(query), is_wanted
 
 
-def fits(query: Query, patient: Record) -> bool:
+def _fits(query: Query, patient: Record) -> bool:
     """Whether a patient has the name and birth date that a query asks for, if it asks for any."""
     keys = tuple(each for each in query.keys if each[0] in (PATIENT_NAME, BIRTH_DATE))
     return matches(Query(Level.PATIENT, keys), patient, query.rules)

@@ -49,6 +49,7 @@ from meshpacs.node.readers.activity import MemberActivity
 from meshpacs.query.mixed_studies import patient_of
 from meshpacs.query.query import Query, Row
 from meshpacs.query.same_person import Demographics
+from meshpacs.transcoding.relabelling import Label
 from meshpacs.transcoding.worker_pool import Transcoder
 
 T = TypeVar("T")
@@ -318,6 +319,8 @@ class OpenStudy:
         self._transcoder = transcoder
         self._contents = Contents(executor.archive)
         self._correction: Correction | None = None
+        self.labels: Sequence[Label] = ()
+        """The local values that data sets get after the correction; see `node/local_ids/`."""
 
     def entries(self) -> tuple[InstanceEntry, ...]:
         """The instances that are here, and that the recipient may get."""
@@ -375,9 +378,12 @@ class OpenStudy:
             yield in_memory(data)
 
     async def _unconverted(self, entry: InstanceEntry) -> DataSet | None:
-        if not (correction := await self.correction()):
+        correction = await self.correction()
+        if not (correction or self.labels):
             return data_set_of(entry)
-        read = partial(self._contents.read_corrected_beginning, entry.content, correction)
+        read = partial(
+            self._contents.read_corrected_beginning, entry.content, correction, self.labels
+        )
         beginning = await self._executor.read(read)
         return None if beginning is None else data_set_of(entry, *beginning)
 
@@ -386,7 +392,9 @@ class OpenStudy:
         self, entry: InstanceEntry, syntax: str
     ) -> AsyncIterator[bytes | bytearray]:
         """A whole data set in memory, corrected. Compressed pixels are decoded if necessary."""
-        read = partial(self._contents.read_corrected, entry.content, await self.correction())
+        read = partial(
+            self._contents.read_corrected, entry.content, await self.correction(), self.labels
+        )
         async with self._transcoder.converted(entry, syntax, read) as data:
             yield data
 

@@ -143,8 +143,8 @@ class InstanceStream:
         return entries
 
     async def is_corrected(self) -> bool:
-        """Whether the study has a correction. Ask after `entries`."""
-        return bool(await self.study.correction())
+        """Whether the study has a correction or labels. Ask after `entries`."""
+        return bool(self.study.labels or await self.study.correction())
 
     async def has_newer_correction(self) -> bool:
         """Whether the study was corrected after the first instance had been read."""

@@ -136,6 +136,13 @@ def attribute(arrival: Arrival) -> Attribution:
     return Attribution.ADDITION if arrival.has_other_owner else Attribution.UNDECIDED
 
 
+def is_new_acquisition(arrival: Arrival) -> bool:
+    """Whether an image from a workstation is an examination, and neither returned nor derived."""
+    if arrival.is_known or not is_image(arrival.entry):
+        return False
+    return not arrival.is_derived if arrival.is_own_study else _is_acquired(arrival)
+
+
 def is_of_device(entry: InstanceEntry) -> bool:
     """Whether an instance that is no image may be an examination by itself."""
     return entry.sop_class in DEVICE_DOCUMENTS or entry.modality in CAPTURED_MODALITIES

@@ -539,8 +539,9 @@ class Patients(Component):
                 "Both studies have the same Patient ID, name and birth date.",
                 "If one is another person's, correct its patient.",
             )
+        was_linked = self.decisions.between(one, other) is True
         await self.keep_decision(one, other, by, same=same)
-        return await self.match(study_uid, other_uid)
+        return replace(await self.match(study_uid, other_uid), was_linked=was_linked)
 
     async def decide_scheduled(
         self, scheduled: Match, other_uid: str, by: str, *, same: bool

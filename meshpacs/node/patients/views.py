@@ -128,6 +128,8 @@ class MatchView(Frozen):
     patients: tuple[StudyPatient, StudyPatient]
     relation: Relation
     comparison: Comparison
+    was_linked: bool = False
+    """After a decision: whether staff had confirmed the match before."""
 
 
 class PriorView(Frozen, kw_only=True):

@@ -23,6 +23,7 @@ FLAGS = {
     "online": "told ONLINE",
     "incomplete_fails": "incomplete fails",
     "may_reject": "may reject",
+    "local_ids": "local IDs",
 }
 """Options of an entry that are on or off, and how `list` shows them."""
 
@@ -66,6 +67,11 @@ def ae() -> None:
     "--may-reject",
     is_flag=True,
     help="Let its rejection notes also hide images that others have sent.",
+)
+@click.option(
+    "--local-ids",
+    is_flag=True,
+    help="Give it other clinics' confirmed priors under this clinic's Patient ID.",
 )
 def add(title: str, host: str, home: Home, **options: Any) -> Output:
     """Allow a modality or workstation (an AE) to connect to this node.

@@ -3,12 +3,14 @@
 from collections.abc import Mapping, Sequence
 from urllib.parse import quote
 
+import trio
 from starlette.requests import Request
 from starlette.responses import Response
 
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.person_names import readable_names
+from meshpacs.dicom.ae_registry import relabelled_images_note
 from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.corrections.findings import unlink_findings
 from meshpacs.node.patients.patients import MixedStudy
@@ -69,13 +71,18 @@ class PatientViews(Views):
     async def unlink(self, request: Request) -> Response:
         """Undo one `decision`, or remove all links of a Patient ID."""
         form, by = await read_form(request), caller_of(request).name
+        links = len(self._patients.decisions.all())
         if "decision" in form:
             stored = *self._patients.decisions.all(), *self._patients.decisions.rejected()
             chosen = [each for each in stored if str(each.at_us) == form["decision"]]
             view = await self._node.linked_patients.take_back(chosen, by)
         else:
             view = await self._node.linked_patients.unlink(_patient_id_in(form), by)
-        if findings := [*unlink_findings(view)]:
+        findings = [*unlink_findings(view)]
+        if len(self._patients.decisions.all()) < links:
+            note = relabelled_images_note(self._node.context.home.ae_registry_file)
+            findings += await trio.to_thread.run_sync(list, note)
+        if findings:
             return await self.show(request, findings=findings)
         return redirect(request, _path(request))
 

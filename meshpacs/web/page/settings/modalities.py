@@ -109,6 +109,7 @@ class ModalityViews(Views):
             services=services,
             tls="tls" in form,
             shared="shared" in form,
+            local_ids="local_ids" in form,
         )
         await trio.to_thread.run_sync(work)
         return redirect(request, "/machines")

@@ -1,0 +1,98 @@
+"""`LabelledSearch`: lets a local Patient ID find its patient's confirmed priors, under that ID."""
+
+from collections.abc import Iterable
+
+from meshpacs.archive.index.search import PATIENT_COUNTS
+from meshpacs.common.limits import MAX_VALUES_PER_KEY
+from meshpacs.common.structs import Component, replace
+from meshpacs.dataset.attributes import (
+    ISSUER_OF_PATIENT_ID,
+    PATIENT_ID,
+    Level,
+    Record,
+    stripped_text,
+)
+from meshpacs.node.local_ids.local_labels import LocalLabels
+from meshpacs.node.local_ids.local_patients import with_person_tags
+from meshpacs.node.patients.patients import Patients
+from meshpacs.node.patients.person import patient_id_in, study_uid_of
+from meshpacs.query.matching import matches, universal
+from meshpacs.query.merge import Match
+from meshpacs.query.naming import exact_values
+from meshpacs.query.query import Query
+from meshpacs.transcoding.relabelling import Label
+
+
+class LabelledSearch(Component):
+    """One C-FIND of an AE with `local_ids`. Call `widened` first."""
+
+    _labels: LocalLabels
+    _patients: Patients
+
+    def __post_init__(self) -> None:
+        self._asked: Query | None = None
+        """The keys that `widened` has replaced. Matches must have them once they are relabelled."""
+        self._of_studies: dict[str, list[Label]] = {}
+
+    async def widened(self, query: Query) -> Query:
+        """A query that also finds the confirmed IDs of the local patients whom it asks for."""
+        query, numbers = with_person_tags(query), exact_values(query, PATIENT_ID)
+        found = [*filter(None, [await self._labels.confirmed_ids(each) for each in numbers])]
+        if not found:
+            return query
+        ids, keys = [each for patient in found for each in patient.ids], dict(query.keys)
+        issuers = keys.get(ISSUER_OF_PATIENT_ID, ())
+        if query.level is Level.PATIENT and universal(issuers):
+            issuers = self._patients.own_issuer, *(each.ids[0].issuer for each in found)
+        self._asked = Query(Level.PATIENT, ((PATIENT_ID, numbers), (ISSUER_OF_PATIENT_ID, issuers)))
+        keys[PATIENT_ID] = _key(*numbers, *(each.number for each in ids))
+        if not universal(issuers):
+            keys[ISSUER_OF_PATIENT_ID] = _key(*map(str, issuers), *(each.issuer for each in ids))
+        named = (*(query.named or ()), *(each for patient in found for each in patient.named))
+        return replace(query, keys=tuple(sorted(keys.items())), named=named or None)
+
+    async def relabelled(self, found: Iterable[Match], level: Level) -> list[Match]:
+        """The matches with their local values, without those that the AE has not asked for."""
+        kept = []
+        for match in found:
+            label = await self._label_of(match, level)
+            shown = replace(match, record=match.record | label.local) if label else match
+            if self._asked is None or matches(self._asked, shown.record, self._asked.rules):
+                kept.append(shown)
+        return self._one_for_each(kept) if level is Level.PATIENT and self._asked else kept
+
+    async def _label_of(self, match: Match, level: Level) -> Label | None:
+        if level in (Level.PATIENT, Level.STUDY):
+            return await self._labels.of_match(match)
+        if not self._patients.person(match).linked:
+            return None
+        # Only the whole study shows whether it is mixed.
+        if (uid := study_uid_of(match)) not in self._of_studies:
+            self._of_studies[uid] = await self._labels.of_study(uid)
+        own = patient_id_in(match.record)
+        return next((e for e in self._of_studies[uid] if patient_id_in(e.stored) == own), None)
+
+    def _one_for_each(self, patients: Iterable[Match]) -> list[Match]:
+        """Join the rows of each person with one ID, and add up their counts."""
+        joined: list[Match] = []
+        for match in patients:
+            for at, earlier in enumerate(joined):
+                has_same_id = patient_id_in(earlier.record) == patient_id_in(match.record)
+                if has_same_id and self._patients.person(earlier).has(match):
+                    joined[at] = replace(earlier, record=_with_sums(earlier.record, match.record))
+                    break
+            else:
+                joined.append(match)
+        return joined
+
+
+def _key(*values: str) -> tuple[str, ...]:
+    return tuple(dict.fromkeys(filter(None, values)))[:MAX_VALUES_PER_KEY]
+
+
+def _with_sums(one: Record, other: Record) -> Record:
+    summed = dict(one)
+    for tag in one.keys() & PATIENT_COUNTS:
+        counts = stripped_text(one, tag), stripped_text(other, tag)
+        summed[tag] = (str(sum(int(each[:15]) for each in counts if each.isdecimal())),)
+    return summed

@@ -1,0 +1,67 @@
+"""`ReturnedInstances`: recognises what a workstation stores into a prior under its local ID.
+
+Stored as it is, such an instance would be a conflict or a second patient in another clinic's study.
+"""
+
+from contextlib import suppress
+from functools import partial
+from typing import NamedTuple
+
+import trio
+
+from meshpacs.archive.archive import Archive
+from meshpacs.archive.index.instance_header import Header
+from meshpacs.archive.writers.instance_writer import HeaderChange, InstanceWriter
+from meshpacs.common.errors import Refused
+from meshpacs.common.structs import Component
+from meshpacs.dataset.attributes import Record
+from meshpacs.dataset.byte_stream import window_for
+from meshpacs.node.local_ids.local_labels import LocalLabels
+from meshpacs.query.mixed_studies import is_mixed, patient_of
+from meshpacs.transcoding import relabelling
+from meshpacs.transcoding.relabelling import Kinship
+
+
+class Returned(NamedTuple):
+    """An instance that has a local label in place of its study's patient."""
+
+    undo: HeaderChange
+    """Gives the instance its study's patient."""
+    is_original: bool
+    """Whether a node has sent this very instance, so that it cannot be a new acquisition."""
+
+
+class ReturnedInstances(Component):
+    """Call it in trio's worker threads. No other clinic is asked."""
+
+    _archive: Archive
+    _labels: LocalLabels
+
+    def recognise(self, writer: InstanceWriter, *, has_local_ids: bool) -> Returned | None:
+        """Check a finished instance. `has_local_ids` is the option of the AE that has sent it."""
+        assert writer.written is not None, "it is finished"
+        header, content = writer.written.header, writer.written.content
+        kinship = Kinship.NONE
+        if has_local_ids or header.record.get(relabelling.OTHER_PATIENT_IDS):
+            window = window_for(content.transfer_syntax, writer.reader(), content.size_bytes)
+            with suppress(Refused):  # another program's malformed item does not stop an instance
+                kinship = relabelling.kinship(window, content.transfer_syntax, header.record)
+        if kinship is not Kinship.NONE:
+            undo = partial(relabelling.restored, header=header.record)
+            return Returned(undo, is_original=kinship is Kinship.SAME)
+        if has_local_ids and (patient := self._stored_patient(header)):
+            return Returned(partial(relabelling.with_patient, patient=patient), is_original=False)
+        return None
+
+    def _stored_patient(self, header: Header) -> Record | None:
+        """The patient in the files of an instance's study, if the instance has their label."""
+        uid, sent = header.study_uid, patient_of(header.record)
+        study = self._archive.study_patients([uid]).get(uid)
+        stored = {patient_of(each).number: each for each in study.records} if study else {}
+        if not stored.keys() - {sent.number}:
+            return None
+        for label in trio.from_thread.run(self._labels.of_study, uid):
+            local = patient_of(label.local)
+            if local.number == sent.number and not is_mixed((local, sent)):
+                return stored.get(patient_of(label.stored).number)
+        return None

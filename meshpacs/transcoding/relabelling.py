@@ -1,0 +1,156 @@
+"""Gives another clinic's instance the patient's local values, and takes that back.
+
+Relabelling is a correction that only one receiver gets. The replaced values travel with the
+instance, in the Original Attributes Sequence, so restoring them needs no record at the node.
+
+Workstations copy that sequence into whatever they derive from an image, even into a new study or
+for another patient. So the item's Modifying System has a digest of the study and the local Patient
+ID, and one of the instance, which say what the item still applies to.
+"""
+
+from enum import Enum, auto
+from hashlib import sha256
+
+from meshpacs.common.structs import Frozen
+from meshpacs.dataset.attributes import (
+    CHARACTER_SET,
+    ISSUER_OF_PATIENT_ID,
+    PATIENT_ID,
+    PATIENT_NAME,
+    SOP_INSTANCE_UID,
+    STUDY_INSTANCE_UID,
+    Record,
+    stripped_text,
+    tag_of,
+)
+from meshpacs.dataset.byte_stream import FileWindow
+from meshpacs.dataset.header_scanner import HeaderScanner
+from meshpacs.transcoding import corrections
+from meshpacs.transcoding.corrections import (
+    MODIFIED_ATTRIBUTES,
+    MODIFYING_SYSTEM,
+    ORIGINAL_ATTRIBUTES,
+    Elements,
+    Modification,
+)
+
+OTHER_PATIENT_IDS = tag_of("OtherPatientIDsSequence")
+TYPE_OF_PATIENT_ID = 0x0010_0022
+
+PATIENT_TAGS = PATIENT_NAME, PATIENT_ID, ISSUER_OF_PATIENT_ID, tag_of("PatientBirthDate")
+
+ISSUER_QUALIFIERS = 0x0010_0024
+"""The sequence with the issuer's universal ID, which must not stay beside another issuer."""
+
+CHANGED_TAGS = frozenset({*PATIENT_TAGS, ISSUER_QUALIFIERS, OTHER_PATIENT_IDS, ORIGINAL_ATTRIBUTES})
+
+_OPTIONAL = ISSUER_OF_PATIENT_ID, ISSUER_QUALIFIERS, OTHER_PATIENT_IDS, ORIGINAL_ATTRIBUTES
+"""The changed elements that are left out if they are empty."""
+
+
+class Label(Frozen, kw_only=True):
+    """The local values for the instances of another clinic's patient."""
+
+    stored: Record
+    """The patient as the study has them, with the issuer that its files may only imply."""
+    local: Record
+    at_s: int
+    """When staff have confirmed the match, in Unix time. So each retrieval sends the same bytes."""
+
+
+class Kinship(Enum):
+    """How a received instance is related to one that was relabelled."""
+
+    NONE = auto()
+    SAME = auto()
+    DERIVED = auto()
+    """It is a new instance in the same study and under the same local ID."""
+
+
+def relabelled(data: bytes, syntax: str, header: Record, label: Label, codec: str) -> bytes:
+    """A data set with the local values of its patient. `header` has its UIDs.
+
+    Raises:
+        Refused: the data set is malformed.
+    """
+    old = corrections.elements_in_utf_8(data, syntax, CHANGED_TAGS, codec)
+    issuer = stripped_text(label.stored, ISSUER_OF_PATIENT_ID)
+    stored_id = {
+        PATIENT_ID: (b"LO", stripped_text(label.stored, PATIENT_ID).encode()),
+        ISSUER_OF_PATIENT_ID: (b"LO", issuer.encode()),
+        TYPE_OF_PATIENT_ID: (b"CS", b"TEXT"),
+    }
+    new = _patient_elements(label.local)
+    new[OTHER_PATIENT_IDS] = (
+        b"SQ",
+        _value(old, OTHER_PATIENT_IDS) + corrections.write_item(stored_id),
+    )
+    system = f"{_study_mark(header | label.local)} {_digest(header, SOP_INSTANCE_UID)}"
+    modification = Modification(at_s=label.at_s, source=issuer, system=system, reason="COERCE")
+    return _applied(data, syntax, corrections.recorded(new, old, modification), codec)
+
+
+def kinship(window: FileWindow, syntax: str, header: Record) -> Kinship:
+    """Whether a data set with this header has the item that `relabelled` has added.
+
+    Raises:
+        Refused: its Original Attributes Sequence is malformed.
+    """
+    found = HeaderScanner(window, "latin_1").run(
+        {ORIGINAL_ATTRIBUTES: {MODIFYING_SYSTEM: "LO"}}, syntax
+    )
+    items = (each for each in found.get(ORIGINAL_ATTRIBUTES, ()) if not isinstance(each, str))
+    for item in items:
+        mark, _, instance = stripped_text(item, MODIFYING_SYSTEM).rpartition(" ")
+        if mark == _study_mark(header):
+            return (
+                Kinship.SAME if instance == _digest(header, SOP_INSTANCE_UID) else Kinship.DERIVED
+            )
+    return Kinship.NONE
+
+
+def restored(data: bytes, syntax: str, codec: str, *, header: Record) -> bytes:
+    """A relabelled data set with its original values, and without the item that had them."""
+    found = corrections.elements_in_utf_8(data, syntax, {ORIGINAL_ATTRIBUTES}, codec)
+    new, other_items = {CHARACTER_SET: found[CHARACTER_SET]}, b""
+    for item in corrections.read_items(_value(found, ORIGINAL_ATTRIBUTES)):
+        if _value(item, MODIFYING_SYSTEM).startswith(_study_mark(header).encode()):
+            for original in corrections.read_items(_value(item, MODIFIED_ATTRIBUTES)):
+                new |= {tag: original[tag] for tag in original.keys() & CHANGED_TAGS}
+        else:
+            other_items += corrections.write_item(item)
+    new[ORIGINAL_ATTRIBUTES] = b"SQ", other_items
+    return _applied(data, syntax, new, codec)
+
+
+def with_patient(data: bytes, syntax: str, codec: str, *, patient: Record) -> bytes:
+    """A data set with this patient, whose ID is then no longer among its other Patient IDs."""
+    found = corrections.elements_in_utf_8(data, syntax, {OTHER_PATIENT_IDS}, codec)
+    new = _patient_elements(patient)
+    items = corrections.read_items(_value(found, OTHER_PATIENT_IDS))
+    others = (each for each in items if _value(each, PATIENT_ID) != _value(new, PATIENT_ID))
+    new[OTHER_PATIENT_IDS] = b"SQ", b"".join(map(corrections.write_item, others))
+    return _applied(data, syntax, new, codec)
+
+
+def _patient_elements(patient: Record) -> Elements:
+    values = corrections.text_values({tag: stripped_text(patient, tag) for tag in PATIENT_TAGS})
+    return corrections.read_elements(values) | {ISSUER_QUALIFIERS: (b"SQ", b"")}
+
+
+def _applied(data: bytes, syntax: str, new: Elements, codec: str) -> bytes:
+    removed = [tag for tag in _OPTIONAL if tag in new and not _value(new, tag)]
+    correction = corrections.write_elements(new)
+    return bytes(corrections.corrected(data, syntax, correction, codec, removed))
+
+
+def _value(elements: Elements, tag: int) -> bytes:
+    return bytes(elements[tag][1]) if tag in elements else b""
+
+
+def _study_mark(header: Record) -> str:
+    return f"meshpacs local ID {_digest(header, STUDY_INSTANCE_UID, PATIENT_ID)}"
+
+
+def _digest(header: Record, *tags: int) -> str:
+    return sha256("\\".join(stripped_text(header, tag) for tag in tags).encode()).hexdigest()[:16]

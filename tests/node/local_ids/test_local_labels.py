@@ -1,0 +1,176 @@
+"""A workstation with `local_ids` finds, gets and returns a confirmed prior under the local ID."""
+
+import io
+from contextlib import asynccontextmanager
+
+import pytest
+from pydicom.filereader import read_dataset
+
+from meshpacs.common.patient_id import PatientId
+from meshpacs.dataset.attributes import PATIENT_NAME, Level, first_text, tag_of
+from meshpacs.dataset.uids import (
+    EXPLICIT_LITTLE,
+    PATIENT_ROOT_FIND,
+    PATIENT_ROOT_GET,
+    STUDY_ROOT_FIND,
+    STUDY_ROOT_GET,
+)
+from meshpacs.dicom.ae_registry import RemoteAe, add_ae
+from meshpacs.node.patients.person import patient_in
+from meshpacs.query.parser import parse_query
+from tests.dicom.running_server import PLAIN, FakeAeRegistry
+from tests.dicom.scp.test_c_find import find
+from tests.dicom.scp.test_c_get_move import GET_PAIRS, connected, get
+from tests.dicom.scp.test_mpps import today
+from tests.features.practice_software.results.practice import image
+from tests.node.rejections.test_rejections import encoded, send
+from tests.node.whole_nodes import local_mesh
+from tests.waiting import until
+from tests.web.page.test_patients import browser
+
+pytestmark = pytest.mark.expensive
+
+OWN, PRIOR = "1.1", "1.2"
+THERE = {"PatientID": "K-8", "PatientName": "Roth^Eva", "StudyDate": today()}
+CAPTURE = {"SOPClassUID": "1.2.840.10008.5.1.4.1.1.7", "Modality": "OT", "SeriesInstanceUID": "1.9"}
+
+
+class Clinics:
+    """Nord knows Eva as 7, and Sued as K-8. Each also has a stranger with the other's number."""
+
+    def __init__(self, nord, sued):
+        self.nord, self.sued = nord, sued
+
+    async def decide(self, *, same):
+        await self.nord.service.patients.decide(OWN, PRIOR, "dora", same=same)
+
+    @asynccontextmanager
+    async def workstation(self, *, local_ids=True):
+        registry = FakeAeRegistry(RemoteAe("TEST", "*", local_ids=local_ids))
+        pairs = *GET_PAIRS, (STUDY_ROOT_FIND, PLAIN), (PATIENT_ROOT_FIND, PLAIN)
+        async with connected(
+            self.nord.service, pairs=pairs, ae_registry=registry, issuer="NORD"
+        ) as requestor:
+            yield requestor
+
+    async def find(self, *keys, level=Level.STUDY, root=PATIENT_ROOT_FIND, **options):
+        async with self.workstation(**options) as requestor:
+            rows, _, _ = await find(requestor, level, parse_query(keys, level).keys, root=root)
+        return rows
+
+    async def get(self, *keys, level=Level.STUDY, root=PATIENT_ROOT_GET, **options):
+        async with self.workstation(**options) as requestor:
+            result = await get(requestor, parse_query(keys, level).keys, level=level, root=root)
+        files = map(io.BytesIO, result.instances.values())
+        return [read_dataset(e, is_implicit_VR=False, is_little_endian=True) for e in files]
+
+    async def ids_in_prior(self, **options):
+        found = await self.get(f"StudyInstanceUID={PRIOR}", root=STUDY_ROOT_GET, **options)
+        return {each.PatientID for each in found}
+
+    async def store(self, data):
+        announced = data.SOPClassUID, data.SOPInstanceUID, EXPLICIT_LITTLE, "TEST"
+        async with self.nord.service.receive_instance(*announced, has_local_ids=True) as receiver:
+            await receiver.write(memoryview(encoded(data)))
+            return (await receiver.commit()).outcome
+
+    def assert_undisturbed(self):
+        archive = self.nord.context.archive
+        assert (archive.conflicts(), archive.correction(PRIOR)) == ((), ())
+        assert len(archive.patients_in_study(PRIOR)) == 1
+        assert self.nord.service.ownership.remaining_owners(PRIOR) == {self.sued.context.node}
+
+
+@pytest.fixture
+async def clinics(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        nord = await mesh.founder(issuer="NORD")
+        sued = await mesh.member("Sued", nord, issuer="SUED")
+        stranger = {"PatientName": "Fremd^Karl", "PatientBirthDate": "19400101"}
+        await send(nord, image(OWN))
+        await send(nord, image("1.3", PatientID="K-8", **stranger))
+        await send(sued, image(PRIOR, **THERE))
+        await send(sued, image("1.4", **stranger))
+        both = Clinics(nord, sued)
+        await both.decide(same=True)
+        yield both
+
+
+async def test_the_local_id_finds_and_gets_the_prior_at_every_level(clinics):
+    local = (await clinics.nord.service.patients.person_of(OWN)).patient
+    keys = "PatientID=7", "PatientName", "PatientBirthDate"
+    for level in (Level.STUDY, Level.SERIES, Level.IMAGE):
+        for root, more in ((STUDY_ROOT_FIND, ()), (PATIENT_ROOT_FIND, ["IssuerOfPatientID=NORD"])):
+            rows = await clinics.find(*keys, *more, level=level, root=root)
+            assert [*map(patient_in, rows)] == [local, local]
+    (row,) = await clinics.find(*keys, "NumberOfPatientRelatedStudies", level=Level.PATIENT)
+    assert (patient_in(row), first_text(row, tag_of("NumberOfPatientRelatedStudies"))) == (
+        local,
+        "2",
+    )
+    found = await clinics.get("PatientID=7", level=Level.PATIENT)
+    assert {(e.StudyInstanceUID, e.PatientID) for e in found} == {(OWN, "7"), (PRIOR, "7")}
+    await clinics.sued.stop()
+    (found,) = await clinics.get("PatientID=7", f"StudyInstanceUID={PRIOR}")
+    assert found.PatientName == local.patient_name
+
+
+async def test_nothing_changes_without_the_option_or_after_an_undo(clinics, tmp_path):
+    assert len(await clinics.find("PatientID=7", local_ids=False)) == 1
+    assert await clinics.ids_in_prior(local_ids=False) == {"K-8"}
+    add_ae(clinics.nord.home.ae_registry_file, "TEST", "*", local_ids=True)
+    staff = await browser(clinics.nord.service, tmp_path)
+    page = await staff.post(f"/patients/{OWN}/unlink", {"number": "K-8", "issuer": "SUED"})
+    assert b"Workstations keep" in page.body
+    assert (len(await clinics.find("PatientID=7")), await clinics.ids_in_prior()) == (1, {"K-8"})
+
+
+async def test_a_mixed_study_is_not_relabelled(clinics):
+    await send(clinics.sued, image(PRIOR, 2, **THERE | {"PatientName": "Roth^Ida"}))
+    for level in (Level.STUDY, Level.IMAGE):
+        assert len(await clinics.find("PatientID=7", level=level)) == 1
+    assert await clinics.ids_in_prior() == {"K-8"}
+
+
+async def test_of_two_local_ids_only_the_survivor_of_a_merge_is_used(clinics):
+    patients = clinics.nord.service.patients
+    await send(clinics.nord, image("1.5", PatientID="9"))
+    await patients.link(PatientId("7", ""), PatientId("9", ""), "dora", confirmed=True)
+    assert await clinics.ids_in_prior() == {"K-8"}
+    former, survivor = (await patients.match(OWN, "1.5")).patients
+    await patients.keep_decision(former, survivor, "dora", same=True, is_merge=True)
+    assert await clinics.ids_in_prior() == {"9"}
+
+
+async def test_the_confirmed_ids_of_a_restricted_patient_are_not_asked_for(clinics):
+    await clinics.nord.service.restrictions.restrict("7")
+    assert len(await clinics.find("PatientID=7")) == 1
+
+
+async def test_a_returned_image_and_a_capture_belong_to_the_owner(clinics):
+    (sent,) = await clinics.get("PatientID=7", f"StudyInstanceUID={PRIOR}")
+    outcomes = [await clinics.store(each) for each in (sent, *[image(PRIOR, 5, **CAPTURE)] * 2)]
+    assert outcomes == ["unchanged", "stored", "unchanged"]
+    await clinics.decide(same=None)
+    await send(clinics.nord, sent, "ROUTER")
+    clinics.assert_undisturbed()
+    await clinics.sued.service.erasures.erase(PRIOR, "requested", confirmed=True)
+    await until(lambda: not clinics.nord.context.archive.study_entries(PRIOR))
+
+
+async def test_the_label_follows_a_correction_and_its_return_makes_no_conflict(clinics):
+    corrections = clinics.sued.service.patient_corrections
+    await corrections.correct(PRIOR, "", {PATIENT_NAME: "Rot^Eva"}, confirmed=True)
+    (sent,) = await clinics.get("PatientID=7", f"StudyInstanceUID={PRIOR}")
+    former = [e.ModifiedAttributesSequence[0].PatientName for e in sent.OriginalAttributesSequence]
+    assert (*former, sent.PatientName) == ("Roth^Eva", "Rot^Eva", "Müller^Eva")
+    assert (await clinics.store(sent), clinics.nord.context.archive.conflicts()) == (
+        "unchanged",
+        (),
+    )
+
+
+async def test_a_new_acquisition_in_the_priors_study_keeps_its_patient(clinics):
+    await clinics.ids_in_prior()
+    await clinics.store(image(PRIOR, 6, SeriesInstanceUID="1.8", AcquisitionDate=today()))
+    assert {e.number for e in clinics.nord.context.archive.patients_in_study(PRIOR)} == {"7", "K-8"}
