@@ -145,7 +145,7 @@ class ScheduledViews(Views):
                 if each.kept and each.decision is Decision.UNDECIDED
             ],
             iso_day=_iso_day,
-            start=start,
+            first_row=start,
             priors_shown=PRIORS_SHOWN,
             has_issuer=bool(self._node.patients.own_issuer),
         )
