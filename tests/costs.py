@@ -22,6 +22,14 @@ def sampled(examples: Iterable[object], *, every: int) -> list[object]:
     ]
 
 
+def sampled_rows(rows: Iterable[tuple[object, ...]], *, every: int) -> list[object]:
+    """Like `sampled`, for a test with several parameters."""
+    return [
+        row if at % every == 0 else pytest.param(*row, marks=pytest.mark.release)
+        for at, row in enumerate(rows)
+    ]
+
+
 def start_with_costly_files(items: list[pytest.Item]) -> None:
     """Sort the files by their number of costly tests, so that no process ends with a long one."""
     costly = Counter(item.path for item in items if is_costly(item))

@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.release
+
 FILES = {
     "test_a_sleeper.py": "import time\ndef test_sleeps(): time.sleep(0.2)",
     "test_b_empty.py": "def test_nothing(): pass",

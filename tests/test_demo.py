@@ -95,6 +95,7 @@ def test_the_simulation_imports_no_package_of_the_extra_sim() -> None:
     assert not {"matplotlib", "numba", "numpy", "platformdirs", "pyarrow", "scipy"} & set(modules)
 
 
+@pytest.mark.release
 @pytest.mark.slow
 @pytest.mark.no_fork
 @pytest.mark.live

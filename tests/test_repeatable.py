@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.release
+
 PROJECT = Path(__file__).parents[1]
 
 LIVE = "import pytest\n@pytest.mark.live\ndef test_fails(): assert False\ndef test_passes(): pass"

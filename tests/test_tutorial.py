@@ -116,6 +116,7 @@ def test_three_nodes_print_what_the_tutorial_shows(tmp_path: Path) -> None:
     assert list(tmp_path.rglob("*")) == [tmp_path / "build"]
 
 
+@pytest.mark.release
 def test_the_simulator_prints_what_the_tutorial_shows() -> None:
     ((commands, shown),) = (step for step in STEP.findall(PAGE) if "meshpacs-sim" in step[0])
     assert_shown(run(commands), shown)

@@ -17,7 +17,13 @@ from testbed.namespaces import entered
 from testbed.nodes import Json, NotHere
 from testbed.past_years import FIRST_STUDY
 
-pytestmark = [pytest.mark.slow, pytest.mark.no_fork, pytest.mark.live, pytest.mark.timeout(400)]
+pytestmark = [
+    pytest.mark.release,
+    pytest.mark.slow,
+    pytest.mark.no_fork,
+    pytest.mark.live,
+    pytest.mark.timeout(400),
+]
 
 
 @pytest.fixture(scope="module")
@@ -81,12 +87,10 @@ def test_only_north_finds_the_restricted_patient(mesh: GrownMesh) -> None:
     assert [name for name in NAMES if ask(mesh, name, "/v1/find", keys=keys)["matches"]] == [NORTH]
 
 
-@pytest.mark.release
 def test_searches_are_covered_while_the_practices_are_off(practice: Practice) -> None:
     assert measured(absence.bench, practice)[absence.AT_HOLDER].goal == under(1.5)
 
 
-@pytest.mark.release
 def test_each_request_is_compared_with_a_lone_node_and_orthanc(practice: Practice) -> None:
     figures = measured(web.bench, practice)
     for row in (web.SERIES, web.METADATA, web.FRAME, web.JPEG):
@@ -100,7 +104,6 @@ def test_each_request_is_compared_with_a_lone_node_and_orthanc(practice: Practic
     assert figures["memory of the node"].median > 10
 
 
-@pytest.mark.release
 def test_each_transfer_is_compared_with_a_lone_node_and_orthanc(practice: Practice) -> None:
     figures = measured(dicom.bench, practice)
     assert figures[f"CT, {dicom.STORE}: node : bare archive"].median > 0

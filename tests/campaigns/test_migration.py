@@ -9,6 +9,8 @@ from testbed.nodes import NotHere
 from tests.campaigns import migration
 from tests.campaigns.campaign import CampaignContext
 
+pytestmark = pytest.mark.release
+
 
 @pytest.mark.slow
 @pytest.mark.live

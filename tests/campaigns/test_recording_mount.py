@@ -9,7 +9,7 @@ import pytest
 from testbed.nodes import NotHere
 from tests.campaigns.recorded_disk import Recording, recorded_disk, require_recorded_disks
 
-pytestmark = [pytest.mark.slow, pytest.mark.live]
+pytestmark = [pytest.mark.release, pytest.mark.slow, pytest.mark.live]
 
 
 @pytest.fixture

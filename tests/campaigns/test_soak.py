@@ -11,6 +11,8 @@ from tests.campaigns import soak
 from tests.campaigns.campaign import CampaignContext, Outcome
 from tests.campaigns.growth import GROWTH_MB, SHORT_S, Sample, check_growth, slope
 
+pytestmark = pytest.mark.release
+
 HOUR_S = 3600
 
 

@@ -246,7 +246,17 @@ class Canary:
         south.post("/v1/import", paths=[str(south.beside("old"))])
 
 
-def test_no_copy_of_a_patient_outlasts_a_decision(tmp_path):
+AFTERMATHS = [name for name in vars(Canary) if name.startswith("after_")]
+
+
+@pytest.mark.parametrize(
+    "aftermaths",
+    [
+        pytest.param(["after_nothing", "after_a_restore"], id="restore"),
+        pytest.param(AFTERMATHS, id="all", marks=pytest.mark.release),
+    ],
+)
+def test_no_copy_of_a_patient_outlasts_a_decision(tmp_path, aftermaths):
     commit = os.environ.get("CANARY_RELEASE")
     with (
         storage_scp() as scp,
@@ -265,10 +275,9 @@ def test_no_copy_of_a_patient_outlasts_a_decision(tmp_path):
         canary.start()
         unreached |= canary.fill_caches()
         canary.decide()
-        for name, aftermath in vars(Canary).items():
-            if name.startswith("after_"):
-                aftermath(canary)
-                canary.search(name)
+        for name in aftermaths:
+            getattr(canary, name)()
+            canary.search(name)
     faults = [f"{fault}: {', '.join(after)}" for fault, after in canary.faults.items()]
     faults += (f"not planted: {each}" for each in unreached if not is_listed(each, NOT_PLANTED))
     assert not faults, "\n".join(sorted(faults))

@@ -47,6 +47,7 @@ from meshpacs.web.sharing.shares import Shares
 from meshpacs.web.tokens import read_tokens
 from meshpacs.web.users import read_users
 from meshpacs.web.viewer_package import ViewerFiles
+from tests.costs import sampled
 from tests.features.migration.old_pacs import OldPacs, attach, migrate
 from tests.node.backup.test_coding import visible_bytes
 from tests.node.used_home import (
@@ -329,9 +330,7 @@ async def test_a_database_that_was_set_aside_stops_the_start_only_if_the_table_s
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "damage", ["deleted", "garbage", pytest.param("cut short", marks=pytest.mark.release)]
-)
+@pytest.mark.parametrize("damage", sampled(["garbage", "deleted", "cut short"], every=3))
 @pytest.mark.parametrize("row", DAMAGEABLE, ids=lambda row: row.name)
 async def test_a_damaged_file_ends_as_the_table_says(templates, node, tmp_path, row, damage):
     path = node.home.folder / row.name

@@ -19,6 +19,7 @@ from meshpacs.dataset.character_sets import (
     encode_text,
 )
 from meshpacs.dataset.encoding import write_data_set
+from tests.costs import sampled
 from tests.dataset.small_files import corpus
 
 JAPANESE = ("", "ISO 2022 IR 87")
@@ -187,7 +188,9 @@ def test_pydicoms_files_are_decoded_as_pydicom_does() -> None:
 
 
 @pytest.mark.timeout(30)
-@pytest.mark.parametrize("term", ["GBK", "GB18030", "ISO 2022 IR 58", "ISO_IR 192"])
+@pytest.mark.parametrize(
+    "term", sampled(["GBK", "GB18030", "ISO 2022 IR 58", "ISO_IR 192"], every=4)
+)
 @pytest.mark.parametrize("piece", [b"\x81\\", b"\x81^", b"\\", b"\x1b", b"\x1b$B!\\", b"\x81\x1b"])
 def test_decoding_takes_linear_time(term: str, piece: bytes) -> None:
     # Second bytes that look like a delimiter were counted from the start, each time: 64 KiB of

@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.costs import sampled
 from tests.fuzz.fuzzer import Report, run_block
 from tests.fuzz.worst_cases import CASES, Measurement, measure
 
@@ -34,7 +35,7 @@ def test_an_import_that_ends_early_is_a_finding(node, monkeypatch):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("case", [name for name in CASES if name not in SLOW])
+@pytest.mark.parametrize("case", sampled([name for name in CASES if name not in SLOW], every=4))
 def test_the_worst_input_stays_within_its_limits(case):
     measured = measure(case)
     assert measured.passed, measured

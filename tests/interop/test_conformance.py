@@ -23,6 +23,7 @@ from meshpacs.dicom.protocol import statuses
 from meshpacs.node.core.home import Home
 from meshpacs.web.tokens import TokenRole, add_token
 from testbed.nodes import single_node
+from tests.costs import sampled_rows
 
 pytestmark = [pytest.mark.live, pytest.mark.slow]
 
@@ -145,7 +146,9 @@ def test_each_storage_class_is_stored_and_found(node):
     assert sorted(each.SOPClassUID for each in found) == sorted(classes)
 
 
-@pytest.mark.parametrize(("name", "syntax", "converted"), rows("transfer syntaxes"))
+@pytest.mark.parametrize(
+    ("name", "syntax", "converted"), sampled_rows(rows("transfer syntaxes"), every=4)
+)
 def test_each_transfer_syntax_is_stored_and_returned(node, web, name, syntax, converted):
     syntax = syntax.replace("…", f"{SYNTAX_ROOT}.")
     sent = instance(f"2.25.2.{syntax[14:]}", syntax=syntax)

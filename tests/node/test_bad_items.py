@@ -4,6 +4,7 @@ import errno
 import shutil
 from contextlib import asynccontextmanager, nullcontext
 from functools import cache, partial
+from itertools import product
 from pathlib import Path
 
 import pytest
@@ -32,6 +33,7 @@ from meshpacs.node.s3 import service
 from meshpacs.node.s3.setup import S3Setup
 from meshpacs.node.search import text_indexing
 from tests.archive.s3.faulty_store import BROKEN_OFF, faulty_store
+from tests.costs import sampled, sampled_rows
 from tests.dataset.small_files import EXPLICIT, blobs, instance
 from tests.features.export.test_archive_export import export, listed, reused
 from tests.features.migration.old_pacs import OldPacs, attach, migrate
@@ -315,8 +317,8 @@ READING = backup, archive_export, patient_export, periodic_check, s3_move, porta
 @pytest.mark.parametrize(
     ("job", "place"),
     [
-        *((job, place) for job in (*READING, restore_archive) for place in PLACES),
-        *((job, place) for job in (restore_home, migration) for place in PLACES[::2]),
+        *sampled_rows(product((*READING, restore_archive), PLACES), every=3),
+        *sampled_rows(product((restore_home, migration), PLACES[::2]), every=3),
         (backup, "bucket cold"),
     ],
 )
@@ -344,7 +346,7 @@ async def test_an_object_that_the_store_refuses_blocks_no_other_upload(site):
     assert (await settled(node, failed=0)).tally.done == len(UIDS)
 
 
-@pytest.mark.parametrize("place", PLACES)
+@pytest.mark.parametrize("place", sampled(PLACES, every=3))
 @pytest.mark.parametrize("source", ["its place", "backup", "clinic"])
 async def test_the_node_repairs_images_by_itself_and_health_follows(site, source):
     node = await site.start()

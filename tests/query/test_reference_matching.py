@@ -9,6 +9,7 @@ from pydicom.dataset import Dataset
 from meshpacs.dataset.attributes import ATTRIBUTES, NEVER_MATCHED, Attribute, Level, Record
 from meshpacs.query.matching import Matcher
 from meshpacs.query.query import Query, Rules
+from tests.costs import sampled
 from tests.query.reference_matching import corpus, glob, stored, verdict
 
 ASKED = tuple(
@@ -65,7 +66,7 @@ def keys(attribute: Attribute, value: str, rng: Random) -> Iterator[list[str]]:
 
 
 @pytest.mark.expensive
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", sampled(range(2), every=2))
 def test_matching_agrees_with_the_reference_on_real_files(seed: int) -> None:
     rng = Random(seed)
     files = [(name, record(data)) for name, data in corpus()]

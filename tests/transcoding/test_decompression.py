@@ -22,6 +22,7 @@ from meshpacs.dataset.uids import (
 from meshpacs.transcoding import transfer_syntax as conversion
 from meshpacs.transcoding.stream_headers import LOSSY_JPEG, is_lossy
 from meshpacs.transcoding.transfer_syntax import decode, installed
+from tests.costs import sampled
 from tests.transcoding import compressed_files
 from tests.transcoding.compressed_files import data_set, find, image, parsed, unparsed
 
@@ -78,7 +79,9 @@ def test_there_is_a_file_of_every_transfer_syntax_that_is_decoded() -> None:
 
 
 @pytest.mark.expensive
-@pytest.mark.parametrize("name", sorted(COMPRESSED.keys() - REFUSED.keys() - NO_PIXELS))
+@pytest.mark.parametrize(
+    "name", sampled(sorted(COMPRESSED.keys() - REFUSED.keys() - NO_PIXELS), every=4)
+)
 def test_pixels_equal_those_of_pydicom_and_nothing_else_changes(name: str) -> None:
     path, syntax = COMPRESSED[name]
     before = pydicom.dcmread(path)

@@ -34,7 +34,7 @@ def runner(tmp_path_factory: pytest.TempPathFactory) -> Runner:
 
 
 @pytest.mark.expensive
-@pytest.mark.parametrize("rule", FOUND)
+@pytest.mark.parametrize("rule", sampled(FOUND, every=6))
 def test_a_history_that_has_found_a_fault_holds(runner: Runner, rule: str) -> None:
     steps = read_steps(FOUND[rule]["steps"])
     history = runner.replay(FOUND[rule]["seed"], steps)
@@ -66,6 +66,7 @@ def test_a_result_about_an_unreadable_study_does_not_fail_its_worker(tmp_path: P
     assert history.violation is None, str(history)
 
 
+@pytest.mark.release
 @pytest.mark.slow
 def test_a_cache_that_drops_without_asking_is_found(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -82,6 +83,7 @@ def test_a_cache_that_drops_without_asking_is_found(
     assert Runner(tmp_path).replay(1, steps).violation.rule is Rule.NOT_LOST
 
 
+@pytest.mark.release
 @pytest.mark.slow
 def test_a_gate_without_rules_is_found_and_shrunk(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -97,6 +99,7 @@ def test_a_gate_without_rules_is_found_and_shrunk(
     assert str(shrunk).endswith("--seed 1 --replay 'receive South 1 A1; restrict South A1'")
 
 
+@pytest.mark.release
 @pytest.mark.slow
 def test_the_rules_hold_with_the_images_in_s3(tmp_path, s3_store):
     history = Runner(tmp_path, s3=s3_store).random(2, 40)
@@ -120,6 +123,7 @@ REVERTED = {
 }
 
 
+@pytest.mark.release
 @pytest.mark.slow
 @pytest.mark.parametrize("rule", REVERTED)
 def test_a_lost_opt_out_is_found(
@@ -151,6 +155,7 @@ SWITCHED_OFF = {
 }
 
 
+@pytest.mark.release
 @pytest.mark.slow
 @pytest.mark.parametrize("part", SWITCHED_OFF)
 def test_a_missing_part_of_the_rule_for_readers_is_found(

@@ -47,6 +47,7 @@ def fill(node, folder, first, count):
     node.import_files(folder)
 
 
+@pytest.mark.release
 @pytest.mark.timeout(300)
 def test_a_laboratory_gets_released_studies_despite_kills_and_loses_an_opted_out_one(tmp_path):
     nodes = [NodeProcess(name, tmp_path / name) for name in ("North", "South", "East", "Lab")]

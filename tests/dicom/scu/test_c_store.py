@@ -30,6 +30,7 @@ from meshpacs.dicom.scu.c_store import CannotSend, context_for, pairs_for, synta
 from meshpacs.transcoding.transfer_syntax import installed
 from meshpacs.transcoding.worker_pool import DecoderPool
 from testbed.nodes import free_ports
+from tests.costs import sampled
 from tests.dicom.running_server import (
     CT,
     FakeAeRegistry,
@@ -324,7 +325,7 @@ async def test_without_the_pixel_extra_only_uncompressed_instances_are_converted
 @pytest.mark.expensive
 @needs_extra
 @pytest.mark.timeout(180)
-@pytest.mark.parametrize("harm", ["crash", "explode", "hang"])
+@pytest.mark.parametrize("harm", sampled(["crash", "explode", "hang"], every=3))
 async def test_a_failing_decoder_affects_one_instance(
     tmp_path: Path, harm: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -22,6 +22,7 @@ from meshpacs.features.migration.listing import StudyLister
 from meshpacs.features.migration.views import MigrationView
 from meshpacs.node.core.view_json import from_json, to_json
 from meshpacs.query.query import Query
+from tests.costs import sampled
 from tests.features.migration.old_pacs import NARROWINGS, OldPacs, attach, migrate, verified
 from tests.node.whole_nodes import local_mesh
 
@@ -57,7 +58,7 @@ def generated(seed, most_studies):
 
 
 @pytest.mark.expensive
-@pytest.mark.parametrize("seed", range(FIRST, FIRST + 60))
+@pytest.mark.parametrize("seed", sampled(range(FIRST, FIRST + 60), every=5))
 async def test_a_list_is_proven_only_if_it_is_complete(seed):
     (pacs, _), uids = generated(seed, 25), set()
 
@@ -86,7 +87,7 @@ def wrong(node, pacs):
 
 
 @pytest.mark.expensive
-@pytest.mark.parametrize("seed", range(FIRST, FIRST + 25))
+@pytest.mark.parametrize("seed", sampled(range(FIRST, FIRST + 25), every=5))
 async def test_a_migration_is_complete_or_says_what_is_missing(seed, tmp_path):
     pacs, chance = generated(seed, 7)
     async with local_mesh(tmp_path) as mesh:

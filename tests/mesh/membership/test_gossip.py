@@ -15,6 +15,7 @@ from meshpacs.mesh.membership.node_record import sign_record, write_record
 from meshpacs.mesh.membership.roster import Roster, heads_digest
 from meshpacs.mesh.protocol.effects import Effect, KeepRoster, Send, SendDirect
 from meshpacs.mesh.protocol.messages import Digests, Heads, RosterItems, RosterNews
+from tests.costs import sampled
 from tests.mesh.membership.sample_mesh import Mesh, identity, mesh_of
 
 ANNA, BERT, CARL = NodeId(b"a" * 32), NodeId(b"b" * 32), NodeId(b"c" * 32)
@@ -474,7 +475,7 @@ class RandomEvents:
         return {node: member.destinations for node, member in roster.members().items()}
 
 
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", sampled(range(40), every=8))
 def test_all_nodes_know_the_shared_destinations_after_failures_and_restores(seed: int) -> None:
     print("seed", seed)
     events = RandomEvents(seed)

@@ -21,6 +21,7 @@ from meshpacs.node.health.outages import DROPOUTS, MemberOutages
 from meshpacs.node.health.verdicts import Observation, is_due, judge
 from meshpacs.node.health.views import PeerState, Verdict
 from meshpacs.web.page.texts import languages, texts_in
+from tests.costs import sampled_rows
 from tests.node.health.monitored_nodes import (
     cut_power,
     drop_large_packets,
@@ -111,12 +112,15 @@ async def _cause(verdict, nord, sued, patch, released):
 @pytest.mark.expensive
 @pytest.mark.parametrize(
     ("verdict", "level"),
-    [
-        *((each, Health.FINE) for each in ("online", "closed", "away", "relayed", "too_old")),
-        *((each, Health.DEGRADED) for each in ("stopped", "silent", "hung", "wrong_clock")),
-        *((each, Health.DEGRADED) for each in ("disk_full", "disk_failed")),
-        *((each, Health.DEGRADED) for each in ("no_transfers", "unstable", "runs_twice")),
-    ],
+    sampled_rows(
+        [
+            *((each, Health.FINE) for each in ("online", "closed", "away", "relayed", "too_old")),
+            *((each, Health.DEGRADED) for each in ("stopped", "silent", "hung", "wrong_clock")),
+            *((each, Health.DEGRADED) for each in ("disk_full", "disk_failed")),
+            *((each, Health.DEGRADED) for each in ("no_transfers", "unstable", "runs_twice")),
+        ],
+        every=3,
+    ),
 )
 async def test_all_places_agree_also_during_a_redial(
     tmp_path, monkeypatch, request, verdict, level

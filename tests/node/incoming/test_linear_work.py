@@ -28,6 +28,7 @@ from meshpacs.features.migration.source import Part
 from meshpacs.node.incoming.tar_import import FilePacker
 from meshpacs.web.dicomweb.migration_source import WebSource
 from meshpacs.web.users import UserRole
+from tests.costs import sampled
 from tests.dataset.small_files import CT, element, fragments, instance, item, part10
 from tests.dicom.running_server import run_dcmtk, running_server
 from tests.node.whole_nodes import local_mesh
@@ -171,10 +172,10 @@ def is_stored(ways, uid):
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(
     "way",
-    [
+    sampled([
         "upload", "stow", "c_store", "import_file", "import_with_issuer", "import_zip",
         "import_by_command", "migration",
-    ],
+    ], every=8),
 )  # fmt: skip
 async def test_the_work_for_a_file_is_linear(ways, counted, way):
     for number, shape in enumerate(("value", "deflated", "elements", "items"), 1):
@@ -188,7 +189,7 @@ async def test_the_work_for_a_file_is_linear(ways, counted, way):
 
 
 @pytest.mark.expensive
-@pytest.mark.parametrize("kind", ["json", "xml"])
+@pytest.mark.parametrize("kind", sampled(["json", "xml"], every=2))
 async def test_the_work_for_metadata_is_linear(ways, counted, kind):
     def xml(attributes):
         return "".join(

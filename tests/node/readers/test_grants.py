@@ -15,6 +15,7 @@ from meshpacs.node.patients.timeline import find_timeline
 from meshpacs.node.readers.grants import INSERT, Subject
 from meshpacs.query.query import NamedPatient, Status
 from meshpacs.web.admin_api import admin_app
+from tests.costs import sampled
 from tests.dicom.running_server import running_server
 from tests.node.readers.practices import (
     ANNA,
@@ -219,7 +220,7 @@ async def test_each_search_for_a_patient_names_her_and_no_form_does(three, tmp_p
             assert names, argument
 
 
-@pytest.mark.parametrize("has_copy", [False, True])
+@pytest.mark.parametrize("has_copy", sampled([False, True], every=2))
 @pytest.mark.parametrize("owner", ["on", "off for the signature", "off for the search"])
 async def test_signing_repeats_a_name_only_if_the_owner_has_missed_it(
     three, monkeypatch, owner, has_copy

@@ -24,6 +24,7 @@ from meshpacs.node.patients.person import patient_in
 from meshpacs.node.replication.archive_watcher import ArchiveWatcher
 from meshpacs.query.delivery import DeliveryOrder
 from meshpacs.query.mixed_studies import SelectedPatient, patient_of
+from tests.costs import sampled
 from tests.dicom.running_server import PLAIN, running_server
 from tests.dicom.scp.test_c_get_move import connected, get, move
 from tests.dicom.scp.test_sub_operations import share, wait_for_sharers
@@ -108,7 +109,9 @@ async def test_one_owners_twins_are_not_taken_for_a_renamed_patient(three):
     assert ({*result.instances}, {*result.failed}) == (images(1, 2, 3, 5), images(4))
 
 
-@pytest.mark.parametrize("vague_name", ["Muster", "Muster^Baby", "Unknown^Female"])
+@pytest.mark.parametrize(
+    "vague_name", sampled(["Muster", "Muster^Baby", "Unknown^Female"], every=3)
+)
 async def test_a_name_that_fits_both_twins_joins_neither(three, vague_name):
     await three.nord.stop()
     for number, (node, name, accession) in enumerate(

@@ -9,6 +9,7 @@ from meshpacs.mesh.fetching.manifest_store import ManifestStore
 from meshpacs.node.audit.audit_log import patient_of
 from meshpacs.node.replication.copy_maker import CopyMaker
 from meshpacs.node.replication.forgotten_instances import ForgottenInstances
+from tests.costs import sampled_rows
 from tests.node.backup.test_backup import lose_and_restore, save, uid
 from tests.node.erasure.test_restricted_copies import copies_of, restricted_at_two
 from tests.node.whole_nodes import instance, local_mesh
@@ -60,7 +61,7 @@ async def diverged(mesh, forgotten, new, *, is_holder_off=False, **flags):
     return north, south
 
 
-@pytest.mark.parametrize(("forgotten", "new"), [(1, 1), (2, 1), (1, 2)])
+@pytest.mark.parametrize(("forgotten", "new"), sampled_rows([(1, 1), (2, 1), (1, 2)], every=3))
 async def test_owner_and_holder_get_each_others_instances(tmp_path, forgotten, new):
     async with local_mesh(tmp_path, simulated=True) as mesh:
         both = await diverged(mesh, forgotten, new, **COPIES)
@@ -68,7 +69,9 @@ async def test_owner_and_holder_get_each_others_instances(tmp_path, forgotten, n
         assert [*map(listed, both)] == [1 + forgotten + new] * 2
 
 
-@pytest.mark.parametrize(("forgotten", "new"), [(1, 1), (2, 1), (1, 2), (1, 12)])
+@pytest.mark.parametrize(
+    ("forgotten", "new"), sampled_rows([(1, 1), (2, 1), (1, 2), (1, 12)], every=3)
+)
 async def test_a_holders_fetch_leaves_all_instances_listed(tmp_path, forgotten, new):
     async with local_mesh(tmp_path, simulated=True) as mesh:
         north, south = await diverged(mesh, forgotten, new)

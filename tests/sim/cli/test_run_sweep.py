@@ -84,6 +84,7 @@ def test_reports_have_every_measure_that_can_decide_the_number_of_seeds() -> Non
     assert set(MEASURES) <= summary_of(group(tables())).findings.keys()
 
 
+@pytest.mark.release
 def test_sweep_prints_the_number_of_seeds_and_why_it_ended(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -10,6 +10,7 @@ import pytest
 from meshpacs_sim.lab.description import described
 from meshpacs_sim.lab.grid import Grid
 from meshpacs_sim.lab.sweeps import Sweep
+from tests.costs import sampled
 
 pytestmark = pytest.mark.expensive
 
@@ -26,7 +27,7 @@ def test_every_shipped_scenario_loads_and_has_a_purpose(file: Path) -> None:
     assert grid.base.about.split()[0] in described(grid)
 
 
-@pytest.mark.parametrize("file", EXAMPLES, ids=lambda file: file.stem)
+@pytest.mark.parametrize("file", sampled(EXAMPLES, every=5), ids=lambda file: file.stem)
 def test_every_example_is_short_and_runs(
     file: Path,
     tmp_path: Path,
@@ -39,6 +40,7 @@ def test_every_example_is_short_and_runs(
     assert capsys.readouterr().out or file in OWN_CLASSES
 
 
+@pytest.mark.release
 @pytest.mark.slow
 @pytest.mark.live
 def test_the_examples_of_own_classes_run_in_a_parallel_sweep(tmp_path: Path) -> None:

@@ -28,6 +28,7 @@ from meshpacs_sim.figures.tradeoff_plot import (
     tradeoff,
 )
 from meshpacs_sim.statistics.intervals import Estimate, proportion_of
+from tests.costs import sampled
 
 SVG = "{http://www.w3.org/2000/svg}"
 
@@ -89,6 +90,7 @@ def sample_lorenz_plot() -> Plot:
     return lorenz_plot("load", "Load", [("", series)], "messages received")
 
 
+@pytest.mark.release
 @pytest.mark.expensive
 def test_the_same_numbers_give_the_same_bytes_in_another_process() -> None:
     code = (
@@ -107,7 +109,7 @@ def test_the_same_numbers_give_the_same_bytes_in_another_process() -> None:
 
 @pytest.mark.expensive
 @pytest.mark.parametrize(
-    "draw", [sample_curves, sample_latencies, sample_dot_plot, sample_lorenz_plot]
+    "draw", sampled([sample_curves, sample_latencies, sample_dot_plot, sample_lorenz_plot], every=4)
 )
 def test_the_same_numbers_give_the_same_bytes_twice(draw: Any) -> None:
     picture, other = draw(), draw.__wrapped__()  # drawn earlier, and drawn again

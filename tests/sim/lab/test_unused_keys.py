@@ -9,6 +9,7 @@ from meshpacs_sim.cli import main
 from meshpacs_sim.lab import Scenario, run, sweep
 from meshpacs_sim.lab.grid import Grid
 from meshpacs_sim.lab.unused_keys import unused_keys
+from tests.costs import sampled_rows
 
 BASE = Scenario.of({"mesh": {"size": 8}, "measure": {"queries": 5}})
 KERNEL = {"fidelity": "kernel"}
@@ -18,29 +19,32 @@ COPIES = KERNEL | {"copies.days": 3, "copies.studies_a_day": 2}
 @pytest.mark.expensive
 @pytest.mark.parametrize(
     ("others", "key", "value"),
-    [
-        ({}, "copies.least", 4),
-        ({}, "viewers.study_mb", 1),
-        ({}, "measure.batch", 1),
-        ({}, "measure.of", "bytes"),
-        ({}, "content.earlier_searches", 1),
-        ({"mesh.overlay": "own"}, "mesh.topology", {"kind": "ring"}),
-        ({"search": {"strategy": "ball"}}, "mesh.pruning", False),
-        ({"links.link_bps": 100_000}, "links.rto_us", 1),
-        ({"content.placement": {"by": "uniform", "budget": 200}}, "content.copies", [3]),
-        ({"roads": {"model": "plane", "sites_m": [[0, 0]]}}, "roads.side_m", 1),
-        (KERNEL, "mesh.ping_s", 1),
-        (KERNEL | {"churn": {"model": "sessions"}}, "churn.silent_percent", 100),
-        (KERNEL | {"search": {"strategy": "central_index"}}, "search.stale", 1),
-        (COPIES, "copies.priors", 1),
-        (COPIES, "copies.days_off", 100),
-        (COPIES | {"churn": {"model": "office_hours"}}, "copies.hard_off_percent", 100),
-        (COPIES | {"copies.demand": "visits"}, "copies.requests_a_day", 1),
-        (COPIES | {"copies.strategy": "uniform"}, "copies.moves", False),
-        (COPIES, "copies.even_copies", 4),
-        (COPIES | {"copies.strategy": "none"}, "copies.least", 4),
-        (COPIES | {"copies.zipf": 1}, "copies.popular_percent", 90),
-    ],
+    sampled_rows(
+        [
+            ({}, "copies.least", 4),
+            ({}, "viewers.study_mb", 1),
+            ({}, "measure.batch", 1),
+            ({}, "measure.of", "bytes"),
+            ({}, "content.earlier_searches", 1),
+            ({"mesh.overlay": "own"}, "mesh.topology", {"kind": "ring"}),
+            ({"search": {"strategy": "ball"}}, "mesh.pruning", False),
+            ({"links.link_bps": 100_000}, "links.rto_us", 1),
+            ({"content.placement": {"by": "uniform", "budget": 200}}, "content.copies", [3]),
+            ({"roads": {"model": "plane", "sites_m": [[0, 0]]}}, "roads.side_m", 1),
+            (KERNEL, "mesh.ping_s", 1),
+            (KERNEL | {"churn": {"model": "sessions"}}, "churn.silent_percent", 100),
+            (KERNEL | {"search": {"strategy": "central_index"}}, "search.stale", 1),
+            (COPIES, "copies.priors", 1),
+            (COPIES, "copies.days_off", 100),
+            (COPIES | {"churn": {"model": "office_hours"}}, "copies.hard_off_percent", 100),
+            (COPIES | {"copies.demand": "visits"}, "copies.requests_a_day", 1),
+            (COPIES | {"copies.strategy": "uniform"}, "copies.moves", False),
+            (COPIES, "copies.even_copies", 4),
+            (COPIES | {"copies.strategy": "none"}, "copies.least", 4),
+            (COPIES | {"copies.zipf": 1}, "copies.popular_percent", 90),
+        ],
+        every=5,
+    ),
 )
 def test_a_key_that_is_warned_of_changes_no_table(
     others: dict[str, Any], key: str, value: Any
@@ -70,6 +74,7 @@ def test_a_sweep_names_a_key_whose_values_gave_identical_tables(tmp_path: Path) 
     ]
 
 
+@pytest.mark.release
 @pytest.mark.expensive
 def test_commands_and_the_report_give_the_warning_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]

@@ -54,6 +54,7 @@ def test_few_repetitions_give_an_interval_over_lookups(evaluation: Evaluation) -
     assert share.half_width < 2 * independent.half_width
 
 
+@pytest.mark.release
 @pytest.mark.slow
 def test_the_real_protocol_and_opening_hours_give_the_same_availability(
     evaluation: Evaluation,
@@ -66,6 +67,7 @@ def test_the_real_protocol_and_opening_hours_give_the_same_availability(
         assert first == second, pair[0].name
 
 
+@pytest.mark.release
 @pytest.mark.expensive
 def test_the_same_seed_gives_the_same_bytes(evaluation: Evaluation, tmp_path: Path) -> None:
     again = evaluate(two_repetitions(), check_progress)

@@ -30,6 +30,7 @@ def two_sites(hours="always on", up_mbit=1000, **prefetch):
     return plan(busy, holder, elsewhere_percent=100, prefetch=prefetch)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("least", [0, 2])
 def test_in_a_week_of_five_clinics_95_percent_are_local_if_a_holder_was_online_in_time(least):
     clinics = tomllib.loads(shipped_files("plans")["clinics"].read_text())

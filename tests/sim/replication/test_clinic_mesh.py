@@ -60,6 +60,7 @@ def test_fetches_raise_the_demand_and_a_cached_copy_gets_the_lease_without_a_tra
     assert (totals["copies_held"], totals["copies_cached"], totals["copies_made"]) == (9, 1, 3)
 
 
+@pytest.mark.release
 @pytest.mark.expensive
 def test_without_a_cache_a_popular_study_has_more_copies_until_it_is_no_longer_used(diary):
     before = [new(-HOUR, 0, 7), new(-HOUR, 1, 9), *(search(n * HOUR, n, 7) for n in range(5))]
@@ -126,6 +127,7 @@ def under_churn(fidelity, **copies):
     return run(Scenario.of(tables))
 
 
+@pytest.mark.release
 @pytest.mark.expensive
 @pytest.mark.parametrize("copies", sampled([{}, {"cache_gb": 0}], every=2))
 def test_under_churn_the_kernel_and_the_years_agree_with_the_engine(copies):

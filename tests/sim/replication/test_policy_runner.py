@@ -8,6 +8,7 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.mesh.replication.policy import Study
 from meshpacs_sim.lab import Scenario, run
 from meshpacs_sim.replication.policies import Logarithmic
+from tests.costs import sampled_rows
 
 ROOT = Path(__file__).parents[3]
 COPIES = {"days": 5, "studies_a_day": 3, "requests_a_day": 6, "outages": 0, "cache_gb": 0.0}
@@ -46,14 +47,17 @@ def own(tmp_path, monkeypatch):
 
 @pytest.mark.parametrize(
     ("strategy", "low", "high"),
-    [
-        ({"policy": "own_policy:Generous", "per_user": 1.0}, 2.5, 3.5),
-        ("own_replication:Halfway", 1, 1),
-        ({"policy": "even", "copies": 3.5}, 3.3, 3.7),
-        ("logarithmic", 2.1, 2.6),
-        ("uniform", 1.9, 2),
-        ("owner", 1.2, 1.8),
-    ],
+    sampled_rows(
+        [
+            ({"policy": "own_policy:Generous", "per_user": 1.0}, 2.5, 3.5),
+            ("own_replication:Halfway", 1, 1),
+            ({"policy": "even", "copies": 3.5}, 3.3, 3.7),
+            ("logarithmic", 2.1, 2.6),
+            ("uniform", 1.9, 2),
+            ("owner", 1.2, 1.8),
+        ],
+        every=6,
+    ),
 )
 def test_kernel_and_engine_keep_as_many_copies(strategy, low, high, monkeypatch):
     monkeypatch.syspath_prepend(ROOT / "sim" / "examples")

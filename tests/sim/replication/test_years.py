@@ -11,6 +11,7 @@ from meshpacs_sim.replication.calendar import Calendar
 from meshpacs_sim.replication.copies_table import CopiesTable
 from meshpacs_sim.replication.holders import pack
 from meshpacs_sim.replication.years import CopySimulation
+from tests.costs import sampled
 
 pytestmark = pytest.mark.expensive
 
@@ -48,6 +49,7 @@ def test_no_copied_study_is_lost_with_single_disks():
     assert counts(lossy).min() >= 1
 
 
+@pytest.mark.release
 def test_lost_studies_do_not_keep_others_from_being_copied():
     slow = {"study_mb": 2000, "space_gb": 40_000, "studies_a_day": 10}
     lossy = simulate(seed=13, lost_disks_percent=100, replaced_days=1, days=45, **slow)
@@ -70,12 +72,14 @@ def test_popular_studies_get_more_copies():
     assert held[~is_popular].mean() < 2.3
 
 
+@pytest.mark.release
 def test_an_oracle_makes_no_needless_copies():
     options = {"vacation_days": 100, "announced_percent": 0, "days": 45}
     assert simulate(strategy="oracle", **options).totals["copies_needless"] == 0
     assert simulate(**options).totals["copies_needless"] > 0
 
 
+@pytest.mark.release
 def test_short_space_removes_surplus_copies_and_never_the_last_but_one():
     full = simulate(vacation_days=100, announced_percent=0, days=45, space_gb=95)
     assert full.totals["copies_removed"] > 0
@@ -83,6 +87,7 @@ def test_short_space_removes_surplus_copies_and_never_the_last_but_one():
     assert full.totals["studies_lost"] == 0
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("policy", [{}, {"strategy": "even", "even_copies": 3}])
 def test_extra_copies_give_way_so_that_every_study_gets_a_second_one(policy):
     scarce = {"studies_a_day": 5, "space_gb": 14.5, "popular_percent": 100, "days": 24}
@@ -91,7 +96,9 @@ def test_extra_copies_give_way_so_that_every_study_gets_a_second_one(policy):
     assert counts(simulation)[: simulation.studies.starts[-4 * 24]].min() == 2
 
 
-@pytest.mark.parametrize("strategy", ["owner", "path", "uniform", "proportional", "square_root"])
+@pytest.mark.parametrize(
+    "strategy", sampled(["owner", "path", "uniform", "proportional", "square_root"], every=5)
+)
 def test_every_strategy_makes_copies(strategy):
     simulation = simulate(strategy=strategy)
     assert simulation.totals["copies_held"] > 1.05 * len(simulation.studies)

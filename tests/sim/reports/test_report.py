@@ -144,6 +144,7 @@ def test_the_page_has_warnings_numbers_scenario_methods_and_manifest(
         assert words in page, words
 
 
+@pytest.mark.release
 def test_the_same_results_give_the_same_bytes(page: str) -> None:
     assert html_of(compared(name=SPECIAL_TEXT, about=SPECIAL_TEXT)) == page.encode()
 

@@ -156,6 +156,7 @@ def test_a_value_that_is_not_reproduced_is_reported_and_exits_with_1(
     assert "NOT REPRODUCED" in page
 
 
+@pytest.mark.release
 def test_the_six_printed_values_of_lv_et_al_are_met_and_marked_as_second_hand() -> None:
     findings = lv2002.table_2(sample_meshes()["random graph"])
     assert verdict(findings) == "6 values, 6 of them printed in a paper: all reproduced"

@@ -19,6 +19,7 @@ from meshpacs_sim.simulation.observers import MessageCounter, Observer
 from meshpacs_sim.simulation.world import EPOCH_US, World
 from meshpacs_sim.verification import liveness
 from meshpacs_sim.verification.byzantine_safety import safety
+from tests.costs import sampled
 
 FROZEN = Settings(frozen_overlay=True)
 OWN = Settings()
@@ -147,7 +148,7 @@ def test_a_frozen_origin_receives_its_final_when_it_continues() -> None:
 
 @pytest.mark.parametrize("settings", [FROZEN, OWN], ids=["frozen overlay", "own overlay"])
 @pytest.mark.parametrize("power_cut", [False, True], ids=["killed", "power cut"])
-@pytest.mark.parametrize("size", [5, 20, 50])
+@pytest.mark.parametrize("size", sampled([5, 20, 50], every=3))
 def test_a_crash_during_a_query_does_not_prevent_answers_of_others(
     size: int, settings: Settings, *, power_cut: bool
 ) -> None:

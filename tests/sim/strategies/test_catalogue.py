@@ -9,6 +9,7 @@ from meshpacs_sim.strategies.catalogue import STRATEGIES
 from meshpacs_sim.strategies.placement import PLACEMENTS
 from meshpacs_sim.strategies.replication import REPLICATIONS
 from meshpacs_sim.strategies.strategy import Searches, Strategy
+from tests.costs import sampled
 from tests.sim.strategies.sample_scenes import copies_at, equal, make_scene, searches
 
 pytestmark = pytest.mark.expensive
@@ -61,7 +62,7 @@ def test_every_strategy_finds_a_common_content_and_sends_nothing_to_offline_node
     assert equal(outcomes, new_strategy(name).search(scene, pairs))
 
 
-@pytest.mark.parametrize("name", STRATEGIES)
+@pytest.mark.parametrize("name", sampled(STRATEGIES, every=4))
 def test_searches_give_the_same_results_in_batches_of_any_size(name: str) -> None:
     scene = make_scene(GRAPH, copies_at([41], [3, 50]), down=[7, 45])
     pairs = searches(*((origin, origin % 2) for origin in range(8, 20)))

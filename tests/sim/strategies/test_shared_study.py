@@ -19,6 +19,7 @@ from meshpacs_sim.strategies.shared_study import (
     Viewers,
     choose_leaf,
 )
+from tests.costs import sampled
 from tests.web.script_tests import run_script
 
 SCRIPTS = Path(__file__).parents[3] / "meshpacs" / "web" / "page" / "static" / "sharing"
@@ -109,7 +110,7 @@ def test_browsers_exchange_leaves_in_groups_of_eight() -> None:
     assert groups[2] == pytest.approx(groups[0] + groups[1], abs=0.04)
 
 
-@pytest.mark.parametrize("count", [2, 4, 8])
+@pytest.mark.parametrize("count", sampled([2, 4, 8], every=3))
 @pytest.mark.parametrize("up_mbit", [1, 2, 5])
 def test_browsers_that_send_slowly_are_not_slower_together_than_alone(
     count: int, up_mbit: float

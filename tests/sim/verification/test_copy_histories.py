@@ -148,6 +148,7 @@ BUGS: dict[str, tuple[Any, str, str, str, str, tuple[str, ...], int]] = {
 faults and the seed of the history."""
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("bug", BUGS)
 def test_each_planted_bug_breaks_its_rule(bug, monkeypatch):
     owner, name, old, new, rule, faults, seed = BUGS[bug]

@@ -23,6 +23,7 @@ def test_the_rules_hold_and_all_kinds_of_answers_occur():
     assert run(15).keys() == {"complete", "covered", "gap"}
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("believed", [{"holds": True}, {"owns": True}])
 def test_a_rule_breaks_if_members_confirm_what_they_have_lost(monkeypatch, believed):
     monkeypatch.setattr(coverage_histories, "FAULTS", ("delete",))
@@ -34,18 +35,21 @@ def test_a_rule_breaks_if_members_confirm_what_they_have_lost(monkeypatch, belie
         run(100)
 
 
+@pytest.mark.release
 def test_a_rule_breaks_if_a_holder_counts_without_having_searched(monkeypatch):
     monkeypatch.setattr(coverage, "has_searched", lambda e: e.status is not Status.UNREACHABLE)
     with pytest.raises(BrokenRule):
         run(100)
 
 
+@pytest.mark.release
 def test_a_rule_breaks_if_a_stop_is_believed_for_ever(monkeypatch):
     monkeypatch.setattr(coverage, "is_stop_believed", lambda stated, *_: stated.stopped)
     with pytest.raises(BrokenRule):
         run(100)
 
 
+@pytest.mark.release
 def test_a_rule_breaks_if_copies_for_a_former_member_are_no_gap(monkeypatch):
     monkeypatch.setattr(coverage_histories, "FAULTS", ("crash", "destroy"))
     judged = coverage.Coverage

@@ -107,6 +107,7 @@ BUGS: dict[str, tuple[type, str, str, str, str]] = {
 run that they change."""
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("bug", BUGS)
 def test_a_change_that_breaks_no_rule_changes_a_trace(
     bug: str, monkeypatch: pytest.MonkeyPatch
@@ -129,6 +130,7 @@ for seed in (65, 8):
 """
 
 
+@pytest.mark.release
 @pytest.mark.slow
 def test_a_run_does_not_depend_on_the_hash_seed_of_python() -> None:
     with ThreadPoolExecutor() as threads:
@@ -228,6 +230,7 @@ def test_random_faults_break_no_rule() -> None:
     assert any(run.lying for run in runs)
 
 
+@pytest.mark.release
 def test_the_command_writes_the_same_table_with_one_process_as_with_two(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -22,6 +22,7 @@ def run_some():
         check_healing(seed)
 
 
+@pytest.mark.release
 def test_the_rule_holds_only_with_the_ring(monkeypatch):
     run_some()
     monkeypatch.setattr(Overlay, "_up_to_successor", lambda _: ())

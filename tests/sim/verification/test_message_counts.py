@@ -6,12 +6,13 @@
 import pytest
 
 from meshpacs_sim.verification.message_counts import LONGEST_US, check_message_counts, ttls
+from tests.costs import sampled
 
 SEEDS = range(20)
 """Small and large graphs of all five kinds, with odd and with even TTLs."""
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", sampled(SEEDS, every=5))
 def test_floods_send_the_messages_that_the_graph_implies(seed: int) -> None:
     run = check_message_counts(seed)
     assert run.queries == 4

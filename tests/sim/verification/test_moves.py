@@ -11,6 +11,7 @@ from meshpacs_sim.replication.copy_hosts import INSTANCE_BYTES, leased_study
 from meshpacs_sim.replication.using_hosts import UsingHost
 from meshpacs_sim.verification.copy_histories import CopyWorld
 from meshpacs_sim.verification.copy_rules import check_liveness
+from tests.costs import sampled
 from tests.mesh.replication.mesh_of_tables import OFFICE
 
 pytestmark = pytest.mark.expensive
@@ -167,7 +168,7 @@ def test_a_study_stays_away_from_the_hub_if_it_must(reason):
     assert not mesh.settle()
 
 
-@pytest.mark.parametrize("seed", range(12, 20))
+@pytest.mark.parametrize("seed", sampled(range(12, 20), every=4))
 def test_moves_keep_enough_copies_through_crashes_and_come_to_rest(seed):
     """`CopyRules` checks each lease and each removal meanwhile."""
     mesh = Mesh(seed, most=2 + seed % 2)

@@ -19,6 +19,8 @@ from meshpacs_sim.verification.fault_runs import run_with_faults
 from meshpacs_sim.verification.safety import Violation
 from tests.sim.verification.planted_bugs import edited
 
+pytestmark = pytest.mark.release
+
 HARMFUL: dict[str, tuple[object, str, str, str, str, tuple[str, ...], int]] = {
     "the signature of a query is not checked": (
         AdmissionControl,

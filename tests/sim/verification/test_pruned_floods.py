@@ -13,6 +13,7 @@ from meshpacs_sim.simulation.adversaries import Dropper
 from meshpacs_sim.simulation.fake_archive import FixedArchive, clinic, every_study
 from meshpacs_sim.simulation.world import World
 from meshpacs_sim.verification.byzantine_safety import safety
+from tests.costs import sampled_rows
 
 ROWS = clinic(1, 1, 1).search(every_study())[0]
 
@@ -31,7 +32,9 @@ def ask(world, origin=0):
 @pytest.mark.expensive
 @pytest.mark.parametrize(
     ("size", "messages", "size_bytes"),
-    [(5, 22, 5_000), (20, 100, 24_000), (50, 250, 56_000), (200, 1_000, 240_000)],
+    sampled_rows(
+        [(5, 22, 5_000), (20, 100, 24_000), (50, 250, 56_000), (200, 1_000, 240_000)], every=4
+    ),
 )
 def test_the_mean_cost_with_the_full_floods_in_between(size, messages, size_bytes):
     metrics = EngineMetrics(size)

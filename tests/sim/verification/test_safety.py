@@ -443,6 +443,7 @@ def run_faults() -> None:
     run_with_faults(65, only=only)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("bug", PLANTED)
 def test_each_planted_bug_breaks_a_rule(bug: str, monkeypatch: pytest.MonkeyPatch) -> None:
     patches, rules = PLANTED[bug]

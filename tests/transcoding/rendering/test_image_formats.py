@@ -17,6 +17,7 @@ from meshpacs.dataset.uids import DEFLATED_SYNTAXES, EXPLICIT_LITTLE, JPEGS, WAV
 from meshpacs.transcoding.frames import FrameIndex
 from meshpacs.transcoding.jobs import LENGTH, Region, Rendering, Window
 from meshpacs.transcoding.transfer_syntax import can_render, check_size, inflate
+from tests.costs import sampled
 from tests.transcoding.compressed_files import ROOTS, data_set, find, image, unparsed
 
 pytestmark = [
@@ -160,7 +161,9 @@ def differences(picture: Any, other: Any) -> tuple[float, float]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", sorted(IMAGES.keys() - NOT_SHOWN.keys() - DCMTK_CANNOT.keys()))
+@pytest.mark.parametrize(
+    "name", sampled(sorted(IMAGES.keys() - NOT_SHOWN.keys() - DCMTK_CANNOT.keys()), every=6)
+)
 def test_a_picture_looks_as_in_dcmtk(name: str, tmp_path: Path) -> None:
     import numpy as np
 

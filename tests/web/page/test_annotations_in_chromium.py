@@ -68,6 +68,7 @@ def test_annotations_are_drawn_on_their_image_with_their_maker_until_they_are_hi
     )
 
 
+@pytest.mark.release
 def test_annotations_on_some_frames_are_drawn_only_there(nodes, open_page, tmp_path):
     enhanced = pydicom.dcmread(get_testdata_file("emri_small.dcm"))
     frames = [image(enhanced.SOPInstanceUID, ReferencedFrameNumber=[2, 5])]

@@ -45,6 +45,7 @@ def node(clinics, open_page, tmp_path):
     return clinics[0]
 
 
+@pytest.mark.release
 def test_it_lists_all_clinics_studies_and_beside_an_opened_one_only_those_of_this_person(
     node, open_page
 ):
@@ -68,6 +69,7 @@ def test_it_hides_its_patients_while_nobody_is_signed_in(node, open_page):
     page.get_by_text("Anna here").wait_for()
 
 
+@pytest.mark.release
 def test_it_shows_a_signed_report(node, open_page, tmp_path):
     uid, file = STUDIES[0][1], tmp_path / "report.txt"
     file.write_text("Lunge unauffällig.\n<b>No</b> fracture.", "utf-8")

@@ -14,6 +14,7 @@ from pydicom.encaps import generate_frames
 from pydicom.pixels import apply_color_lut, apply_modality_lut, apply_voi, apply_windowing
 from pydicom.uid import HTJ2KLossless
 
+from tests.costs import sampled
 from tests.transcoding.test_irregular_files import WRONG_COLOURS, WRONG_GREYS, colour, grey
 
 FILES = [
@@ -161,7 +162,7 @@ def test_decoded_pixels_equal_those_of_pydicom(images, name):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", FILES)
+@pytest.mark.parametrize("name", sampled(FILES, every=4))
 def test_drawn_images_equal_those_of_pydicom(images, name):
     data, _, rgba, _ = images[name]
     assert (rgba[:, 3] == 255).all()

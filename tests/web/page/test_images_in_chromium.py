@@ -84,6 +84,7 @@ def test_images_of_another_clinic_are_scrolled_together_with_those_here(nodes, o
     assert "Muster" not in page.title() + page.url
 
 
+@pytest.mark.release
 def test_two_studies_are_linked_although_annotations_may_still_come(nodes, open_page):
     page = open_page(nodes[0], f"/images/{STUDY}?with={EARLIER}", role="viewer")
     page.add_init_script(WITHOUT_END)
@@ -91,6 +92,7 @@ def test_two_studies_are_linked_although_annotations_may_still_come(nodes, open_
     page.get_by_role("button", name="Sync scroll", pressed=True).wait_for()
 
 
+@pytest.mark.release
 def test_a_browser_on_another_host_gets_its_first_image_compressed(nodes, open_page):
     behind_proxy = {"X-Forwarded-For": "192.0.2.7"}
     page = open_page(nodes[0], "/studies", role="viewer", extra_http_headers=behind_proxy)
@@ -101,6 +103,7 @@ def test_a_browser_on_another_host_gets_its_first_image_compressed(nodes, open_p
     expect(page.get_by_label("Picture 1").locator("[data-part=look]")).to_contain_text("W ")
 
 
+@pytest.mark.release
 def test_a_notch_of_the_wheel_moves_by_one_image(nodes, open_page):
     page = open_page(nodes[0], f"/images/{STUDY}", role="viewer")
     picture = page.get_by_label("Picture 1")
@@ -122,6 +125,7 @@ def test_a_notch_of_the_wheel_moves_by_one_image(nodes, open_page):
         picture.get_by_text(f"Image {shown} of 10").wait_for()
 
 
+@pytest.mark.release
 def test_the_window_is_changed_by_dragging_and_reset_by_key(nodes, open_page):
     page = open_page(nodes[0], f"/images/{STUDY}", role="viewer")
     picture = page.get_by_label("Picture 1")
@@ -138,6 +142,7 @@ def test_the_window_is_changed_by_dragging_and_reset_by_key(nodes, open_page):
     picture.get_by_text("W 2200").wait_for(state="hidden")
 
 
+@pytest.mark.release
 def test_dragging_up_and_down_or_to_the_sides_scrolls(nodes, open_page):
     page = open_page(nodes[0], f"/images/{STUDY}", role="viewer")
     picture = page.get_by_label("Picture 1")
@@ -152,6 +157,7 @@ def test_dragging_up_and_down_or_to_the_sides_scrolls(nodes, open_page):
         picture.get_by_text(f"Image {image} of 10").wait_for()
 
 
+@pytest.mark.release
 def test_a_report_is_shown_as_text_and_marked_beside_images_of_another_person(nodes, open_page):
     report = pydicom.dcmread(get_testdata_file("test-SR.dcm")).StudyInstanceUID
     page = open_page(nodes[0], f"/images/{STUDY}?with={report}", role="viewer")
@@ -168,6 +174,7 @@ def test_two_studies_are_marked_unless_they_are_known_to_be_of_one_person(nodes,
     page.get_by_role("alert").get_by_text("different patients").wait_for()
 
 
+@pytest.mark.release
 def test_videos_and_images_of_one_series_are_scrolled(nodes, open_page, tmp_path):
     study = "1.2.826.0.1.13"
     write_stack(tmp_path, study, (0, 5, 10))  # at one height, they would open as three volumes
@@ -189,6 +196,7 @@ def test_videos_and_images_of_one_series_are_scrolled(nodes, open_page, tmp_path
     page.get_by_text("Image 1 of 3").wait_for()
 
 
+@pytest.mark.release
 def test_compressed_images_are_decoded_in_the_browser(nodes, open_page):
     page = open_page(nodes[0], f"/images/{STUDY}", role="viewer")
     for name in COMPRESSED:

@@ -164,6 +164,7 @@ def test_from_an_hl7_order_to_the_report_at_a_receiver(practices, open_page, tmp
     assert REPORT.replace("|", "\\F\\") in received()[2]["values"][0]
 
 
+@pytest.mark.release
 def test_from_a_gdt_request_to_the_result_file(practices, open_page, tmp_path):
     north, south = practices
     request, result = tmp_path / "CT01EDV1.GDT", tmp_path / "EDV1CT01.GDT"

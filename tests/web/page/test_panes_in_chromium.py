@@ -59,6 +59,7 @@ def texts(*patterns):
     return [re.compile(each) for each in patterns]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("slices", [60, pytest.param(300, marks=pytest.mark.release)])
 def test_each_slice_is_reached_one_by_one_by_any_input(show, tmp_path, slices):
     study = Study(tmp_path)
@@ -124,6 +125,7 @@ def test_missing_slices_are_named_and_late_ones_appear_in_their_place(show, clin
     expect(part(page, "missing")).to_be_empty()
 
 
+@pytest.mark.release
 def test_echoes_are_stacks_that_scroll_together_and_cut_another_plane(show, tmp_path):
     study = Study(tmp_path)
     for z, echo in product((2, 6, 10), (20, 80)):
@@ -149,6 +151,7 @@ def test_echoes_are_stacks_that_scroll_together_and_cut_another_plane(show, tmp_
     expect(page.get_by_label("Picture 3")).to_be_focused()
 
 
+@pytest.mark.release
 def test_mammograms_hang_in_their_usual_places_and_orientation(show, tmp_path):
     study = Study(tmp_path)
     for side, view, turned in (("L", "MLO", "AF"), ("R", "CC", "AL"), ("R", "MLO", "PF")):
@@ -184,6 +187,7 @@ def test_radiographs_open_side_by_side_and_a_prior_in_the_same_view(show, tmp_pa
     expect(part(page, "side")).to_have_text(texts("PA|LL", "LL"))
 
 
+@pytest.mark.release
 def test_opening_a_prior_keeps_slice_and_window_and_warns_of_another_patient(show, tmp_path):
     study = Study(tmp_path)
     prior = Study(tmp_path, study.patient, StudyDate="20200101")
@@ -205,6 +209,7 @@ def test_opening_a_prior_keeps_slice_and_window_and_warns_of_another_patient(sho
     expect(part(page, "place")).to_have_text(["Image 9 of 9"])
 
 
+@pytest.mark.release
 def test_a_report_says_its_state_and_signer_and_that_a_late_one_replaces_it(
     show, clinics, tmp_path
 ):
@@ -225,6 +230,7 @@ def test_a_report_says_its_state_and_signer_and_that_a_late_one_replaces_it(
     expect(state).to_have_text("VerifiedSigned by \u2068<i>Jo Muster\u2069, 2026-03-04 10:00")
 
 
+@pytest.mark.release
 def test_an_addendum_that_0_4_0_has_signed_does_not_replace_its_report(show, tmp_path):
     study = Study(tmp_path)
     findings = reference(study.report(1, "Nodule."))
@@ -235,6 +241,7 @@ def test_an_addendum_that_0_4_0_has_signed_does_not_replace_its_report(show, tmp
     expect(show(study).locator(".report-state")).to_contain_text("Has an addendum")
 
 
+@pytest.mark.release
 def test_a_corrected_pdf_replaces_a_text_but_one_that_came_with_it_does_not(show, tmp_path):
     study = Study(tmp_path)
     findings = reference(study.report(1, "Nodule.", CompletionFlag="COMPLETE"))
@@ -260,6 +267,7 @@ def test_the_reports_of_two_people_in_one_series_are_each_below_their_name(show,
         expect(page.locator(".report li")).to_have_text([f"Finding Of {name}."])
 
 
+@pytest.mark.release
 def test_cine_goes_past_an_image_that_cannot_be_shown(show, tmp_path):
     study = Study(tmp_path)
     uids = study.stack("CT", range(40))
@@ -274,6 +282,7 @@ def test_cine_goes_past_an_image_that_cannot_be_shown(show, tmp_path):
     page.get_by_text(re.compile(r"Image [123]\d of 40")).wait_for()
 
 
+@pytest.mark.release
 def test_key_images_are_marked_and_open_beside_their_note(show, tmp_path):
     study = Study(tmp_path)
     uids = study.stack("CT", range(9))
@@ -288,6 +297,7 @@ def test_key_images_are_marked_and_open_beside_their_note(show, tmp_path):
     expect(part(page, "key").nth(1)).to_be_empty()
 
 
+@pytest.mark.release
 def test_a_shutter_and_a_supplemental_palette_are_applied(show, tmp_path):
     study, halves = Study(tmp_path), np.tile(np.repeat([100, 201], 32), (64, 1))
     palette = {"PixelPresentation": "COLOR"}
@@ -302,6 +312,7 @@ def test_a_shutter_and_a_supplemental_palette_are_applied(show, tmp_path):
     assert found == [[0, 0, 0], [100, 100, 100], [255, 0, 0], [0, 0, 0]]
 
 
+@pytest.mark.release
 def test_window_rotation_and_shutter_of_a_presentation_state_apply_until_hidden(show, tmp_path):
     study = Study(tmp_path)
     uid = study.add("CT", RescaleIntercept=-100, RescaleSlope=1, **plane(0), **pixels(150))
@@ -325,6 +336,7 @@ def test_window_rotation_and_shutter_of_a_presentation_state_apply_until_hidden(
     expect(part(page, "look")).to_have_text("W 256 L 128")
 
 
+@pytest.mark.release
 def test_an_ellipse_is_saved_and_appears_at_another_clinic(show, clinics, open_page, tmp_path):
     study = Study(tmp_path)
     study.add("CT", RescaleIntercept=-1000, RescaleSlope=2, **plane(0), **pixels(520))
@@ -346,6 +358,7 @@ def test_an_ellipse_is_saved_and_appears_at_another_clinic(show, clinics, open_p
     expect(other.locator("[data-tool=keep]")).to_have_count(0)
 
 
+@pytest.mark.release
 def test_the_panes_or_the_collected_pictures_are_printed_together(show, tmp_path):
     study = Study(tmp_path)
     study.stack("CT", range(9))

@@ -170,6 +170,7 @@ def test_each_late_still_is_shown_before_a_report_covers_it(clinics, doctor, tmp
     expect(page.locator(".signed-report")).to_have_count(1)
 
 
+@pytest.mark.release
 def test_a_key_image_keeps_its_look_wherever_its_report_is_shown(clinics, doctor, tmp_path):
     study, values = Study(tmp_path, ReferringPhysicianName="Weber^Jan"), np.full((64, 64), 100)
     values[:4] = 2000
@@ -225,6 +226,7 @@ def test_the_viewer_keeps_no_form_or_link_of_a_reports_html(clinics, doctor, tmp
     assert page.locator(".report").inner_html() == "<p>A</p>B"
 
 
+@pytest.mark.release
 def test_a_question_stands_beside_its_images_with_the_doctors_name(clinics, doctor, tmp_path):
     study = Study(tmp_path)
     study.add("DX", **pixels(90))
@@ -240,6 +242,7 @@ def test_a_question_stands_beside_its_images_with_the_doctors_name(clinics, doct
     expect(page.locator(".asked .written")).to_have_text("<b>A fracture?")
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("locale", ["en", "de"])
 def test_the_images_get_the_screen(clinics, doctor, tmp_path, locale):
     study = Study(tmp_path)
@@ -256,6 +259,7 @@ def test_the_images_get_the_screen(clinics, doctor, tmp_path, locale):
         assert page.locator(".pictures").bounding_box()["y"] <= height * share
 
 
+@pytest.mark.release
 def test_a_kept_measurement_is_listed_in_the_language_of_the_page(clinics, doctor, tmp_path):
     study = Study(tmp_path)
     study.stack("CT", range(9))
@@ -273,6 +277,7 @@ def test_a_kept_measurement_is_listed_in_the_language_of_the_page(clinics, docto
     expect(page.locator(".measured b")).to_have_text(english.replace(".", ","))
 
 
+@pytest.mark.release
 def test_the_audit_log_names_a_signature_and_its_study(clinics, doctor, open_page, tmp_path):
     study = Study(tmp_path, StudyDescription="<i>Knee")
     study.stack("CT", range(1))
@@ -287,6 +292,7 @@ def test_the_audit_log_names_a_signature_and_its_study(clinics, doctor, open_pag
     expect(log.locator("tr", has_text="Report signed").first).to_contain_text("<i>Knee")
 
 
+@pytest.mark.release
 def test_a_doctor_marks_selected_studies_in_a_list_of_ten_rows(clinics, doctor, tmp_path):
     for _ in range(10):
         Study(tmp_path, StudyDate=time.strftime("%Y%m%d")).add("MG", **pixels(90))

@@ -110,6 +110,7 @@ def open_images(page):
     page.get_by_role("button", name="Open the images").click()
 
 
+@pytest.mark.release
 def test_a_visitor_has_panes_gets_late_images_and_saves_a_measurement(clinic, open_link, tmp_path):
     study = Study(tmp_path)
     for view in ("LL", "PA"):
@@ -158,6 +159,7 @@ def test_a_doctor_sees_the_images_also_while_the_clinic_is_away(clinic, open_lin
     other.get_by_text("Clinic 1 shares images with you.").wait_for()
 
 
+@pytest.mark.release
 def test_compressed_frames_are_shown(clinic, open_link):
     page = open_link(share(clinic, series=[f"{STUDY}.2"])["link"])
     open_images(page)
@@ -178,6 +180,7 @@ def test_a_code_that_the_clinic_has_set_is_asked_for(clinic, open_link):
     page.get_by_text(f"Image 4 of {IMAGES}").wait_for()
 
 
+@pytest.mark.release
 def test_a_page_that_is_loaded_again_goes_on_without_code_and_another_use(clinic, open_link):
     shared = share(clinic, uses=1, code=True)
     page = open_link(shared["link"])
@@ -191,6 +194,7 @@ def test_a_page_that_is_loaded_again_goes_on_without_code_and_another_use(clinic
     assert other.get_by_text("Clinic 1").is_visible(), "the doctor must know whom to ask"
 
 
+@pytest.mark.release
 def test_a_link_for_one_use_opens_although_the_clinics_answer_is_lost(clinic, open_link):
     from_clinic = []
 
@@ -213,6 +217,7 @@ def test_a_link_for_one_use_opens_although_the_clinics_answer_is_lost(clinic, op
     page.get_by_text(f"Image 4 of {IMAGES}").wait_for()
 
 
+@pytest.mark.release
 def test_a_connection_that_ended_while_a_telephone_slept_is_made_again_at_once(clinic, open_link):
     connections = []
 
@@ -268,6 +273,7 @@ def test_images_with_a_wrong_signature_are_refused(clinic, open_link):
     page.get_by_text("Images signed by Clinic 1").wait_for()
 
 
+@pytest.mark.release
 def test_the_page_says_whose_word_another_clinics_signature_is(clinics, open_link):
     copying = clinics[0]
     copying.run("fetch", STUDY)
@@ -276,6 +282,7 @@ def test_the_page_says_whose_word_another_clinics_signature_is(clinics, open_lin
     page.get_by_text("Images signed by Clinic 1, according to Clinic 0").wait_for()
 
 
+@pytest.mark.release
 def test_a_link_that_was_not_copied_whole_says_so(clinic, open_link):
     link = share(clinic)["link"]
     page = open_link(link[:-3])

@@ -97,6 +97,7 @@ def test_others_see_what_the_leader_sees_until_they_scroll(join):
     shows(other, IMAGES)
 
 
+@pytest.mark.release
 def test_a_movement_is_seen_soon_through_a_meeting_place(join):
     leader, other = join(), join()
     leader.get_by_role("button", name="Lead").click()
@@ -111,6 +112,7 @@ def test_a_movement_is_seen_soon_through_a_meeting_place(join):
     assert min(delays) < LONGEST_MS, delays  # others may be slow because the machine is busy
 
 
+@pytest.mark.release
 def test_annotations_stay_on_their_image_for_everybody_until_one_click_removes_them(join):
     leader, other = join(), join()
     draw(leader, "Arrow", (0.4, 0.4), (0.5, 0.5))
@@ -135,6 +137,7 @@ def test_annotations_stay_on_their_image_for_everybody_until_one_click_removes_t
     expect(other.locator(".annotations path")).to_have_count(1)
 
 
+@pytest.mark.release
 def test_a_text_belongs_to_the_image_on_which_it_was_begun(join):
     page, other = join(), join()
     draw(page, "Text", (0.5, 0.5))
@@ -149,6 +152,7 @@ def test_a_text_belongs_to_the_image_on_which_it_was_begun(join):
     other.get_by_text("here?").wait_for()
 
 
+@pytest.mark.release
 def test_who_has_led_leads_again_after_the_connection_was_lost(clinic, join):  # noqa: F811
     leader, other = join(), join()
     leader.get_by_label("Your name").fill("Eva")
@@ -166,6 +170,7 @@ def test_who_has_led_leads_again_after_the_connection_was_lost(clinic, join):  #
     shows(other, IMAGES)
 
 
+@pytest.mark.release
 def test_who_leads_goes_on_before_the_clinic_notices_a_lost_connection(join):
     connections = []
 
@@ -186,6 +191,7 @@ def test_who_leads_goes_on_before_the_clinic_notices_a_lost_connection(join):
     shows(other, IMAGES)
 
 
+@pytest.mark.release
 def test_annotations_are_kept_as_a_presentation_state_and_shown_later(
     clinic,  # noqa: F811
     open_link,  # noqa: F811

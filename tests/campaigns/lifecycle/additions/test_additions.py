@@ -23,6 +23,7 @@ def test_the_rules_hold_with_an_addition(runner, seed):
     assert history.violation is None, str(history)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("always", "steps", "rule"),
     [

@@ -28,6 +28,7 @@ def test_the_rules_hold_for_a_pair(runner, seed):
     assert history.violation is None, str(history)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("fault", "steps", "rule"),
     [

@@ -49,6 +49,7 @@ def test_a_history_that_has_found_a_fault_holds(runner, steps):
     assert history.violation is None, str(history)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("fault", "steps", "rule"),
     [

@@ -14,6 +14,7 @@ from meshpacs.features.research.collections.private_count import (
     private_count,
 )
 from meshpacs.query.text import parse_text
+from tests.costs import sampled_rows
 
 EPSILON = Fraction(1, 2)
 TRIALS = 20_000
@@ -53,7 +54,8 @@ def least_loss(mechanism, patients, words):
 
 @pytest.mark.expensive
 @pytest.mark.parametrize(
-    ("patients", "words"), [(4, ()), (29, ()), (9, ("cyst",)), (9, ("cyst", "tear", "mass"))]
+    ("patients", "words"),
+    sampled_rows([(4, ()), (29, ()), (9, ("cyst",)), (9, ("cyst", "tear", "mass"))], every=4),
 )
 def test_neighbouring_archives_hold_the_stated_epsilon_and_the_old_noise_does_not(patients, words):
     assert EPSILON / 3 < least_loss(count, patients, words) <= EPSILON
