@@ -453,7 +453,7 @@ class NodeParts:
         self.additions = Additions(
             context, self._services, self.stores.notes, self.ownership, self._erased, self.audit,
             orders, self.delivery.is_shared_here, self.recipients.kept_inside,
-            ReturnedInstances(context.archive, self.local_labels),
+            ReturnedInstances(context.archive, self.local_labels, self.ownership),
         )  # fmt: skip
         self.commitment_check = CommitmentCheck(context.executor)
         self.dicom_callers = RecentCallers()

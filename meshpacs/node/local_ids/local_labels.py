@@ -5,11 +5,13 @@ patient has one local ID. Labels are worked out for each request from the presen
 studies. Nothing is stored, so they follow each undo, correction, merge and erasure.
 """
 
+from collections.abc import Collection
 from typing import NamedTuple
 
-from meshpacs.common.ids import SECOND
+from meshpacs.common.ids import SECOND, NodeId
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Component, replace
+from meshpacs.dataset.attributes import Record
 from meshpacs.node.local_ids.local_patients import LocalPatients
 from meshpacs.node.patients.patients import Patients
 from meshpacs.node.patients.person import Person, record_of
@@ -17,7 +19,9 @@ from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.readers.patient_naming import PatientNaming
 from meshpacs.node.worklist.practice_store import PracticeStore
 from meshpacs.query.merge import Match
+from meshpacs.query.mixed_studies import is_mixed, patient_of
 from meshpacs.query.query import NamedPatient
+from meshpacs.query.same_person import Demographics
 from meshpacs.transcoding.relabelling import Label
 
 
@@ -78,6 +82,21 @@ class LocalLabels(Component):
         people = await self._patients.people_in(study_uid)
         labels = [await self.of_match(each.study) for each in people]
         return [each for each in labels if each is not None]
+
+    async def at_owners(self, local: Demographics, owners: Collection[NodeId]) -> Record | None:
+        """A local patient as these clinics know them, if exactly one confirmed match says so.
+
+        The issuer is left out, as it is in most of a clinic's own files.
+        """
+        issuers = {self._patients.issuers().get(each) for each in owners}
+        found = {
+            replace(each, issuer="")
+            for person in await self._local_patients.with_id(local.number)
+            if not is_mixed((patient_of(person.study.record), local))
+            for each in person.described[1:]
+            if each.issuer in issuers and each.issuer != self._patients.own_issuer
+        }
+        return record_of(found.pop()) if len(found) == 1 else None
 
     async def _local_patient(self, person: Person) -> StudyPatient | None:
         """Another clinic's patient as this clinic knows them, if they have exactly one local ID."""

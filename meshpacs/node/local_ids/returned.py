@@ -17,6 +17,7 @@ from meshpacs.common.structs import Component
 from meshpacs.dataset.attributes import Record
 from meshpacs.dataset.byte_stream import window_for
 from meshpacs.node.local_ids.local_labels import LocalLabels
+from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.query.mixed_studies import is_mixed, patient_of
 from meshpacs.transcoding import relabelling
 from meshpacs.transcoding.relabelling import Kinship
@@ -36,6 +37,7 @@ class ReturnedInstances(Component):
 
     _archive: Archive
     _labels: LocalLabels
+    _ownership: Ownership
 
     def recognise(self, writer: InstanceWriter, *, has_local_ids: bool) -> Returned | None:
         """Check a finished instance. `has_local_ids` is the option of the AE that has sent it."""
@@ -49,19 +51,25 @@ class ReturnedInstances(Component):
         if kinship is not Kinship.NONE:
             undo = partial(relabelling.restored, header=header.record)
             return Returned(undo, is_original=kinship is Kinship.SAME)
-        if has_local_ids and (patient := self._stored_patient(header)):
+        if has_local_ids and (patient := self._stored_patient(header, writer.written.came_from)):
             return Returned(partial(relabelling.with_patient, patient=patient), is_original=False)
         return None
 
-    def _stored_patient(self, header: Header) -> Record | None:
+    def _stored_patient(self, header: Header, sender: str) -> Record | None:
         """The patient in the files of an instance's study, if the instance has their label."""
         uid, sent = header.study_uid, patient_of(header.record)
         study = self._archive.study_patients([uid]).get(uid)
-        stored = {patient_of(each).number: each for each in study.records} if study else {}
+        if study is None:  # its owner may have restricted it since the workstation got it
+            owners = [owner for owner, _ in self._ownership.others(uid).versions]
+            return trio.from_thread.run(self._labels.at_owners, sent, owners) if owners else None
+        stored = {patient_of(each).number: each for each in study.records}
         if not stored.keys() - {sent.number}:
             return None
         for label in trio.from_thread.run(self._labels.of_study, uid):
             local = patient_of(label.local)
             if local.number == sent.number and not is_mixed((local, sent)):
                 return stored.get(patient_of(label.stored).number)
+        # A workstation keeps the label after an undo. Its resend must not count as a correction.
+        if len(stored) == 1 and self._archive.senders(uid).get(header.sop_uid) == sender:
+            return study.records[0]
         return None

@@ -174,3 +174,26 @@ async def test_a_new_acquisition_in_the_priors_study_keeps_its_patient(clinics):
     await clinics.ids_in_prior()
     await clinics.store(image(PRIOR, 6, SeriesInstanceUID="1.8", AcquisitionDate=today()))
     assert {e.number for e in clinics.nord.context.archive.patients_in_study(PRIOR)} == {"7", "K-8"}
+
+
+async def test_a_capture_that_is_sent_again_after_an_undo_changes_nothing(clinics):
+    await clinics.ids_in_prior()
+    await send(clinics.nord, image("1.6", PatientID="CD-1", IssuerOfPatientID="HOSPITAL"))
+    for study in (PRIOR, "1.6"):
+        capture = image(study, 5, **CAPTURE | {"SeriesInstanceUID": f"{study}.9"})
+        for same, outcome in ((True, "stored"), (None, "unchanged")):
+            await clinics.nord.service.patients.decide(OWN, study, "dora", same=same)
+            assert await clinics.store(capture) == outcome
+    clinics.assert_undisturbed()
+
+
+async def test_a_capture_in_a_prior_that_was_restricted_meanwhile_gets_its_patient(clinics):
+    archive, restrictions = clinics.nord.context.archive, clinics.sued.service.restrictions
+    await clinics.ids_in_prior()
+    await restrictions.restrict("K-8")
+    await until(lambda: not archive.study_entries(PRIOR))
+    capture = image(PRIOR, 5, **CAPTURE)
+    await clinics.store(capture)
+    await restrictions.lift("K-8")
+    await until(lambda: archive.entries_of(PRIOR, [capture.SOPInstanceUID]))
+    assert {each.number for each in archive.patients_in_study(PRIOR)} == {"K-8"}
