@@ -199,6 +199,10 @@ class Filing(Component):
         is_own = all(self._decisions.is_probably_same(patient, each) for each in others)
         return [OrderReference()], study.accession if is_own and not is_reassigned else ""
 
+    def revision(self) -> object:
+        """A value that changes with each correction, move and confirmed match."""
+        return self._context.revision.now(), self._node.patients.decisions.all()
+
     async def has_several_charts(self, study: OwnStudy, opened: OpenStudy) -> bool:
         """Whether a study is mixed, or was received here under Patient IDs that are not linked.
 
@@ -212,7 +216,7 @@ class Filing(Component):
     async def reason_to_wait(
         self, study: OwnStudy, orders: Sequence[OrderReference], *, is_signed_here: bool
     ) -> str:
-        """Why only staff may send a study's results; empty if the node may.
+        """Why the node must not send a study's results; empty if it may.
 
         `is_signed_here` says that a doctor of this clinic has signed the result's report.
         """
@@ -221,6 +225,10 @@ class Filing(Component):
         is_ordered = orders[0].numbers != OrderNumbers() or any(
             charts.has_chart(each.patient, people) for each in await self.outbox.filed(study.uid)
         )
+        is_known = bool(await self._as_ordered(patient))
+        members = {*self._context.issuers().values()} - {"", self._node.patients.own_issuer}
+        if people[0].issuer in members and not (is_ordered or is_known):
+            return charts.ID_OF_A_MEMBER  # not even staff may send it
         former = await former_patients(self._context, study.records[0])
         has_own_id = is_ordered or any(each.number != patient.number for each in former)
         is_from_elsewhere = not has_own_id and await self._is_from_elsewhere(study)
@@ -238,7 +246,7 @@ class Filing(Component):
         return charts.reason_to_wait(
             Provenance(
                 is_ordered=is_ordered,
-                is_known=bool(await self._as_ordered(patient)),
+                is_known=is_known,
                 is_id_shared=bool(others - renamed),
                 is_name_doubtful=bool(renamed) and not is_name_confirmed,
                 is_from_elsewhere=is_from_elsewhere,

@@ -59,6 +59,9 @@ DOUBTS = (
     charts.OTHER_GIVEN_NAME,
 )
 
+_REVIEWED = charts.SEVERAL_PATIENTS, charts.OTHER_GIVEN_NAME, charts.ID_OF_A_MEMBER
+"""The reasons that end by themselves once staff have corrected or confirmed the patient."""
+
 _TURNED_OFF = phrase("No receiver is set.")
 _RESTORED = phrase("It comes from a backup, and waits for the decisions that other clinics know.")
 _AFTER_WITHDRAWAL = phrase("It waits for the withdrawal of the study's former result.")
@@ -104,6 +107,8 @@ class Results(Component):
         }  # fmt: skip
         self._tried_s: dict[Channel, dict[str, float]] = {each: {} for each in Channel}
         """When each study was tried. After a fault it goes last, as it may be the cause."""
+        self._reviewed: dict[Channel, object] = {}
+        """The revision at which each channel's held results were last reviewed."""
 
     # ------------------------------------------------------------ sending
 
@@ -115,6 +120,7 @@ class Results(Component):
     async def _send_all(self, channel: Channel) -> None:
         if channel not in channels_on(self._context.config.config):
             return
+        await self._review_held(channel)
         rows, tried_s = await self.outbox.in_state(ResultState.WAITING), self._tried_s[channel]
         if waiting := [each for each in rows if each.channel is channel]:
             await self._filing.adopt_sent()  # the watcher may not have started yet
@@ -124,6 +130,21 @@ class Results(Component):
             is_settled = await self._decisions.settled(row.changed_us)
             if is_settled and channel in channels_on(self._context.config.config):
                 await self._send(row)
+
+    async def _review_held(self, channel: Channel) -> None:
+        """Queue the results again whose patient has been corrected or confirmed meanwhile."""
+        if (revision := self._filing.revision()) == self._reviewed.get(channel):
+            return
+        self._reviewed[channel] = revision
+        for row in await self.outbox.in_state(ResultState.REFUSED):
+            if row.channel is channel and row.reason in _REVIEWED:
+                state, reason = ResultState.WAITING, ""
+                try:
+                    await self._contents(row)
+                except ResultRefused as refusal:
+                    state, reason = ResultState.REFUSED, refusal.what
+                if reason != row.reason:  # it keeps its time, which shows if it is from a backup
+                    await self.outbox.set_state(row, state, row.changed_us, reason)
 
     async def _send(self, row: ResultView) -> None:
         outbox, wall = self.outbox, self._context.clock.wall
@@ -247,7 +268,7 @@ class Results(Component):
         if not study.patient.number:
             raise ResultRefused("The study has no Patient ID.")
         if await self._filing.has_several_charts(study, opened):
-            raise ResultRefused("The study has images of several patients.")
+            raise ResultRefused(charts.SEVERAL_PATIENTS)
         await self._filing.follow(uid, study, StudyNow(()))
         if (await self.outbox.doubt(uid))[0] > withdrawals:
             return []

@@ -309,8 +309,8 @@ async def test_the_former_id_finds_her_and_no_patient_of_another_clinic(clinic, 
     query, selects = finder.former_ids.in_query(asked)
     matches = (each for each in (await finder.find_quickly(query)).matches if selects(each.record))
     association = SimpleNamespace(node_service=clinic.node, issuer="NORD", calling_title="VIEWER")
-    retrieved = (await retrieved_studies._studies_of_patient(association, "4711", "")).uids
-    assert [*map(study_uid_of, matches)] == [*retrieved] == (["1.1"] if event == "A40" else [])
+    named = await retrieved_studies._studies_of_patient(association, "4711", "", with_priors=False)
+    assert [*map(study_uid_of, matches)] == [*named.uids] == (["1.1"] if event == "A40" else [])
 
 
 @pytest.mark.parametrize(("event", "number"), [("A08", "4711"), ("A40", "9")])

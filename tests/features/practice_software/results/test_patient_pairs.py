@@ -2,6 +2,7 @@
 
 import pytest
 
+from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID, PATIENT_ID
 from meshpacs.features.practice_software.model.charts import OTHER_GIVEN_NAME
 from tests.dicom.scp.test_mpps import today
 from tests.features.practice_software.results.practice import Practice, practice_at, send_first
@@ -61,3 +62,29 @@ async def test_the_result_on_own_captures_waits_only_until_a_report_is_signed_he
         assert await practice.settle() == ["refused"]
         await practice.node.service.reports.sign("1.1", "Normal.", signer="Dora")
         assert (await practice.settle(), len(practice.messages)) == ([], 1)
+
+
+async def test_confirming_a_nickname_sends_its_result(tmp_path):
+    async with practice_at(tmp_path) as practice:
+        await practice.listen()
+        await practice.store("1.1", StudyDate="20190101")
+        await practice.store("1.2", StudyDate=today(), PatientName="Müller^Evchen")
+        assert await practice.settle() == ["refused"]
+        await practice.node.service.patients.decide("1.1", "1.2", "dora", same=True)
+        assert (await practice.settle(), len(practice.messages)) == ([], 1)
+
+
+@pytest.mark.expensive
+async def test_staff_cannot_send_a_result_to_another_clinics_id(tmp_path):
+    (tmp_path / "gdt").mkdir()
+    async with local_mesh(tmp_path) as mesh:
+        practice = Practice(await mesh.founder(issuer="NORD"), tmp_path / "gdt")
+        await mesh.member("Sued", practice.node, issuer="SUED")
+        await practice.start()
+        await practice.listen()
+        await practice.store("1.1", StudyDate="20190101")
+        await practice.store("1.2", StudyDate=today(), PatientName="Müller^Evchen")
+        await practice.settle()
+        values = {PATIENT_ID: "205", ISSUER_OF_PATIENT_ID: "SUED"}
+        await practice.node.service.patient_corrections.correct("1.2", "", values, confirmed=True)
+        assert (await send_first(practice), practice.messages) == (["refused"], [])
