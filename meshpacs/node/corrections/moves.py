@@ -36,6 +36,7 @@ from meshpacs.node.restrictions.recipients import No, Recipients
 from meshpacs.query.delivery import is_uid
 from meshpacs.query.query import Query
 from meshpacs.query.same_person import Ids, compare_records
+from meshpacs.transcoding.corrections import merged, text_values
 from meshpacs.transcoding.moved_instance import moved, study_values
 
 REASON = "wrong-patient"
@@ -51,13 +52,22 @@ class _Move(Frozen):
     """The notes that hide the originals; none until all copies are stored."""
 
     def new_uid(self, uid: str) -> str:
-        """The UID of a series or instance in the target (PS3.5 B.2)."""
-        digest = sha256(f"{self.at_us} {self.target} {uid}".encode()).digest()
-        return f"2.25.{UUID(bytes=digest[:16], version=4).int}"
+        """The UID of a series or instance in the target."""
+        return _uid_from(f"{self.at_us} {self.target} {uid}")
 
 
 class _Document(Frozen):
     moves: tuple[_Move, ...] = ()
+
+
+def _uid_from(text: str) -> str:
+    """A UID that is the same for the same text (PS3.5 B.2)."""
+    return f"2.25.{UUID(bytes=sha256(text.encode()).digest()[:16], version=4).int}"
+
+
+def new_study_for(source: str, part: StudyPart) -> str:
+    """The target that gives a stray part of a mixed study a study of its own."""
+    return _uid_from(" ".join((source, *sorted(part.series), *sorted(part.instances))))
 
 
 def describe_patients(records: Collection[Record]) -> str:
@@ -135,12 +145,21 @@ class SeriesMoves(Component):
                 "A move needs a part of one study, and another study.",
                 "Use --series or --instance, and --to-study.",
             )
-        before, after = self._patients(source), self._patients(target)
+        archive, before = self._context.archive, self._patients(source)
+        entries = part.select(source, archive.study_entries(source))
+        groups = archive.patients_of_instances([each.sop_uid for each in entries])
+        moving = [record for record, _ in groups]
+        is_new = target == new_study_for(source, part)
+        if is_new and (len(before) == 1 or len(moving) > 1):
+            raise LocalFault(
+                "Only a series of a second patient can become a new study.",
+                "Type the UID of the right study.",
+            )
+        after = moving if is_new else self._patients(target)
         if len(after) > 1:
             raise LocalFault(
                 "The study {target} has images of several patients.", "Correct it first."
             ).format(target=target)
-        entries = part.select(source, self._context.archive.study_entries(source))
         parts = self._ownership.parts(source)
         own = parts.pop(self._context.node, ())
         listed = {entry for entry in own if part.has(entry.series_uid, entry.sop_uid)}
@@ -179,8 +198,7 @@ class SeriesMoves(Component):
                 "may belong to the same person.",
                 "First restrict its patient, too: `meshpacs restrict PATIENT_ID`.",
             ).format(source=source, target=target)
-        groups = self._context.archive.patients_of_instances([each.sop_uid for each in entries])
-        patients = describe_patients([record for record, _ in groups])
+        patients = describe_patients(moving)
         return entries, MoveView(len(entries), patients, describe_patient(after[0]), moved=False)
 
     def _patients(self, study_uid: str) -> list[Record]:
@@ -204,10 +222,10 @@ class SeriesMoves(Component):
         target = await self._gate.open(LocalUser(), move.target, None)
         copies = {*map(move.new_uid, move.instances)}
         present = await executor.read(target.entries)
-        model = min(present, key=lambda entry: (entry.sop_uid in copies, entry.size_bytes))
-        study = await trio.to_thread.run_sync(
-            study_values, await _data_set(target, model), model.transfer_syntax, codec
-        )
+        model = min(present or entries, key=lambda e: (e.sop_uid in copies, e.size_bytes))
+        data = await _data_set(target if present else source, model)
+        study = await trio.to_thread.run_sync(study_values, data, model.transfer_syntax, codec)
+        study = merged(study, text_values({STUDY_INSTANCE_UID: move.target}))
 
         def store(entry: InstanceEntry, data: bytes) -> None:
             series_uid, sop_uid = move.new_uid(entry.series_uid), move.new_uid(entry.sop_uid)

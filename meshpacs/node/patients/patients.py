@@ -511,12 +511,17 @@ class Patients(Component):
         return LinkView(pairs[0], linked=confirmed)
 
     async def match(self, study_uid: str, other_uid: str) -> MatchView:
-        """Whether two studies are of one person.
+        """Whether two studies are of one person. One UID twice means that study's two patients.
 
         Raises:
             LocalFault, NoHolderFound: as for `person_of`.
         """
-        one, other = await self.person_of(study_uid), await self.person_of(other_uid)
+        is_one_study = study_uid == other_uid and is_uid(study_uid)
+        people = await self.people_in(study_uid, everywhere=True) if is_one_study else []
+        if len(people) == 2:
+            one, other = sorted(people, key=lambda each: each.patient.issuer != self.own_issuer)
+        else:
+            one, other = await self.person_of(study_uid), await self.person_of(other_uid)
         return MatchView(
             (one.patient, other.patient), one.relation(other.study), one.comparison(other.study)
         )

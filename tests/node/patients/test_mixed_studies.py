@@ -17,6 +17,7 @@ from meshpacs.query.mixed_studies import COMPARED_TAGS, is_mixed, patient_of
 from meshpacs.query.query import Query
 from meshpacs.query.same_person import Demographics
 from meshpacs.web.page.study_rows import study_row
+from meshpacs.web.users import UserRole
 from tests.costs import sampled
 from tests.dataset.small_files import instance, take
 from tests.dicom.running_server import PLAIN, FakeAeRegistry, running_server
@@ -28,6 +29,7 @@ from tests.node.readers.practices import receive, search
 from tests.node.whole_nodes import local_mesh
 from tests.patient_pairs import keywords
 from tests.web.dicomweb.web_client import web_client
+from tests.web.page.test_patients import browser
 
 BORN = "19700214"
 NAMES = (
@@ -187,3 +189,32 @@ async def test_a_retrieval_by_the_id_alone_names_both_given_names_until_they_are
             await nord.service.patients.decide("1.1", "1.2", "dora", same=True)
             end = (await get(requestor, **asked)).end
             assert (end.status, end.completed) == (0, 2)
+
+
+async def test_a_link_avoids_a_mixed_study_whose_stray_series_can_become_a_study(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        nord = await mesh.founder(issuer="NORD")
+        await receive(nord, file("1.1", 1, ANNA), file("1.1", 2, OTTO, 2), file("1.2", 1, ANNA))
+        admin = await browser(nord.service, tmp_path, UserRole.ADMINISTRATOR)
+        archive = nord.context.archive
+        link = await admin.get("/IHEInvokeImageDisplay?patientID=7")
+        assert (await admin.get(link.headers["location"])).headers["location"] == "/patients/1.2"
+        page = await admin.post("/privacy/study/1.2/move", {"series": "1.2.1", "confirmed": "on"})
+        assert b"Only a series of a second patient" in page.body
+        await admin.post("/privacy/study/1.1/move", {"series": "1.1.2", "confirmed": "on"})
+        (new,) = (each.study_uid for each in archive.patient_studies(["8"]))
+        assert [{*archive.patients_in_study(e)} for e in ("1.1", new)] == [{ANNA}, {OTTO}]
+        await admin.post("/privacy/study/1.1/move", {"series": "1.1.2", "undo": "on"})
+        assert {*archive.patients_in_study("1.1")} == {ANNA, OTTO}
+
+
+@pytest.mark.expensive
+async def test_staff_confirm_that_two_spellings_on_one_cd_are_one_person(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        nord = await mesh.founder(issuer="NORD")
+        sued = await mesh.member("Sued", nord, issuer="SUED")
+        await receive(nord, file("1.1", 1, ANNA))
+        await receive(sued, file("1.1", 2, ANA._replace(number="9")))
+        view = await nord.service.patients.decide("1.1", "1.1", "dora", same=True)
+        assert [each.number for each in view.patients] == ["7", "9"]
+        await nord.service.patients.check_one_patient("1.1")

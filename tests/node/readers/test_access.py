@@ -11,6 +11,7 @@ import pytest
 import trio
 from pydicom import dcmread
 
+from meshpacs.archive.index import writer as index_writer
 from meshpacs.cli.commands.find import completeness
 from meshpacs.common.errors import Damaged, LocalFault, MeshError
 from meshpacs.common.members import Member
@@ -39,6 +40,7 @@ from meshpacs.query.typed_search import read_search
 from meshpacs.web.admin_json import query_json
 from meshpacs.web.dicomweb.wado.instance_lookup import absence_warning
 from meshpacs.web.page.study_titles import own_study_titles
+from tests.archive.versions.test_split_studies import never_split
 from tests.node.outgoing.test_gate import Clinics
 from tests.node.readers.practices import (
     ANNA,
@@ -296,7 +298,10 @@ async def test_a_list_by_name_has_an_own_nameless_file_at_its_end(three):
     assert [row.studies[0].study_uid for row in page.rows] == [*named, STUDY]
 
 
-async def test_naming_the_own_files_patient_does_not_open_another_in_the_same_row(three):
+async def test_naming_the_own_files_patient_does_not_open_another_in_the_same_row(
+    three, monkeypatch
+):
+    monkeypatch.setattr(index_writer, "is_another_persons", never_split)  # as earlier releases did
     west, sued, twin = three.west, three.sued, ("PatientName=Any^Body", ANNA[1])
     await receive(sued, image(STUDY, twin, "", number=2))
     await three.change(west, browse=("*",))

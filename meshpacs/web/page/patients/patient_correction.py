@@ -59,6 +59,8 @@ class PatientCorrectionViews(Views):
         view = await self._node.patient_corrections.correct(
             study, patient, values, confirmed=confirmed
         )
+        if confirmed and "choice" in form:  # a holder's copy stays mixed for a few more seconds
+            return self._writer.page(request, "patient_chosen.html", study=study)
         if confirmed:
             return redirect(request, f"/patients/{quote(request.path_params['study'])}")
         return await self._page(request, typed | ({"all": "on"} if "all" in form else {}), view)

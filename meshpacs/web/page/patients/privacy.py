@@ -12,6 +12,7 @@ from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, first_text, stripped_text, tag_of
 from meshpacs.dataset.person_names import person_name, readable_names
 from meshpacs.node.corrections.findings import move_findings
+from meshpacs.node.corrections.moves import new_study_for
 from meshpacs.node.corrections.patient_corrections import StudyPart
 from meshpacs.node.erasure.reasons import EraseReason, HoldReason
 from meshpacs.node.erasure.views import EraseView
@@ -178,15 +179,14 @@ class PrivacyViews(Views):
     async def move(self, request: Request) -> Response:
         """Show what a move of a series would do, carry it out, or undo it."""
         form, uid, moves = await read_form(request), _study_in(request), self._node.moves
-        series = form.get("series", "")
+        series, typed = form.get("series", ""), form.get("to_study", "").strip()
+        part = StudyPart((series,))
         try:
-            target = await self._study_named(form.get("to_study", "").strip())
+            target = await self._study_named(typed) if typed else new_study_for(uid, part)
             if "undo" in form:
-                await moves.undo(uid, StudyPart((series,)), target, confirmed=True)
+                await moves.undo(uid, part, target, confirmed=True)
                 return redirect(request, f"/privacy/study/{quote(uid, safe='')}")
-            view = await moves.move(
-                uid, StudyPart((series,)), target, confirmed="confirmed" in form
-            )
+            view = await moves.move(uid, part, target, confirmed="confirmed" in form)
         except LocalFault as error:
             return await self.study(request, error)
         return self._writer.page(
@@ -196,13 +196,14 @@ class PrivacyViews(Views):
             view=view,
             findings=[*move_findings(view)],
             series=series,
-            target=target,
+            target=target if typed else "",
+            typed=typed,
         )
 
     async def _study_named(self, text: str) -> str:
         """The UID of the one study in this archive that has this accession number or UID."""
         uids: set[str] = set()
-        for tag in (tag_of("AccessionNumber"), STUDY_INSTANCE_UID) if text else ():
+        for tag in (tag_of("AccessionNumber"), STUDY_INSTANCE_UID):
             query = Query(Level.STUDY, ((tag, (text,)),), tuple(sorted({tag, STUDY_INSTANCE_UID})))
             found = (await self._node.finder.find_quickly(query, local_only=True)).matches
             uids |= {

@@ -134,12 +134,15 @@ class ImageDisplay(Views):
         count = asked.get("mostRecentResults", "")
         most = int(count) if re.fullmatch("[0-9]{1,9}", count) else 0
         uids = [*dict.fromkeys(map(study_uid_of, studies))][: most or None]
+        # The patient's view is addressed by a study, which must have one patient.
+        mixed = {study_uid_of(e) for e in studies if self._patients.is_mixed(e.patients)}
+        view = f"/patients/{quote(next((e for e in uids if e not in mixed), uids[0]))}"
         if not (selects or most) or len(uids) > MOST_SELECTED:
-            return redirect(request, f"/patients/{quote(uids[0])}")
+            return redirect(request, view)
         if len(uids) <= 2 and not absent:
             return redirect(request, _viewer(uids))
         only = urlencode({"only": uids} | ({"absent": ["1"]} if absent else {}), doseq=True)
-        return redirect(request, f"/patients/{quote(uids[0])}?{only}")
+        return redirect(request, f"{view}?{only}")
 
     async def _listed_studies(self, uids: Sequence[str], asked: Asked) -> tuple[list[Match], int]:
         """The studies with these UIDs or else accession numbers, and how many were not found."""
