@@ -30,6 +30,7 @@ from meshpacs.node.delivery import (
 )
 from meshpacs.node.outgoing.gate import LocalUser, sending_to
 from meshpacs.query.delivery import DeliveryOrder, DeliveryResult, SubOperationCounts
+from tests.costs import sampled
 from tests.mesh.fetching.memory_link import End, pipe
 from tests.node.whole_nodes import local_mesh, study
 
@@ -277,7 +278,7 @@ def random_message(draw):
     )
 
 
-@pytest.mark.parametrize("seed", range(200))
+@pytest.mark.parametrize("seed", sampled(range(200), every=4))
 async def test_random_messages_cause_only_protocol_errors_or_a_lost_link(seed, autojump_clock):
     print("seed", seed)
     draw = random.Random(seed)

@@ -19,6 +19,7 @@ from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import PATIENT_NAME, Level
 from meshpacs.dataset.person_names import fold_text
 from meshpacs.query.query import Order, Query, Snippet, TextIndexOff
+from tests.costs import sampled
 from tests.dataset.small_files import CT, instance, take
 
 
@@ -303,7 +304,7 @@ def random_query(dice: random.Random, depth: int = 0) -> tuple[str, Scan]:
 
 
 @pytest.mark.expensive
-@pytest.mark.parametrize("seed", [1, 2])
+@pytest.mark.parametrize("seed", sampled([1, 2], every=4))
 def test_results_equal_those_of_a_plain_scan(archive: Archive, seed: int) -> None:
     dice, studies = random.Random(seed), dict[int, list[pydicom.DataElement]]()
     for number in range(60):

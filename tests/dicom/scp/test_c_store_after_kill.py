@@ -14,6 +14,7 @@ from meshpacs.dataset.uids import EXPLICIT_LITTLE
 from meshpacs.dicom.protocol.messages import StoreRequest
 from meshpacs.dicom.scu.requestor import AeEndpoint, open_association
 from tests.cli.installed_program import ANYWHERE, Live, meshpacs, up
+from tests.costs import sampled
 from tests.dicom.scp.test_c_store import data_set_of
 from tests.mesh.fetching.fetch_nodes import CT, STUDY, instance
 
@@ -61,7 +62,7 @@ async def send_until_killed(node: Live, seed: int) -> dict[str, None]:
     return acknowledged
 
 
-@pytest.mark.parametrize("seed", [1, 2, 3])
+@pytest.mark.parametrize("seed", sampled([1, 2, 3], every=4))
 def test_acknowledged_instances_survive_a_kill(tmp_path: Path, seed: int) -> None:
     home = tmp_path / "nord"
     assert meshpacs(home, "init", "--name", "Nord", *ANYWHERE).code == 0

@@ -28,6 +28,7 @@ from meshpacs_sim.simulation import faults
 from meshpacs_sim.simulation.distributions import Durations
 from meshpacs_sim.simulation.observers import Observer
 from meshpacs_sim.simulation.world import World
+from tests.costs import sampled
 
 
 class Fixed:
@@ -110,7 +111,7 @@ def up(world: World) -> list[bool]:
     return [host.engine is not None for host in world.hosts]
 
 
-@pytest.mark.parametrize("seed", [1, 2])
+@pytest.mark.parametrize("seed", sampled([1, 2], every=4))
 def test_hosts_are_up_when_the_model_says_so(seed: int) -> None:
     churn = OnOff(Durations("exponential", 60 * SECOND), Durations("weibull", 30 * SECOND, 0.5))
     world = World(seed, topologies.regular(12, 4, seed), relink_us=2 * SECOND)

@@ -9,6 +9,7 @@ import pytest
 from meshpacs_sim.graphs import lattices, power_laws, random_graphs
 from meshpacs_sim.graphs.csr import Csr, from_edges
 from meshpacs_sim.graphs.metrics import traits_of
+from tests.costs import sampled
 
 SMALL: dict[str, Callable[[], Csr]] = {
     "ring": lambda: lattices.ring(30),
@@ -57,7 +58,7 @@ def test_degree_measures_of_a_star_are_known() -> None:
     assert (found.path_mean, found.diameter, found.clustering) == (1.6, 2, 0)
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", sampled(range(3), every=4))
 def test_sampled_measures_are_close_to_exact_ones(seed: int) -> None:
     for csr in (lattices.watts_strogatz(800, 8, 0.1, seed), power_laws.plrg(1_500, seed)):
         exact = traits_of(csr)

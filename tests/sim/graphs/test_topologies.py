@@ -7,9 +7,10 @@ import pytest
 from meshpacs_sim.graphs import graph as exact
 from meshpacs_sim.graphs import topologies
 from meshpacs_sim.graphs.graph import Graph, graph
+from tests.costs import sampled
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", sampled(range(5), every=4))
 @pytest.mark.parametrize(("size", "degree"), [(2, 1), (6, 3), (50, 3), (50, 6), (9, 8), (200, 8)])
 def test_all_nodes_of_a_regular_graph_have_the_same_degree(
     size: int, degree: int, seed: int

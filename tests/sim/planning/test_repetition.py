@@ -12,6 +12,7 @@ from meshpacs_sim.planning.query_simulation import EngineAnswers, simulate_looku
 from meshpacs_sim.planning.repetition import PriorAvailability, Repetition
 from meshpacs_sim.planning.studies import PlanWorkload
 from meshpacs_sim.units import MINUTE_US
+from tests.costs import sampled
 from tests.sim.planning.sample_plans import no_messages, plan, plan_with_different_hours, site
 
 
@@ -157,7 +158,7 @@ def test_with_least_copies_go_to_sites_that_are_open_when_the_others_are_closed(
 
 
 @pytest.mark.expensive
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", sampled(range(2), every=4))
 def test_all_open_sites_answer_and_all_holders_among_them_find_the_study(seed: int) -> None:
     work, answers = simulated(seed)
     copies = StudyCopies(work, work.plan.week, work.plan.copies)

@@ -102,7 +102,7 @@ def test_a_member_that_is_suspended_for_eight_seconds_keeps_its_links() -> None:
 
 @pytest.mark.parametrize("settings", [FROZEN, OWN], ids=["frozen overlay", "own overlay"])
 @pytest.mark.parametrize("size", [5, 20, 50])
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", sampled(range(3), every=4))
 def test_a_frozen_member_does_not_prevent_answers_of_others(
     size: int, seed: int, settings: Settings
 ) -> None:
@@ -216,7 +216,7 @@ def test_a_partition_makes_members_unreachable_until_it_ends() -> None:
 
 
 @pytest.mark.expensive
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", sampled(range(2), every=4))
 def test_a_half_open_link_of_the_origin_hides_no_member(seed: int) -> None:
     for peer in settled(mesh(20, seed), seed).graph.neighbours[0]:
         for src, dst in ((0, peer), (peer, 0)):

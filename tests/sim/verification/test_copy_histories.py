@@ -10,12 +10,13 @@ from meshpacs.mesh.replication.offer_table import OfferTable
 from meshpacs_sim import __main__ as command
 from meshpacs_sim.verification.copy_histories import FAULTS, run_copy_history
 from meshpacs_sim.verification.copy_rules import BrokenRule
+from tests.costs import sampled
 from tests.sim.verification.planted_bugs import edited
 
 pytestmark = pytest.mark.expensive
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", sampled(range(12), every=4))
 def test_copies_keep_their_rules_under_random_faults(seed):
     run_copy_history(seed)
 

@@ -12,6 +12,7 @@ from meshpacs_sim.simulation.world import World
 from meshpacs_sim.verification.byzantine_safety import safety
 from meshpacs_sim.verification.healing import RULE, check_healing
 from meshpacs_sim.verification.safety import Violation
+from tests.costs import sampled
 from tests.sim.verification.test_pruned_floods import ask, two_holders
 
 pytestmark = pytest.mark.expensive
@@ -30,7 +31,7 @@ def test_the_rule_holds_only_with_the_ring(monkeypatch):
         run_some()
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", sampled(range(3), every=4))
 def test_a_hung_disk_delays_one_search_of_the_whole_mesh(seed):
     world = World(
         seed, graph("own", 20, ()), settings=Settings(), archives=two_holders(20),

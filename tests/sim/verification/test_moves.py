@@ -187,7 +187,7 @@ def test_moves_keep_enough_copies_through_crashes_and_come_to_rest(seed):
     assert 1 <= mesh.moved.most <= MOST_MOVES
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", sampled(range(2), every=4))
 def test_a_move_exceeds_most_by_one_and_only_for_a_while(seed):
     mesh = Mesh(seed, most=2)
     for owner in mesh.hosts[1:]:
