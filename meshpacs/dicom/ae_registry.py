@@ -269,7 +269,7 @@ def relabelled_images_note(file: Path) -> Iterator[str]:
     with contextlib.suppress(LocalFault):  # `status` reports a file that cannot be read
         if titles := sorted({each.title for each in read_ae_registry(file) if each.local_ids}):
             yield phrase(
-                "Workstations keep any priors that they have got under this clinic's Patient ID. "
+                "Workstations keep any priors that they received under this clinic's Patient ID. "
                 "If the match was wrong, delete those at {titles}.",
                 titles=", ".join(titles),
             )

@@ -94,15 +94,15 @@ def test_every_real_file_is_stored_or_refused_with_its_reason(archive: Archive) 
         assert Contents(archive).leaves(entry.root) == leaves
     assert outcomes == {
         "stored": 155,
-        "conflict": 63,
-        "unchanged": 10,
+        "conflict": 62,
+        "unchanged": 11,
         "missing-uid": 20,
         "not-dicom": 14,
         "dicomdir": 8,
         "truncated": 3,
     }
     assert archive.counts().instances == 155
-    assert len(archive.conflicts()) == 63
+    assert len(archive.conflicts()) == 62
 
 
 @pytest.mark.parametrize("step", [1, 7, 131, 4096])

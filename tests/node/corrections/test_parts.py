@@ -143,14 +143,15 @@ def of_one_study(series, name, born):
     ("name", "born", "count"),
     [
         ("Fremd^Karl", "19400101", 2),
-        ("Fremd^Karl", "19700214", 1),
-        ("MUELLER^EVA^^DR.", "19700215", 1),
+        ("Fremd^Karl", "19700214", 2),
+        ("MUELLER^EVA^^DR.", "19700215", 2),
+        ("MUELLER^EVA^^DR.", "19700214", 1),
         ("Unknown^Female", "19500101", 1),
         ("Neu^Eva", "19000101", 1),
         ("^^", "19400101", 1),
     ],
 )
-async def test_another_name_and_birth_date_under_one_id_are_two_patients_at_all_holders(
+async def test_another_name_or_birth_date_under_one_id_are_two_patients_at_all_holders(
     mesh, node, tmp_path, name, born, count
 ):
     await node.take_in(tmp_path / "a", of_one_study("2", "Müller^Eva", "19700214"))

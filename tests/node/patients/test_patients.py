@@ -18,6 +18,7 @@ from meshpacs.node.patients.patients import KNOWN_S, Patients, parse_patient_id
 from meshpacs.node.patients.person import Person, patient_in
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.query.merge import Match, QueryResult
+from meshpacs.query.mixed_studies import patient_of
 from meshpacs.query.query import Query
 from tests.dataset.small_files import instance, tag_of
 from tests.node.sample_views import NORD, SUED
@@ -70,7 +71,7 @@ async def test_one_number_of_two_issuers_is_two_people(tmp_path):
         ("K-8", "SUED", "Mueller^Juergen", "1970.01.01", "possible"),
         ("K-8", "", "Jurgen Muller", "19700101", "possible"),
         ("", "", "Müller-Roth^Jürgen^^Dr.", "19700101", "possible"),
-        ("K-8", "SUED", "Müller^Jörg", "19700101", "other"),  # a twin
+        ("K-8", "SUED", "Müller^Jörg", "19700101", "similar"),  # a twin
         ("K-8", "SUED", "Müller^Jürgen", "19700102", "other"),
         ("K-8", "SUED", "Müller^Jürgen", "", "other"),
     ],
@@ -273,6 +274,8 @@ async def test_a_study_has_one_patient(tmp_path):
     with pytest.raises(NoHolderFound):
         await patients(tmp_path).person_of("1.1")
     two = study("1.1", **ANNA), study("1.1", **BELA)
+    both = tuple(patient_of(each.record) for each in two)
+    two = [replace(each, patients=both) for each in two]
     with pytest.raises(LocalFault, match="two patients"):
         await patients(tmp_path, *two).person_of("1.1")
     with pytest.raises(LocalFault, match="not a Study Instance UID"):

@@ -57,6 +57,7 @@ ROUTES = {
         GET /publish  POST /publish  GET /publish/{name}  POST /publish/{name}
         POST /patients/{study}/find  POST /patients/{study}/link  POST /patients/{study}/unlink
         GET /scheduled/{entry}  POST /scheduled/{entry}  POST /scheduled/{entry}/cancel
+        POST /scheduled/{entry}/match
         POST /privacy/consent
     """,
     "administrator": """
