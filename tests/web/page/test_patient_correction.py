@@ -60,7 +60,8 @@ async def test_naming_the_one_patient_ends_a_mixed_study(tmp_path, number, stray
         page = (await person.get(path)).body.decode()
         chosen = {"choice": re.search(r'Muster, Anna.*?"choice" value="(\w+)"', page, re.DOTALL)[1]}
         assert b"Change at all clinics" in (await person.post(path, chosen)).body
-        assert (await person.post(path, chosen | {"confirmed": "yes"})).status == 303
+        done = await person.post(path, chosen | {"confirmed": "yes"})
+        assert b"The study is corrected here" in done.body
         assert b"Two patients" not in (await person.get("/studies")).body
         assert (await nord.service.patients.person_of("1.1")).patient.patient_name == "Muster^Anna"
         assert b"changed in the meantime" in (await person.post(path, chosen)).body

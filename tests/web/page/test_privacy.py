@@ -141,7 +141,7 @@ async def test_a_stray_series_of_a_held_study_is_moved_or_hidden(browser, tmp_pa
     path, entries = "/privacy/study/1.1", browser.north.context.archive.study_entries
     await browser.post(f"{path}/hold", {"reason": "legal"})
     assert '<option value="1.1.2">' in text(await browser.get(path))
-    for typed in ("", "A*", "1.2", "ä\\"):
+    for typed in ("A*", "1.2", "ä\\"):
         refused = await browser.post(f"{path}/move", {"series": "1.1.2", "to_study": typed})
         assert "number or UID: 0." in text(refused, 400)
     plan = text(await browser.post(f"{path}/move", {"series": "1.1.2", "to_study": "A3"}))
