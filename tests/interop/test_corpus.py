@@ -101,7 +101,10 @@ def data_sets(folder: Path) -> dict[str, str]:
 
 
 def values(folder: Path) -> dict[str, list[list[tuple[int, object]]]]:
-    """The elements of all files below a folder, by SOP Instance UID, without group lengths."""
+    """The elements of all files below a folder, by SOP Instance UID, without group lengths.
+
+    Text is decoded, so the name of its character set does not count.
+    """
     found = defaultdict(list)
     for file in folder.rglob("*"):
         if file.is_file() and file.name != ID_FILE:
@@ -114,7 +117,7 @@ def values(folder: Path) -> dict[str, list[list[tuple[int, object]]]]:
                     [
                         (e.tag, swap_words(e.value) if swapped and e.VR == "OW" else e.value)
                         for e in data_set
-                        if e.tag.element
+                        if e.tag.element and e.keyword != "SpecificCharacterSet"
                     ]
                 )
     return found
