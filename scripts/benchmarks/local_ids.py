@@ -26,9 +26,10 @@ def bench(context: BenchmarkContext) -> list[Figure]:
         own = _examine(context, node, 1)
         prior, corrected = _examine(context, owner, count), _examine(context, owner, count)
         node.run("dicom", "ae", "add", "GETSCU", "127.0.0.1", "--local-ids")
+        node.run("correct", own.uid, "--name", "Local^Name", "--yes")
         owner.run("correct", corrected.uid, "--name", "Corrected^Name", "--yes")
         node.run("patient", "confirm", own.uid, prior.uid, "--yes")
-        studies = {NODE: (prior, own.name), CORRECTED: (corrected, "Corrected^Name")}
+        studies = {NODE: (prior, "Local^Name"), CORRECTED: (corrected, "Corrected^Name")}
         for study, _ in studies.values():
             node.run("fetch", study.uid)
         for number in range(context.rounds + 1):
