@@ -3,7 +3,8 @@
 from collections.abc import Sequence
 
 from meshpacs.common.errors import LocalFault
-from meshpacs.common.problems import Health, Problem
+from meshpacs.common.ids import SECOND
+from meshpacs.common.problems import Problem
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset.attributes import PATIENT_ID
 from meshpacs.features.practice_software import proposals
@@ -12,6 +13,7 @@ from meshpacs.features.practice_software.hl7.departments import departments
 from meshpacs.features.practice_software.hl7.server import is_listed
 from meshpacs.features.practice_software.studies import own_studies_with, patient_ids_in
 from meshpacs.node.audit.messages import Event
+from meshpacs.node.core.checks import staff_work_level
 from meshpacs.node.corrections.linked_patients import entries_to_check
 from meshpacs.node.incoming.recent_callers import RecentCallers
 from meshpacs.node.service import NodeService
@@ -109,9 +111,10 @@ async def dismiss(node: NodeService, names: Sequence[str]) -> DismissedView:
 async def problems(node: NodeService) -> list[Problem]:
     if not (refused := await node.practice_store.refused()):
         return []
+    received_us = (int(each.received_s * SECOND) for each in refused)
     problem = Problem(
-        Health.DEGRADED,
+        staff_work_level(received_us, node.context.clock.wall()),
         "Messages of the practice software were refused: {n}.",
-        "See why under Scheduled on the page, or with `meshpacs practice list`.",
+        "Staff settle them under To do on the page. `meshpacs practice list` says why.",
     ).format(n=len(refused))
     return [problem]

@@ -8,13 +8,16 @@ from typing import NamedTuple
 import trio
 
 from meshpacs.common import workers
-from meshpacs.common.ids import Micros
+from meshpacs.common.ids import SECOND, Micros
 from meshpacs.common.phrases import joined, phrase
 from meshpacs.common.problem_kinds import ProblemKind, ProblemKinds
 from meshpacs.common.problems import Health, Problem
 
 CHECK_S = 2.0
 """Seconds that a check may wait for the disk, by default; less than a command waits."""
+
+STAFF_GRACE_US = 3 * 24 * 3600 * SECOND
+"""Time that staff have to settle an item before it degrades health: longer than a weekend."""
 
 Check = Callable[[], Iterable[Problem] | Awaitable[Iterable[Problem]]]
 
@@ -100,6 +103,12 @@ class HealthChecks:
                 if bug.what not in self._logged:
                     self._logged.add(bug.what)
                     workers.log_fault("health_checks", bug)
+
+
+def staff_work_level(since_us: Iterable[Micros], now_us: Micros) -> Health:
+    """The level of items that have waited for staff since these times: at first only a notice."""
+    is_overdue = any(abs(now_us - each) > STAFF_GRACE_US for each in since_us)
+    return Health.DEGRADED if is_overdue else Health.FINE
 
 
 WEEKDAYS = (

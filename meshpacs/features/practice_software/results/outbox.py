@@ -280,6 +280,14 @@ class Outbox(SqliteStore):
         """The results in these states, in the order in which they were added."""
         return await self._select(f"state {_AMONG}", json.dumps(states))
 
+    async def refused_after_last_sent(self, channel: Channel) -> list[ResultView]:
+        """A channel's refused results that were added after all of its sent ones."""
+        return await self._select(
+            "state = 'refused' AND channel = ?1 AND rowid > (SELECT coalesce(max(rowid), 0)"
+            " FROM results WHERE state = 'sent' AND channel = ?1)",
+            channel,
+        )
+
     async def of_study(self, study_uid: str) -> list[ResultView]:
         return await self._select("study_uid = ?", study_uid)
 

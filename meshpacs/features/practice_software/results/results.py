@@ -33,6 +33,7 @@ from meshpacs.features.reports.reports import Reports
 from meshpacs.features.reports.views import ReportSource, ReportView
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
+from meshpacs.node.core.checks import staff_work_level
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.study_changes import LOOK_S
 from meshpacs.node.decisions.node_decisions import NodeDecisions
@@ -45,6 +46,9 @@ Send = Callable[[Result, Begin], Awaitable[bool]]
 
 LATE_US = 3600 * SECOND
 """The age at which a waiting result becomes a problem."""
+
+REFUSED_IN_A_ROW = 3
+"""If the results of this many studies in a row are refused, the interface counts as faulty."""
 
 RETRY_S = 1.0, 30.0
 
@@ -367,27 +371,47 @@ class Results(Component):
         is_corrected = withdrawals > 0 or bool(study and await self._filing.is_reassigned(study))
         return not row.is_withdrawal and (is_corrected or row.reason in DOUBTS)
 
+    async def _takes_nothing(self, channel: Channel) -> bool:
+        """Whether a channel's latest results were all refused, apart from doubts about patients."""
+        rows = await self.outbox.refused_after_last_sent(channel)
+        studies = {
+            each.study_uid
+            for each in rows
+            if not each.is_withdrawal and each.reason not in (*DOUBTS, *_REVIEWED)
+        }
+        return len(studies) >= REFUSED_IN_A_ROW
+
     async def problems(self) -> list[Problem]:
         """Report refused results, whose reasons may name patients, and those that wait long."""
-        rows, found = await self.unsent(), []
+        rows, found, now_us = await self.unsent(), [], self._context.clock.wall()
         remedy = phrase("See `meshpacs practice results`.")
-        if n := sum(each.is_held for each in rows):
+        for_staff = phrase(
+            "Staff settle them under To do on the page. `meshpacs practice results` says why."
+        )
+        if held := [each.changed_us for each in rows if each.is_held]:
             found.append(
                 Problem(
-                    Health.DEGRADED,
+                    staff_work_level(held, now_us),
                     "Results wait until staff have checked their patient: {n}.",
-                    remedy,
-                ).format(n=n)
+                    for_staff,
+                ).format(n=len(held))
             )
-        if n := sum(each.state is ResultState.REFUSED and not each.is_held for each in rows):
+        if refused := [e for e in rows if e.state is ResultState.REFUSED and not e.is_held]:
+            level, fix = staff_work_level((e.changed_us for e in refused), now_us), for_staff
+            if any([await self._takes_nothing(channel) for channel in Channel]):
+                level = Health.DEGRADED
+                fix = phrase(
+                    "None of the latest results was accepted, so check the practice software's "
+                    "interface. `meshpacs practice results` says why."
+                )
             found.append(
-                Problem(
-                    Health.DEGRADED, "Results for the practice software were refused: {n}.", remedy
-                ).format(n=n)
+                Problem(level, "Results for the practice software were refused: {n}.", fix).format(
+                    n=len(refused)
+                )
             )
         for name in Channel:
             own = [e for e in rows if e.channel is name and e.state is ResultState.WAITING]
-            if any(abs(self._context.clock.wall() - each.changed_us) > LATE_US for each in own):
+            if any(abs(now_us - each.changed_us) > LATE_US for each in own):
                 found.append(
                     Problem(
                         Health.DEGRADED,

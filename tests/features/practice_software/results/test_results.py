@@ -6,8 +6,11 @@ import pytest
 
 from meshpacs.common import workers
 from meshpacs.common.errors import LocalFault, Unavailable
+from meshpacs.common.problems import Health
 from meshpacs.dicom.tls_key_store import create_credentials
+from meshpacs.features.practice_software import waiting
 from meshpacs.features.practice_software.results import results, watcher
+from meshpacs.node.core.checks import STAFF_GRACE_US
 from meshpacs.node.worklist import finished_studies
 from tests.dicom.scp.test_mpps import begun, ended, modality, today
 from tests.features.practice_software.results.practice import (
@@ -134,6 +137,33 @@ async def test_images_of_a_wrong_entry_or_of_two_people_wait_for_a_user(practice
     assert (await practice.settle(), practice.messages) == (["refused"] * 2, [])
     await practice.results.decide("all", send=True)
     assert (await practice.settle(), practice.messages) == (["refused"] * 2, [])
+
+
+async def test_work_for_staff_degrades_health_only_after_three_days(practice, monkeypatch):
+    node = practice.node.service
+
+    async def levels():
+        return [
+            e.level for e in (*await waiting.problems(node), *await practice.results.problems())
+        ]
+
+    practice.answer = lambda _: "AE"
+    await practice.examine(ONE)
+    (order,) = await node.practice_store.orders_of("7")
+    await node.practice_store.refuse(order.source, "ORM", b"?", LocalFault("No modality."))
+    assert await levels() == [Health.FINE] * 2
+    later_us = node.context.clock.wall() + STAFF_GRACE_US + 1
+    monkeypatch.setattr(node.context.clock, "_wall", lambda: later_us)
+    assert await levels() == [Health.DEGRADED] * 2
+
+
+async def test_a_receiver_that_refuses_every_result_degrades_health_until_it_takes_one(practice):
+    levels = []
+    for number, code in enumerate(("AE", "AE", "AE", "AA", "AE")):
+        practice.answer = lambda _, code=code: code
+        await practice.examine(f"1.2.{number + 3}")
+        levels += [each.level for each in await practice.results.problems()]
+    assert levels == [Health.FINE, Health.FINE, Health.DEGRADED, Health.FINE, Health.FINE]
 
 
 @pytest.mark.parametrize(

@@ -9,6 +9,7 @@ import pytest
 
 from meshpacs.common import workers
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.problems import Health
 from meshpacs.features.practice_software.hl7.mllp import Frame
 from meshpacs.features.practice_software.hl7.receiver import Receiver
 from meshpacs.features.practice_software.hl7.result_messages import _accepts
@@ -98,6 +99,7 @@ async def test_a_correction_withdraws_and_only_staff_send_to_the_new_patient(pra
     )
     (problem,) = await practice.results.problems()
     assert problem.what == "Results wait until staff have checked their patient: 2."
+    assert problem.level is Health.FINE
     assert await send_first(practice) == []
     assert charted(practice)[1:] == [("8", "", "F")] * 2
     assert sent(practice, "OBR", 18) == [order.accession, "", ""]
