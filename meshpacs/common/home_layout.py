@@ -293,6 +293,9 @@ class HomeLayout:
     health_readers = HomeFile(
         "health-readers.json", "members that get this clinic's health reports", YES, ANEW, NONE
     )
+    acknowledged_handovers = HomeFile(
+        "acknowledged-handovers.json", "handovers that no longer degrade health", YES, ANEW, NONE
+    )
     notified = HomeFile("notified.json", "problems that were sent as alerts", YES, ANEW, NONE)
     backups = HomeFile("backups.json", "folders and times of backups", NO, ANEW, NONE)
     backup_failure = HomeFile(

@@ -227,6 +227,7 @@ FEATURES = {
     H.history: recorded,
     H.clinics_health: lambda node: node.service.clinics.last_known(),
     H.health_readers: lambda node: node.service.health_sharing.own_report(),
+    H.acknowledged_handovers: lambda node: node.service.handovers._acknowledged.now == (),
     H.notified: lambda node: node.service.notifier._file.read() == (),
     H.encrypted_backups: lambda node: encrypted_backups(node.home) == {},
     H.backups: lambda node: backups_made(node.home) == {},

@@ -20,7 +20,8 @@ COMMANDS = {
 @click.option(
     "--acknowledge",
     is_flag=True,
-    help="Stop waiting for all clinics, or else stop reporting that the node was set back.",
+    help="End the first of these: the wait for all clinics after a restore, the report that the "
+    "node was set back, the alert about an accepted handover.",
 )
 @click.option(
     "--all",
@@ -55,6 +56,8 @@ def health(*, acknowledge: bool, everyone: bool, watch: bool, home: Home) -> Out
     yield Answer(view, code=EXIT_CODES[view["level"]])
     if result.get("wait_ended"):
         yield "Acknowledged. The node goes by the restrictions and erasures that it knows."
+    elif result.get("handover"):
+        yield "Acknowledged. The handover is now only a notice at this clinic."
     elif result.get("acknowledged"):
         yield "Acknowledged. The period that may be lost is no longer reported."
     elif acknowledge:

@@ -3,6 +3,8 @@
 from collections.abc import Mapping
 
 from meshpacs.common.ids import NodeId
+from meshpacs.node.backup.restored_home import RestoredHome
+from meshpacs.node.backup.set_back import SetBack
 from meshpacs.node.core.routes import Routes
 from meshpacs.node.core.view_json import Json, Names, member_json, to_json
 from meshpacs.node.health.clinics_health import ClinicsHealth
@@ -13,6 +15,7 @@ from meshpacs.node.health.ping import Pinger
 from meshpacs.node.health.query_path import QueryPath
 from meshpacs.node.health.status_reporter import StatusReporter
 from meshpacs.node.health.views import QueryTraceView
+from meshpacs.node.ownership.handovers import Handovers
 
 ROUTES = Routes()
 ROUTES.call("GET /v1/status", "status", StatusReporter.report)
@@ -22,6 +25,17 @@ ROUTES.call("GET /v1/peers/history", "history", MeshHistory.view)
 ROUTES.call("GET /v1/counters", "status", StatusReporter.counters, "counters")
 ROUTES.call("POST /v1/trails/test", "query_path", QueryPath.test)
 ROUTES.call("POST /v1/ping", "pinger", Pinger.ping)
+
+
+@ROUTES.add("POST /v1/health/acknowledge")
+async def _acknowledge(
+    set_back: SetBack, restored_home: RestoredHome, handovers: Handovers
+) -> object:
+    # `health` reports a lost period only after the wait, so this ends what the user has seen.
+    wait_ended = await restored_home.acknowledge()
+    restore = wait_ended or await set_back.acknowledge()
+    handover = not restore and await handovers.acknowledge()
+    return {"acknowledged": restore or handover, "wait_ended": wait_ended, "handover": handover}
 
 
 @ROUTES.add("GET /v1/peers")

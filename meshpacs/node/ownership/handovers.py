@@ -6,8 +6,11 @@ A founder offers them, and the successor accepts. `StudyNotes.line_of` says what
 from collections.abc import Collection, Iterator
 from enum import StrEnum
 
+import trio
+
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import SECOND, Digest, Micros, NodeId, short
+from meshpacs.common.json_file import JsonFile
 from meshpacs.common.members import Role
 from meshpacs.common.phrases import counted, joined, phrase
 from meshpacs.common.problems import Health, Problem
@@ -62,6 +65,8 @@ class Handovers(Component):
         self._store = self._exchange.store
         self._inherited: Collection[NodeId] = frozenset()
         """The predecessors whose studies here were last marked as changed."""
+        self._acknowledged = JsonFile(self._context.home.acknowledged_handovers, tuple[Digest, ...])
+        """The digests of the accepted offers that an administrator has acknowledged here."""
         self.worker = Worker("handovers", self._follow, LOOK_S)
 
     # ------------------------------------------------------------ commands
@@ -153,9 +158,12 @@ class Handovers(Component):
 
     def all(self) -> tuple[HandoverView, ...]:
         """All handovers, the newest first."""
+        return tuple(map(self._view, self._offers()))
+
+    def _offers(self) -> list[SignedNote]:
         offers = [each for each in self._store.table.notes.all(Act.HANDOVER) if each.by_founder]
         offers.sort(key=lambda offer: offer.note.at_s)
-        return tuple(map(self._view, reversed(offers)))
+        return offers[::-1]
 
     def _current(self, old: NodeId) -> SignedNote | None:
         """A node's handover that is in force, or else an open offer, preferably to this node."""
@@ -260,9 +268,22 @@ class Handovers(Component):
 
     # ------------------------------------------------------------ health
 
+    async def acknowledge(self) -> bool:
+        """Report the accepted handovers only as notices from now on. False if none is new."""
+        accepted = tuple(
+            each.digest
+            for each in self._offers()
+            if self._view(each).state is HandoverState.ACCEPTED
+        )
+        if {*accepted} <= {*self._acknowledged.now}:
+            return False
+        await trio.to_thread.run_sync(self._acknowledged.write, accepted)
+        self._audit.note(Event.CHANGED, detail="acknowledged the accepted handovers")
+        return True
+
     async def problems(self) -> list[Problem]:
         """Report handovers that can still be stopped, and to founders also missing successors."""
-        found = [problem for view in self.all() for problem in self._alert(view)]
+        found = [problem for offer in self._offers() for problem in self._alert(offer)]
         context = self._context
         for old in self._left() if context.is_founder else ():
             if self._current(old) is not None:
@@ -287,7 +308,8 @@ class Handovers(Component):
         origins = [owner, *(old for old, line in self.successors().items() if line[-1] == owner)]
         return len({uid for each in origins for uid in self._context.archive.studies_from(each)})
 
-    def _alert(self, view: HandoverView) -> Iterator[Problem]:
+    def _alert(self, offer: SignedNote) -> Iterator[Problem]:
+        view = self._view(offer)
         command, new = (
             f"meshpacs handover {short(view.node)}",
             view.successor_name,
@@ -304,8 +326,10 @@ class Handovers(Component):
                 "{new} accepts with `{command} --accept`. {stop}",
             ).format(name=view.name, new=new, command=command, stop=stop)
         elif view.state is HandoverState.ACCEPTED:
+            is_new = offer.digest not in self._acknowledged.now
+            confirm = phrase("If this is right, run `meshpacs health --acknowledge`.")
             yield Problem(
-                Health.DEGRADED,
+                Health.DEGRADED if is_new else Health.FINE,
                 "{new} has taken over the studies of {name}. This can be stopped until {day}.",
-                "If this is right, do nothing. {stop}",
-            ).format(new=new, name=view.name, day=day_of(view.stoppable_until_us), stop=stop)
+                joined(confirm, stop) if is_new else stop,
+            ).format(new=new, name=view.name, day=day_of(view.stoppable_until_us))

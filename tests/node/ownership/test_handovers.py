@@ -87,12 +87,15 @@ async def test_a_handover_can_be_stopped_for_seven_days_by_founder_and_successor
             await handovers.offer("Sued", "West")
         await until(west.service.handovers.successors)
         assert "Nord has taken over" in (await said(west))[0]
+        assert [await handovers.acknowledge(), await handovers.acknowledge()] == [True, False]
+        assert ["Nord has taken over" in each for each in await said(nord)] == [False, True]
         with pytest.raises(LocalFault, match="Only Nord and the founding clinic"):
             await west.service.handovers.stop("Sued")
         assert (await handovers.stop("Sued")).state == "stopped"
         assert not owns(STUDY)
 
         await handovers.offer("Sued", "Nord")
+        assert "Nord has taken over" in (await said(nord))[0]  # each needs its own acknowledgement
         later_s = handovers.all()[0].offered_us // 1_000_000 + STOPPABLE_S + 60
         monkeypatch.setattr(NoteStore, "now_s", later_s)
         assert states(nord) == ["final", "stopped"]
