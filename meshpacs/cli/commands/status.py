@@ -29,8 +29,9 @@ LISTENER_TITLES = {
 def status(home: Home) -> Output:
     """Show whether this node works, and what to do if not.
 
-    Exits with 0 if all is fine, 1 if something needs attention, 2 if the node is broken or not
-    running. A missing backup is shown, but only `meshpacs health` exits with 1 for it.
+    Exits with 0 if all is fine, 1 if something needs attention or a clinic is closed, 2 if the
+    node is broken or not running. A missing backup is shown, but only `meshpacs health` exits with
+    1 for it.
     """
     view = Client(home).get("/v1/status")
     yield Answer(view, code=EXIT_CODES[view["level"]])
@@ -50,6 +51,8 @@ def problem_lines(view: Json) -> Lines:
     """Yield the health level, then each problem with its remedy."""
     level, risks = view["level"], view.get("risks", ())
     state = f"is {level}"
+    if level == "degraded" and _has_only_closed_clinics(view):
+        level, state = "fine", "works; not all clinics are open"
     if level == "fine" and risks:
         level, state = "degraded", "works, but its studies are at risk"
     elif level == "fine" and view.get("uncopied"):
@@ -59,6 +62,13 @@ def problem_lines(view: Json) -> Lines:
         yield Line(f"  {problem['what']}", LEVEL_COLOURS[problem["level"]])
         if problem["mend"]:
             yield f"    {problem['mend']}"
+
+
+def _has_only_closed_clinics(view: Json) -> bool:
+    """Whether each problem is a clinic that is closed as usual, for which nobody has to act."""
+    members = view.get("members", ())
+    closed = {each["finding"]["what"] for each in members if each["verdict"] == "closed"}
+    return all(each["what"] in closed for each in view["troubles"] if each["level"] != "fine")
 
 
 def _details(view: Json) -> Iterator[tuple[str, str]]:

@@ -20,7 +20,7 @@ from meshpacs.common.structs import Component, replace
 from meshpacs.mesh.protocol.effects import Effect
 from meshpacs.mesh.protocol.engine import Engine
 from meshpacs.mesh.protocol.query_traces import QueryTrace
-from meshpacs.mesh.replication.presence import ALWAYS, HOUR_S, is_usual, unpack_hours
+from meshpacs.mesh.replication.presence import ALWAYS, HOUR_S, WEEK, is_usual, unpack_hours
 from meshpacs.mesh.transport.link import Link
 from meshpacs.mesh.transport.metrics import CounterView
 from meshpacs.node.core.checks import CHECK_S, Report
@@ -58,6 +58,9 @@ RELAYS_FOUND_US = 60_000_000
 
 ARCHIVE_S = 12.0
 """Seconds that the archive may take: less than a command's 15 s, to report a hanging disk."""
+
+LEARNING_S = WEEK * HOUR_S
+"""Seconds for which a new member's usual hours are not shown, because they are still a guess."""
 
 SHOWN_LOSSES = 10
 """Maximum studies with lost instances that `status` names."""
@@ -171,6 +174,7 @@ class StatusReporter(Component):
             back_us = expected_back_s(context, member, absent_hours) * SECOND
             last_on_s = seen.since_us // SECOND or wall_s
         published_for_s = min(max(last_on_s, away_until_s), LATEST_S)
+        has_hours = bool(member.hours) and wall_s - self._joined_s(node) >= LEARNING_S
         verdict, finding = judge(
             member, seen, context.clock.wall(), error=(error, remedy), relays=relays or third,
             absent_hours=absent_hours, back_us=back_us, suspended=suspended,
@@ -210,9 +214,16 @@ class StatusReporter(Component):
             expected=away_until_s <= wall_s and is_usual(hours, wall_s // HOUR_S),
             relays=relays,
             failed_transfers=self._paths.failed_transfers[node],
-            usual_hours=hours_in_words(hours, published_for_s // HOUR_S) if member.hours else (),
+            usual_hours=hours_in_words(hours, published_for_s // HOUR_S) if has_hours else (),
             expected_back_us=back_us if verdict in (Verdict.CLOSED, Verdict.AWAY) else 0,
         )
+
+    def _joined_s(self, node: NodeId) -> int:
+        """When a member joined. The roster has no time for the first, so it takes the second's."""
+        roster = self._context.roster
+        own = roster.admission(node)
+        admissions = [own] if own else map(roster.admission, roster.members())
+        return min((each.body.at_s for each in admissions if each), default=0)
 
     # ------------------------------------------------------------ this node
 

@@ -112,7 +112,7 @@ class PeerView(VerdictView):
     failed_transfers: int = 0
     """Fetches and copies from the member that have stalled or broken off since the start."""
     usual_hours: tuple[str, ...] = ()
-    """The hours that the member has learned, in this host's local time; empty if it has none."""
+    """The member's learned hours, in this host's local time; empty until they are known."""
     expected_back_us: Micros = 0
     """When a member that is closed or away should return; 0 for others, or if that is not known."""
 

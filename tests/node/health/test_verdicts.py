@@ -9,6 +9,7 @@ import trio
 from meshpacs.archive.archive import Archive
 from meshpacs.cli import wording
 from meshpacs.cli.commands.peers import peer_lines
+from meshpacs.cli.commands.status import problem_lines
 from meshpacs.common.disk import DiskFull, DiskReadOnly
 from meshpacs.common.ids import SECOND
 from meshpacs.common.members import Member, Role
@@ -59,6 +60,7 @@ async def _assert_all_agree(browser, verdict, level):
     for view, its in ((await node.status.report(), of_status), (await node.health.report(), level)):
         assert (view.level, [each.verdict for each in view.members]) == (its, [verdict])
         assert [each.identity for each in view.troubles] == [peer.finding.identity] * its
+        assert ("degraded" in next(problem_lines(to_json(view))).text) == (level is Health.DEGRADED)
     assert f"<title>Sued: {words}" in unescape((await browser.get("/mesh")).body.decode())
     metrics = (await browser.get("/metrics")).body.decode()
     assert f'meshpacs_member_verdict{{name="Sued",verdict="{verdict}"}} 1.0' in metrics
@@ -80,6 +82,8 @@ async def _cause(verdict, nord, sued, patch, released):
             tomorrow = hour_of_week(clock.wall_s() // HOUR_S + 24)
             await membership.publish_hours(pack_hours(1 << tomorrow))
             await until(lambda: nord.context.roster.members()[sued.context.node].hours)
+            assert not (await nord.service.status.peers())[0].usual_hours  # not in its first week
+            patch.setattr("meshpacs.node.health.status_reporter.LEARNING_S", 0)
             await cut_power(sued)
         case Verdict.AWAY:
             await membership.announce_absence(clock.wall() + 86_400 * SECOND)
