@@ -24,7 +24,7 @@ From another computer, first forward the port: ssh -L {port}:127.0.0.1:{port} HO
 def setup(home: Home) -> int:
     """Create a node in the browser, and run it.
 
-    Prints an address with a one-time key. There you name the clinic, found a mesh or paste an
+    Prints an address with a one-time key. There you name the clinic, create a mesh or paste an
     invite, create the first user and connect the first modality. Then the command continues as
     `meshpacs up` does, but shows only warnings: the log goes to logs/meshpacs.log in the home. If
     it is interrupted, repeat it: it continues.

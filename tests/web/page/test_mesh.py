@@ -116,6 +116,7 @@ async def test_only_administrators_see_shared_health_and_unknown_is_never_green(
         await north.service.clinics.ask(30)
 
         page, count = await _shown(north, tmp_path / "administrator")
+        assert page.count("<small>reported ") == 2, "all figures have their age"
         assert count == 1
         assert page.index("one problem") < page.index("At South: ") < page.index("Invite a clinic")
         assert '"dot slow"></span><bdi>South' in page

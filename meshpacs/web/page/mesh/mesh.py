@@ -12,7 +12,7 @@ from starlette.responses import JSONResponse, Response
 from meshpacs.common.limits import MAX_MONITORED_MEMBERS
 from meshpacs.common.phrases import joined
 from meshpacs.common.problems import Health
-from meshpacs.node.health.clinic_views import ClinicsView, ReportState
+from meshpacs.node.health.clinic_views import ClinicsView
 from meshpacs.node.health.history_views import MemberHistoryView
 from meshpacs.node.health.views import PeerState, PeerView, StatusView, Verdict
 from meshpacs.node.replication.views import CopiesView, CopyMemberView
@@ -36,7 +36,7 @@ COUNT_S = 30.0
 """Seconds for which the number of problems is kept, since each view shows it."""
 
 OVERLAY_S, OVERLAY_WAIT_S = 120.0, 2.0
-"""Seconds for which the members' lists of neighbours are kept, and that the view waits for them."""
+"""Seconds for which the members' answers are kept, and that the view waits for their neighbours."""
 
 BUSY_BYTES_PER_S = 2_000
 """The rate above which a link carries more than its maintenance traffic."""
@@ -95,13 +95,11 @@ class MeshViews(Views):
         return self._writer.page(request, "mesh_ping.html", view=view)
 
     async def _health_reports(self) -> ClinicsView:
-        """The clinics' health. They send each change, so only a missing report makes this ask."""
-        reports = await self._node.clinics.last_known()
-        is_missing = any(each.state is ReportState.PENDING for each in reports.clinics)
-        if is_missing and trio.current_time() - self._asked_s > OVERLAY_S:
+        """The clinics' health. They send new figures only hourly, so an open view asks."""
+        if trio.current_time() - self._asked_s > OVERLAY_S:
             self._asked_s = trio.current_time()
             return await self._node.clinics.ask()
-        return reports
+        return await self._node.clinics.last_known()
 
     async def _values(self, request: Request) -> dict[str, Any]:
         node, texts = self._node, texts_of(request)
