@@ -34,7 +34,7 @@ def runner(tmp_path_factory: pytest.TempPathFactory) -> Runner:
 
 
 @pytest.mark.expensive
-@pytest.mark.parametrize("rule", sampled(FOUND, every=6))
+@pytest.mark.parametrize("rule", FOUND)
 def test_a_history_that_has_found_a_fault_holds(runner: Runner, rule: str) -> None:
     steps = read_steps(FOUND[rule]["steps"])
     history = runner.replay(FOUND[rule]["seed"], steps)

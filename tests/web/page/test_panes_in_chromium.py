@@ -60,7 +60,7 @@ def texts(*patterns):
 
 
 @pytest.mark.release
-@pytest.mark.parametrize("slices", [60, pytest.param(300, marks=pytest.mark.release)])
+@pytest.mark.parametrize("slices", [60, 300])
 def test_each_slice_is_reached_one_by_one_by_any_input(show, tmp_path, slices):
     study = Study(tmp_path)
     study.stack("CT", range(slices))
@@ -187,7 +187,6 @@ def test_radiographs_open_side_by_side_and_a_prior_in_the_same_view(show, tmp_pa
     expect(part(page, "side")).to_have_text(texts("PA|LL", "LL"))
 
 
-@pytest.mark.release
 def test_opening_a_prior_keeps_slice_and_window_and_warns_of_another_patient(show, tmp_path):
     study = Study(tmp_path)
     prior = Study(tmp_path, study.patient, StudyDate="20200101")
