@@ -387,7 +387,8 @@ async def _studies_with_patient(
         record = study.record
         match = stripped_text(record, PATIENT_ID) == patient_id and issuer in ("", _issuer(record))
         match |= patient_id_in(record) in survivors
-        match |= with_priors and await _is_prior(association, study, patient_id, issuer)
+        if with_priors and not match:
+            match = await _is_prior(association, study, patient_id, issuer)
         matches.setdefault(stripped_text(record, STUDY_INSTANCE_UID), set()).add(match)
     if any(association.node_service.patients.is_mixed(each.patients) for each in found):
         raise _two_patients()  # a study can only be retrieved as a whole
