@@ -32,6 +32,7 @@ from meshpacs.node.patients.person import patient_id_in
 from meshpacs.node.search.match_pages import all_matches
 from meshpacs.query.delivery import is_uid
 from meshpacs.query.merge import Match, QueryResult, reading_order
+from meshpacs.query.order import moment_of
 from meshpacs.query.query import Query
 from meshpacs.query.reported_images import REPORT_MODALITIES, late_images
 from meshpacs.web.admin_json import EventStream
@@ -310,6 +311,7 @@ class Images(Views):
         return {
             "title": text(record, "StudyDescription"),
             "day": texts.day_time(text(record, "StudyDate"), text(record, "StudyTime")),
+            "moment": moment_of(record),
             "count": len(result.matches),
             "main": main,
             "first": _first_image(stacks[main]),

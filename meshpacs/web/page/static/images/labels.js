@@ -70,13 +70,14 @@ export class Labels {
 
   /** Write the person of an image, the study, and where it is. */
   describe(person, series) {
-    if (!series) return ["who", "where"].forEach((name) => this.#part(name).replaceChildren());
+    if (!series) return ["who", "where", "prior"].forEach((name) => this.#part(name).replaceChildren());
     const first = document.createElement("span");
     for (const name of person.names) first.append(isolated("b", name), " ");
     first.append(joined(" · ", person.born, person.sex));
     const others = [[person.number], titleAndDay(series.study.contents)].filter(([start]) => start);
     const lines = [first, ...others.map((content) => isolated("span", ...content))];
     this.#part("who").replaceChildren(...lines);
+    this.#set("prior", series.study.label);
     const from = this.#texts.from.replace("{clinics}", series.clinics.join(", "));
     this.#part("where").textContent = series.here ? this.#texts.here : from;
   }

@@ -235,10 +235,20 @@ export class Picture {
     const { instance } = this.frame;
     if (this.#part("document").dataset.video === instance.uid) return;
     const player = Object.assign(document.createElement("video"), { controls: true });
+    player.addEventListener("error", () => player.replaceWith(this.#unplayable(player.src)));
     this.#frames.source.video(instance).then((address) => (player.src = address));
     this.#part("document").dataset.video = instance.uid;
     this.#part("document").replaceChildren(player);
     this.element.classList.add("with-document");
+  }
+
+  /** What stands in place of a video that the browser cannot play. Staff may download it. */
+  #unplayable(href) {
+    const notice = Object.assign(document.createElement("p"), { className: "notice", textContent: this.#texts.unplayable });
+    if (this.#viewer.view.dataset.user) {
+      notice.append(Object.assign(document.createElement("a"), { href, download: "video", textContent: this.#texts.download_video }));
+    }
+    return notice;
   }
 
   #hideVideo() {
