@@ -21,7 +21,7 @@ from meshpacs.features.forwarding.intake import Intake
 from meshpacs.features.forwarding.rules import Rule, Rules
 from meshpacs.features.forwarding.sender import DOUBTS, REASONS, RuleSender, all_rows
 from meshpacs.features.forwarding.store import ForwardingStore
-from meshpacs.features.forwarding.views import UNSENT, AddedRule, RuleView, State
+from meshpacs.features.forwarding.views import UNSENT, AddedRule, RuleView, State, StudyView
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.study_changes import BATCH, LOOK_S, Changed, StudyChanges
 from meshpacs.node.decisions.resolver import Resolver
@@ -349,6 +349,12 @@ class Forwarding(Component):
         if name:
             return (await self._view(self._sender(name), (*UNSENT, State.SENT)),)
         return tuple([await self._view(each) for each in [*self._senders.values()]])
+
+    async def undecided(self) -> list[tuple[str, StudyView]]:
+        """The studies that wait for an administrator, each after the name of its rule."""
+        return [
+            (rule.name, each) for rule in self._rules for each in await self.store.undecided(rule)
+        ]
 
     async def _view(self, sender: RuleSender, listed: tuple[State, ...] = ()) -> RuleView:
         rule, counts = sender.rule, await self.store.counts(sender.rule)

@@ -316,6 +316,15 @@ class ForwardingStore(SqliteStore):
         )  # fmt: skip
         return [StudyView(uid, state, since_us, reason) for uid, since_us, reason in rows]
 
+    async def undecided(self, rule: Rule) -> list[StudyView]:
+        """The held and refused studies, except those that have changed since that verdict."""
+        rows = await self.execute(
+            "SELECT study_uid, state, since_us, reason FROM studies WHERE rule = ?"
+            " AND state IN ('held', 'refused') AND check_us IS NOT 0 ORDER BY since_us",
+            rule.id,
+        )
+        return [StudyView(uid, State(state), *rest) for uid, state, *rest in rows]
+
     # ------------------------------------------------------------ what stays
 
     async def note_sent(self, rule: Rule, study_uid: str, destination: str, at_us: Micros) -> None:

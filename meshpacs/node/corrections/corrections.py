@@ -229,6 +229,12 @@ class Corrections:
         unreadable = await self._access.unreadable(self._context.node, uids, also_absent=True)
         return tuple(_view(study, names) for study in found if study.study_uid not in unreadable)
 
+    async def undecided(self) -> list[str]:
+        """The UIDs of those `studies` that wait for a decision. It reads no files."""
+        uids = await self._context.executor.read(self._context.archive.studies_in_conflict)
+        unreadable = await self._access.unreadable(self._context.node, uids, also_absent=True)
+        return [uid for uid in uids if uid not in unreadable]
+
     async def use(self, study_uid: str, *, newer: bool) -> int:
         """Activate the newest or the first versions of a study's images.
 

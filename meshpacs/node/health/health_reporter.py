@@ -59,6 +59,7 @@ class Assessment(Frozen):
     at_s: float
     """When the report ended, in trio's clock."""
     troubles: tuple[Problem, ...]
+    kinds: ProblemKinds
     health: ClinicHealth
 
 
@@ -112,7 +113,7 @@ class HealthReporter(Component):
             last_image_s=self._received_us // (60 * SECOND) * 60,
             unsettled=tuple(unsettled_kinds(status, copies, now_us)),
         )
-        self.latest = Assessment(trio.current_time(), view.troubles, health)
+        self.latest = Assessment(trio.current_time(), view.troubles, kinds, health)
         return view
 
     def _read_figures(self) -> None:

@@ -18,7 +18,7 @@ from meshpacs.common.ids import Micros
 from meshpacs.common.json_file import JsonFile
 from meshpacs.common.limits import MAX_REJECTION_NOTE_BYTES
 from meshpacs.common.logger import log
-from meshpacs.common.phrases import counted
+from meshpacs.common.phrases import counted, phrase
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.common.workers import Worker
@@ -189,11 +189,13 @@ class Rejections:
         if why or not rest or rejection.dismissed:
             pass
         elif rest & owned:
-            why = "Its sender did not send these instances, and may not reject those of others."
+            why = phrase(
+                "Its sender did not send these instances, and may not reject those of others."
+            )
         elif others:
             why = f"Only {', '.join(map(self._context.name_of, others))} can hide its instances."
         else:
-            why = "Its instances are not in this study here."
+            why = phrase("Its instances are not in this study here.")
         return await self._save(replace(rejection, why=why))
 
     async def _hide(self, rejection: _Rejection, instances: Collection[str]) -> _Rejection:

@@ -33,6 +33,7 @@ from meshpacs.web.page.studies.export import ExportViews
 from meshpacs.web.page.studies.studies import Studies
 from meshpacs.web.page.studies.transfers import Transfers
 from meshpacs.web.page.studies.upload import Upload
+from meshpacs.web.page.todo.todo import ToDoViews
 from meshpacs.web.page.view_base import STATIC, KeptFiles, PageWriter
 from meshpacs.web.page.viewer.full_viewer import FullViewer
 from meshpacs.web.page.viewer.image_display import ImageDisplay
@@ -55,6 +56,7 @@ def page_app(node: WholeNode, callers: Callers, viewer_files: ViewerFiles | None
         ViewerTools, ExportViews, AttachViews, ReviewViews, ReportViews,
         TimelineViews, ScheduledViews, PracticeViews, RequestViews,
         CollectionViews, CaseViews, PublishViews, MigrationViews, FullViewer, ImageDisplay,
+        ToDoViews,
     )  # fmt: skip
 
     async def no_such_page(request: Request, error: Exception) -> Response:

@@ -131,6 +131,8 @@ class PageWriter:
         self.callers = callers
         self.viewer_files = viewer_files or ViewerFiles(Path())
         """The full viewer, if there is one."""
+        self.todo_counts: dict[UserRole, int] = {}
+        """The last count of "To do" for each role. Writing a page never counts."""
 
     @property
     def start(self) -> str:
@@ -155,6 +157,7 @@ class PageWriter:
             "requested": [e.state.decision for e in self.node.collections.all() if e.is_source],
             "has_questions": self.node.questions.are_offered(),
             "count_questions": self.node.questions.count,
+            "todo_counts": self.todo_counts,
             "start": self.start,
             "has_collections": any(not each.definition.community for each in read),
             "has_cases": any(each.definition.community for each in read),
@@ -216,7 +219,8 @@ def render(request: Request, template: str, **values: object) -> str:
     """Write a template, with the values that need no node.
 
     These are `t` (texts), `advice` (a sentence of the node in the user's language), `url` (path to
-    address), `static` (file to address), `caller` and `languages`.
+    address), `static` (file to address), `caller`, `languages`, and `to_todo` (the query with
+    which a form returns to "To do").
     """
     texts, caller = texts_of(request), request.scope.get(CALLER)
     url = partial(address, request)
@@ -229,6 +233,7 @@ def render(request: Request, template: str, **values: object) -> str:
         "caller": caller,
         "languages": languages(),
         "path": path_of(request),
+        "to_todo": "?todo" if is_from_todo(request) else "",
         "shown_by_get": request.method == "GET",  # else the address alone shows nothing
     }
     return TEMPLATES.get_template(template).render(shared | values)
@@ -248,6 +253,11 @@ def path_of(request: Request) -> str:
 def redirect(request: Request, path: str) -> RedirectResponse:
     """Send the browser to another view, after a form."""
     return RedirectResponse(address(request, path), 303, HEADERS)
+
+
+def is_from_todo(request: Request) -> bool:
+    """Whether the user has come from "To do", and returns there once the item is settled."""
+    return "todo" in request.query_params
 
 
 @cache
@@ -370,6 +380,10 @@ def choice(kind: Callable[[str], Choice], text: str) -> Choice:
         raise LocalFault("The form does not offer this choice.", "Choose it again.") from error
 
 
+class NeedsAdministrator(Exception):
+    """Raised by a view that is open to staff, if this request goes beyond what they may do."""
+
+
 class ViewHandler:
     """Checks the caller, calls a view, and shows its errors; no error ends the node."""
 
@@ -398,14 +412,17 @@ class ViewHandler:
         if caller is None:
             return self._ask_to_sign_in(request)
         if not caller.role.includes(role):
-            self._writer.callers.log_forbidden(f"{self._view.method} {self._view.path}")
-            texts = texts_of(request)
-            error = LocalFault(
-                "This needs the role {role}, and you have the role {other}.",
-                "An administrator can change that under Settings.",
-            ).format(role=texts(f"roles.{role}"), other=texts(f"roles.{caller.role}"))
-            return self._error(request, error, 403)
+            return self._forbidden(request, role)
         return None
+
+    def _forbidden(self, request: Request, needed: UserRole) -> Response:
+        self._writer.callers.log_forbidden(f"{self._view.method} {self._view.path}")
+        texts = texts_of(request)
+        error = LocalFault(
+            "This needs the role {role}, and you have the role {other}.",
+            "An administrator can change that under Settings.",
+        ).format(role=texts(f"roles.{needed}"), other=texts(f"roles.{caller_of(request).role}"))
+        return self._error(request, error, 403)
 
     def _ask_to_sign_in(self, request: Request) -> Response:
         if request.method == "GET" and not _wants_json(request):
@@ -421,6 +438,8 @@ class ViewHandler:
     async def _answer(self, request: Request) -> ASGIApp:
         try:
             response = await self._view.endpoint(request)
+        except NeedsAdministrator:
+            return self._forbidden(request, UserRole.ADMINISTRATOR)
         except Exception as error:
             fault = only_fault(error)
             if fault is None:

@@ -27,6 +27,7 @@ from meshpacs.node.corrections.moves import StudyPart
 from meshpacs.node.incoming.views import InstanceNotStored
 from meshpacs.node.restrictions.findings import restriction_findings
 from meshpacs.web import metrics
+from meshpacs.web.users import UserRole
 from testbed.nodes import free_ports
 from tests.dicom.scp.test_mpps import begun, ended, modality
 from tests.features.forwarding.receivers import storage_scp, webhook
@@ -34,6 +35,7 @@ from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.test_additions import LETTER, capture, changed, erase, store
 from tests.node.whole_nodes import LocalMesh, LocalNode, local_mesh
 from tests.waiting import until
+from tests.web.page.test_patients import browser
 
 pytestmark = pytest.mark.expensive
 
@@ -248,6 +250,20 @@ async def test_a_refused_instance_waits_for_staff_and_the_rest_goes(started, scp
         await north.rules.dismiss("ward")
         assert await north.rest() == {"sent": 1}
         assert offered(scp) == ["1.1", "1.2", "1.3", "1.4", "1.1", "1.3"]
+
+
+async def test_an_administrator_settles_a_refused_study_under_to_do(started, scp, tmp_path):
+    async with started() as north:
+        await north.add()
+        await north.store(LETTER, instance(1))
+        user = await browser(north.service, tmp_path, UserRole.ADMINISTRATOR)
+        path = f"/todo/forwarding/ward/{STUDY}"
+        for decision in ("retry", "dismiss"):
+            assert await north.rest() == {"refused": 1}
+            assert path in (await user.get("/todo")).body.decode()
+            await user.post(path, {"decision": decision})
+            assert b"Nothing is waiting" in (await user.get("/todo")).body
+        assert await north.rest() == {"sent": 1}
 
 
 async def test_a_full_destination_is_reported_and_retried_without_end(started, scp, monkeypatch):

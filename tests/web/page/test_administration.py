@@ -55,19 +55,16 @@ def test_each_reason_for_copies_has_its_texts(reason):
     assert all(texts_in(each)(f"copy_reasons.{reason}", wanted=3) for each in languages())
 
 
-async def test_images_that_came_again_are_listed_with_a_link_to_choose(browser, tmp_path):
+async def test_images_that_came_again_are_listed_but_are_no_problem_of_the_mesh(browser, tmp_path):
     before = (await browser.get("/mesh")).body.decode()
-    assert "/conflicts" not in before
     for name in ("Muster^Anna", "Muster^Eva"):
         await browser.take_in(tmp_path / name, {"1": instance(PatientName=name)})
-    shown = (await browser.get("/mesh")).body.decode()
-    assert "One image was received again" in shown
-    assert 'href="/conflicts"' in shown
     listed = (await browser.get("/conflicts")).body.decode()
     assert "<h2><bdi>Muster, Anna" in listed
     assert "Muster^Eva" in listed
+    await browser.get("/mesh")
     count = (await browser.get("/mesh/troubles")).json["troubles"]
-    assert count == before.count('class="dot slow"') + 2, "the conflict, and the missing backup"
+    assert count == before.count('class="dot slow"') + 1, "the missing backup"
 
 
 async def test_an_ae_is_added_tested_and_removed(browser):

@@ -43,6 +43,7 @@ ROUTES = {
         GET /images/{study}/measurements  POST /images/{study}/measurements
         GET /images/{study}/questions  POST /images/{study}/series/{series}/remove
         GET /upload  POST /upload/file  POST /upload/answer  POST /upload/link
+        POST /upload/directory
         GET /conflicts  POST /conflicts  GET /practice  POST /practice
         POST /practice/results  POST /practice/department
         GET /export/{study}  POST /export/{study}  GET /attach/{study}  POST /attach/{study}
@@ -58,10 +59,12 @@ ROUTES = {
         POST /patients/{study}/find  POST /patients/{study}/link  POST /patients/{study}/unlink
         GET /scheduled/{entry}  POST /scheduled/{entry}  POST /scheduled/{entry}/cancel
         POST /scheduled/{entry}/match
-        POST /privacy/consent
+        POST /privacy/consent  GET /todo  GET /todo/count
+        GET /patients/{study}/correct  POST /patients/{study}/correct
+        POST /privacy/study/{study}/move
     """,
     "administrator": """
-        GET /patients/{study}/correct  POST /patients/{study}/correct
+        POST /todo/rejections/{note}  POST /todo/forwarding/{rule}/{study}
         POST /mesh/invite  GET /mesh/revoke  POST /mesh/revoke  POST /mesh/ping
         GET /machines  POST /machines  GET /machines/callers  POST /machines/approve
         GET /machines/forwarding
@@ -87,7 +90,6 @@ ROUTES = {
         POST /privacy/restrict  POST /privacy/erasures  POST /privacy/opt-out
         GET /requests  GET /requests/{name}  POST /requests/{name}  POST /requests/{name}/pseudonyms
         POST /privacy/study/{study}/hold  POST /privacy/study/{study}/erase
-        POST /privacy/study/{study}/move
     """,
 }
 """The routes by the least role that may use them. Each role may also use those before its own."""

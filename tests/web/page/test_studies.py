@@ -6,6 +6,7 @@ import zipfile
 import pytest
 
 from meshpacs.common.limits import MAX_HEADER_BYTES
+from tests.archive.file_import.test_importer import directory
 from tests.mesh.fetching.fetch_nodes import instance
 
 pytestmark = [pytest.mark.slow, pytest.mark.live, pytest.mark.timeout(300)]
@@ -73,12 +74,14 @@ def test_a_folder_of_a_cd_is_uploaded(nodes, open_page, tmp_path):
     with zipfile.ZipFile(tmp_path / "cd" / "more.zip", "w", zipfile.ZIP_DEFLATED) as file:
         file.writestr("2", instance(4, study=HERE))
     (tmp_path / "cd" / "IMAGES" / "1").write_bytes(instance(3, study=HERE))
+    (tmp_path / "cd" / "DICOMDIR").write_bytes(directory("IMAGES\\1", "IMAGES\\2", "IMAGES\\3"))
     page = open_page(nodes[0], "/studies", role="staff")
     page.get_by_role("link", name="Upload").click()
     page.locator("input[webkitdirectory]").set_input_files(tmp_path / "cd")
     page.get_by_label("A patient of this clinic").check()
     page.get_by_role("button", name="Store the images").click()
-    page.get_by_text("2 images are stored. 1 other file was left out.").wait_for()
+    page.get_by_text("2 images are stored. 2 other files were left out.").wait_for()
+    assert page.get_by_text("The CD lacks 2 of its 3 files.").is_visible()
     assert page.get_by_role("link", name="Open the study").is_visible()
 
 

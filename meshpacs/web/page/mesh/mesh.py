@@ -70,8 +70,8 @@ class MeshViews(Views):
     async def count(self, request: Request) -> Response:
         """The number of problems, for the navigation."""
         if trio.current_time() - self._counted_s > COUNT_S:
-            health, status = await self._node.health.report(), await self._node.status.report()
-            self._note_count(len(health.troubles) + bool(status.archive.conflicts))
+            health = await self._node.health.report()
+            self._note_count(len(health.troubles))
         count = self._count
         if _sees_all_clinics(request):
             count += len((await self._node.clinics.last_known()).troubles)
@@ -109,7 +109,7 @@ class MeshViews(Views):
             peers = overlay.peers
         health, status = await node.health.report(), await node.status.report()
         copies = await node.copies.overview()
-        self._note_count(len(health.troubles) + bool(status.archive.conflicts))
+        self._note_count(len(health.troubles))
         node.history.note_storage(status, copies)
         history = await node.history.view()
         seen = {member.node: member for member in history.members}
@@ -121,17 +121,15 @@ class MeshViews(Views):
         reports = await self._health_reports() if _sees_all_clinics(request) else None
         clinics = [*with_health(clinics, reports)]
         problems = [*health.troubles, *(reports.troubles if reports else ())]
-        count = len(problems) + bool(status.archive.conflicts)
         on_cards = {peer.finding.identity for peer in peers}
         names = {clinic.node: clinic.name for clinic in clinics}
         return {
-            "summary": summary(texts, clinics, reports, problems=count),
+            "summary": summary(texts, clinics, reports, problems=len(problems)),
             "problems": sorted(problems, key=lambda problem: -problem.level),
             "notes": [note for note in health.notes if note.identity not in on_cards],
             "reports": reports,
             "age": partial(texts.age, now_us=time.time_ns() // 1000),
             "expiries": EXPIRY_S,
-            "conflicts": status.archive.conflicts,
             "copies": copies,
             "founder": status.founder,
             "history": history,

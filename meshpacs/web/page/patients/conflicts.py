@@ -1,5 +1,7 @@
 """The view "Conflicts": duplicate instances with different contents."""
 
+from collections.abc import Sequence
+
 from starlette.requests import Request
 from starlette.responses import Response
 
@@ -7,9 +9,19 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import MAX_VALUES_PER_KEY
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, Record, first_text
 from meshpacs.dataset.person_names import readable_names
+from meshpacs.features.whole_node import WholeNode
+from meshpacs.node.corrections.views import VersionsView
 from meshpacs.query.query import Query
 from meshpacs.web.page.texts import Texts
-from meshpacs.web.page.view_base import Views, get, post, read_form, redirect, texts_of
+from meshpacs.web.page.view_base import (
+    Views,
+    get,
+    is_from_todo,
+    post,
+    read_form,
+    redirect,
+    texts_of,
+)
 from meshpacs.web.page.viewer.stacks import text
 from meshpacs.web.users import UserRole
 
@@ -21,17 +33,10 @@ class ConflictViews(Views):
     async def show(self, request: Request) -> Response:
         """List the studies that wait for a decision, then those that were decided."""
         studies = await self._node.corrections.studies()
-        uids = tuple(study.study_uid for study in studies)[:MAX_VALUES_PER_KEY]
-        query = Query(Level.STUDY, ((STUDY_INSTANCE_UID, uids),))
-        rows, _ = await self._node.context.executor.search(query) if uids else ((), False)
-        texts = texts_of(request)
         return self._writer.page(
             request,
             "conflicts.html",
-            titles={
-                first_text(row.record, STUDY_INSTANCE_UID): _title(texts, row.record)
-                for row in rows
-            },
+            titles=await titles_of(self._node, texts_of(request), studies),
             waiting=[study for study in studies if study.undecided],
             decided=[study for study in studies if not study.undecided],
         )
@@ -48,7 +53,17 @@ class ConflictViews(Views):
             await corrections.use(study, newer=choice == "newer")
         else:
             raise LocalFault("No version was chosen.", "Choose the newer or the first version.")
-        return redirect(request, "/conflicts")
+        return redirect(request, "/todo" if is_from_todo(request) else "/conflicts")
+
+
+async def titles_of(
+    node: WholeNode, texts: Texts, studies: Sequence[VersionsView]
+) -> dict[str, str]:
+    """The title of each study, by its UID."""
+    uids = tuple(study.study_uid for study in studies)[:MAX_VALUES_PER_KEY]
+    query = Query(Level.STUDY, ((STUDY_INSTANCE_UID, uids),))
+    rows, _ = await node.context.executor.search(query) if uids else ((), False)
+    return {first_text(row.record, STUDY_INSTANCE_UID): _title(texts, row.record) for row in rows}
 
 
 def _title(texts: Texts, record: Record) -> str:

@@ -9,16 +9,38 @@ from starlette.responses import Response
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.structs import Frozen
-from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID, PATIENT_ID, PATIENT_NAME, first_text
+from meshpacs.dataset.attributes import (
+    ISSUER_OF_PATIENT_ID,
+    PATIENT_ID,
+    PATIENT_NAME,
+    Level,
+    first_text,
+    stripped_text,
+    tag_of,
+)
 from meshpacs.dataset.person_names import readable_names
+from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.corrections.patient_corrections import SEX, typed_values
 from meshpacs.node.corrections.views import PatientCorrectionView
 from meshpacs.node.patients.person import BIRTH_DATE, patient_id_in
 from meshpacs.query.mixed_studies import patient_of
-from meshpacs.web.page.view_base import Views, get, post, read_form, redirect
+from meshpacs.query.parser import parse_query
+from meshpacs.web.page.todo.items import may_correct
+from meshpacs.web.page.view_base import (
+    NeedsAdministrator,
+    Views,
+    caller_of,
+    get,
+    is_from_todo,
+    post,
+    read_form,
+    redirect,
+)
 from meshpacs.web.users import UserRole
 
 FIELDS = ("name", "number", "birth_date", "sex")
+
+SERIES_LABEL = ("SeriesNumber", "Modality", "SeriesDescription", "PatientID")
 
 
 class Choice(Frozen):
@@ -31,18 +53,41 @@ class Choice(Frozen):
     """The correction that gives all images to this patient."""
 
 
+async def check_may_correct(node: WholeNode, request: Request) -> None:
+    """Raise `NeedsAdministrator` unless the user may correct the study in the address."""
+    if not await may_correct(node, caller_of(request).role, request.path_params["study"]):
+        raise NeedsAdministrator
+
+
+async def series_labels(node: WholeNode, uid: str) -> dict[str, str]:
+    """A label for each series of a study in this archive, by its UID."""
+    keys = [f"StudyInstanceUID={uid}", "SeriesInstanceUID", *SERIES_LABEL]
+    keys += "PatientName", "PatientBirthDate"
+    found = await node.finder.find_quickly(parse_query(keys, Level.SERIES), local_only=True)
+    labels = {}
+    for match in found.matches:
+        record = match.record
+        texts = [stripped_text(record, tag_of(keyword)) for keyword in SERIES_LABEL]
+        if match.patients:  # the name shows which series is the stray one
+            texts += readable_names(first_text(record, tag_of("PatientName")))[:1]
+        labels[first_text(record, tag_of("SeriesInstanceUID"))] = " · ".join(filter(None, texts))
+    return labels
+
+
 class PatientCorrectionViews(Views):
     """Corrects one study, or all studies of the patient, as `meshpacs correct` does."""
 
-    @get("/patients/{study}/correct", UserRole.ADMINISTRATOR)
+    @get("/patients/{study}/correct", UserRole.STAFF)
     async def show(self, request: Request) -> Response:
         """Show the form that asks for the correct values."""
+        await check_may_correct(self._node, request)
         return await self._page(request, {}, None)
 
-    @post("/patients/{study}/correct", UserRole.ADMINISTRATOR)
+    @post("/patients/{study}/correct", UserRole.STAFF)
     async def correct(self, request: Request) -> Response:
         """Preview the correction, or apply it once the user has confirmed the preview."""
         form = await read_form(request)
+        await check_may_correct(self._node, request)
         study, patient = request.path_params["study"], ""
         if "choice" in form:
             typed = {"choice": form["choice"]}
@@ -53,12 +98,16 @@ class PatientCorrectionViews(Views):
             typed = {name: form[name].strip() for name in FIELDS if form.get(name, "").strip()}
             values = typed_values(*(typed.get(name) for name in FIELDS))
         if "all" in form:
+            if not caller_of(request).role.includes(UserRole.ADMINISTRATOR):
+                raise NeedsAdministrator
             person = await self._node.patients.person_of(study)
             study, patient = "", str(person.numbers[0])
         confirmed = "confirmed" in form
         view = await self._node.patient_corrections.correct(
             study, patient, values, confirmed=confirmed
         )
+        if confirmed and is_from_todo(request):
+            return redirect(request, "/todo?done=correction")
         if confirmed and "choice" in form:  # a holder's copy stays mixed for a few more seconds
             return self._writer.page(request, "patient_chosen.html", study=study)
         if confirmed:
@@ -80,6 +129,7 @@ class PatientCorrectionViews(Views):
             number=patient_id_in(record).number,
             study=study,
             choices=choices,
+            series=await series_labels(self._node, study) if choices else {},
             typed=typed,
             view=view,
         )

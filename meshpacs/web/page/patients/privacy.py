@@ -10,7 +10,7 @@ from starlette.responses import Response
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, first_text, stripped_text, tag_of
-from meshpacs.dataset.person_names import person_name, readable_names
+from meshpacs.dataset.person_names import person_name
 from meshpacs.node.corrections.findings import move_findings
 from meshpacs.node.corrections.moves import new_study_for
 from meshpacs.node.corrections.patient_corrections import StudyPart
@@ -21,17 +21,25 @@ from meshpacs.query.delivery import is_uid
 from meshpacs.query.merge import Match
 from meshpacs.query.parser import parse_query
 from meshpacs.query.query import Query
+from meshpacs.web.page.patients.patient_correction import check_may_correct, series_labels
 from meshpacs.web.page.patients.patients import own_patient_id
 from meshpacs.web.page.settings.settings import settings_page
-from meshpacs.web.page.view_base import Views, choice, day_in, get, post, read_form, redirect
+from meshpacs.web.page.view_base import (
+    Views,
+    caller_of,
+    choice,
+    day_in,
+    get,
+    post,
+    read_form,
+    redirect,
+)
 from meshpacs.web.users import UserRole
 
 SHOWN = 200
 """Maximum entries of each list, the newest ones."""
 
 DESCRIBED = ("PatientName", "PatientBirthDate", "PatientID", "StudyDate", "StudyDescription")
-
-SERIES_LABEL = ("SeriesNumber", "Modality", "SeriesDescription", "PatientID")
 
 
 class PrivacyViews(Views):
@@ -130,7 +138,7 @@ class PrivacyViews(Views):
             uid=uid,
             study=(await self._described(uid)).get(uid),
             state=state,
-            series=await self._series(uid),
+            series=await series_labels(node, uid),
             holds=[each for each in await node.holds.holds() if each.study_uid == uid],
             erasures=[each for each in erasures if not each.kept_by],
             founder=node.context.is_founder,
@@ -175,12 +183,13 @@ class PrivacyViews(Views):
             has_changed="plan" in form,
         )
 
-    @post("/privacy/study/{study}/move", UserRole.ADMINISTRATOR)
+    @post("/privacy/study/{study}/move", UserRole.STAFF)
     async def move(self, request: Request) -> Response:
         """Show what a move of a series would do, carry it out, or undo it."""
         form, uid, moves = await read_form(request), _study_in(request), self._node.moves
         series, typed = form.get("series", ""), form.get("to_study", "").strip()
         part = StudyPart((series,))
+        await check_may_correct(self._node, request)
         try:
             target = await self._study_named(typed) if typed else new_study_for(uid, part)
             if "undo" in form:
@@ -188,6 +197,8 @@ class PrivacyViews(Views):
                 return redirect(request, f"/privacy/study/{quote(uid, safe='')}")
             view = await moves.move(uid, part, target, confirmed="confirmed" in form)
         except LocalFault as error:
+            if not caller_of(request).role.includes(UserRole.ADMINISTRATOR):
+                raise
             return await self.study(request, error)
         return self._writer.page(
             request,
@@ -215,24 +226,6 @@ class PrivacyViews(Views):
                 "Type the UID of the right study.",
             ).format(n=len(uids))
         return uids.pop()
-
-    async def _series(self, uid: str) -> dict[str, str]:
-        """A label for each series of a study in this archive, by its UID."""
-        keys = [f"StudyInstanceUID={uid}", "SeriesInstanceUID", *SERIES_LABEL]
-        keys += "PatientName", "PatientBirthDate"
-        found = await self._node.finder.find_quickly(
-            parse_query(keys, Level.SERIES), local_only=True
-        )
-        labels = {}
-        for match in found.matches:
-            record = match.record
-            texts = [stripped_text(record, tag_of(keyword)) for keyword in SERIES_LABEL]
-            if match.patients:  # the name shows which series is the stray one
-                texts += readable_names(first_text(record, tag_of("PatientName")))[:1]
-            labels[first_text(record, tag_of("SeriesInstanceUID"))] = " · ".join(
-                filter(None, texts)
-            )
-        return labels
 
     @post("/privacy/erasures", UserRole.ADMINISTRATOR)
     async def decide(self, request: Request) -> Response:

@@ -8,11 +8,13 @@ from starlette.responses import JSONResponse, Response
 
 from meshpacs.common.addresses import is_loopback, parse_address
 from meshpacs.common.errors import LocalFault
+from meshpacs.dataset.dates import DAY_US
 from meshpacs.dicom.ae_registry import SERVICES, RemoteAe, add_ae, read_ae_registry, remove_ae
 from meshpacs.dicom.scu.c_echo import measure_echo
 from meshpacs.dicom.scu.requestor import AeEndpoint, endpoint_of
 from meshpacs.dicom.tls_key_store import read_credentials
 from meshpacs.features.forwarding.views import UNSENT
+from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.core.own_addresses import advertised
 from meshpacs.node.incoming.recent_callers import RecentCaller
 from meshpacs.web.page.setup.setup import LAST_STEP, Step
@@ -145,6 +147,16 @@ class ModalityViews(Views):
             ).format(title=title)
         own = self._node.context.config.config.ae_titles[0]
         return endpoint_of(entry, own, read_credentials(home) if entry.tls else None)
+
+
+async def count_unapproved(node: WholeNode) -> int:
+    """Count the unlisted AEs that have called within a day. One that gives up drops out."""
+    since_us = node.context.clock.wall() - DAY_US
+    recent = (each for each in node.dicom_callers.all() if each.at_us > since_us)
+    if not (unlisted := [each for each in recent if each.rejected == "unlisted"]):
+        return 0
+    aes = await trio.to_thread.run_sync(read_ae_registry, node.context.home.ae_registry_file)
+    return sum(not _is_approved(each, aes) for each in unlisted)
 
 
 def _is_approved(caller: RecentCaller, aes: tuple[RemoteAe, ...]) -> bool:

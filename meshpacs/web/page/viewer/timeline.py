@@ -20,6 +20,7 @@ from meshpacs.web.page.view_base import (
     caller_of,
     decision_in,
     get,
+    is_from_todo,
     post,
     read_form,
     redirect,
@@ -77,6 +78,8 @@ class TimelineViews(Views):
         form, study = await read_form(request), request.path_params["study"]
         other, same = decision_in(form)
         await self._node.patients.decide(study, other, caller_of(request).name, same=same)
+        if is_from_todo(request):
+            return redirect(request, "/todo")
         if form.get("view") == "patient":
             return redirect(request, f"/patients/{quote(study)}")
         beside = form.get("with", "")

@@ -7,10 +7,10 @@ from starlette.responses import Response
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.dataset.attributes import PATIENT_ID
-from meshpacs.dataset.person_names import person_name
 from meshpacs.features.practice_software import proposals, waiting
 from meshpacs.features.practice_software.hl7 import departments
 from meshpacs.features.practice_software.hl7.server import is_listed
+from meshpacs.features.practice_software.model.results import ResultView
 from meshpacs.features.practice_software.results.own_study import own_study
 from meshpacs.features.practice_software.studies import own_studies_with
 from meshpacs.features.whole_node import WholeNode
@@ -18,7 +18,7 @@ from meshpacs.node.corrections.findings import entry_findings
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.worklist.practice_store import Proposal, RefusedMessage
 from meshpacs.web.page.study_rows import StudyRow, study_row
-from meshpacs.web.page.view_base import Views, get, post, read_form, redirect
+from meshpacs.web.page.view_base import Views, get, is_from_todo, post, read_form, redirect
 from meshpacs.web.users import UserRole
 
 SHOWN = 100
@@ -35,6 +35,38 @@ def senders(node: WholeNode) -> Mapping[str, object]:
     return {"senders": [(each, is_listed(each.host, hosts)) for each in recent]}
 
 
+async def practice_rows(
+    node: WholeNode,
+    proposed: Sequence[Proposal],
+    refused: Sequence[RefusedMessage],
+    results: Sequence[ResultView],
+) -> dict[str, object]:
+    """The values of `practice_lists.html`: the first items of each kind, with their studies."""
+    return {
+        "proposals": [(each, await _studies_of(node, each)) for each in proposed[:SHOWN]],
+        "refused": [(each, await _choices(node, each)) for each in refused[:SHOWN]],
+        "results": [(e, await own_study(node.context, e.study_uid)) for e in results[:SHOWN]],
+        "further": len(proposed[SHOWN:]) + len(refused[SHOWN:]) + len(results[SHOWN:]),
+    }
+
+
+async def _studies_of(node: WholeNode, proposal: Proposal) -> list[StudyRow]:
+    found = await own_studies_with(node, PATIENT_ID, proposal.old.number)
+    changed = (each for each in found if study_uid_of(each) in proposal.study_uids)
+    return [study_row(node, each, node.names()) for each in changed]
+
+
+async def _choices(node: WholeNode, message: RefusedMessage) -> list[StudyRow]:
+    found, names = await waiting.studies_to_choose(node, message), node.names()
+    return [study_row(node, each, names) for each in found[:CHOICES]]
+
+
+def _back(request: Request, done: str = "") -> Response:
+    """Return to the list with the form, which then says what was `done`."""
+    path = "/todo" if is_from_todo(request) else "/practice"
+    return redirect(request, f"{path}?done={done}" if done else path)
+
+
 class PracticeViews(Views):
     """Shows and handles the messages of practice software, as `meshpacs practice` does."""
 
@@ -43,31 +75,19 @@ class PracticeViews(Views):
         self, request: Request, error: LocalFault | None = None, dismissal: Sequence[str] = ()
     ) -> Response:
         view = await waiting.waiting(self._node, self._node.practice_software.hl7_senders)
-        results, context = await self._node.results.unsent(), self._node.context
+        results = await self._node.results.unsent()
         return self._writer.page(
             request,
             "practice.html",
-            refused=[(each, await self._choices(each)) for each in view.refused[:SHOWN]],
+            status=400 if error else 200,
             departments=view.departments,
             ignored=view.ignored,
-            proposals=[(each, await self._studies_of(each)) for each in view.proposals[:SHOWN]],
-            results=[(e, await own_study(context, e.study_uid)) for e in results[:SHOWN]],
-            further=len(view.refused[SHOWN:]) + len(view.proposals[SHOWN:]) + len(results[SHOWN:]),
             refused_hosts=view.refused_hosts,
             done="dismissed" if dismissal else request.query_params.get("done"),
             findings=dismissal,
             error=error,
-            readable=person_name,
+            **await practice_rows(self._node, view.proposals, view.refused, results),
         )
-
-    async def _studies_of(self, proposal: Proposal) -> list[StudyRow]:
-        found = await own_studies_with(self._node, PATIENT_ID, proposal.old.number)
-        changed = (each for each in found if study_uid_of(each) in proposal.study_uids)
-        return [study_row(self._node, each, self._node.names()) for each in changed]
-
-    async def _choices(self, message: RefusedMessage) -> list[StudyRow]:
-        found, names = await waiting.studies_to_choose(self._node, message), self._node.names()
-        return [study_row(self._node, each, names) for each in found[:CHOICES]]
 
     @post("/practice", UserRole.STAFF)
     async def decide(self, request: Request) -> Response:
@@ -91,7 +111,7 @@ class PracticeViews(Views):
                 done = "dismissed"
         except LocalFault as fault:
             return await self.show(request, fault)
-        return redirect(request, f"/practice?done={done}")
+        return _back(request, done)
 
     @post("/practice/department", UserRole.STAFF)
     async def decide_department(self, request: Request) -> Response:
@@ -107,7 +127,7 @@ class PracticeViews(Views):
             )
         except LocalFault as fault:
             return await self.show(request, fault)
-        return redirect(request, f"/practice?done={'refused' if decided.reasons else 'applied'}")
+        return _back(request, "refused" if decided.reasons else "applied")
 
     @post("/practice/results", UserRole.STAFF)
     async def decide_result(self, request: Request) -> Response:
@@ -116,7 +136,7 @@ class PracticeViews(Views):
             await self._node.results.decide(form.get("result", ""), send="send" in form)
         except LocalFault as fault:
             return await self.show(request, fault)
-        return redirect(request, "/practice")
+        return _back(request)
 
     @get("/settings/practice/senders", UserRole.ADMINISTRATOR)
     async def recent_senders(self, request: Request) -> Response:

@@ -24,7 +24,7 @@ async def test_a_new_name_reaches_the_studies_of_that_person_when_confirmed(clin
     (proposal,), (refused,) = await clinic.store.proposals(), await clinic.store.refused()
     staff = await browser(clinic.node, tmp_path)
     assert b"2 messages of the practice software" in (await staff.get("/scheduled")).body
-    page = (await staff.get("/practice")).body.decode()
+    page = (await staff.get("/todo")).body.decode()
     assert page.count("&lt;i&gt;") == 3
     assert "<i>" not in page
     await staff.post("/practice", {"confirm": proposal.name})

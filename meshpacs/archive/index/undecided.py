@@ -1,0 +1,33 @@
+"""Finds the studies about which staff may have to decide."""
+
+import sqlite3
+from datetime import date
+
+from meshpacs.archive.index.instance_header import unpack
+from meshpacs.dataset.attributes import Record
+
+MOST_NAMES = 4
+"""A Patient ID with more names is a collective one, such as that of phantoms."""
+
+_WITH_SHARED_ID = """
+SELECT record FROM studies WHERE +study IN received_studies AND patient_id IN (
+    SELECT patient_id FROM studies recent INDEXED BY studies_date
+    WHERE study_date BETWEEN ? AND ? AND patient_id <> '' AND +study IN received_studies
+    AND (SELECT count(*) FROM patients WHERE patient_id = recent.patient_id) BETWEEN 2 AND ?
+) ORDER BY study
+"""
+
+
+def studies_with_shared_id(con: sqlite3.Connection, first: date, last: date) -> list[Record]:
+    """The received studies of each Patient ID that has several names, and a study in a period."""
+    rows = con.execute(_WITH_SHARED_ID, (first.toordinal(), last.toordinal(), MOST_NAMES))
+    return [unpack(record) for (record,) in rows]
+
+
+def studies_in_conflict(con: sqlite3.Connection) -> list[str]:
+    """The UIDs of the studies with duplicate instances of which nobody has chosen a version."""
+    rows = con.execute(
+        "SELECT DISTINCT study_uid FROM real_conflicts CROSS JOIN instances USING (sop_uid)"
+        " CROSS JOIN series USING (series) CROSS JOIN studies USING (study)"
+    )
+    return [uid for (uid,) in rows]

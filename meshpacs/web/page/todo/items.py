@@ -1,0 +1,107 @@
+"""Collects what waits for a role, from the stores of the features. It asks no other clinic."""
+
+from collections.abc import Mapping, Sequence
+
+from meshpacs.common.problem_kinds import ProblemKind
+from meshpacs.common.problems import Problem
+from meshpacs.common.structs import Frozen, replace
+from meshpacs.features.forwarding.views import StudyView
+from meshpacs.features.practice_software import waiting
+from meshpacs.features.practice_software.model.results import ResultState, ResultView
+from meshpacs.features.whole_node import WholeNode
+from meshpacs.node.patients.person import study_uid_of
+from meshpacs.node.rejections.rejections import RejectionView
+from meshpacs.node.worklist.practice_store import Proposal, RefusedMessage
+from meshpacs.web.page.settings.modalities import count_unapproved
+from meshpacs.web.page.todo.doubtful_patients import Doubt, doubtful_patients
+from meshpacs.web.users import UserRole
+
+WAITING_KINDS = (
+    ProblemKind.DECISIONS,
+    ProblemKind.HANDOVER,
+    ProblemKind.MIGRATION,
+    ProblemKind.REPORTS,
+    ProblemKind.RESTORE,
+)
+"""The problems of `health` that wait for an administrator's decision, and not for a repair."""
+
+
+class Items(Frozen, kw_only=True):
+    """Everything that waits for one role. The fields with defaults are for administrators."""
+
+    mixed: Sequence[str]
+    doubts: Sequence[Doubt]
+    proposals: Sequence[Proposal]
+    refused: Sequence[RefusedMessage]
+    results: Sequence[ResultView]
+    conflicts: Sequence[str]
+    in_other_views: Mapping[str, int]
+    """The number of items of each kind that has its own view."""
+    rejections: Sequence[RejectionView] = ()
+    forwarding: Sequence[tuple[str, StudyView]] = ()
+    """Each held or refused study, after the name of its rule."""
+    problems: Sequence[Problem] = ()
+
+    @property
+    def count(self) -> int:
+        listed = (
+            self.mixed, self.doubts, self.proposals, self.refused, self.results, self.conflicts,
+            self.rejections, self.forwarding, self.problems,
+        )  # fmt: skip
+        return sum(map(len, listed)) + sum(self.in_other_views.values())
+
+
+async def items_for(node: WholeNode, role: UserRole) -> Items:
+    """What waits for staff, or for administrators."""
+    read, archive = node.context.executor.read, node.context.archive
+    practice = await waiting.waiting(node, node.practice_software.hl7_senders)
+    items = Items(
+        mixed=await read(archive.split_studies.with_two_patients, node.patients.decisions.decision),
+        doubts=await read(lambda: [*doubtful_patients(node)]),
+        proposals=practice.proposals,
+        refused=practice.refused,
+        results=[each for each in await node.results.unsent() if each.state is ResultState.REFUSED],
+        conflicts=await node.corrections.undecided(),
+        in_other_views={"questions": node.questions.count()},
+    )
+    if not role.includes(UserRole.ADMINISTRATOR):
+        return items
+    requests = [each.state.decision for each in node.collections.all() if each.is_source]
+    return replace(
+        items,
+        in_other_views={
+            **items.in_other_views,
+            "requests": requests.count("waiting"),
+            "callers": await count_unapproved(node),
+            "senders": len(practice.refused_hosts),
+        },
+        rejections=[each for each in node.rejections.all() if each.why],
+        forwarding=await node.forwarding.undecided(),
+        problems=_waiting_problems(node),
+    )
+
+
+def _waiting_problems(node: WholeNode) -> list[Problem]:
+    """The `WAITING_KINDS` in the last health report, except those that have their own rows."""
+    if (latest := node.health.latest) is None:
+        return []
+    listed = {each.identity for each in node.rejections.problems()}
+    return [
+        each
+        for each in latest.troubles
+        if latest.kinds.of(each).kind in WAITING_KINDS and each.identity not in listed
+    ]
+
+
+async def may_correct(node: WholeNode, role: UserRole, study_uid: str) -> bool:
+    """Administrators may correct any study, and staff those whose patient "To do" questions."""
+    if role.includes(UserRole.ADMINISTRATOR):
+        return True
+    if not role.includes(UserRole.STAFF):
+        return False
+    items = await items_for(node, role)
+    uids = {*items.mixed, *(each.study_uid for each in items.results)}
+    uids.update(*(each.study_uids for each in items.doubts))
+    for message in items.refused:
+        uids.update(map(study_uid_of, await waiting.studies_to_choose(node, message)))
+    return study_uid in uids

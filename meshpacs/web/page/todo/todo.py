@@ -1,0 +1,107 @@
+"""Shows "To do" and its count, and settles the items that have no other view."""
+
+from math import inf
+
+import trio
+from starlette.requests import Request
+from starlette.responses import HTMLResponse, Response
+
+from meshpacs.dataset.attributes import STUDY_INSTANCE_UID
+from meshpacs.features.practice_software.hl7.departments import departments
+from meshpacs.features.practice_software.studies import studies_with
+from meshpacs.web.page.patients.conflicts import titles_of
+from meshpacs.web.page.study_rows import StudyRow, study_row
+from meshpacs.web.page.todo.items import Items, items_for
+from meshpacs.web.page.view_base import (
+    HEADERS,
+    PageWriter,
+    Views,
+    caller_of,
+    choice,
+    get,
+    post,
+    read_form,
+    redirect,
+    texts_of,
+)
+from meshpacs.web.page.worklist.practice import SHOWN, practice_rows
+from meshpacs.web.users import UserRole
+
+COUNT_S = 15.0
+"""Seconds for which all browsers share a count. Showing the list counts anew."""
+
+
+class ToDoViews(Views):
+    """The forms of most rows go to the views of their features, which then return here."""
+
+    def __init__(self, writer: PageWriter) -> None:
+        super().__init__(writer)
+        self._counted_s: dict[UserRole, float] = {}
+
+    @get("/todo", UserRole.STAFF)
+    async def show(self, request: Request) -> Response:
+        node, role = self._node, caller_of(request).role
+        if role.includes(UserRole.ADMINISTRATOR):
+            await node.health.report()  # the items include the problems in the last report
+        items = await self._collect(role)
+        versions = await node.corrections.studies() if items.conflicts else ()
+        conflicts = [each for each in versions if each.study_uid in items.conflicts[:SHOWN]]
+        return self._writer.page(
+            request,
+            "todo.html",
+            status=200,
+            items=items,
+            shown=SHOWN,
+            rows=await self._study_rows(items),
+            conflicts=conflicts,
+            titles=await titles_of(node, texts_of(request), conflicts),
+            departments=[each for each in await departments(node.practice_store) if each.waiting],
+            done=request.query_params.get("done"),
+            to_todo="?todo",
+            **await practice_rows(node, items.proposals, items.refused, items.results),
+        )
+
+    @get("/todo/count", UserRole.STAFF)
+    async def count(self, request: Request) -> Response:
+        """The count in the top bar, which a page asks for after it has loaded."""
+        role, counts = caller_of(request).role, self._writer.todo_counts
+        if trio.current_time() - self._counted_s.get(role, -inf) > COUNT_S:
+            await self._collect(role)
+        return HTMLResponse(str(counts[role] or ""), headers=HEADERS)
+
+    async def _collect(self, role: UserRole) -> Items:
+        items = await items_for(self._node, role)
+        self._writer.todo_counts[role] = items.count
+        self._counted_s[role] = trio.current_time()
+        return items
+
+    async def _study_rows(self, items: Items) -> dict[str, list[StudyRow]]:
+        """For each study that a shown item names, one row for each of its patients."""
+        node, names = self._node, self._node.names()
+        uids = {
+            *items.mixed[:SHOWN],
+            *(uid for each in items.doubts[:SHOWN] for uid in each.study_uids),
+            *(each.study_uid for each in items.rejections[:SHOWN]),
+            *(each.study_uid for _, each in items.forwarding[:SHOWN]),
+        }
+        rows = {}
+        for uid in uids:
+            matches = await studies_with(node, STUDY_INSTANCE_UID, uid)
+            rows[uid] = [study_row(node, each, names) for each in matches]
+        return rows
+
+    @post("/todo/rejections/{note}", UserRole.ADMINISTRATOR)
+    async def decide_rejection(self, request: Request) -> Response:
+        form, notes = await read_form(request), self._node.rejections
+        decisions = {"accept": notes.accept, "dismiss": notes.dismiss}
+        decide = choice(decisions.__getitem__, form.get("decision", ""))
+        await decide(request.path_params["note"])
+        return redirect(request, "/todo")
+
+    @post("/todo/forwarding/{rule}/{study}", UserRole.ADMINISTRATOR)
+    async def decide_forwarding(self, request: Request) -> Response:
+        form, forwarding = await read_form(request), self._node.forwarding
+        decisions = {"retry": forwarding.retry, "dismiss": forwarding.dismiss}
+        decide = choice(decisions.__getitem__, form.get("decision", ""))
+        await decide(request.path_params["rule"], request.path_params["study"])
+        return redirect(request, "/todo")

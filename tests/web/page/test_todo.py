@@ -1,0 +1,111 @@
+"""*To do* lists what waits for a role, and its forms settle each item."""
+
+import re
+from time import strftime
+
+import pytest
+
+from meshpacs.web.page.todo import todo
+from meshpacs.web.users import UserRole
+from tests.dataset.small_files import instance
+from tests.node.rejections import test_rejections as rejections
+from tests.node.whole_nodes import local_mesh
+from tests.web.page.test_patients import ANNA, BELA, browser, file
+
+IDA = ANNA | {"PatientName": "Muster^Ida"}
+
+
+@pytest.fixture
+async def nord(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        node = await mesh.founder(issuer="NORD")
+        await node.take_in(tmp_path / "first", {"1": file("1.1", "4711", ANNA)})
+        yield node
+
+
+def todays(person, number="4711"):
+    return {"2": file("1.2", number, person, strftime("%Y%m%d"))}
+
+
+async def listed(user):
+    """The headings of the list, and its count."""
+    page = (await user.get("/todo")).body.decode()
+    return re.findall(r"<h2>([^<]+)</h2>", page), int((await user.get("/todo/count")).body or 0)
+
+
+@pytest.mark.parametrize("same", ["yes", "no"])
+async def test_a_decision_ends_the_doubt_about_a_given_name(nord, tmp_path, same):
+    await nord.take_in(tmp_path / "n", todays(IDA))
+    staff = await browser(nord.service, tmp_path)
+    assert await listed(staff) == (["Two names under one Patient ID"], 1)
+    done = await staff.post("/timeline/1.1?todo", {"other": "1.2", "same": same})
+    assert done.headers["location"] == "/todo"
+    assert await listed(staff) == ([], 0)
+
+
+async def test_a_marriage_a_foreign_id_and_an_old_study_are_no_work(nord, tmp_path):
+    foreign = file("1.3", "4711", BELA | {"IssuerOfPatientID": "CD"}, strftime("%Y%m%d"))
+    old = {"4": file("1.4", "5", ANNA), "5": file("1.5", "5", BELA)}
+    married = todays(ANNA | {"PatientName": "Klee^Anna"})
+    await nord.take_in(tmp_path / "n", {"3": foreign} | old | married)
+    assert await listed(await browser(nord.service, tmp_path)) == ([], 0)
+
+
+async def test_staff_correct_only_a_listed_study(nord, tmp_path):
+    await nord.take_in(tmp_path / "n", todays(BELA))
+    staff, path = await browser(nord.service, tmp_path), "/patients/1.2/correct?todo"
+    page = (await staff.get("/todo")).body.decode()
+    assert path in page
+    assert not any(each in page for each in ("Same patient", "<b>Bela"))
+    typed = {"number": "4712", "confirmed": "yes"}
+    assert (await staff.post(path, typed | {"all": "on"})).status == 403
+    assert (await staff.post(path, typed)).headers["location"].startswith("/todo")
+    assert await listed(staff) == ([], 0)
+    assert (await staff.post(path, typed)).status == 403
+    assert (await staff.post("/privacy/study/1.2/move", {"series": "1.2.1"})).status == 403
+
+
+async def test_staff_move_the_stray_series_of_a_mixed_study(nord, tmp_path):
+    stray = instance("1.1.2.1", study="1.1", series="1.1.2", PatientID="4712", **BELA)
+    await nord.take_in(tmp_path / "n", {"2": stray})
+    staff = await browser(nord.service, tmp_path)
+    assert await listed(staff) == (["Studies with two patients"], 1)
+    assert b'name="series" value="1.1.2"' in (await staff.get("/patients/1.1/correct?todo")).body
+    await staff.post("/privacy/study/1.1/move?todo", {"series": "1.1.2", "confirmed": "on"})
+    assert await listed(staff) == ([], 0)
+
+
+async def test_staff_choose_a_version(nord, tmp_path):
+    await nord.take_in(tmp_path / "n", {"1": file("1.1", "4711", ANNA | {"InstanceNumber": "7"})})
+    staff = await browser(nord.service, tmp_path)
+    assert await listed(staff) == (["Duplicate instances"], 1)
+    done = await staff.post("/conflicts?todo", {"study": "1.1", "use": "first"})
+    assert done.headers["location"] == "/todo"
+    assert await listed(staff) == ([], 0)
+
+
+@pytest.mark.parametrize(("decision", "left"), [("accept", []), ("dismiss", [rejections.WRONG])])
+async def test_a_rejection_note_is_listed_once_for_administrators(nord, tmp_path, decision, left):
+    await rejections.send(nord, rejections.instance(rejections.WRONG))
+    await rejections.send(nord, rejections.note(), "VIEWER")
+    assert await listed(await browser(nord.service, tmp_path / "staff")) == ([], 0)
+    administrator = await browser(nord.service, tmp_path, UserRole.ADMINISTRATOR)
+    assert await listed(administrator) == (["Rejection notes"], 1)
+    await administrator.post(f"/todo/rejections/{rejections.NOTE}", {"decision": decision})
+    assert (await listed(administrator), rejections.images(nord)) == (([], 0), left)
+
+
+async def test_the_rare_rest_has_a_link_or_its_command(nord, tmp_path):
+    nord.service.dicom_callers.note("CT9", "127.0.0.2", "unlisted")
+    await nord.service.erasures.erase("1.1", "requested", confirmed=True)
+    await nord.take_in(tmp_path / "n", {"1": file("1.1", "4711", ANNA)})
+    administrator = await browser(nord.service, tmp_path, UserRole.ADMINISTRATOR)
+    assert await listed(administrator) == (["Other tasks"], 2)
+
+
+async def test_other_pages_show_the_last_count_without_counting(nord, tmp_path, monkeypatch):
+    await nord.take_in(tmp_path / "n", todays(IDA))
+    staff = await browser(nord.service, tmp_path)
+    await staff.get("/todo/count")
+    monkeypatch.delattr(todo, "items_for")
+    assert b'/todo/count" data-at-once>1<' in (await staff.get("/scheduled")).body
