@@ -24,6 +24,8 @@ class Reason(StrEnum):
     TOO_DEEP = "too-deep"
     TOO_LARGE = "too-large"
     DICOMDIR = "dicomdir"
+    INCOMPLETE_MEDIUM = "incomplete-medium"
+    """The file is a DICOMDIR, and some of the files that it lists are missing."""
     MISMATCH = "mismatch"
     """The SOP Instance UID or the content's digest differs from the announced one."""
     UNREADABLE = "unreadable"

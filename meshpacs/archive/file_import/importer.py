@@ -38,7 +38,7 @@ CLOSE_S = 3.0
 After its last copies, the node may take 5 s to stop. Files not finished by then are not stored.
 """
 
-SKIPPED = frozenset({Reason.NOT_DICOM, Reason.DICOMDIR, Reason.LEFT_OUT})
+SKIPPED = frozenset({Reason.NOT_DICOM, Reason.DICOMDIR, Reason.INCOMPLETE_MEDIUM, Reason.LEFT_OUT})
 """Reasons for which a file counts as skipped rather than refused.
 
 Such a file is not an instance, or is an instance that must not be published.
@@ -277,7 +277,8 @@ def refused_file(name: str, fault: Refused, size: int = 0) -> ImportedFile:
 def outcome_of(imported: ImportedFile) -> ImportOutcome:
     """One file's outcome for the admin API and commands."""
     reason = f"{imported.what} {imported.mend}".strip()
-    return ImportOutcome(imported.name, imported.taken, reason, imported.size_bytes)
+    incomplete = imported.reason is Reason.INCOMPLETE_MEDIUM
+    return ImportOutcome(imported.name, imported.taken, reason, imported.size_bytes, incomplete)
 
 
 def summary_of(counts: ImportCounts, *, finished: bool) -> ImportSummary:

@@ -10,11 +10,13 @@ errors for damaged zip files all mean here that this file cannot be read, and th
 
 import io
 import os
+import re
 import struct
 import zipfile
 import zlib
 from collections.abc import Callable, Iterable, Iterator
-from functools import cache, partial
+from contextlib import suppress
+from functools import cache, cached_property, partial
 from pathlib import Path
 from threading import Lock
 from typing import BinaryIO, Self
@@ -35,6 +37,9 @@ RECORDS = 0x0004_1220
 
 FILE_ID = 0x0004_1500
 """Referenced File ID: path components, from the folder of the DICOMDIR (PS3.10 8.2)."""
+
+DIRECTORY_NAME = re.compile(r"(.*/)?dicomdir\.?(;1)?", re.IGNORECASE)
+"""The path of a DICOMDIR, also as ISO 9660 writes it. The first group is its folder."""
 
 ZIP_SIGNATURES = frozenset({b"PK\3\4", b"PK\5\6"})
 """The first bytes of a zip file; the second if it is empty (APPNOTE.TXT 4.3.7, 4.3.16)."""
@@ -67,7 +72,7 @@ class MediaFile(Frozen):
 
 
 class UnreadableSource(Frozen):
-    """A file or folder that cannot be read."""
+    """A file or folder that cannot be read, or a DICOMDIR whose medium is incomplete."""
 
     name: str
     fault: Refused
@@ -133,9 +138,13 @@ class Media:
                         chunks = partial(read_compressed, path, inflated)
                         yield MediaFile(str(path), inflated, chunks)
                         return
-                elif expand:
-                    file.seek(0)
-                    yield from _find_referenced(path, file)
+                elif expand or DIRECTORY_NAME.fullmatch(path.name):
+                    if expand:
+                        yield from _find_referenced(path, file)
+                    find = partial(locate, path.parent, names=cache(_other_spellings))
+                    if fault := _missing_files(file, find):
+                        yield UnreadableSource(str(path), fault)
+                        return
         except OSError as error:
             yield UnreadableSource(str(path), unreadable_source(error))
             return
@@ -151,7 +160,7 @@ class Media:
         try:
             for member in zip_file.members():
                 name = f"{path}!{printable(member.filename)}"
-                fault = _refusal_of(member)
+                fault = _refusal_of(member) or zip_file.missing_files(member)
                 if fault is None:
                     yield MediaFile(name, member.file_size, zip_file.reader(member), path)
                 else:
@@ -201,12 +210,30 @@ def _find_referenced(path: Path, file: BinaryIO) -> Iterator[MediaFile | Unreada
             yield MediaFile(str(target), target.stat().st_size, partial(_read_file, target))
 
 
+def _missing_files(
+    directory: BinaryIO, find: Callable[[tuple[str, ...]], object]
+) -> Refused | None:
+    """Report how many files of a DICOMDIR `find` does not find; None if none, or if malformed."""
+    try:
+        file_ids = read_directory(directory)
+    except Refused:
+        return None
+    if not (missing := sum(not find(parts) for parts in file_ids)):
+        return None
+    return Refused(
+        Reason.INCOMPLETE_MEDIUM,
+        "The medium lacks {n} of the {total} files that its DICOMDIR lists.",
+        "Copy the whole medium.",
+    ).format(n=missing, total=len(file_ids))
+
+
 def read_directory(file: BinaryIO) -> list[tuple[str, ...]]:
     """The file IDs that a DICOMDIR lists; none if the file is another kind of DICOM.
 
     Raises:
         Refused: it is a malformed DICOMDIR.
     """
+    file.seek(0)
     head = file.read(limits.MAX_FILE_META_BYTES)
     preface = file_meta_of(head, directory=True)
     if preface.media_class != MEDIA_DIRECTORY:
@@ -305,6 +332,26 @@ class ZipSource:
         """All members of the zip file that are not folders."""
         # Not `is_dir`, which fails for an empty name.
         return [member for member in self._zip.infolist() if not member.filename.endswith("/")]
+
+    def missing_files(self, member: zipfile.ZipInfo) -> Refused | None:
+        """If a member is a DICOMDIR, report how many of its files the zip file lacks."""
+        if named := DIRECTORY_NAME.fullmatch(member.filename.replace("\\", "/")):
+            folder = named[1] or ""
+            with suppress(*ZIP_ERRORS, OSError, Refused), self._zip.open(member) as file:
+                data = io.BytesIO()
+                while data.tell() < limits.MAX_HEADER_BYTES and (chunk := file.read(CHUNK_BYTES)):
+                    data.write(chunk)
+                return _missing_files(
+                    data, lambda parts: (folder + "/".join(parts)).casefold() in self._spellings
+                )
+        return None
+
+    @cached_property
+    def _spellings(self) -> set[str]:
+        """The members' paths in lower case, also without version and extension, as in `locate`."""
+        paths = (each.filename.replace("\\", "/").casefold() for each in self.members())
+        names = {path.removesuffix(";1") for path in paths}
+        return names | {name.rpartition(".")[0] for name in names}
 
     def reader(self, member: zipfile.ZipInfo) -> Callable[[], Iterator[bytes]]:
         """A function that reads a member once. Until then the zip file stays open."""

@@ -29,6 +29,8 @@ class ImportOutcome(Frozen):
     taken: ImportStatus
     reason: str = ""
     size_bytes: int = 0
+    incomplete_medium: bool = False
+    """Whether the file is a DICOMDIR that lists missing files. `reason` says how many."""
 
 
 class ImportSummary(Frozen):

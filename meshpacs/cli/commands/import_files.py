@@ -139,6 +139,7 @@ def import_paths(
 ) -> tuple[Json, list[Json]]:
     """Import, and return the summary and the files that were refused or are in conflict."""
     not_stored: list[Json] = []
+    incomplete_media: list[Json] = []
     count = size_bytes = 0
     event: Json = {}
     with (
@@ -154,7 +155,11 @@ def import_paths(
                 not_stored.append({key: event[key] for key in ("name", "taken", "reason")})
             elif event["taken"] == "skipped":
                 on_skipped(event["name"])
+            if event.get("incomplete_medium"):
+                incomplete_media.append({key: event[key] for key in ("name", "reason")})
     del event["event"]
+    if incomplete_media:
+        event["incomplete_media"] = incomplete_media
     return event, not_stored
 
 
@@ -266,6 +271,8 @@ def import_lines(summary: Json, not_stored: list[Json]) -> Lines:
         if summary[key]
     ]
     yield Line(", ".join(parts) + ".", "yellow" if not_stored else "green")
+    for medium in summary.get("incomplete_media", ()):
+        yield Line(f"{medium['name']}: {medium['reason']}", "yellow")
     if summary.get("awaits_start"):
         yield Line(
             "This node is not running. Other clinics will miss these studies until it starts, and "

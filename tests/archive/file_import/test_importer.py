@@ -486,6 +486,23 @@ def test_a_dicomdir_cannot_point_outside_its_medium(archive: Archive, tmp_path: 
     assert locate(disc, ("a/b",)) is None
 
 
+@pytest.mark.parametrize("zipped", [False, True])
+@pytest.mark.parametrize("lost", [(), ("A\\IM3", "B\\IM1")])
+def test_the_missing_files_of_a_medium_are_counted_and_the_rest_is_stored(
+    archive: Archive, tmp_path: Path, lost: tuple[str, ...], *, zipped: bool
+) -> None:
+    disc = tmp_path / "CD"
+    (disc / "a").mkdir(parents=True)
+    (disc / "a/im1.dcm").write_bytes(instance("1.1"))
+    (disc / "a/IM2.;1").write_bytes(instance("1.2"))
+    (disc / "DICOMDIR").write_bytes(directory("A\\IM1", "A\\IM2", *lost))
+    path = Path(shutil.make_archive(str(disc), "zip", tmp_path, "CD")) if zipped else disc
+    outcomes, tally = run(archive, path)
+    assert (tally.stored, tally.refused, tally.skipped) == (2, 0, 1)
+    said = [each.what for each in outcomes.values() if each.reason is Reason.INCOMPLETE_MEDIUM]
+    assert said == (["The medium lacks 2 of the 4 files that its DICOMDIR lists."] if lost else [])
+
+
 def test_a_malformed_dicomdir_is_refused(archive: Archive, tmp_path: Path) -> None:
     (tmp_path / "DICOMDIR").write_bytes(directory("A", "B")[:-4])
     reported = list(Importer(archive, [tmp_path / "DICOMDIR"]))

@@ -8,6 +8,7 @@ import pytest
 
 from meshpacs.node.patients.patients import parse_patient_id
 from meshpacs.web.users import UserRole
+from tests.archive.file_import.test_importer import directory
 from tests.mesh.fetching.fetch_nodes import instance
 from tests.node.whole_nodes import local_mesh
 from tests.web.page.browser import Browser
@@ -37,6 +38,13 @@ async def _upload(browser, file, answers=""):
 
 def _kept(reply):
     return re.search('name="patient" value="([^"]+)"', reply.json["ask"])[1]
+
+
+async def test_the_browser_is_told_the_files_of_a_dicomdir(browser):
+    headers = {"sec-fetch-site": "same-origin", "accept": "application/json"}
+    reply = await browser._ask("POST", "/upload/directory", directory("A\\B1", "C2"), headers)
+    assert reply.json == {"files": ["A/B1", "C2"]}
+    assert (await browser._ask("POST", "/upload/directory", b"damaged", headers)).status < 500
 
 
 async def test_a_foreign_number_keeps_its_issuer_and_can_be_linked(browser):

@@ -8,6 +8,7 @@ const texts = JSON.parse(drop.dataset.texts);
 const limits = JSON.parse(drop.dataset.limits);
 
 const OTHER_FILES = /\.(exe|dll|so|jar|class|inf|ini|ico|txt|html?|css|js|json|xml|xsl|pdf|jpe?g|png|gif|bmp|svg|ttf|woff2?|chm|hlp|msi|bat|cmd|sh|db|log|rtf|docx?)$/i;
+const DIRECTORY = /(^|[/\\ ])DICOMDIR\.?(;1)?$/i;
 const SHOWN_PROBLEMS = 50;
 
 /** Files that are sent at the same time. The node makes them durable together. */
@@ -113,6 +114,7 @@ async function upload(files) {
       if (!/\.zip$/i.test(name)) all.push([name, async () => file]);
       else for (const [inner, open] of await members(file)) all.push([`${name}: ${inner}`, open]);
     }
+    await noteMissing(all);
     const waiting = all.values();
     const sendNext = async () => {
       for (const [name, open] of waiting) {
@@ -133,10 +135,23 @@ async function upload(files) {
   uploading = false;
 }
 
+/** Say for each DICOMDIR how many of its files are missing. Case, version and extension may differ. */
+async function noteMissing(all) {
+  const plain = (name) => name.replaceAll("\\", "/").toLowerCase().replace(/;1$/, "");
+  const present = new Set(all.flatMap(([name]) => [plain(name), plain(name).replace(/\.[^./]*$/, "")]));
+  for (const [name, open] of all.filter(([name]) => DIRECTORY.test(name))) {
+    // A damaged DICOMDIR must not keep the images out.
+    const { files } = await open().then((file) => post("directory", file)).catch(() => ({ files: [] }));
+    const folder = name.replace(DIRECTORY, "$1");
+    const n = files.filter((file) => !present.has(plain(folder + file))).length;
+    if (n) note(`${name}: ${words("missing", { n, total: files.length })}`, "bad");
+  }
+}
+
 async function sendFile(name, open, sent) {
   let reply;
   try {
-    const file = OTHER_FILES.test(name) || /(^|[/ ])DICOMDIR$/i.test(name) ? null : await open();
+    const file = OTHER_FILES.test(name) || DIRECTORY.test(name) ? null : await open();
     reply = file ? {} : { result: "skipped" };
     while (!reply.result) {
       const known = sent.answers.length;
