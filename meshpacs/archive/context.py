@@ -1,6 +1,6 @@
 """`Storage`: the files, index and settings that all operations of one archive share."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from enum import StrEnum
 from threading import Lock
 
@@ -44,3 +44,5 @@ class Storage(Mutable):
     unreadable: UnreadableImages = field(default_factory=UnreadableImages)
     node: NodeId = NodeId(b"")
     """The node whose archive this is, once it runs."""
+    issuer_of: Callable[[Collection[NodeId]], str] = lambda _origins: ""
+    """Returns the default Issuer of Patient ID that these origins share, if any."""

@@ -27,7 +27,7 @@ from meshpacs.archive.versions.comparison import (
     read_conflicts,
     read_version,
 )
-from meshpacs.archive.versions.conflicts import correct_study, mark_all_settled
+from meshpacs.archive.versions.conflicts import correct_study, mark_all_settled, settle
 from meshpacs.archive.versions.reindexing import reindex_study
 from meshpacs.common.clock import wall_us
 from meshpacs.common.errors import LocalFault
@@ -182,7 +182,9 @@ def follow_manifests(
     listed: Collection[tuple[str, Content]],
     others: Collection[tuple[str, Content]],
 ) -> int:
-    """Activate the versions that the owners of a study use; returns how many changed.
+    """Activate the versions that the owners of a study use.
+
+    Returns how many changed, without those that need no decision anyway.
 
     `listed` are SOP Instance UIDs with the contents that the manifests make valid (protocol 9.2).
     `others` are the contents that lost against them. Instances that were received directly stay as
@@ -206,7 +208,8 @@ def follow_manifests(
 
     if conflicts:
         reindex_study(storage, study_uid, change)
-    return len(conflicts)
+    former = ((each.sop_uid, each.visible.content) for each in conflicts)
+    return len(conflicts) - len(settle(storage, filter(others.__contains__, former)))
 
 
 def _exchange(

@@ -23,7 +23,13 @@ from meshpacs.common.ids import Digest, Micros
 from meshpacs.common.instances import Content
 from meshpacs.common.limits import MAX_CONVERTED_BYTES
 from meshpacs.common.structs import Frozen
-from meshpacs.dataset.attributes import CHARACTER_SET, Record, stripped_text, tag_of
+from meshpacs.dataset.attributes import (
+    CHARACTER_SET,
+    ISSUER_OF_PATIENT_ID,
+    Record,
+    stripped_text,
+    tag_of,
+)
 from meshpacs.dataset.byte_stream import memory_reader
 from meshpacs.dataset.part10 import read_file_meta
 from meshpacs.dataset.uids import DEFLATED_SYNTAXES, EXPLICIT_LITTLE, UNCOMPRESSED_SYNTAXES
@@ -188,6 +194,25 @@ def _with_data(
             return work(memoryview(data)[stored.offset :], content.transfer_syntax)
         except (OSError, MeshError, MemoryError):
             return None
+
+
+def adds_owners_issuer(storage: Storage, conflict: Conflict) -> bool:
+    """Whether one version has no Issuer of Patient ID, and the other names that of its owner."""
+    by_issuer = {
+        stripped_text(header.record, ISSUER_OF_PATIENT_ID): version
+        for version in (conflict.visible, conflict.aside)
+        if (header := read_version(storage, conflict, version)) is not None
+    }
+    if (bare := by_issuer.pop("", None)) is None:
+        return False
+    # Searching a manifest for the root saves decoding it again for each instance of its study.
+    origins = storage.index.fetch_all(
+        "SELECT origin FROM manifests WHERE study_uid = ?1 AND instr(signed, ?2)"
+        " UNION SELECT ?3 FROM instances WHERE sop_uid = ?4 AND content = ?5 AND own"
+        " UNION SELECT ?3 FROM conflicts WHERE sop_uid = ?4 AND content = ?5 AND own",
+        conflict.study_uid, bare.content.root, storage.node, conflict.sop_uid, bare.number,
+    )  # fmt: skip
+    return storage.issuer_of([origin for (origin,) in origins]) in by_issuer
 
 
 def redescription(

@@ -5,6 +5,8 @@ The two are compared when the second arrives:
 - Only the encoding differs, as archives send images on in another transfer syntax, or with other
   sequence lengths. This is not a conflict. If a node runs and has decoders, this includes
   lossless compression.
+- One version only adds the Issuer of Patient ID of the other's owner, as the upload of a member's
+  CD does. Both mean the same patient, so both are kept, and nobody has to decide.
 - Only the metadata differs: the name, Patient ID or study description was corrected, and the image
   sent again. `CorrectionPolicy` says what happens. If the newer description is used, it becomes a
   correction of the study (stored_corrections.py) once its modality has sent all of it again, and
@@ -42,6 +44,7 @@ from meshpacs.archive.versions.comparison import (
     UNDECIDED,
     Conflict,
     Redescription,
+    adds_owners_issuer,
     differing_elements,
     read_conflicts,
     redescription,
@@ -53,11 +56,20 @@ from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import Digest, Micros
 from meshpacs.common.instances import Content, InstanceEntry
 from meshpacs.common.logger import log
-from meshpacs.dataset.attributes import PATIENT_ID, first_text
+from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID, PATIENT_ID, first_text
 from meshpacs.transcoding.corrections import is_same_image
 
 OLD_CONFLICTS = 16
 """Maximum conflicts that one call of `settle_old` compares, so that a stop need not wait long."""
+
+COMPARED = "compared_2"
+"""The fact with the last conflict that `settle_old` has compared. A new rule needs a new name."""
+
+_NEXT_UNSETTLED = (
+    "conflict > ? AND NOT EXISTS"
+    " (SELECT 1 FROM settled WHERE sop_uid = c.sop_uid AND root = a.root)"
+    " ORDER BY conflict LIMIT ?"
+)
 
 
 def settle(
@@ -88,14 +100,14 @@ def settle_old(storage: Storage) -> bool:
     queued for `correct_resent_studies`.
     """
     with storage.index.reading() as con:
-        row = con.execute("SELECT value FROM facts WHERE name = 'compared'").fetchone()
+        row = con.execute("SELECT value FROM facts WHERE name = ?", (COMPARED,)).fetchone()
         last = row[0] if row else 0
-        found = read_conflicts(con, "conflict > ? ORDER BY conflict LIMIT ?", last, OLD_CONFLICTS)
+        found = read_conflicts(con, _NEXT_UNSETTLED, last, OLD_CONFLICTS)
     for conflict in found:
         _settle(storage, conflict)
     if found:
         last = found[-1].number
-        storage.index.execute("INSERT OR REPLACE INTO facts VALUES ('compared', ?)", last)
+        storage.index.execute("INSERT OR REPLACE INTO facts VALUES (?, ?)", COMPARED, last)
     if len(found) == OLD_CONFLICTS:
         return True
     if storage.corrections is CorrectionPolicy.NEWER:
@@ -106,12 +118,15 @@ def settle_old(storage: Storage) -> bool:
 
 
 def _settle(storage: Storage, conflict: Conflict) -> bool:
-    """Settle one conflict if both contents have the same values; returns whether they do."""
+    """Settle one conflict if both contents mean the same; returns whether they do."""
     differing = differing_elements(storage, conflict)
     if differing is None:
         return False
     if not differing:
         storage.index.write(partial(_forget, storage, conflict, equal=True))
+        return True
+    if differing == {ISSUER_OF_PATIENT_ID} and adds_owners_issuer(storage, conflict):
+        storage.index.write(partial(mark_settled, conflict))
         return True
     if not is_same_image(differing):
         return False

@@ -106,6 +106,37 @@ def test_conflicts_of_earlier_versions_are_settled(
     assert not archive.settle_old_conflicts()
 
 
+@pytest.mark.parametrize("order", [1, -1])
+@pytest.mark.parametrize(
+    ("original", "uploaded", "undecided"),
+    [
+        ({}, {"IssuerOfPatientID": "WEST"}, 0),
+        ({}, {"IssuerOfPatientID": "NORTH"}, 1),
+        ({}, {"IssuerOfPatientID": "WEST", "StudyDescription": "Knee"}, 1),
+        ({"IssuerOfPatientID": "NORTH"}, {"IssuerOfPatientID": "WEST"}, 1),
+    ],
+)
+def test_only_the_owners_added_issuer_needs_no_decision(
+    tmp_path: Path, original: dict[str, str], uploaded: dict[str, str], undecided: int, order: int
+) -> None:
+    with Archive.open(tmp_path / "archive", issuer="WEST") as archive:
+        for attributes, own in [(original, True), (uploaded, False)][::order]:
+            take(archive, instance(PatientID="7", **attributes), own=own)
+        assert archive.counts().conflicts == undecided
+        assert len(blobs(archive.folder)) == 2
+
+
+def test_an_added_issuer_that_an_earlier_release_has_compared_is_settled(tmp_path: Path) -> None:
+    with Archive.open(tmp_path / "archive") as archive:
+        take(archive, instance(PatientID="7"))
+        take(archive, instance(PatientID="7", IssuerOfPatientID="WEST"), own=False)
+        archive._storage.index.execute("INSERT INTO facts VALUES ('compared', 1)")
+    with Archive.open(tmp_path / "archive", issuer="WEST") as archive:
+        assert archive.counts().conflicts == 1
+        archive.settle_old_conflicts()
+        assert archive.counts().conflicts == 0
+
+
 def test_a_content_that_cannot_be_read_stays_a_conflict(archive: Archive) -> None:
     take(archive, instance())
     (blob,) = blobs(archive.folder)
