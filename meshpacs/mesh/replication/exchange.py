@@ -46,7 +46,7 @@ def _renew(
 
 def report_copies(table: LeaseTable, to: NodeId, study_uids: Iterable[str]) -> Conversation:
     """Send this node's leases of these studies to the member that has offered them."""
-    found = [table.lease(study_uid) for study_uid in study_uids]
+    found = [table.lease(study_uid, to) for study_uid in study_uids]
     leases = [lease for lease in found if lease is not None]
     for at in range(0, len(leases), MAX_COPIES_PER_MESSAGE):
         some = leases[at : at + MAX_COPIES_PER_MESSAGE]

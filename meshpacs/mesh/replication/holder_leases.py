@@ -66,6 +66,7 @@ class HolderLeases(LeaseRows):
         """
         until_s = now_s + LEASE_S
         self._con.execute("DELETE FROM other_leases WHERE coordinator = ?", (to,))
+        self._con.execute("DELETE FROM leased_versions WHERE coordinator = ?", (to,))
         count = self._con.execute(
             "UPDATE copies SET until_s = ?1 WHERE holder = ?2 AND NOT leaving"
             " AND study IN (SELECT study FROM studies WHERE decider = ?3)",
@@ -83,15 +84,43 @@ class HolderLeases(LeaseRows):
             for _, study in self._leased(self._node, to, group)
         )
 
-    def lease(self, study_uid: str) -> tuple[int, StudyHolders] | None:
-        """This node's lease of one study, and its end; None if there is none."""
+    def lease(self, study_uid: str, to: NodeId | None = None) -> tuple[int, StudyHolders] | None:
+        """This node's lease of one study, in the version for `to`, and its end; None if none."""
         found = self._con.execute(
-            f"{_HELD} WHERE study_uid = ? AND holder = ? AND NOT leaving", (study_uid, self._node)
+            "SELECT until_s, study_uid, origin, coalesce(v.root, c.root), coalesce(v.held, c.held),"
+            " coalesce(v.size, c.size) FROM copies c JOIN studies USING (study)"
+            " LEFT JOIN leased_versions v ON v.study = c.study AND coordinator = ?"
+            " WHERE study_uid = ? AND c.holder = ? AND NOT leaving",
+            (to, study_uid, self._node),
         ).fetchone()
         if found is None:
             return None
         until_s, *study = found
         return until_s, (LeasedStudy(*study), self._named_holders(study_uid))
+
+    def lease_version(self, to: NodeId, study: LeasedStudy) -> None:
+        """Note the version of this node's copy that a member gets a lease for."""
+        number = self._number(study.study_uid)
+        self._con.execute(
+            "DELETE FROM leased_versions WHERE study = ? AND coordinator = ?", (number, to)
+        )
+        self._con.execute(
+            "INSERT INTO leased_versions SELECT study, ?1, ?2, ?3, ?4, holder FROM copies"
+            " WHERE study = ?5 AND holder = ?6 AND holder != ?1 AND root != ?2",
+            (to, study.root, study.instances, study.bytes, number, self._node),
+        )
+
+    def _keep_leased_versions(self, new: LeasedStudy) -> None:
+        """Before this node's copy changes, note the version that its coordinators know."""
+        self._con.execute(
+            "INSERT OR IGNORE INTO leased_versions"
+            " SELECT study, coordinator, copies.root, held, size, holder"
+            " FROM studies JOIN copies USING (study) JOIN"
+            " (SELECT coordinator FROM other_leases WHERE study_uid = ?1"
+            "  UNION SELECT decider FROM studies WHERE study_uid = ?1)"
+            " WHERE study_uid = ?1 AND holder = ?2 AND coordinator != ?2 AND copies.root != ?3",
+            (new.study_uid, self._node, new.root),
+        )
 
     def held(self, study_uids: Iterable[str]) -> tuple[LeasedStudy, ...]:
         """This node's copies of these studies, with or without a lease."""
@@ -106,14 +135,17 @@ class HolderLeases(LeaseRows):
     def set_holders(self, by: NodeId, study_uid: str, holders: Collection[NodeId]) -> None:
         """Store a study's holders, as the member `by` has listed them in reply to a lease.
 
-        An empty list means that `by` neither holds nor coordinates the study.
+        An empty list means that `by` neither holds nor coordinates the study. The list of a
+        further owner only adds holders, as that owner does not know the leases for the first.
         """
         number = self._number(study_uid)
         if number is None:
             return
         if holders:
             self._con.execute(
-                "DELETE FROM copies WHERE study = ? AND holder != ?", (number, self._node)
+                "DELETE FROM copies WHERE study = ?1 AND holder != ?2"
+                " AND (SELECT ?3 IN (decider, origin) FROM studies WHERE study = ?1)",
+                (number, self._node, by),
             )
             self._add_holders(number, holders)
             self._con.execute(

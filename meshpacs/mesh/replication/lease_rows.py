@@ -245,12 +245,18 @@ class LeaseRows:
             self._con.execute("DELETE FROM absent WHERE study = ?", (number,))
 
     def _add_holders(self, number: int, holders: Iterable[NodeId]) -> None:
-        """Add holders that other members have named. This node has no lease from them yet."""
+        """Add holders that other members have named. This node has no lease from them yet.
+
+        An origin that has its study does not count them until it has asked them for a lease: they
+        hold it for another owner, perhaps in another version.
+        """
         self._con.executemany(
             "INSERT OR IGNORE INTO copies"
-            " SELECT study, ?1, root, instances, bytes, 0, 0, 0 FROM studies WHERE study = ?2"
+            " SELECT study, ?1, root, instances, bytes, 0, origin = ?4 AND EXISTS"
+            " (SELECT 1 FROM copies WHERE study = ?2 AND holder = ?4), 0"
+            " FROM studies WHERE study = ?2"
             " AND (SELECT count(*) FROM copies WHERE study = ?2) < ?3",
-            [(holder, number, MAX_NAMED_HOLDERS) for holder in holders if holder != self._node],
+            [(n, number, MAX_NAMED_HOLDERS, self._node) for n in holders if n != self._node],
         )
 
     def _remove_copy(self, number: int, holder: NodeId) -> None:

@@ -109,6 +109,25 @@ CREATE TABLE IF NOT EXISTS other_leases (
     PRIMARY KEY (coordinator, study_uid)
 ) WITHOUT ROWID;
 
+-- The version of this node's copy that one of a study's several owners has a lease for, if that is
+-- not the one in `copies`. All its instances are here, though perhaps as inactive versions.
+CREATE TABLE IF NOT EXISTS leased_versions (
+    study       INTEGER NOT NULL,
+    coordinator BLOB    NOT NULL,
+    root        BLOB    NOT NULL,
+    held        INTEGER NOT NULL,
+    size        INTEGER NOT NULL,
+    holder      BLOB    NOT NULL,          -- this node, for the triggers
+    PRIMARY KEY (study, coordinator)
+) WITHOUT ROWID;
+CREATE TRIGGER IF NOT EXISTS versions_removed AFTER DELETE ON copies BEGIN
+    DELETE FROM leased_versions WHERE study = OLD.study AND holder = OLD.holder;
+END;
+CREATE TRIGGER IF NOT EXISTS versions_shrunk AFTER UPDATE OF held ON copies
+    WHEN NEW.held < OLD.held BEGIN
+    DELETE FROM leased_versions WHERE study = OLD.study AND holder = OLD.holder;
+END;
+
 -- Copies of erased or restricted studies, until their holder renews its leases without them.
 CREATE TABLE IF NOT EXISTS withdrawn_copies (holder BLOB NOT NULL, root BLOB NOT NULL);
 

@@ -41,6 +41,13 @@ class LeaseTable(CoordinatorLeases, HolderLeases):
         `erased`: instances were erased, so the newest version is smaller than the one before.
         """
         number = self._save_study(study, now_s)
+        self._keep_leased_versions(study)
+        self._con.execute(  # a holder that becomes an owner still has its lease
+            "INSERT OR IGNORE INTO other_leases SELECT decider, study_uid FROM studies"  # noqa: S608
+            " JOIN copies USING (study) WHERE study = ? AND holder = ? AND decider != holder"
+            f" AND NOT leaving AND NOT {self._owned}",
+            (number, self._node),
+        )
         if self._con.execute(  # each of several owners coordinates, as any may erase its part
             f"UPDATE studies SET origin = ? WHERE study = ? AND NOT {self._owned}",  # noqa: S608
             (study.origin, number),
@@ -83,6 +90,24 @@ class LeaseTable(CoordinatorLeases, HolderLeases):
         until_s = FOREVER_S if own else now_s + LEASE_S
         self._save_copy(number, self._node, study, until_s)
         self._update([number])
+
+    def hold_offered(
+        self, study: LeasedStudy, offerer: NodeId, holders: Iterable[NodeId], now_s: int
+    ) -> None:
+        """Like `hold_copy`, but the leases for the study's other owners keep their versions.
+
+        Two owners can have the same instances with other contents, and so with other roots.
+        """
+        same_size = self._con.execute(
+            "SELECT study_uid, origin, copies.root, held, size"
+            " FROM copies JOIN studies USING (study)"
+            " WHERE study_uid = ? AND holder = ? AND held = ? AND ? NOT IN (decider, origin)",
+            (study.study_uid, self._node, study.instances, offerer),
+        ).fetchone()
+        copy = study if same_size is None else LeasedStudy(*same_size)
+        self._keep_leased_versions(copy)
+        self.hold_copy(copy, holders, now_s)
+        self.lease_version(offerer, study)
 
     def forget_own(
         self, study_uid: str, *, declined: bool = False, cached_at: Iterable[NodeId] = ()

@@ -55,7 +55,10 @@ class PlacedCopy(NamedTuple):
     has_all: bool
     """Whether the copy has all that this node has."""
     is_contained: bool
-    """Whether this node has all that the copy has, erased instances aside."""
+    """Whether this node has all that the copy has, in either version, erased instances aside.
+
+    The counts decide. `ForgottenInstances` compares the manifests if the roots differ.
+    """
 
 
 class Placement(NamedTuple):
@@ -180,7 +183,7 @@ class LeaseTotals:
             "SELECT unsummed.study, key, origin, decider, wanted, good,"
             " its.root, its.holder, its.leaving, its.failed,"
             " (its.root = own.root OR its.held > own.held) IS TRUE,"
-            " (its.root = own.root OR its.held < own.held OR declined) IS TRUE"
+            " (its.root = own.root OR its.held <= own.held OR declined) IS TRUE"
             " FROM unsummed CROSS JOIN studies USING (study)"
             " LEFT JOIN copies AS own ON own.study = studies.study AND own.holder = ?"
             " LEFT JOIN copies AS its ON its.study = studies.study"

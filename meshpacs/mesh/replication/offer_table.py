@@ -484,6 +484,7 @@ class OfferTable:
             if allowed and self._node not in allowed:
                 answers.append(OfferAnswer.REFUSED)
             elif copy == (study.root, 0):
+                self._table.lease_version(offerer, study)
                 answers.append(OfferAnswer.HELD)
             elif study.study_uid in refused:
                 answers.append(refused[study.study_uid])
@@ -535,7 +536,7 @@ class OfferTable:
         """
         more = held.instances > done.study.instances
         copy = held if more else replace(done.study, bytes=held.bytes)
-        self._table.hold_copy(copy, done.holders, now_s)
+        self._table.hold_offered(copy, done.offerer, done.holders, now_s)
         self._con.execute(
             "DELETE FROM accepted WHERE study_uid = ? AND root = ?",
             (done.study.study_uid, done.study.root),

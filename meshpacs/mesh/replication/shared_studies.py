@@ -8,6 +8,9 @@ arrived, grown or lost their lease. So the node keeps a *history* of the terms t
 each member, and undoes the newest entries until it gets the stated digest. It confirms if it still
 has the instances of each term. The history only suggests terms: a lacking entry can cause a
 needless warning, but no false confirmation.
+
+The owners of one study may know this node's copy by different roots. A term is always the version
+that the member has a lease for, so the few rows of `leased_versions` amend the totals.
 """
 
 import sqlite3
@@ -77,7 +80,7 @@ class _Side(IntEnum):
     """The two kinds of studies that this node shares with a member."""
 
     HOLDS = 0
-    """Those of the member's sets. A term is this node's version."""
+    """Those of the member's sets. A term is the version that this node has leased to it."""
     OWNS = 1
     """This node's own ones that the member keeps. A term is the member's version."""
 
@@ -94,6 +97,10 @@ class _Role(NamedTuple):
     """The other holders, and whether each has all that this node has, and may pass it on."""
     shares: dict[_Share, NodeId]
     """The digests that the studies are in, each with the holder whose versions are the terms."""
+
+    def kept_for(self) -> list[NodeId]:
+        """The other owners that have a lease from this node."""
+        return [n for n, side in self.shares if side is _Side.HOLDS and self.keeper is not None]
 
 
 _RoleOf = Callable[[Total], _Role | None]
@@ -155,7 +162,8 @@ class SharedStudies:
         role_of = self._roles()
         added: dict[_Share, list[tuple[int, int, int | None, int | None]]] = {}
         for change in changes:
-            old, new = _terms(change.old, role_of), _terms(change.new, role_of)
+            old = self._terms(change.study, change.old, role_of)
+            new = self._terms(change.study, change.new, role_of)
             for share, key in old | new:
                 versions = old.get((share, key)), new.get((share, key))
                 if versions[0] != versions[1]:
@@ -177,6 +185,38 @@ class SharedStudies:
             "UPDATE term_history SET shrunk = 1 WHERE study = ?",
             [(each.study,) for each in changes if each.has_shrunk],
         )
+
+    def _terms(
+        self, number: int, study: Total | None, role_of: _RoleOf
+    ) -> dict[tuple[_Share, int], int]:
+        """A study's terms, by their digest and its key: a new study can get a removed one's row."""
+        if study is None or (role := role_of(study)) is None:
+            return {}
+        rows = self._con.execute(
+            "SELECT coordinator, root FROM leased_versions WHERE study = ?", (number,)
+        )
+        leased = {(member, _Side.HOLDS): version_of(root) for member, root in rows}
+        versions = study.versions()
+        return {
+            (share, study.keys): leased.get(share, versions[holder])
+            for share, holder in role.shares.items()
+        }
+
+    def _amendment(self, member: NodeId, *, with_orphans: bool) -> int:
+        """The difference between a sum of this node's versions and of those leased to a member."""
+        difference, role_of = 0, self._roles()
+        for number, root in self._con.execute(
+            "SELECT study, root FROM leased_versions WHERE coordinator = ?", (member,)
+        ):
+            study = self._totals.of_study(number)
+            if (
+                study
+                and (role := role_of(study))
+                and (member, _Side.HOLDS) in role.shares
+                and (with_orphans or role.keeper is not None)
+            ):
+                difference ^= study.versions()[self._node] ^ version_of(root)
+        return difference
 
     def _set_members(self, members: Iterable[NodeId]) -> None:
         if (present := frozenset(members)) != self._members:
@@ -254,12 +294,13 @@ class SharedStudies:
                 of_member.uids ^= total.keys
                 of_member.versions ^= versions[node]
         for total, role in totals:
-            if (keeper := role.keeper) is None or keeper == self._node:
-                continue
-            if keeper in digests or len(digests) < holder_sets.MOST_PARTNERS:
-                digests.setdefault(keeper, _Digests()).kept ^= total.versions()[self._node]
-            else:
-                sets[()] += total.studies
+            for owner in filter(members.__contains__, role.kept_for()):
+                if owner in digests or len(digests) < holder_sets.MOST_PARTNERS:
+                    digests.setdefault(owner, _Digests()).kept ^= total.versions()[self._node]
+                else:
+                    sets[()] += total.studies
+        for owner, of_owner in digests.items():
+            of_owner.kept ^= self._amendment(owner, with_orphans=False)
         for owner, ending in self._ending_last_copies(members).items():
             if owner in digests or len(digests) < holder_sets.MOST_PARTNERS:
                 # Without any `kept` the owner is not asked, and may have lost its disk unnoticed.
@@ -396,6 +437,7 @@ class SharedStudies:
         if not (stated := entry.uids if by_uid else entry.versions):
             return []
         present = _sum(totals, share)
+        present.versions ^= self._amendment(absent, with_orphans=True)
         difference = stated ^ (present.uids if by_uid else present.versions)
         if (undone := self._undo(share, difference, by_uid=by_uid)) is None:
             return None
@@ -405,7 +447,8 @@ class SharedStudies:
         studies = {each.study for each in former.values()}
         for uid in withheld:
             for (n,) in self._con.execute("SELECT study FROM studies WHERE study_uid = ?", (uid,)):
-                is_shared = any(s == share for s, _ in _terms(self._totals.of_study(n), role_of))
+                terms = self._terms(n, self._totals.of_study(n), role_of)
+                is_shared = any(each == share for each, _ in terms)
                 if n in studies or (is_shared and n not in later):
                     return None
         owned = (
@@ -457,7 +500,8 @@ class SharedStudies:
             return None
         former, later, role_of = {}, set(), self._roles()
         for term, entry in terms.items():
-            version = _terms(self._totals.of_study(entry.study), role_of).get((share, entry.key))
+            present = self._terms(entry.study, self._totals.of_study(entry.study), role_of)
+            version = present.get((share, entry.key))
             if version is not None and (by_uid or version == term):
                 later.add(entry.study)
             else:
@@ -471,14 +515,6 @@ class SharedStudies:
             return False
         own = study.versions().get(self._node)
         return own is not None and (version in (None, own) or not entry.shrunk)
-
-
-def _terms(study: Total | None, role_of: _RoleOf) -> dict[tuple[_Share, int], int]:
-    """A study's terms, by their digest and its key: a new study can get a removed one's row."""
-    if study is None or (role := role_of(study)) is None:
-        return {}
-    versions = study.versions()
-    return {(share, study.keys): versions[holder] for share, holder in role.shares.items()}
 
 
 def _sum(totals: Iterable[tuple[Total, _Role]], share: _Share) -> _Digests:

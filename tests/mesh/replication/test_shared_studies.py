@@ -2,9 +2,11 @@
 
 import hashlib
 import sqlite3
+from itertools import permutations
 
 import pytest
 
+from meshpacs.common.structs import replace
 from meshpacs.mesh.protocol.messages import LeasedStudy
 from meshpacs.mesh.replication import shared_studies
 from meshpacs.mesh.replication.lease_table import LEASE_S, LeaseTable
@@ -89,7 +91,7 @@ def test_an_absent_owner_still_vouches_for_a_holder_after_an_attachment(pair, at
         holder.table.hold_own(grown, 0)
     else:
         third.table.hold_own(grown, 0)
-        holder.table.hold_copy(grown, [THIRD], 0)
+        holder.table.hold_offered(grown, THIRD, [THIRD], 0)
         (named,) = third.table.record(HOLDER, LEASE_S, [(grown, ())], 0)
         holder.table.set_holders(THIRD, "1", named)
         assert holder.state().sets == ()
@@ -102,6 +104,42 @@ def test_an_absent_owner_still_vouches_for_a_holder_after_an_attachment(pair, at
     assert is_vouched()
     holder.table.hold_copy(study(2, 3), [OWNER], 0)  # an instance that the owner has not stated
     assert not is_vouched()
+
+
+def copy(offered, offerer, holder):
+    holder.table.hold_offered(offered, offerer.node, [offerer.node], 0)
+    _, lease = holder.table.lease(offered.study_uid, offerer.node)
+    (named,) = offerer.table.record(holder.node, LEASE_S, [lease], 0)
+    holder.table.set_holders(offerer.node, offered.study_uid, named)
+    offerer.shared.totals()
+    holder.shared.totals()
+
+
+@pytest.mark.parametrize("loss", LOSSES)
+@pytest.mark.parametrize("copier", [0, 1])
+def test_a_second_owners_version_ends_no_cover_but_a_lacking_instance_does(pair, copier, loss):
+    owner, holder = pair
+    third, from_cd = Node(THIRD), replace(study(1, origin=THIRD), root=b"c" * 32)
+    third.table.hold_own(from_cd, 0)
+    copy(from_cd, third, pair[copier])
+    owner.table.hold_own(study(2, 3), 0)  # a later change, which the history cannot skip
+    copy(study(2, 3), owner, holder)
+    for absent, witness in permutations((owner, holder, third), 2):
+        stated = absent.state()
+        assert all(holders for holders, _ in stated.sets)
+        if stated.partner(witness.node):
+            confirmation = witness.check(absent.node, stated)
+            assert (confirmation.holds, confirmation.owns) == (True, True)
+    LOSSES[loss](pair[copier].table)
+    assert not pair[copier].check(THIRD, third.state()).holds
+
+
+def test_an_owner_confirms_a_copy_of_its_instances_in_another_version(pair):
+    owner, holder = pair
+    owner.table.hold_own(replace(study(1), root=b"c" * 32), 0)
+    assert owner.check(HOLDER, holder.state()).owns
+    owner.table.hold_own(study(1, 1), 0)
+    assert not owner.check(HOLDER, holder.state()).owns
 
 
 def test_a_failed_check_is_repeated_when_the_copy_is_back_and_a_success_is_kept(pair):
