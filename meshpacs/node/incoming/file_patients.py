@@ -1,16 +1,22 @@
-"""Reads the Patient IDs of files before they are imported."""
+"""Inspects files before they are imported: their Patient IDs, and the entries of a DICOMDIR."""
 
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
-from meshpacs.archive.file_import.media_reader import Media, MediaFile
+from meshpacs.archive.file_import.media_reader import Media, MediaFile, read_directory
 from meshpacs.common.errors import Refused
 from meshpacs.common.limits import MAX_FILE_META_BYTES
 from meshpacs.dataset.attributes import PATIENT_ID, stripped_text
 from meshpacs.dataset.byte_stream import window_for
 from meshpacs.dataset.header_scanner import ScannerUpToPixels
 from meshpacs.dataset.part10 import file_meta_of
+
+
+def listed_files(directory: Path) -> list[str]:
+    """The relative paths that a DICOMDIR lists. Raises `Refused` if it is malformed."""
+    with directory.open("rb") as file:
+        return ["/".join(parts) for parts in read_directory(file)]
 
 
 def patient_ids_in(paths: Iterable[Path]) -> set[str]:
