@@ -342,7 +342,10 @@ def _reason(member: Json) -> str:
         case "skewed":
             minutes = abs(member["skew_us"]) / 60e6
             direction = "ahead of" if member["skew_us"] > 0 else "behind"
-            return f"The clock of {name} is {minutes:.0f} min {direction} ours; it cannot answer."
+            return (
+                f"The clock of {name} is {minutes:.0f} min {direction} ours; it cannot answer. "
+                "Either may be wrong: synchronize both with NTP."
+            )
         case "truncated":
             return (
                 f"{name} has more rows than it returned; narrow the search, or use --json for all."

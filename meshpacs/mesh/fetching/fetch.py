@@ -530,6 +530,8 @@ class Fetch:
         for member in members:
             if member.status is Status.FAILED and member.node in silent:
                 silent[member.node] = "online, but cannot search; its health report says why"
+            elif member.status is Status.SKEWED and member.node in silent:
+                silent[member.node] = "online, but its clock or ours is wrong; synchronize both"
         if located.report is not None and located.report.withholding:
             return MayBeWithheld(
                 "No clinic shows the study {uid}. This clinic may not browse those of {names}.",

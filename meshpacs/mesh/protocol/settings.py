@@ -44,8 +44,11 @@ class Settings(Frozen):
     """A search of this node's archive is overdue after this time. It may wait 5 s for signed notes.
     PROTOCOL 5.13."""
 
-    skew_us: Micros = 300 * SECOND
-    """If the clocks differ by more, a query is answered with `skewed`. PROTOCOL 4.5."""
+    skew_us: Micros = 26 * 3600 * SECOND
+    """If the clocks differ by more, a query is answered with `skewed`. PROTOCOL 4.5.
+
+    It is the span of all time zones, so that a wrong zone stops no search.
+    """
 
     pruning: bool = True
     """Whether this node's queries to everyone are pruned floods. PROTOCOL 4.8."""

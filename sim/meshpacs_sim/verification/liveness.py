@@ -23,8 +23,8 @@ the origin was frozen at the deadline."""
 ORIGINS = 4
 """Number of hosts that send queries in a check. More would take too long."""
 
-WRONG_CLOCK_US: Micros = 400 * SECOND
-"""More than the five minutes that clocks may differ (PROTOCOL 4.5)."""
+WRONG_CLOCK_US: Micros = 27 * 3600 * SECOND
+"""More than the 26 hours that clocks may differ (PROTOCOL 4.5)."""
 
 
 def every_query_ends(world: World) -> None:

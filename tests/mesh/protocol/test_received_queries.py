@@ -134,16 +134,18 @@ def test_the_oldest_query_is_forgotten_first_and_a_repeat_does_not_renew_it() ->
     assert (seen.best(first), seen.best(second), seen.best(third)) == (None, 1, 1)
 
 
-@pytest.mark.parametrize("ahead_s", [-301, 301])
+@pytest.mark.parametrize("ahead_s", [-26 * 3600 - 1, 26 * 3600 + 1])
 def test_a_query_from_a_wrong_clock_is_answered_with_the_difference(ahead_s: int) -> None:
     harness = Harness((ANNA, BERT))
-    ask = harness.ask(DORA, 1, sent_at_us=NOW - ahead_s * SECOND)
+    epoch_s = 100_000
+    harness.engine.clock(epoch_s * SECOND)
+    ask = harness.ask(DORA, 1, sent_at_us=NOW + (epoch_s - ahead_s) * SECOND)
     effects = harness.engine.receive(ANNA, ask, NOW)
     assert [type(m) for m in sent(effects)] == [Got, Part, Closed]
     done, _ = harness.opened(DORA, only(Part, sent(effects)))
     assert (done.status, done.skew_us) == ("skewed", ahead_s * SECOND)
     # The query is not remembered, because the same bytes are valid once the clock is right.
-    harness.engine.clock(-ahead_s * SECOND)
+    harness.engine.clock((epoch_s - ahead_s) * SECOND)
     assert only(SearchLocal, harness.engine.receive(ANNA, ask, NOW))
 
 
@@ -400,7 +402,7 @@ def test_a_recall_with_a_replayed_counter_is_closed() -> None:
 
 def test_a_recall_from_a_wrong_clock_is_answered_as_skewed() -> None:
     harness = Harness((ANNA,))
-    recall = harness.recall(DORA, 3, sent_at_us=NOW - 400 * SECOND)
+    recall = harness.recall(DORA, 3, sent_at_us=NOW + 27 * 3600 * SECOND)
     effects = harness.engine.receive(DORA, recall, NOW)
     assert harness.opened(DORA, only(Part, sent(effects)))[0].status == "skewed"
 

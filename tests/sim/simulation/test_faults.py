@@ -307,9 +307,11 @@ def test_a_broken_disk_is_reported_as_failed_at_once() -> None:
     assert missing(world, answered(world)) == {0: Status.FAILED, 4: Status.FAILED}
 
 
-def test_a_clock_that_is_six_minutes_wrong_is_reported() -> None:
+def test_only_a_clock_that_is_off_by_more_than_any_time_zone_stops_answers() -> None:
     world = settled(mesh(20, 10), 10)
-    offset: Micros = 360 * SECOND
+    faults.set_clock(world, 4, 25 * 3600 * SECOND)
+    assert not missing(world, answered(world))
+    offset: Micros = 27 * 3600 * SECOND
     faults.set_clock(world, 4, offset)
     query = answered(world)
     assert missing(world, query) == {4: Status.SKEWED}
