@@ -182,8 +182,7 @@ class DeliveryService:
                 destination=order.destination,
                 name=self._context.name_of(member),
             )
-        for study_uid in order.studies:
-            await self._gate.check_current(to, study_uid)
+        self._gate.check_current(to)
         await self._refer(member, order)
         log.info(
             "delivery_passed_on",

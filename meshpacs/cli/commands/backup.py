@@ -1,7 +1,9 @@
 """`meshpacs backup`, `backup-key` and `restore`."""
 
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
+from textwrap import indent
 from typing import TYPE_CHECKING
 
 import click
@@ -22,7 +24,7 @@ from meshpacs.cli.output import (
 )
 from meshpacs.cli.wording import clock, count_studies, plural, size
 from meshpacs.common import quoting
-from meshpacs.common.errors import Damaged, LocalFault
+from meshpacs.common.errors import Damaged, LocalFault, MeshError
 from meshpacs.node.core.home import Home
 
 if TYPE_CHECKING:
@@ -39,24 +41,16 @@ COMMANDS = {
     }
 }
 
-TO_CHECK = """\
-Decisions made after {date} come back from the other clinics. The node shares no study
-until it has heard from all of them. If one stays off, or there is none, check these after the
-start, repeat what is missing, and run `meshpacs health --acknowledge`:
-  restricted patients       `meshpacs restrict --list`
-  opt-outs                  `meshpacs patient opt-out --list`
-  erasures                  `meshpacs erase --list`
-  legal holds               `meshpacs hold --list`
-  corrections               `meshpacs conflicts`
-  users and their rights    `meshpacs user list`
-  removed AEs               `meshpacs dicom ae list`
-  unlinked Patient IDs      `meshpacs patient links`
-  removed tokens            `meshpacs token list`
-  revoked links             `meshpacs share list`
-  removed forwarding rules  `meshpacs forward list`
-  readers and holders       [readers] and copies.members in config.toml
-New users, rights, links and other settings since then are lost in any case.
-So are later marks such as "Needs a report": ask the doctors to repeat them."""
+FROM_OTHERS = """\
+Decisions made after {date} come back from the other clinics. Until then the node shares no
+study, and `meshpacs health` says for whom it waits."""
+
+ALONE = "No other clinic knows the decisions made after {date}. Check these, and repeat them:"
+
+LOST = """\
+Users, tokens, rights, links and settings that were added since then are lost: see
+`meshpacs user list` and `meshpacs token list`. Ask the doctors to repeat later marks such as
+"Needs a report"."""
 
 NEWER = """\
 `meshpacs fetch --own` gets back newer studies that other clinics have. The modalities must send
@@ -408,6 +402,22 @@ def _amount(record: "BackupRecord") -> str:
     )
 
 
+def _decision_lines(home: Home, date: str) -> Lines:
+    """Say what becomes of the decisions that are newer than the backup."""
+    from meshpacs.node.backup.heard_members import CHECKLIST
+    from meshpacs.node.core.init_join import read_stored_identity
+
+    clinics = 1
+    with suppress(MeshError):  # the damaged files were reported above
+        clinics = sum(e.answers for e in read_stored_identity(home).roster.members().values())
+    if clinics > 1:
+        yield FROM_OTHERS.format(date=date)
+    else:
+        yield ALONE.format(date=date)
+        yield indent(CHECKLIST, "  ")
+    yield LOST
+
+
 def _restored_lines(found: "Restored", tally: Json, home: Home | None) -> Lines:
     record = found.record
     yield (
@@ -432,7 +442,7 @@ def _restored_lines(found: "Restored", tally: Json, home: Home | None) -> Lines:
         yield READS_BUCKET.format(bucket=found.bucket)
     if home.inherited_backup.exists():
         yield "Nightly backups pause. Unless this is a trial, run `meshpacs backup FOLDER` once."
-    yield TO_CHECK.format(date=clock(record.made_us))
+    yield from _decision_lines(home, clock(record.made_us))
     if home.practice.exists():
         yield "Have the practice software send again its orders and cancellations since then."
     yield "Next: `meshpacs up` starts the node. Then, in another window,"

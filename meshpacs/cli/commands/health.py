@@ -1,5 +1,7 @@
 """`meshpacs health`: shows what an administrator has to act on, as text and as an exit code."""
 
+from textwrap import indent
+
 import click
 
 from meshpacs.cli.client import FIND_S, Client
@@ -55,7 +57,10 @@ def health(*, acknowledge: bool, everyone: bool, watch: bool, home: Home) -> Out
     view = Client(home).get("/v1/health")
     yield Answer(view, code=EXIT_CODES[view["level"]])
     if result.get("wait_ended"):
-        yield "Acknowledged. The node goes by the restrictions and erasures that it knows."
+        yield (
+            "Acknowledged. The node shares all studies again. It cannot follow a restriction, "
+            "erasure or legal hold that only an absent clinic knows, until that clinic returns."
+        )
     elif result.get("handover"):
         yield "Acknowledged. The handover is now only a notice at this clinic."
     elif result.get("acknowledged"):
@@ -66,7 +71,7 @@ def health(*, acknowledge: bool, everyone: bool, watch: bool, home: Home) -> Out
     for note in view["notes"]:
         yield f"  {note['what']}"
         if note["mend"]:
-            yield f"    {note['mend']}"
+            yield indent(note["mend"], "    ")
 
 
 @node_command()

@@ -34,7 +34,6 @@ from meshpacs.node.backup.restored_home import RestoredHome
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.member_requests import NoAnswer, ask_members, request
 from meshpacs.node.decisions.node_decisions import NodeDecisions
-from meshpacs.node.outgoing.gate import OtherMember
 from meshpacs.node.readers.grants import GRANT_S
 from meshpacs.node.restrictions.confined import ConfinedStudies
 from meshpacs.query.delivery import is_uid
@@ -112,12 +111,9 @@ class QuestionExchange(Component):
 
     # ------------------------------------------------------------ sending
 
-    async def must_wait(self, peer: NodeId, study_uids: tuple[str, ...]) -> bool:
-        """Whether this node holds back one of a question's studies, because it was restored."""
-        for uid in study_uids:
-            if await self._restored_home.holds_back(OtherMember(peer), uid):
-                return True
-        return False
+    def must_wait(self) -> bool:
+        """Whether this node sends no question yet, because it was restored."""
+        return self._restored_home.is_waiting()
 
     async def _contact_due(self) -> None:
         context = self._context
@@ -180,7 +176,7 @@ class QuestionExchange(Component):
                 await self._store.change(told.id, StoredQuestion.withdrawn)
                 self.contact(told.peer)
                 return
-            if await self.must_wait(told.peer, told.study_uids):
+            if self.must_wait():
                 return
             message = SendQuestion(told.question, told.state, told.confined)
         noted = await request(link, message, QuestionNoted)

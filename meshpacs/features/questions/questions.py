@@ -119,7 +119,7 @@ class Questions(Component):
             raise LocalFault("A question needs 1 to {n} studies.").format(
                 n=limits.MAX_QUESTION_STUDIES
             )
-        if await self._exchange.must_wait(peer, uids):
+        if self._exchange.must_wait():
             raise LocalFault(
                 "This node was restored, and waits for the other clinics.",
                 "`meshpacs health` says for which.",

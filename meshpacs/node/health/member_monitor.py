@@ -20,9 +20,11 @@ from meshpacs.common.logger import log
 from meshpacs.common.members import Member, Role, version_number
 from meshpacs.common.structs import Component, Mutable, field, replace
 from meshpacs.common.workers import Worker
+from meshpacs.mesh.protocol.deduplication import CLOCK_SLACK_S
 from meshpacs.mesh.protocol.engine import Engine
 from meshpacs.mesh.protocol.messages import AskCondition, Condition, Hint, Hints, OwnCondition, Ping
 from meshpacs.mesh.replication.holder_sets import read_holder_sets
+from meshpacs.mesh.signed_notes.erasure_steps import is_clock_right
 from meshpacs.mesh.transport.calls import Connector
 from meshpacs.mesh.transport.link import Link
 from meshpacs.node.core.context import NodeContext
@@ -214,6 +216,12 @@ class MemberMonitor(Component):
             is_unconnected=record.is_unconnected and needs_link,
             third=self._connector.through.get(member.node),
         )  # fmt: skip
+
+    def is_own_clock_wrong(self) -> bool:
+        """Whether this node's clock is over five minutes off those of most members that answer."""
+        online = (each for each in [*self._records.values()] if each.condition not in ABSENT)
+        offsets = [each.offset_us for each in online if each.offset_us is not None]
+        return not is_clock_right(offsets, CLOCK_SLACK_S)
 
     def _compare_clocks(self) -> None:
         """Check all clocks when a second one is wrong, since this node's own may have jumped."""

@@ -119,7 +119,7 @@ def _own_faults(
         yield group, Problem(
             Health.DEGRADED,
             "This node's clock is {n} s {direction} those of all other clinics that answer.",
-            "Synchronize this host's clock with NTP. At 300 s or more, searches fail.",
+            "Synchronize this host's clock with NTP. At 300 s or more, erasures are refused.",
         ).format(
             n=round(abs(offset_us) / SECOND),
             direction=phrase("behind") if offset_us > 0 else phrase("ahead of"),

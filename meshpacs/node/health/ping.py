@@ -146,8 +146,8 @@ def _steps(
         wrong = Problem(
             Health.DEGRADED,
             "The clocks of {source} and {target} differ by {n} s.",
-            "Synchronize the clocks of both hosts with NTP. At 300 s or more, searches between "
-            "them fail.",
+            "Synchronize the clocks of both hosts with NTP. At 300 s or more, erasures are "
+            "refused.",
         ).format(source=source, target=target, n=round(abs(offset_us) / SECOND))
         detail = f"{offset_us / SECOND:+z.1f} s"
         yield Step.CLOCK, _Result(detail, wrong if is_wrong_clock(offset_us) else None)

@@ -22,7 +22,7 @@ The margin is needed because a single minute online makes an hour a usual one.
 ABSENT = (Condition.SILENT, Condition.STOPPED)
 
 CLOCK_OFFSET_US = 60 * SECOND
-"""The offset at which a clock counts as wrong. At five minutes or more, queries are refused."""
+"""The offset at which a clock counts as wrong."""
 
 
 class Blockage(Frozen):
@@ -317,8 +317,8 @@ def _finding(
         Verdict.WRONG_CLOCK: lambda: Problem(
             Health.DEGRADED,
             "The clock of {name} has been {n} s {direction} this one since {time}.",
-            "Synchronize the clocks of both hosts with NTP. At 300 s or more, searches between "
-            "them fail.",
+            "Synchronize the clocks of both hosts with NTP. At 300 s or more, erasures are "
+            "refused.",
         ).format(name=name, n=round(abs(offset_us) / SECOND), direction=direction, time=time),
         Verdict.SUSPENDED: lambda: Problem(Health.DEGRADED, "{name} is suspended.").format(
             name=name

@@ -214,6 +214,10 @@ class Membership:
             log.info("record_published", name=name, addresses=list(addresses), shares=shares)
         return changed
 
+    def has_roster_of(self, neighbour: NodeId) -> bool:
+        """Whether the rosters have been compared completely since the control link came up."""
+        return self._gossip.settled(neighbour)
+
     async def wait_heard(self) -> None:
         """Wait until each neighbour has received all that this node has published."""
         neighbours = self._context.connections.neighbours

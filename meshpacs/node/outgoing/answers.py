@@ -62,7 +62,6 @@ class QueryAnswers(Component):
 
     async def answered(self, query: Query, asker: NodeId | None, rows: Sequence[Row]) -> int:
         if asker is not None:
-            await self._gate.check_rows(OtherMember(asker), query, rows)
             self._activity.note_rows(asker, query, rows)
             is_by_uid = len(query.keys) == 1 and exact_values(query, STUDY_INSTANCE_UID)
             if self._access.lists.limits(asker) and not (is_by_uid or named_by_keys(query)):

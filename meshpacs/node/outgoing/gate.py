@@ -38,7 +38,6 @@ from meshpacs.common.ids import Digest, NodeId, short
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import MAX_NAME_CHARACTERS
 from meshpacs.common.structs import Frozen
-from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, first_text
 from meshpacs.dataset.byte_stream import Read
 from meshpacs.node.audit.audit_log import SENT_TO, AuditLog
 from meshpacs.node.audit.messages import Event
@@ -47,7 +46,6 @@ from meshpacs.node.outgoing.frames import InstanceFrames, open_frames
 from meshpacs.node.readers.access import ReadAccess
 from meshpacs.node.readers.activity import MemberActivity
 from meshpacs.query.mixed_studies import patient_of
-from meshpacs.query.query import Query, Row
 from meshpacs.query.same_person import Demographics
 from meshpacs.transcoding.relabelling import Label
 from meshpacs.transcoding.worker_pool import Transcoder
@@ -210,8 +208,8 @@ class Gate:
         self._names = names
         self.rules: Rules
         """A guard without a default: until it is set, the gate opens nothing."""
-        self.check_current: Callable[[Recipient, str], Awaitable[None]]
-        """A guard without a default: raises while decisions about a study may be missing here."""
+        self.check_current: Callable[[Recipient], None]
+        """A guard without a default: raises while decisions about studies may be missing here."""
         self.pending: list[Callable[[str], Awaitable[None]]] = []
         """Callbacks that wait until a feature has hidden a study's erased or rejected images."""
 
@@ -229,15 +227,6 @@ class Gate:
         """The studies to omit from a member's search: withheld ones, and those it may not read."""
         withheld = await self.withheld(to)
         return withheld if self._access is None else self._access.filter(to.node, withheld)
-
-    async def check_rows(self, to: Recipient, query: Query, rows: Iterable[Row]) -> None:
-        """Apply `check_current` to the studies whose series, instances or text an answer shows.
-
-        A jointly owned study is listed after a restore, while its other owner's part must wait.
-        """
-        if query.level in (Level.SERIES, Level.IMAGE) or query.text is not None:
-            for study_uid in {first_text(row.record, STUDY_INSTANCE_UID) for row in rows}:
-                await self.check_current(to, study_uid)
 
     async def check_reader(
         self, to: Recipient, study_uid: str, *, or_part: bool = False
@@ -276,7 +265,7 @@ class Gate:
         withheld = await self.withheld(to)  # a rule may look a study up in a file
         if bool(withheld) and await self._executor.read(contains, withheld, study_uid):
             raise Withheld
-        await self.check_current(to, study_uid)
+        self.check_current(to)
         part = await self.check_reader(to, study_uid, or_part=or_part)
         if event is not None and isinstance(to, OtherMember) and self.activity is not None:
             self.activity.note_retrieval(to.node, study_uid, prefetch=to.prefetch)

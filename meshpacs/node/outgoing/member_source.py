@@ -190,7 +190,6 @@ class MemberSource:
                 "list_broke", cause=type(error).__name__, file=place.filename, line=place.lineno
             )
             raise Unavailable("The archive could not be searched.") from error
-        await gate.check_rows(self._to, query, found)
         if gate.activity is not None:
             gate.activity.note_rows(self._peer, query, found)
         return page

@@ -139,20 +139,6 @@ class Ownership:
         is_own = archive.own_entries(study_uid) and not archive.lacks_manifests()
         return bool(is_own or archive.manifests(study_uid))
 
-    def may_belong_to(self, members: Collection[NodeId], study_uid: str) -> bool:
-        """Whether one of the members is a listed origin or owner, or a copy's owner is unknown."""
-        if origins := self.listed_origins(study_uid):
-            return any(each in members for each in (*origins, *map(self.owner_of, origins)))
-        is_here = not self._context.archive.absent_studies([study_uid])
-        return is_here and not self.owns(study_uid)
-
-    def is_copy_from(self, members: Collection[NodeId], study_uid: str) -> bool:
-        """Like `may_belong_to`, but false for a study here of which this node is an origin."""
-        if not self.may_belong_to(members, study_uid):
-            return False
-        study = self._context.archive.study_patients([study_uid]).get(study_uid)
-        return study is None or not (study.received or self._context.node in study.origins)
-
     # ------------------------------------------------------------ this clinic's part, and others'
 
     def owns(self, study_uid: str) -> bool:

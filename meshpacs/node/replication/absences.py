@@ -15,7 +15,7 @@ from meshpacs.common.problems import Health, Problem, ProminentNote
 from meshpacs.common.structs import Component, replace
 from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID
 from meshpacs.mesh.protocol.messages import Confirmation, ConfirmCopies
-from meshpacs.mesh.replication.coverage import Coverage, coverage_of, witnesses
+from meshpacs.mesh.replication.coverage import Coverage, coverage_of, is_stop_believed, witnesses
 from meshpacs.mesh.replication.forecast import Shortfall, forecast, return_hour
 from meshpacs.mesh.replication.holder_sets import HolderSets
 from meshpacs.mesh.replication.presence import ALWAYS, HOUR_S, Attendance, unpack_hours
@@ -66,6 +66,16 @@ class Absences(Component):
         """Whether a member shows this clinic alone a study that is not here. No set has it."""
         self._asking_ahead: trio.Event | None = None
         """The end of the requests that `expect_search` has begun."""
+        self.is_clock_wrong: Callable[[], bool] = lambda: False
+        """Whether this node cannot tell the time, and so cannot tell who is due back."""
+
+    def is_stop_believed(self, node: NodeId) -> bool:
+        """Whether a member has stopped cleanly, and is not expected back yet."""
+        context = self._context
+        stated, member = statement_of(context, node), context.roster.members().get(node)
+        if stated is None or member is None or self.is_clock_wrong():
+            return False
+        return is_stop_believed(stated, self._attendance(member), context.clock.wall_s())
 
     # ------------------------------------------------------------ searches
 
@@ -110,6 +120,8 @@ class Absences(Component):
                 node: coverage_of(node, stated, report.members, given, each, now_s)
                 for node, each in attendance.items()
             }
+            if self.is_clock_wrong():
+                found = {n: replace(e, since_s=max(1, stated[n].made_s)) for n, e in found.items()}
             for node, coverage in found.items():
                 if coverage.is_covered and self.lacks_confined and await self.lacks_confined(node):
                     found[node] = coverage.with_uncopied_study()

@@ -96,9 +96,6 @@ class Statements(Component):
         is_own = asker == self._context.node
         withheld = () if is_own else await self._gate.withheld(OtherMember(asker))
         absent = request.absent[:MAX_CONFIRMATIONS]
-        if not is_own and self._context.home.heard_since_restore.exists():
-            # A restored node withholds whole clinics' studies: too many to list for each search.
-            return Confirmations(tuple(Confirmation() for _ in absent))
         return Confirmations(tuple([await self._confirm(*each, withheld) for each in absent]))
 
     async def _confirm(

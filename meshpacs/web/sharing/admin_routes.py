@@ -68,7 +68,7 @@ class ShareRequests:
             raise LocalFault(
                 "The study is not in this clinic's archive.", f"First: `meshpacs fetch {study}`."
             )
-        await self._node.gate.check_current(LinkVisitor(), study)
+        self._node.gate.check_current(LinkVisitor())
         why = await self._node.context.executor.read(
             self._node.recipients.why, LinkVisitor(), study
         )
@@ -129,9 +129,8 @@ class ShareRequests:
         ]
 
     async def _state(self, share: Share) -> ShareState:
-        restored = self._node.restored_home
         state = await present_state(self._node, self._shares, share)
-        if state is ShareState.OPEN and await restored.holds_back(LinkVisitor(), share.study_uid):
+        if state is ShareState.OPEN and self._node.restored_home.is_waiting():
             return ShareState.WAITING
         return state
 

@@ -132,7 +132,7 @@ class SharedStudy:
         """
         state = await present_state(self._node, self._shares, viewing.share)
         if state not in ENDED:
-            await self._node.gate.check_current(LinkVisitor(), viewing.share.study_uid)
+            self._node.gate.check_current(LinkVisitor())
             return None
         viewing.is_open = False
         return JSONResponse({"state": state}, 403)

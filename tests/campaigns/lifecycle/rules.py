@@ -25,7 +25,6 @@ async def check_rules(world: World) -> None:
         await _lists_are_obeyed(world, clinic)
         _copies_go_to_allowed_holders(world, clinic)
         await _decisions_stay_made(world, clinic)
-        await world.check_forgotten(clinic)
     await check_results(world)
     if world.running:
         await _search_finds_nothing_forbidden(

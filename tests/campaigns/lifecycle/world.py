@@ -1,7 +1,7 @@
 """The clinics of one history, the model beside them, and what is seen at each."""
 
 import shutil
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import StrEnum
 from pathlib import Path
@@ -222,7 +222,7 @@ class World:
         for clinic in self.running:
             if self.seen[clinic].is_just_restored:
                 self.seen[clinic].is_just_restored = False
-                await self.check_forgotten(clinic, self.members.values())
+                await self.check_forgotten(clinic)
             if clinic.service.restored_home.is_waiting():  # nobody waits for absent clinics
                 await clinic.api("/v1/health/acknowledge", {})
                 await self.simulation.jump(*RECONNECT_S, *SETTLE_S)
@@ -238,14 +238,21 @@ class World:
         self._tell()
         self._is_settled = True
 
-    async def check_forgotten(self, clinic: Clinic, awaited: Collection[Clinic] = ()) -> None:
-        """A restored clinic obeys a forgotten decision that an owner or `awaited` clinic knows."""
+    async def check_forgotten(self, clinic: Clinic) -> None:
+        """Until its wait is acknowledged, a restored clinic obeys what another clinic knows.
+
+        The stated limit is a clinic that has stopped cleanly, once a third one has answered.
+        """
         model, seen = self.model, self.seen[clinic]
         seen.forgotten -= model.known(clinic)
         roster = clinic.service.context.roster.members()
         members = {each for each in self.members.values() if each.node in roster}
+        witnesses = {*members}
+        if len(self.connected(clinic)) > 1:
+            off = members.difference(self.running)
+            witnesses -= {e for e in off if clinic.service.absences.is_stop_believed(e.node)}
         for receipt in model.receipts:
-            image, witnesses = receipt.image, members & {receipt.owner, *awaited}
+            image = receipt.image
             for decision in seen.forgotten & {*receipt.erasures, *receipt.restrictions}:
                 if len(model.of(image)) > 1 or not any(map(decision.binds, witnesses)):
                     seen.forgotten.discard(decision)

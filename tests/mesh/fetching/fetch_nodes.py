@@ -70,7 +70,7 @@ def instance(
     return out.getvalue()
 
 
-async def _is_current(_to, _study_uid):
+def _is_current(_to):
     """This node was never restored."""
 
 

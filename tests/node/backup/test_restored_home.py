@@ -7,24 +7,22 @@ import trio
 
 from meshpacs.cli.restore_warning import restore_warning
 from meshpacs.common.errors import MeshError
-from meshpacs.common.problems import Health
-from meshpacs.dataset.attributes import PATIENT_ID, STUDY_INSTANCE_UID, Level
+from meshpacs.common.ids import SECOND
+from meshpacs.dataset.attributes import PATIENT_ID, Level
 from meshpacs.mesh.signed_notes import erasure_steps
 from meshpacs.node.audit.audit_log import patient_of
 from meshpacs.node.backup import restored_home
 from meshpacs.node.backup.restored_home import AwaitsNotes
 from meshpacs.node.core.checks import Report
 from meshpacs.node.outgoing.gate import (
-    CollectionReader,
-    CopyHolder,
     LinkVisitor,
     LocalUser,
     OtherMember,
-    Withheld,
 )
 from meshpacs.node.signed_notes import exchange
 from meshpacs.query.query import Query, Status
 from tests.node.backup.test_backup import lose_and_restore, save, uid
+from tests.node.replication.test_replicator import COPYING
 from tests.node.whole_nodes import local_mesh, study, uids
 from tests.waiting import until
 
@@ -126,7 +124,7 @@ async def test_an_administrator_ends_the_wait_for_a_clinic_that_stays_off(tmp_pa
         restored = north.service.restored_home
         assert [await restored.acknowledge(), await restored.acknowledge()] == [True, False]
         assert uids(await west.find()) == [uid(1)]
-        assert [each.level for each in restored.problems()] == [Health.FINE]
+        assert not [*restored.problems()]
 
 
 async def test_an_acknowledgement_counts_before_any_clinic_has_answered(tmp_path):
@@ -143,67 +141,70 @@ async def test_an_acknowledgement_counts_before_any_clinic_has_answered(tmp_path
         assert await north.service.decisions.settled(made_us=0)
 
 
-async def acknowledged_with_copies_of_an_absent_clinic(mesh):
-    """North has South's studies 1 and 2, its own study 3, and a part of South's study 4.
-
-    It has forgotten that South, which is off, has erased study 1. West has never known that.
-    """
-    north = await mesh.founder()
-    south, west = [await mesh.member(name, north) for name in ("South", "West")]
-    await west.stop()
-    await south.take_in(mesh.folder / "in", {str(n): study(n) for n in (1, 2, 4)})
-    await north.take_in(mesh.folder / "own", {str(n): study(n) for n in (3, 4)})
-    for number in (1, 2, 4):
-        await north.fetch(uid(number))
-    await save(north, mesh.folder / "backup")
-    await south.service.erasures.erase(uid(1), "wrong-patient", confirmed=True)
-    await south.stop()
-    await lose_and_restore(north, mesh.folder / "backup")
-    await north.service.restored_home.acknowledge()
-    await north.stop()
-    await north.start()
-    await west.start()
-    await until(lambda: not north.home.restored.exists() and west.context.connections.neighbours())
-    return north, south, west
-
-
-async def test_the_studies_of_an_unheard_clinic_wait_after_an_acknowledgement(tmp_path):
+@pytest.mark.parametrize("ended_by", ["acknowledgement", "revocation"])
+async def test_the_end_of_the_wait_also_frees_the_copies_of_an_absent_clinic(tmp_path, ended_by):
     async with local_mesh(tmp_path, simulated=True) as mesh:
-        north, south, west = await acknowledged_with_copies_of_an_absent_clinic(mesh)
-        found, gate, reader = await west.find(), north.service.gate, west.context.node
-        assert (sorted(uids(found)), found.complete) == ([uid(3), uid(4)], False)
-        for to in (OtherMember(reader), CopyHolder(reader), LinkVisitor(), CollectionReader()):
-            assert (await gate.open(to, uid(3), None)).entries()
-            for number in (1, 2, 4):
-                with pytest.raises((Withheld, AwaitsNotes)):
-                    await gate.open(to, uid(number), None)
-        assert (await gate.open(LocalUser(), uid(2), None)).entries()
-        with pytest.raises(MeshError, match="waits for the other clinics"):
-            await north.service.questions.send("West", (uid(2),), "Fracture?")
-        images = await west.find(Query(Level.IMAGE, ((STUDY_INSTANCE_UID, (uid(4),)),)))
-        statuses = {each.node: each.status for each in images.report.members}
-        assert (len(images.matches), statuses[north.context.node]) == (0, Status.FAILED)
-        await south.start()
-        await until(lambda: not north.home.heard_since_restore.exists())
+        north = await mesh.founder()
+        south, west = [await mesh.member(name, north) for name in ("South", "West")]
+        await south.take_in(tmp_path / "in", {"a": study(1)})
+        await north.fetch(uid(1))
+        await save(north, tmp_path / "backup")
         await south.stop()
-        assert sorted(uids(await west.find())) == [uid(2), uid(3), uid(4)]
-
-
-async def test_the_studies_of_a_revoked_clinic_wait_for_another_acknowledgement(tmp_path):
-    async with local_mesh(tmp_path, simulated=True) as mesh:
-        north, _, west = await acknowledged_with_copies_of_an_absent_clinic(mesh)
-        await north.service.membership.revoke("South")
-        await trio.sleep(1)
-        found = await west.find()
-        assert (uids(found), found.complete) == ([], False)
-        await save(north, tmp_path / "second backup")
-        await lose_and_restore(north, tmp_path / "second backup")
-        restored = north.service.restored_home
+        await lose_and_restore(north, tmp_path / "backup")
         await until(lambda: not north.home.restored.exists())
-        assert "South left the mesh" in str([*restored.risks()])
-        assert await restored.acknowledge()
+        with pytest.raises(MeshError, match="waits for the other clinics"):
+            await north.service.questions.send("West", (uid(1),), "Fracture?")
+        if ended_by == "revocation":
+            await north.service.membership.revoke("South")
+        else:
+            await north.service.restored_home.acknowledge()
         await until(lambda: not north.home.heard_since_restore.exists())
-        assert uid(2) in uids(await west.find())
+        assert uids(await west.find()) == [uid(1)]
+
+
+async def test_a_clean_stop_counts_only_after_a_member_has_answered_and_while_it_is_believed(
+    tmp_path, monkeypatch
+):
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        north = await mesh.founder(**COPYING)
+        south, west = [await mesh.member(name, north, **COPYING) for name in ("South", "West")]
+        await until(lambda: west.service.copies.parts)
+        await west.service.clean_stop.run()
+        await west.stop()
+        await north.take_in(tmp_path / "in", {"a": study(1)})
+        await save(north, tmp_path / "backup")
+        await north.service.restrictions.restrict("7")
+        await until(lambda: south.service.erasures.is_restricted(uid(1)))
+        await south.stop()
+        await lose_and_restore(north, tmp_path / "backup")
+        restored = north.service.restored_home
+        assert "heard from South, West" in str([*restored.risks()])
+        assert "restrict --list" in str([*restored.problems()])
+
+        async def covered():
+            return [e.absence.covered for e in (await north.find()).report.members if e.absence]
+
+        await south.start()
+        await until(lambda: not restored.is_waiting())
+        assert uid(1) in await north.service.gate.withheld(OtherMember(south.context.node))
+        assert ([*restored.problems()], await covered()) == ([], [True])
+
+        true_time = north.context.clock._wall
+        monkeypatch.setattr(north.context.clock, "_wall", lambda: true_time() - 600 * SECOND)
+        await trio.sleep(120)  # keepalives compare the clocks
+        assert (restored.is_waiting(), await covered()) == (True, [False])
+
+
+async def test_the_acknowledged_wait_of_release_0_6_0_is_over(tmp_path):
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        north = await mesh.founder()
+        await (await mesh.member("South", north)).stop()
+        await north.stop()
+        record = '{"members": [], "awaited": [], "is_acknowledged": true}'
+        north.home.heard_since_restore.write_text(record)
+        await north.start()
+        assert not north.service.restored_home.is_waiting()
+        await until(lambda: not north.home.heard_since_restore.exists())
 
 
 async def test_a_waiting_node_opens_nothing_in_an_emergency(tmp_path):
@@ -258,7 +259,6 @@ async def test_no_erased_image_is_deleted_until_all_clinics_are_heard(tmp_path, 
         await erasures.erase(uid(1), "wrong-patient", confirmed=True)
         (name,) = hidden.names()
         monkeypatch.setattr(erasure_steps, "delete_s", lambda *_: 0)  # the week has passed
-        await north.service.restored_home.acknowledge()
         await trio.sleep(60)  # a neighbour confirms the clock
         await erasures.erased_copies.apply()
         assert hidden.count(name) == 1

@@ -44,8 +44,6 @@ known_owners     N   N   N   S    NS    NS     S     N      N       NS     NS   
 count_by_owner   N   N   N   S    NS    NS     S     N      N       NS     NS     N    -        -
 listed_owners    -   N   -   S    NS    S      S     N      N       NS     NS     N    -        -
 ever_owned_by    -   N   -   S    NS    S      S     NW     NW      NS     NS     N    -        -
-may_belong_to    -   N   -   S    NS    S      S     NW     NW      NS     NS     N    -        -
-is_copy_from     -   -   -   S    -     -      S     NW     NW      -      -      N    -        -
 others           -   -   -   S    S     S      S     -      -       -      S      -    -        -
 withdrawing      -   -   -   -    -     -      -     -      -       S      -      -    -        -
 added_to         -   -   -   -    -     -      S     -      -       -      -      -    -        -
@@ -115,7 +113,7 @@ async def create_studies(north, south, west, folder):
     await until(lambda: archive._all_issuers().predecessors)
 
 
-def python_answers(north, clinics, uid):
+def python_answers(north, uid):
     ownership, archive = north.service.ownership, north.context.archive
     indexed = [each for each in archive.patient_studies(["7"]) if each.study_uid == uid]
     return {
@@ -127,8 +125,6 @@ def python_answers(north, clinics, uid):
         "count_by_owner": {*ownership.count_by_owner([uid])},
         "listed_owners": {*ownership.listed_owners(uid)},
         "ever_owned_by": ownership.ever_owned_by(uid),
-        "may_belong_to": {each for each in clinics if ownership.may_belong_to([each], uid)},
-        "is_copy_from": {each for each in clinics if ownership.is_copy_from([each], uid)},
         "others": {origin for origin, _ in ownership.others(uid).versions},
         "withdrawing": {*ownership.withdrawing(uid)},
         "added_to": {ownership.added_to(uid)} - {None},
@@ -170,7 +166,7 @@ async def test_each_question_has_its_own_answer_for_each_kind_of_study(tmp_path)
         await create_studies(north, south, west, tmp_path / "files")
         found = {}
         for case, uid in UIDS.items():
-            answers = python_answers(north, initials, uid) | sql_answers(north, uid)
+            answers = python_answers(north, uid) | sql_answers(north, uid)
             found |= {(question, case): cell(each, initials) for question, each in answers.items()}
     cases, *rows = map(str.split, ANSWERS.strip().splitlines())
     assert found == {

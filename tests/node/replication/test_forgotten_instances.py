@@ -4,7 +4,6 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from meshpacs.common.errors import Unavailable
 from meshpacs.mesh.fetching.manifest_store import ManifestStore
 from meshpacs.node.audit.audit_log import patient_of
 from meshpacs.node.replication.copy_maker import CopyMaker
@@ -182,7 +181,7 @@ async def test_a_hidden_copy_does_not_bring_back_a_deleted_study(tmp_path):
         assert not north.context.archive.study_uids()
 
 
-async def test_a_fetch_says_that_a_restored_owner_may_hold_a_joint_study_back(tmp_path):
+async def test_an_acknowledged_restore_holds_no_joint_study_back(tmp_path):
     async with local_mesh(tmp_path, simulated=True) as mesh:
         north = await mesh.founder()
         south, east = await mesh.member("South", north), await mesh.member("East", north)
@@ -194,8 +193,8 @@ async def test_a_fetch_says_that_a_restored_owner_may_hold_a_joint_study_back(tm
         await lose_and_restore(north, tmp_path / "backup")
         await north.service.restored_home.acknowledge()
         await until(north.context.connections.neighbours)
-        with pytest.raises(Unavailable, match="may hold the study back"):
-            await east.fetch(uid(1))
+        await east.fetch(uid(1))
+        assert len(east.context.archive.study_entries(uid(1))) == 2
 
 
 async def test_new_instances_get_their_copy_although_the_owner_never_joins(tmp_path, monkeypatch):

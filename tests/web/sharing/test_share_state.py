@@ -145,7 +145,6 @@ async def test_links_to_the_studies_of_an_unheard_clinic_wait_without_ending(tmp
         await links(north).add(ShareBody(STUDY))
         await south.stop()
         await trio.to_thread.run_sync(north.service.restored_home.begin_waiting)
-        await north.service.restored_home.acknowledge()
         assert await states(north) == ["waiting"]
         await south.start()
         await until(lambda: not north.home.heard_since_restore.exists())

@@ -241,11 +241,7 @@ class CollectionGate(Gate):
         self._shared = shared
         self._store = store
         self._sent: set[tuple[str, NodeId]] = set()
-        self.check_current = self._check_original
-
-    async def _check_original(self, to: Recipient, study_uid: str) -> None:
-        if isinstance(to, OtherMember) and (original := self._original(study_uid)):
-            await self._shared.gate.check_current(CollectionReader(to.node), original.study_uid)
+        self.check_current = shared.gate.check_current
 
     def _original(self, study_uid: str) -> Original | None:
         offer = self._collection.state.offers.get(study_uid)
