@@ -12,7 +12,6 @@ from meshpacs.features.whole_node import WholeNode
 from meshpacs.web.callers import Callers
 from meshpacs.web.page.mesh.members import MemberViews
 from meshpacs.web.page.mesh.mesh import MeshViews
-from meshpacs.web.page.patients.conflicts import ConflictViews
 from meshpacs.web.page.patients.patient_correction import PatientCorrectionViews
 from meshpacs.web.page.patients.patients import PatientViews
 from meshpacs.web.page.patients.privacy import PrivacyViews
@@ -33,6 +32,7 @@ from meshpacs.web.page.studies.export import ExportViews
 from meshpacs.web.page.studies.studies import Studies
 from meshpacs.web.page.studies.transfers import Transfers
 from meshpacs.web.page.studies.upload import Upload
+from meshpacs.web.page.todo.conflicts import ConflictViews
 from meshpacs.web.page.todo.todo import ToDoViews
 from meshpacs.web.page.view_base import STATIC, KeptFiles, PageWriter
 from meshpacs.web.page.viewer.full_viewer import FullViewer

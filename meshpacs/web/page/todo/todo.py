@@ -9,8 +9,8 @@ from starlette.responses import HTMLResponse, Response
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID
 from meshpacs.features.practice_software.hl7.departments import departments
 from meshpacs.features.practice_software.studies import studies_with
-from meshpacs.web.page.patients.conflicts import titles_of
 from meshpacs.web.page.study_rows import StudyRow, study_row
+from meshpacs.web.page.todo.conflicts import titles_of
 from meshpacs.web.page.todo.items import Items, items_for
 from meshpacs.web.page.view_base import (
     HEADERS,
