@@ -26,6 +26,7 @@ ID_OF_ANOTHER = phrase(
     "Another patient of this clinic has the study's Patient ID. Correct the study's patient. Then "
     "send the result."
 )
+ID_IS_FREE = phrase("No other patient has this Patient ID any more. Check it, and send the result.")
 SEVERAL_PATIENTS = phrase("The study has images of several patients.")
 ID_OF_A_MEMBER = phrase("The study has another clinic's Patient ID. Correct its patient first.")
 OTHER_GIVEN_NAME = phrase(

@@ -60,6 +60,7 @@ DOUBTS = (
     charts.REASSIGNED,
     charts.FROM_ELSEWHERE,
     charts.ID_OF_ANOTHER,
+    charts.ID_IS_FREE,
     charts.OTHER_GIVEN_NAME,
 )
 
@@ -135,14 +136,21 @@ class Results(Component):
             if is_settled and channel in channels_on(self._context.config.config):
                 await self._send(row)
 
+    async def review_held(self) -> None:
+        """Bring the held results of all channels up to date with the corrections."""
+        for channel in Channel:
+            await self._review_held(channel)
+
     async def _review_held(self, channel: Channel) -> None:
         """Queue the results again whose patient has been corrected or confirmed meanwhile."""
         if (revision := self._filing.revision()) == self._reviewed.get(channel):
             return
         self._reviewed[channel] = revision
         for row in await self.outbox.in_state(ResultState.REFUSED):
-            if row.channel is channel and row.reason in _REVIEWED:
+            if row.channel is channel and row.reason in (*_REVIEWED, charts.ID_OF_ANOTHER):
                 state, reason = ResultState.WAITING, ""
+                if row.reason == charts.ID_OF_ANOTHER:  # the other study may merely be deleted
+                    state, reason = ResultState.REFUSED, charts.ID_IS_FREE
                 try:
                     await self._contents(row)
                 except ResultRefused as refusal:

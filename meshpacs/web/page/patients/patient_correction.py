@@ -25,7 +25,7 @@ from meshpacs.node.corrections.views import PatientCorrectionView
 from meshpacs.node.patients.person import BIRTH_DATE, patient_id_in
 from meshpacs.query.mixed_studies import patient_of
 from meshpacs.query.parser import parse_query
-from meshpacs.web.page.todo.items import may_correct
+from meshpacs.web.page.todo.corrections import follow_correction, may_correct
 from meshpacs.web.page.view_base import (
     NeedsAdministrator,
     Views,
@@ -107,6 +107,7 @@ class PatientCorrectionViews(Views):
             study, patient, values, confirmed=confirmed
         )
         if confirmed and is_from_todo(request):
+            await follow_correction(self._node, request.path_params["study"])
             return redirect(request, "/todo?done=correction")
         if confirmed and "choice" in form:  # a holder's copy stays mixed for a few more seconds
             return self._writer.page(request, "patient_chosen.html", study=study)

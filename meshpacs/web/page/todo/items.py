@@ -9,7 +9,6 @@ from meshpacs.features.forwarding.views import StudyView
 from meshpacs.features.practice_software import waiting
 from meshpacs.features.practice_software.model.results import ResultState, ResultView
 from meshpacs.features.whole_node import WholeNode
-from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.rejections.rejections import RejectionView
 from meshpacs.node.worklist.practice_store import Proposal, RefusedMessage
 from meshpacs.web.page.settings.modalities import count_unapproved
@@ -91,17 +90,3 @@ def _waiting_problems(node: WholeNode) -> list[Problem]:
         for each in latest.troubles
         if latest.kinds.of(each).kind in WAITING_KINDS and each.identity not in listed
     ]
-
-
-async def may_correct(node: WholeNode, role: UserRole, study_uid: str) -> bool:
-    """Administrators may correct any study, and staff those whose patient "To do" questions."""
-    if role.includes(UserRole.ADMINISTRATOR):
-        return True
-    if not role.includes(UserRole.STAFF):
-        return False
-    items = await items_for(node, role)
-    uids = {*items.mixed, *(each.study_uid for each in items.results)}
-    uids.update(*(each.study_uids for each in items.doubts))
-    for message in items.refused:
-        uids.update(map(study_uid_of, await waiting.studies_to_choose(node, message)))
-    return study_uid in uids

@@ -3,7 +3,7 @@
 import pytest
 
 from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID, PATIENT_ID
-from meshpacs.features.practice_software.model.charts import OTHER_GIVEN_NAME
+from meshpacs.features.practice_software.model.charts import ID_IS_FREE, OTHER_GIVEN_NAME
 from tests.dicom.scp.test_mpps import today
 from tests.features.practice_software.results.practice import Practice, practice_at, send_first
 from tests.node.whole_nodes import local_mesh
@@ -88,3 +88,17 @@ async def test_staff_cannot_send_a_result_to_another_clinics_id(tmp_path):
         values = {PATIENT_ID: "205", ISSUER_OF_PATIENT_ID: "SUED"}
         await practice.node.service.patient_corrections.correct("1.2", "", values, confirmed=True)
         assert (await send_first(practice), practice.messages) == (["refused"], [])
+
+
+async def test_a_result_with_a_shared_id_says_when_that_has_ended_and_waits_for_staff(tmp_path):
+    async with practice_at(tmp_path) as practice:
+        await practice.listen()
+        stranger = {"PatientName": "Fremd^Karl", "PatientBirthDate": "19400101"}
+        await practice.store("1.1", StudyDate="20190101", **stranger)
+        await practice.store("1.2", StudyDate=today())
+        await practice.settle()
+        corrections = practice.node.service.patient_corrections
+        await corrections.correct("1.1", "", {PATIENT_ID: "205"}, confirmed=True)
+        await practice.settle()
+        assert [each.reason for each in await practice.results.unsent()] == [ID_IS_FREE]
+        assert (await send_first(practice), len(practice.messages)) == ([], 1)
