@@ -209,6 +209,19 @@ async def _serve_and_close(
         await trio.aclose_forcefully(stream)
 
 
+def listen_remedy(error: OSError, option: str) -> str:
+    """The remedy for an address that cannot be bound. `option` sets that address."""
+    if error.errno == errno.EADDRNOTAVAIL:
+        return phrase(
+            "This host does not have that address. Choose another in config.toml or with "
+            "{option}; 0.0.0.0 stands for all of its addresses.",
+            option=option,
+        )
+    return phrase(
+        "Stop the process that uses that port, or choose another with {option}.", option=option
+    )
+
+
 async def open_listeners(
     addresses: Sequence[str], service: str, option: str
 ) -> list[trio.SocketListener]:
@@ -227,12 +240,11 @@ async def open_listeners(
                 await trio.aclose_forcefully(listener)
             raise LocalFault(
                 "{service} cannot be served on {address}: {cause}.",
-                "Stop the process that uses that port, or choose another with {option}.",
+                listen_remedy(error, option),
             ).format(
                 service=service,
                 address=address,
                 cause=phrase(error.strerror or str(error)),
-                option=option,
             ) from error
     return listeners
 

@@ -18,9 +18,10 @@ from meshpacs.common.connection_limits import (
     OVERLOADED_S,
     ConnectionLimiter,
     LimitedConnection,
+    open_listeners,
 )
 from meshpacs.common.disk import disk_fault
-from meshpacs.common.errors import Unavailable
+from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.common.limits import MAX_UNIDENTIFIED_OVERLOADED
 from meshpacs.mesh.transport.listener import REFUSALS_LOGGED, RefusalLog
 
@@ -211,3 +212,15 @@ def test_used_up_file_handles_are_not_blamed_on_the_disk() -> None:
 def test_no_limit_is_defined_twice():
     names = re.findall(r"^(\w+) =", Path(limits.__file__).read_text(), re.MULTILINE)
     assert [name for name, count in Counter(names).items() if count > 1] == []
+
+
+@pytest.mark.parametrize(
+    ("code", "remedy"), [(errno.EADDRINUSE, "Stop the process"), (errno.EADDRNOTAVAIL, "This host")]
+)
+async def test_a_lost_address_is_told_from_a_port_in_use(code, remedy, monkeypatch):
+    async def fail(*_, **__):
+        raise OSError(code, "It fails")
+
+    monkeypatch.setattr(trio, "open_tcp_listeners", fail)
+    with pytest.raises(LocalFault, match=f"{remedy}.*--dicom-listen"):
+        await open_listeners(["127.0.0.1:0"], "DICOM", "--dicom-listen")

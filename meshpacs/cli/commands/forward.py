@@ -54,8 +54,14 @@ def forward() -> None:
     "and those without consent.",
 )
 @click.option("--allow-http", is_flag=True, help="Allow a webhook at another host without HTTPS.")
+@click.option(
+    "--replace",
+    is_flag=True,
+    help="Change the rule NAME, keeping its unsent studies and its secret. Give all keys and "
+    "options again.",
+)
 def add(home: Home, **body: object) -> Output:
-    """Add a rule. Its keys are those of `find` for studies and series, and select series.
+    """Add a rule. Its keys are those of `find` for studies and series, and SOPClassUID.
 
         meshpacs forward add lung --to AI Modality=CT 'StudyDescription=*chest*'
 
@@ -63,11 +69,12 @@ def add(home: Home, **body: object) -> Output:
     """
     added = Client(home).post("/v1/forwarding/add", body, answer_s=None)
     yield Answer(added)
-    yield f"Added the rule {_heading(added['rule'])}."
+    yield f"{'Replaced' if body['replace'] else 'Added'} the rule {_heading(added['rule'])}."
+    which = "new images and those that were waiting" if body["replace"] else "new images"
     senders = ", counting all senders" if body["sender"] else ""
     yield (
         f"It would have matched {added['matched']} of last week's "
-        f"{count_studies(added['of_studies'])}{senders}. Only new images are forwarded."
+        f"{count_studies(added['of_studies'])}{senders}. Only {which} are forwarded."
     )
     yield from added["warnings"]
     if added["secret"]:

@@ -77,8 +77,8 @@ def is_pending(status: int) -> bool:
     return status in (PENDING, PENDING_IGNORED_KEYS)
 
 
-STORE_LATER = range(0xA700, 0xA800)
-"""The failures of C-STORE that are worth another attempt (PS3.4 B.2.3)."""
+STORE_LATER = frozenset({*range(0xA700, 0xA800), RESOURCE_LIMITATION})
+"""The failures of C-STORE that are worth another attempt: A7xx (PS3.4 B.2.3), and 0213."""
 
 
 def is_warning(status: int) -> bool:

@@ -109,6 +109,10 @@ class InstanceSender:
         self._given_up = ""
         """Why no more instances are sent."""
 
+    @property
+    def has_given_up(self) -> bool:
+        return bool(self._given_up)
+
     async def begin(self) -> None:
         """Open the first association, so that an unreachable AE is noticed at once.
 

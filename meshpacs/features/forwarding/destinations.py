@@ -8,9 +8,10 @@ import hmac
 import secrets
 from base64 import b64decode, b64encode
 from collections import Counter
-from collections.abc import Awaitable, Callable, Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 from contextlib import AsyncExitStack
 from functools import partial
+from itertools import groupby
 
 import msgspec
 import trio
@@ -80,19 +81,32 @@ class Round(Component):
             await self._store.note_sent(rule, self.study.uid, name, at_us)
             self._is_noted = is_acknowledged
 
-    async def save(self, sent: Collection[str], refused: Mapping[str, str]) -> None:
+    def _is_of_first_sender(self) -> bool:
+        receipts = self.study.receipts
+        first = min(receipts, key=lambda each: each.at_us).source.sender
+        due = {each.sop_uid for each in self.entries}
+        return all(each.source.sender == first for each in receipts if each.sop_uids & due)
+
+    async def save(
+        self, sent: Collection[str], refused: Mapping[str, str], *, failed: Collection[str] = ()
+    ) -> None:
         """Record answers. A round counts from its first success, however many attempts it takes."""
 
         def change(progress: Progress) -> None:
             if not progress.rest_of_round.issuperset(sent):
-                progress.rounds += 1
+                if progress.sent and self._is_of_first_sender():
+                    progress.continuations += 1
+                else:
+                    progress.rounds += 1
                 progress.rest_of_round = {each.sop_uid for each in self.entries}
             progress.sent.update(sent)
             progress.refused.update(refused)
             progress.rest_of_round -= progress.sent
             progress.call = set()
+            failures = Counter(progress.failures) + Counter(failed)
+            progress.failures = {uid: failures[uid] for uid in failures.keys() - progress.sent}
 
-        if sent or refused:
+        if sent or refused or failed:
             await self.change(change)
         if sent:
             await self.note_destination()
@@ -129,17 +143,19 @@ class _Answers:
         self._round = round_
         self._sent: list[str] = []
         self._refused: dict[str, str] = {}
+        self._failed: list[str] = []
         self.saved_s = trio.current_time() - SAVE_S
         self.fault: Unavailable | None = None
         """Why some instance must be tried again."""
         self.is_full = False
 
     def note_status(self, entry: InstanceEntry, status: int) -> None:
-        if status == statuses.SUCCESS or statuses.is_warning(status):
+        if status in (statuses.SUCCESS, statuses.DUPLICATE_INSTANCE) or statuses.is_warning(status):
             self._sent.append(entry.sop_uid)
         elif status in statuses.STORE_LATER:
             what = "The AE is out of resources (status {status:04X})."
             self.fault, self.is_full = Unavailable(what).format(status=status), True
+            self._failed.append(entry.sop_uid)
         else:
             self._refused[entry.sop_uid] = f"The AE answered {status:04X}."
 
@@ -148,10 +164,12 @@ class _Answers:
             self._refused[entry.sop_uid] = str(failure)
         else:
             self.fault = Unavailable(str(failure))
+            self._failed.append(entry.sop_uid)
 
     async def save(self) -> None:
-        await self._round.save(self._sent, self._refused)
-        self._sent, self._refused, self.saved_s = [], {}, trio.current_time()
+        await self._round.save(self._sent, self._refused, failed=self._failed)
+        self._sent, self._refused, self._failed = [], {}, []
+        self.saved_s = trio.current_time()
 
 
 async def _store(round_: Round) -> None:
@@ -194,7 +212,7 @@ async def _store_each(
             answers.note_status(entry, await sender.store(source, entry))
         except CannotSend as failure:
             answers.note_failure(entry, failure)
-            if await round_.is_outdated():
+            if sender.has_given_up or await round_.is_outdated():
                 return
         else:
             if trio.current_time() >= answers.saved_s + SAVE_S:
@@ -209,18 +227,26 @@ async def _store_each(
         entry = thread.unanswered.entry if thread.unanswered else await anext(source, None)
 
 
+def _batches(round_: Round) -> Iterator[tuple[str, ...]]:
+    """The instances of each order. A member chooses their sequence, so failed ones go apart."""
+    most = limits.MAX_DELIVERY_UIDS - 1
+    due = (each.sop_uid for each in round_.entries)
+    for _, group in groupby(due, round_.study.progress.failures.get):
+        uids = tuple(group)
+        yield from (uids[at : at + most] for at in range(0, len(uids), most))
+
+
 async def _deliver(round_: Round, member: NodeId) -> None:
     """Let the member that shares the AE send. Releases before 0.6.0 report no refusals."""
     node, title = round_.node, round_.rule.to
     name = node.context.name_of(member)
     if member not in node.delivery.sharers(title):
         raise Unavailable("{name} no longer shares {title}.").format(name=name, title=title)
-    due, most = [each.sop_uid for each in round_.entries], limits.MAX_DELIVERY_UIDS - 1
     is_complete, comment = True, ""
-    for at in range(0, len(due), most):
+    for uids in _batches(round_):
         if await round_.is_outdated():
             return
-        uids, tally = tuple(due[at : at + most]), SubOperationCounts(0)
+        tally = SubOperationCounts(0)
         order = DeliveryOrder(title, (round_.study.uid,), instances=uids)
         try:
             result = await _order(round_, member, order, tally)
@@ -233,7 +259,9 @@ async def _deliver(round_: Round, member: NodeId) -> None:
             break
         refused = tally.failed if result.are_refusals else []
         reason = f"The AE has refused it. The log of {name} says why."
-        await round_.save({*uids} - {*tally.failed}, dict.fromkeys(refused, reason))
+        # The member gives up after two failures, and reports the untried instances as failed too.
+        failed = tally.failed[:2] if is_complete and not refused else []
+        await round_.save({*uids} - {*tally.failed}, dict.fromkeys(refused, reason), failed=failed)
         is_complete &= refused == tally.failed
     if is_complete or await round_.is_outdated():
         return

@@ -168,8 +168,11 @@ class Forwarding(Component):
         quiet_s: float | None = None,
         inside_clinic: bool = False,
         allow_http: bool = False,
+        replace: bool = False,
     ) -> AddedRule:
         """Add a rule for the instances that arrive from now on.
+
+        With `replace`, it takes over the unsent studies and the secret of the rule of that name.
 
         Raises:
             LocalFault: its name, a key, the sender or the destination is wrong.
@@ -184,41 +187,65 @@ class Forwarding(Component):
             raise LocalFault("{title} is an AE of {name}.", "Leave out --inside-clinic.").format(
                 title=to, name=self._context.name_of(through)
             )
-        warnings = [*await self._check_sender(sender, to), *self._warnings(to, through, keys)]
+        warnings = [*await self._check_sender(sender, to), *self._warnings(name, to, through, keys)]
         async with self._changing:
-            self._check_is_new(name)
+            old = self._sender(name) if replace else None
+            if old is None:
+                self._check_is_new(name)
+            version = max([self._context.clock.wall(), *(e.version + 1 for e in self._rules)])
+            old_secret = old.rule.secret if old else ""
             rule = Rule(
                 name=name,
-                id=max([self._context.clock.wall(), *(each.id + 1 for each in self._rules)]),
+                id=old.rule.id if old else version,
+                replaced_us=version if old else 0,
                 to=to,
                 through=through,
                 keys=keys,
                 sender=sender,
                 quiet_s=quiet_s,
                 inside_clinic=inside_clinic,
-                secret=destinations.new_secret() if rules.is_url(to) else "",
+                secret=(old_secret or destinations.new_secret()) if rules.is_url(to) else "",
             )
             new = self._new_sender(rule)
             matched, of_studies = await self._context.executor.read(self._try_on_last_week, new)
-            await self.store.set_rules([*self._rules, rule])
-            await trio.to_thread.run_sync(self._file.write, Rules((*self._rules, rule)))
-            self._senders[name] = new
-        self._audit(rule, "added, also for restricted studies" if inside_clinic else "added")
+            await (self._replace(old, new) if old else self._append(new))
+        done = f"replaces the one to {old.rule.destination}" if old else "added"
+        self._audit(rule, f"{done}, also for restricted studies" if inside_clinic else done)
         self.worker.wake()
         return AddedRule(
             rule=await self._view(new),
-            secret=rule.secret,
+            secret="" if old_secret else rule.secret,
             matched=matched,
             of_studies=of_studies,
             warnings=tuple(warnings),
         )
 
+    async def _append(self, new: RuleSender) -> None:
+        await self.store.set_rules([*self._rules, new.rule])
+        await trio.to_thread.run_sync(self._file.write, Rules((*self._rules, new.rule)))
+        self._senders[new.rule.name] = new
+
+    async def _replace(self, old: RuleSender, new: RuleSender) -> None:
+        """Swap two versions of a rule. The old one counts as removed, so no restore revives it."""
+        await new.take_over(old)
+        changed = tuple(new.rule if each.id == new.rule.id else each for each in self._rules)
+        await trio.to_thread.run_sync(self._file.write, Rules(changed))
+        old.stop()
+        self._senders[new.rule.name] = new
+        with logged("removal_not_signed"):
+            await self._node.access_changes.remove(old.rule.credential)
+        await self.store.recheck(await self.store.in_state(new.rule, *UNSENT))
+        self._wake_all()
+
     def _check_is_new(self, name: str) -> None:
-        remedy = "`meshpacs forward remove NAME` removes a rule."
         if name in self._senders:
-            raise LocalFault("There is already a rule {name}.", remedy).format(name=name)
+            raise LocalFault("There is already a rule {name}.", "--replace changes it.").format(
+                name=name
+            )
         if len(self._senders) >= MAX_RULES:
-            raise LocalFault("A node has at most {most} rules.", remedy).format(most=MAX_RULES)
+            raise LocalFault(
+                "A node has at most {most} rules.", "`meshpacs forward remove NAME` removes a rule."
+            ).format(most=MAX_RULES)
 
     async def _check_destination(self, to: str, *, allow_http: bool) -> NodeId | None:
         """Return the member through which a destination is reached, if any."""
@@ -249,7 +276,9 @@ class Forwarding(Component):
         )
         return [phrase(warning, title=sender)]
 
-    def _warnings(self, to: str, through: NodeId | None, keys: tuple[str, ...]) -> Iterator[str]:
+    def _warnings(
+        self, name: str, to: str, through: NodeId | None, keys: tuple[str, ...]
+    ) -> Iterator[str]:
         if through or self._node.delivery.is_shared_here(to):
             yield phrase(
                 "{title} is shared, and most images name no Issuer of Patient ID. Patients of two "
@@ -260,7 +289,7 @@ class Forwarding(Component):
             yield phrase(
                 "Letter case matters in {key}. Separate several spellings by a backslash.", key=key
             )
-        for other in (each for each in self._rules if each.to == to):
+        for other in (each for each in self._rules if each.to == to and each.name != name):
             yield phrase(
                 "The rule {name} has the same destination. A series that matches both goes twice.",
                 name=other.name,
@@ -272,8 +301,12 @@ class Forwarding(Component):
         query = parse_query([f"StudyDate={first:%Y%m%d}-"], Level.STUDY)
         rows = all_rows(self._context.archive, query)
         uids = {stripped_text(row.record, STUDY_INSTANCE_UID) for row in rows}
-        own = [uid for uid in uids if self._context.archive.own_entries(uid)]
-        return sum(bool(sender.matching_series(uid)) for uid in own), len(own)
+        matches = []
+        for uid in uids:
+            if own := self._context.archive.own_entries(uid):
+                series = {each.series_uid for each in sender.rule.of_sop_classes(own)}
+                matches.append(not series.isdisjoint(sender.matching_series(uid)))
+        return sum(matches), len(matches)
 
     async def remove(self, name: str) -> int:
         """Remove a rule. Returns the number of studies that it had yet to send."""
@@ -397,7 +430,8 @@ class Forwarding(Component):
                 stuck = Problem(
                     Health.DEGRADED,
                     "The forwarding rule {name} needs a decision about {studies}.",
-                    "See `meshpacs forward list {name}`. Then use `meshpacs forward retry` or "
+                    "An administrator settles them under To do on the page. Or see "
+                    "`meshpacs forward list {name}`, and use `meshpacs forward retry` or "
                     "`meshpacs forward dismiss`.",
                 ).format(name=view.name, studies=_studies(view.refused + view.held))
                 found.append(stuck)

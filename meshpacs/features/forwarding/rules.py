@@ -1,13 +1,14 @@
 """`Rule`: which series go where, and the checks of what an administrator has typed."""
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from urllib.parse import urlsplit
 
 from meshpacs.common.acting_user import TOKEN_PREFIX
 from meshpacs.common.addresses import is_loopback
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import Micros, NodeId
+from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset import attributes
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Attribute, Level, tag_of
@@ -16,6 +17,7 @@ from meshpacs.query.parser import parse_keys, parse_query
 from meshpacs.query.query import Query
 
 ACCESSION = tag_of("AccessionNumber")
+SOP_CLASS = tag_of("SOPClassUID")
 
 PATIENT_KEYS = frozenset({"IssuerOfPatientID", "PatientSex", "PatientSpeciesDescription"})
 """The keys of the patient level that identify nobody. No erasure reaches a rule's keys."""
@@ -35,6 +37,12 @@ class Rule(Frozen, kw_only=True):
     quiet_s: float | None = None
     inside_clinic: bool = False
     secret: str = ""
+    replaced_us: Micros = 0
+
+    @property
+    def version(self) -> Micros:
+        """When it was added or last replaced. No two rules have the same version."""
+        return self.replaced_us or self.id
 
     @property
     def destination(self) -> str:
@@ -46,8 +54,8 @@ class Rule(Frozen, kw_only=True):
 
     @property
     def credential(self) -> str:
-        """The name by which its removal outlasts a restore; see `AccessChanges`."""
-        return f"forwarding rule {self.id}"
+        """The name by which its removal or replacement outlasts a restore; see `AccessChanges`."""
+        return f"forwarding rule {self.version}"
 
     def takes_from(self, sender: str) -> bool:
         """Whether this sender's instances count. Nothing is sent back to where it came from."""
@@ -55,13 +63,19 @@ class Rule(Frozen, kw_only=True):
 
     def query(self, study_uid: str) -> Query:
         """The query for the matching series of one study."""
-        query = parse_query(self.keys, Level.SERIES)
-        keys = tuple(sorted([*query.keys, (STUDY_INSTANCE_UID, (study_uid,))]))
+        query = parse_query(self.keys, Level.IMAGE)
+        of_series = (key for key in query.keys if key[0] != SOP_CLASS)
         return replace(
             query,
-            keys=keys,
+            level=Level.SERIES,
+            keys=tuple(sorted([*of_series, (STUDY_INSTANCE_UID, (study_uid,))])),
             returns=tuple(sorted({ACCESSION, attributes.PATIENT_ID, *PERSON_TAGS})),
         )
+
+    def of_sop_classes(self, entries: Iterable[InstanceEntry]) -> list[InstanceEntry]:
+        """The instances that match the key SOPClassUID; all, if the rule has no such key."""
+        classes = dict(parse_keys(self.keys, Level.IMAGE)).get(SOP_CLASS)
+        return [each for each in entries if not classes or each.sop_class in classes]
 
 
 class Rules(Frozen):
@@ -89,7 +103,7 @@ def check_keys(keys: Sequence[str]) -> None:
         name = key.keyword if key else f"{tag:08X}"
         if (
             not isinstance(key, Attribute)
-            or key.level is Level.IMAGE
+            or (key.level is Level.IMAGE and tag != SOP_CLASS)
             or tag in (*attributes.NEVER_MATCHED, STUDY_INSTANCE_UID)
         ):
             raise LocalFault(
@@ -105,17 +119,18 @@ def check_keys(keys: Sequence[str]) -> None:
             raise LocalFault(
                 "The key {key} has no value.", "Write KEY=VALUE, or leave the key out."
             ).format(key=name)
-        if key.vr == "CS" and not all(re.fullmatch(r"[\w *?-]*", str(each)) for each in value):
+        form = r"[0-9.]+" if tag == SOP_CLASS else r"[\w *?-]*" if key.vr == "CS" else None
+        if form and not all(re.fullmatch(form, str(each)) for each in value):
             raise LocalFault(
                 "No series can have that value of {key}.",
                 "Separate alternatives by a backslash. There are no other operators.",
             ).format(key=name)
-    parse_query(keys, Level.SERIES)
+    parse_query(keys, Level.IMAGE)
 
 
 def case_sensitive(keys: Sequence[str]) -> list[str]:
     """The keywords of the keys that match only in the letter case in which they were typed."""
-    found = ((attributes.element(tag), value) for tag, value in parse_keys(keys, Level.SERIES))
+    found = ((attributes.element(tag), value) for tag, value in parse_keys(keys, Level.IMAGE))
     return [
         key.keyword
         for key, value in found

@@ -14,7 +14,7 @@ from meshpacs.common.ids import SECOND, Micros
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.logger import log
 from meshpacs.common.phrases import phrase
-from meshpacs.common.structs import Component, Frozen
+from meshpacs.common.structs import Component, Frozen, replace
 from meshpacs.common.workers import fault_of
 from meshpacs.dataset.attributes import PATIENT_ID, SERIES_INSTANCE_UID, Record, stripped_text
 from meshpacs.features.forwarding import destinations
@@ -22,7 +22,7 @@ from meshpacs.features.forwarding.echoes import Echoes
 from meshpacs.features.forwarding.intake import Intake
 from meshpacs.features.forwarding.rules import ACCESSION, Rule
 from meshpacs.features.forwarding.store import ForwardingStore, Progress, Study, Verdict
-from meshpacs.features.forwarding.views import State
+from meshpacs.features.forwarding.views import UNSENT, State
 from meshpacs.node.outgoing.gate import LinkVisitor, LocalUser
 from meshpacs.node.ownership.attribution import is_of_device
 from meshpacs.node.service import NodeService
@@ -35,8 +35,11 @@ BATCH = 100
 ROUNDS = 5
 """How often a study may grow and be sent before staff must confirm that this is no loop."""
 
+CONTINUATIONS = 100
+"""The same limit for the study's first sender, such as an MR that sends series by series."""
+
 RETRY_S = 1.0, 60.0
-"""The first and the longest pause of a rule after a failure."""
+"""The first and the longest pause of a rule after a failure. Untried studies wait the first."""
 
 STUDY_RETRY_US = 120 * SECOND
 """The longest pause of a study that has failed."""
@@ -76,6 +79,17 @@ def _hold_as_loop(progress: Progress) -> None:
     progress.rounds = ROUNDS
 
 
+def _failed_last(
+    entries: Collection[InstanceEntry], progress: Progress
+) -> tuple[InstanceEntry, ...]:
+    """Put untried instances first, beginning with the SOP classes that have not failed."""
+    failures = progress.failures
+    classes = {each.sop_class for each in entries if each.sop_uid in failures}
+    return tuple(
+        sorted(entries, key=lambda e: (failures.get(e.sop_uid, 0), e.sop_class in classes))
+    )
+
+
 class _Due(Frozen):
     """The instances of a study that a rule has yet to send, including refused ones."""
 
@@ -94,7 +108,7 @@ class RuleSender(Component):
         self._context = self._node.context
         self._started_us = self._context.clock.wall()
         self._turn: trio.CancelScope | None = None
-        self._next_s = self._paused_until_s = -inf
+        self._next_s = self._failed_s = self._paused_until_s = -inf
         self._pause_s = RETRY_S[0]
         self._dismissals = 0
         self._echoes = Echoes()
@@ -135,9 +149,18 @@ class RuleSender(Component):
     async def _idle_s(self) -> float:
         check_us = await self._store.next_check_us(self.rule)
         idle_s = inf if check_us is None else (check_us - self._context.clock.wall()) / SECOND
-        if await self._store.next_to_send(self.rule):
-            return min(idle_s, self._paused_until_s - trio.current_time())
-        return idle_s
+        _, wait_s = await self._next_attempt()
+        return min(idle_s, wait_s)
+
+    async def _next_attempt(self) -> tuple[str, float]:
+        """The next study to send and the seconds until then, which are infinite without one."""
+        if (found := await self._store.next_to_send(self.rule)) is None:
+            return "", inf
+        uid, paused_until_us = found
+        if paused_until_us is None:
+            return uid, self._failed_s + RETRY_S[0] - trio.current_time()
+        own_s = (paused_until_us - self._context.clock.wall()) / SECOND
+        return uid, max(own_s, self._paused_until_s - trio.current_time())
 
     # ------------------------------------------------------------ what is due
 
@@ -160,7 +183,8 @@ class RuleSender(Component):
     def _visible(self, study: Study, due: _Due) -> list[InstanceEntry]:
         """The entries of the due instances, in the order of their arrival. For worker threads."""
         archive = self._context.archive
-        entries = {each.sop_uid: each for each in archive.study_entries(study.uid)}
+        selected = self.rule.of_sop_classes(archive.study_entries(study.uid))
+        entries = {each.sop_uid: each for each in selected}
         arrived = (each.sop_uid for each in archive.arrivals(study.uid))
         return [entries[uid] for uid in arrived if uid in due.sop_uids and uid in entries]
 
@@ -189,7 +213,7 @@ class RuleSender(Component):
             return Verdict(State.REFUSED, progress.refused[visible[0].sop_uid]), ()
         if doubt := await self._doubt(study, due, entries):
             return Verdict(State.HELD, doubt, self._context.clock.wall() + LATER_US), ()
-        if progress.rounds >= ROUNDS:
+        if progress.rounds >= ROUNDS or progress.continuations >= CONTINUATIONS:
             entries = tuple(each for each in entries if each.sop_uid in progress.rest_of_round)
             if not entries:
                 return Verdict(State.HELD, LOOP), ()
@@ -197,7 +221,7 @@ class RuleSender(Component):
         if is_old or self._node.restored_home.holds_back(self._recipient):
             self.cause = RESTORED
             return Verdict(State.WAITING, RESTORED, self._context.clock.wall() + LATER_US), ()
-        return Verdict(State.WAITING), entries
+        return Verdict(State.WAITING), _failed_last(entries, progress)
 
     async def _doubt(self, study: Study, due: _Due, entries: Collection[InstanceEntry]) -> str:
         """Why this clinic may have no right to pass instances on; empty if there is no reason."""
@@ -274,14 +298,14 @@ class RuleSender(Component):
     async def _send_next(self, page: str) -> bool:
         """Try to send one study. False: there is none, or the rule pauses."""
         store, rule, clock = self._store, self.rule, self._context.clock
-        if self.is_removed or trio.current_time() < self._paused_until_s:
-            return False
-        if (uid := await store.next_to_send(rule)) is None:
+        uid, wait_s = await self._next_attempt()
+        if self.is_removed or wait_s > 0:
             return False
         try:
             await self._send(uid, page)
         except* Exception as errors:  # noqa: BLE001 - no study may hold up the others
-            self._paused_until_s = trio.current_time() + self._pause_s
+            self._failed_s = trio.current_time()
+            self._paused_until_s = self._failed_s + self._pause_s
             self._pause_s = min(2 * self._pause_s, RETRY_S[1])
             if study := await store.study(rule, uid):
                 verdict = self._failed(study, fault_of(errors))
@@ -356,23 +380,51 @@ class RuleSender(Component):
         """The instances of a study that are due at this moment."""
         if (study := await self._store.study(self.rule, study_uid)) is None:
             return set()
-        entries = await self._context.executor.read(lambda: self._visible(study, self._due(study)))
-        return {each.sop_uid for each in entries}
+        return await self._context.executor.read(self.unsent_of, study)
+
+    def unsent_of(self, study: Study) -> set[str]:
+        """Like `unsent`, for rows that were read already. For worker threads."""
+        due = self._due(study)
+        return {each.sop_uid for each in self._visible(study, due)} if due.sop_uids else set()
+
+    async def take_over(self, old: "RuleSender") -> None:
+        """Prepare the studies of the rule that this one replaces.
+
+        Instances that only the new rule selects are dismissed, or it would send those of the past
+        30 days. Refusals and releases by staff do not apply to another destination.
+        """
+        store, rule, read = self._store, self.rule, self._context.executor.read
+        for uid in await store.in_state(rule, *State):
+            study = await store.study(rule, uid)
+            if study and (due := await read(self.unsent_of, study)):
+                receipts = [each for each in study.receipts if each.source.counts_for(old.rule)]
+                if added := due - await read(old.unsent_of, replace(study, receipts=receipts)):
+                    await self._dismiss(uid, added)
+
+        def reset(progress: Progress) -> None:
+            progress.refused, progress.released_us = {}, 0
+
+        if (rule.to, rule.through) != (old.rule.to, old.rule.through):
+            await store.change(rule, await store.in_state(rule, *UNSENT), reset)
 
     async def retry(self, study_uids: Collection[str], *, is_named: bool) -> None:
         now_us = self._context.clock.wall()
 
         def change(progress: Progress) -> None:
-            progress.refused, progress.rounds, progress.retried_us = {}, 0, now_us
+            progress.refused, progress.retried_us = {}, now_us
+            progress.rounds = progress.continuations = 0
             if is_named:
                 progress.released_us = now_us
 
         await self._store.change(self.rule, study_uids, change)
-        self._paused_until_s, self._pause_s = -inf, RETRY_S[0]
+        self._failed_s = self._paused_until_s = -inf
+        self._pause_s = RETRY_S[0]
         self.wake()
 
     async def dismiss(self, study_uid: str) -> None:
-        due = await self.unsent(study_uid)
+        await self._dismiss(study_uid, await self.unsent(study_uid))
+
+    async def _dismiss(self, study_uid: str, due: set[str]) -> None:
         await self._store.change(self.rule, [study_uid], lambda its: its.dismissed.update(due))
         self._dismissals += 1
         self.wake()

@@ -86,7 +86,11 @@ class Progress(Mutable):
     dismissed: set[str] = field(default_factory=set)
     refused: dict[str, str] = field(default_factory=dict)
     """The reason for each instance."""
+    failures: dict[str, int] = field(default_factory=dict)
+    """How often each unsent instance has failed without being refused."""
     rounds: int = 0
+    continuations: int = 0
+    """The later rounds with instances of the study's first sender only. `rounds` omits them."""
     rest_of_round: set[str] = field(default_factory=set)
     """The instances that the last round has yet to send."""
     call: set[str] = field(default_factory=set)
@@ -232,22 +236,29 @@ class ForwardingStore(SqliteStore):
     # ------------------------------------------------------------ one rule's studies
 
     async def to_check(self, rule: Rule, now_us: Micros, most: int) -> list[str]:
-        select = "SELECT study_uid FROM studies WHERE rule = ? AND check_us <= ? LIMIT ?"
+        """The studies to judge again. One that pauses after a failure keeps its place instead."""
+        select = (
+            "SELECT study_uid FROM studies WHERE rule = ? AND check_us <= ?"
+            " AND (state != 'waiting' OR check_us = 0) LIMIT ?"
+        )
         return [uid for (uid,) in await self.execute(select, rule.id, now_us, most)]
 
     async def next_check_us(self, rule: Rule) -> Micros | None:
-        select = "SELECT min(check_us) FROM studies WHERE rule = ? AND check_us >= 0"
+        select = (
+            "SELECT min(check_us) FROM studies WHERE rule = ? AND check_us >= 0"
+            " AND (state != 'waiting' OR check_us = 0)"
+        )
         ((check_us,),) = await self.execute(select, rule.id)
         return None if check_us is None else int(check_us)
 
-    async def next_to_send(self, rule: Rule) -> str | None:
-        """The study that has waited longest, of those that do not pause after a failure."""
+    async def next_to_send(self, rule: Rule) -> tuple[str, Micros | None] | None:
+        """The oldest untried study, or else the one whose pause ends first, with that time."""
         rows = await self.execute(
-            "SELECT study_uid FROM studies WHERE rule = ? AND state = 'waiting'"
-            " AND check_us IS NULL ORDER BY since_us LIMIT 1",
+            "SELECT study_uid, check_us FROM studies WHERE rule = ? AND state = 'waiting'"
+            " AND check_us IS NOT 0 ORDER BY check_us, since_us LIMIT 1",
             rule.id,
         )
-        return rows[0][0] if rows else None
+        return next(iter(rows), None)
 
     async def in_state(self, rule: Rule, *states: State) -> list[str]:
         select = "SELECT study_uid FROM studies WHERE rule = ? AND state = ?"
@@ -258,9 +269,10 @@ class ForwardingStore(SqliteStore):
     async def study(self, rule: Rule, uid: str) -> Study | None:
         def work(con: Connection) -> Study | None:
             row = con.execute(
-                "SELECT received_us, finished, changes, progress, at_us FROM studies"
-                " LEFT JOIN sent USING (study_uid, rule) WHERE study_uid = ? AND rule = ?",
-                (uid, rule.id),
+                "SELECT received_us, finished, changes, progress,"
+                " (SELECT at_us FROM sent WHERE study_uid = ?1 AND rule = ?3)"
+                " FROM studies WHERE study_uid = ?1 AND rule = ?2",
+                (uid, rule.id, rule.version),
             ).fetchone()
             if row is None:
                 return None
@@ -328,11 +340,12 @@ class ForwardingStore(SqliteStore):
     # ------------------------------------------------------------ what stays
 
     async def note_sent(self, rule: Rule, study_uid: str, destination: str, at_us: Micros) -> None:
+        """Record a destination. Each version of a rule has its own row, as it may have another."""
         insert = (
             "INSERT INTO sent VALUES (?1, ?2, ?3, ?4)"
             " ON CONFLICT (study_uid, rule) DO UPDATE SET at_us = ?4 WHERE at_us = 0"
         )
-        await self.execute(insert, study_uid, rule.id, destination, at_us)
+        await self.execute(insert, study_uid, rule.version, destination, at_us)
 
     async def destinations(self, study_uids: Collection[str]) -> tuple[str, ...]:
         """The destinations that have got any of these studies."""

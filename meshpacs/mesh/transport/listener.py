@@ -7,7 +7,7 @@ from functools import partial
 import trio
 
 from meshpacs.common.addresses import parse_address, write_address
-from meshpacs.common.connection_limits import ConnectionLimiter, peer_address
+from meshpacs.common.connection_limits import ConnectionLimiter, listen_remedy, peer_address
 from meshpacs.common.errors import LocalFault, MeshError, Unavailable
 from meshpacs.common.limits import HANDSHAKE_TIMEOUT_S, MAX_HANDSHAKES, MAX_UNIDENTIFIED_PEERS
 from meshpacs.common.logger import log
@@ -100,7 +100,7 @@ class Listener:
                 await self.aclose()
                 raise LocalFault(
                     "The mesh cannot be served on {address}: {cause}.",
-                    "Stop the process that uses that port, or choose another with --mesh-listen.",
+                    listen_remedy(error, "--mesh-listen"),
                 ).format(address=address, cause=phrase(error.strerror or str(error))) from error
         return tuple(
             write_address(*listener.socket.getsockname()[:2]) for listener in self._listeners

@@ -10,12 +10,15 @@ from pynetdicom import AE, AllStoragePresentationContexts, evt
 
 @contextmanager
 def storage_scp(without=""):
-    """It answers by `status`. `offered` has all UIDs, and `got` the accepted data sets."""
+    """It answers by `status`, or aborts for None. `offered` has UIDs, `got` accepted data sets."""
     scp = SimpleNamespace(got=[], offered=[], status=lambda data: 0)
 
     def store(event):
         data = event.dataset
         status = scp.status(data)
+        if status is None:
+            event.assoc.abort()
+            return 0xC000
         if status in (0, 0xB000):
             scp.got.append(data)
         scp.offered.append(data.SOPInstanceUID)

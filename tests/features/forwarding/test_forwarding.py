@@ -306,11 +306,85 @@ async def test_the_sixth_round_waits_for_staff(started, scp):
     async with started() as north:
         await north.add()
         for number in range(6):
-            await north.store(capture(number), title="RESULTS")
+            await north.store(capture(number), title="RESULTS" if number else "CT1")
             states = await north.rest()
         assert (states, len(scp.got)) == ({"held": 1}, 5)
         await north.rules.retry("ward", STUDY)
         assert (await north.rest(), len(scp.got)) == ({"sent": 1}, 6)
+
+
+async def test_the_first_sender_has_its_own_limit_of_rounds(started, scp, monkeypatch):
+    monkeypatch.setattr(sender, "CONTINUATIONS", 7)
+    async with started() as north:
+        await north.add()
+        for number, title in enumerate([*["MR"] * 7, "RESULTS", "MR", "MR"]):
+            await north.store(capture(number), title=title)
+            states = await north.rest()
+        assert (states, len(scp.got)) == ({"held": 1}, 9)
+        await north.rules.retry("ward")
+        assert await north.rest() == {"sent": 1}
+
+
+async def test_ten_failing_studies_do_not_hold_up_the_eleventh(started, scp, monkeypatch):
+    monkeypatch.setattr(sender, "RETRY_S", (0.0, 3600.0))
+    monkeypatch.setattr(sender, "STUDY_RETRY_US", 0)
+    async with started() as north:
+        await north.add()
+        north.rules._senders["ward"]._pause_s = 3600.0
+        scp.status = lambda data: 0x0111 if data.StudyInstanceUID == STUDY else 0x0213
+        await north.store(*(instance(1, study=f"1.1.{number}") for number in range(10)))
+        assert await north.rest() == {"waiting": 10}
+        await north.store(instance(1))
+        assert (await north.rest(), len(scp.offered)) == ({"waiting": 10, "sent": 1}, 11)
+
+
+@pytest.mark.parametrize(("to", "status"), [("WARD", None), ("WARD", 0xA700), ("AI", None)])
+async def test_ten_failing_instances_do_not_hold_up_the_eleventh(started, scp, to, status):
+    async with started() as north:
+        if to == "AI":
+            await share_ai(north, scp)
+        await north.add(to=to)
+        scp.status = lambda data: 0 if data.SOPInstanceUID.endswith(".20") else status
+        await north.store(*map(instance, range(10, 21)))
+        for _ in range(11 if status else 6):
+            assert await north.rest() == {"waiting": 1}
+            await north.rules.retry("ward")
+        assert len(scp.got) == 1
+
+
+async def test_a_rule_selects_sop_classes_within_a_series(started, scp):
+    async with started() as north:
+        ct = file_meta_of(instance(1)).media_class
+        await north.store(instance(1, study=OTHER, sop_class=PDF, study_date=strftime("%Y%m%d")))
+        added = await north.add(keys=(f"SOPClassUID=1.2,{ct}",))
+        assert (added.matched, added.of_studies) == (0, 1)
+        await north.store(instance(1), instance(2, sop_class=PDF))
+        assert (await north.rest(), offered(scp)) == ({"sent": 1}, ["1.1"])
+
+
+async def test_a_replaced_rule_sends_what_waited_and_nothing_older(started):
+    with webhook() as old, webhook() as new:
+        async with started() as north:
+            old.status = lambda: 404
+            added = await north.add(to=old.url, keys=("Modality=CT",))
+            await north.store(instance(1), instance(1, study=OTHER, modality="MR"))
+            assert await north.rest() == {"waiting": 1}
+            assert not (await north.add(to=new.url, replace=True)).secret
+            await north.rules.store.recheck_all()
+            assert await north.rest() == {"sent": 1}
+            assert {*await north.service.decisions.forwarded_to([STUDY])} == {old.url, new.url}
+    assert [Webhook(added.secret).verify(*call)["study_uid"] for call in new.calls] == [STUDY]
+
+
+async def test_a_replaced_rule_asks_the_gate_again(started, scp):
+    async with started() as north:
+        await north.add(inside_clinic=True)
+        scp.status = lambda data: 0xA700
+        await north.store(instance(1))
+        await north.service.restrictions.restrict("7")
+        assert await north.rest() == {"waiting": 1}
+        await north.add(replace=True)
+        assert (await north.rest(), len(scp.offered)) == ({"withheld": 1}, 1)
 
 
 async def test_a_study_that_keeps_returning_under_new_uids_waits_for_staff(started, monkeypatch):
@@ -430,7 +504,10 @@ async def test_rules_outlast_their_damaged_store_and_health_says_so(started, scp
         assert "restored or lost" in await north.problems()
 
 
-async def test_a_restored_node_sends_only_once_it_knows_the_later_decisions(started, scp, tmp_path):
+@pytest.mark.parametrize("is_replaced", [False, True])
+async def test_a_restored_node_sends_only_once_it_knows_the_later_decisions(
+    started, scp, tmp_path, is_replaced
+):
     async with started() as north:
         south, home = await north.mesh.member("South", north.node), north.node.home
         await north.add()
@@ -439,7 +516,7 @@ async def test_a_restored_node_sends_only_once_it_knows_the_later_decisions(star
         await north.store(instance(1), changed(instance(1, study=OTHER), PatientID="8"))
         await trio.to_thread.run_sync(back_up, home, tmp_path / "backup", lambda *_: None)
         await north.service.restrictions.restrict("8")
-        await north.rules.remove("former")
+        await (north.add("former", replace=True) if is_replaced else north.rules.remove("former"))
         await until(lambda: south.service.access_changes.is_removed(removed, north.service.node))
         await south.stop()
         await north.node.stop()

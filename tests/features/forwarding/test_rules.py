@@ -10,8 +10,8 @@ from meshpacs.features.forwarding.rules import check_keys, check_url
     "key",
     [
         "Modalty=CT", "CT", "Modality", "Modality=", "PatientName=Doe*", "PatientID=7", "KVP=120",
-        "SOPClassUID=1.2", "StudyInstanceUID=1.2", "0009,1001=x", "StudyDate=soon",
-        "Modality=CT|MR", "Modality=!SR",
+        "SOPInstanceUID=1.2", "StudyInstanceUID=1.2", "0009,1001=x", "StudyDate=soon",
+        "Modality=CT|MR", "Modality=!SR", "SOPClassUID=*",
     ],
 )  # fmt: skip
 def test_a_key_must_select_series_and_name_no_patient(key):
