@@ -242,9 +242,8 @@ def post_event(config: Config, address: str, body: bytes, headers: Mapping[str, 
         Unavailable: the answer is no success. Its text is left out, as it may name the patient.
     """
     url, headers = urlsplit(address), {"Content-Type": "application/json", **headers}
-    is_direct = url.scheme == "http" or is_loopback(url.hostname or "")  # a proxy could read it
     try:
-        _post(config, url, body, headers, is_direct=is_direct)
+        _post(config, url, body, headers, is_direct=url.scheme == "http")  # a proxy could read it
     except HTTPError as answer:
         answer.close()
         raise Unavailable("The webhook has refused: {why}.").format(why=answer.code) from None
@@ -273,7 +272,9 @@ def _post(
         sent["Authorization"] = f"Basic {_login(url)}"
     address = url._replace(netloc=url.netloc.rpartition("@")[2])
     tls = _tls(config) if url.scheme == "https" else None
-    proxies = urllib.request.ProxyHandler({} if is_direct else None)
+    proxies = urllib.request.ProxyHandler(
+        {} if is_direct or is_loopback(url.hostname or "") else None
+    )
     opener = urllib.request.build_opener(
         _NoRedirects, proxies, urllib.request.HTTPSHandler(context=tls)
     )
