@@ -238,7 +238,7 @@ def _require_root(command: str) -> None:
 
 
 def _create_user() -> None:
-    """Create the service's user and the node's home, unless they exist."""
+    """Create the service's user, and give it a home that has no node yet, such as a new disk."""
     import pwd
 
     try:
@@ -249,8 +249,9 @@ def _create_user() -> None:
         if subprocess.run(line, check=False).returncode:
             raise LocalFault(f"`{shlex.join(line)}` has failed.", "Its message says why.") from None
         account = pwd.getpwnam(SERVICE_USER)
-    if not SERVICE_HOME.exists():
-        SERVICE_HOME.mkdir(mode=0o700, parents=True)
+    if not _service_has_node():
+        SERVICE_HOME.mkdir(mode=0o700, parents=True, exist_ok=True)
+        SERVICE_HOME.chmod(0o700)
         os.chown(SERVICE_HOME, account.pw_uid, account.pw_gid)
 
 

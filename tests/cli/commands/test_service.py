@@ -5,9 +5,11 @@ import shutil
 import subprocess
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
+from meshpacs.cli.commands import service
 from meshpacs.cli.systemd_unit import system_unit, user_unit
 from meshpacs.common.errors import LocalFault
 from meshpacs.node.core import home as home_module
@@ -47,3 +49,16 @@ def test_a_users_service_does_not_take_the_node_of_the_hosts_service(
     monkeypatch.setattr(shutil, "which", lambda name: f"/usr/bin/{name}")
     with pytest.raises(LocalFault, match="no node of your own"):
         raise run("service", "install", "--user").exception or AssertionError
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="needs user ids")
+@pytest.mark.parametrize("has_node", [False, True])
+def test_the_service_takes_over_a_mounted_disk_without_a_node(has_node, tmp_path, monkeypatch):
+    owners = []
+    monkeypatch.setattr(service, "SERVICE_HOME", tmp_path)
+    monkeypatch.setattr("pwd.getpwnam", lambda _: SimpleNamespace(pw_uid=7, pw_gid=8))
+    monkeypatch.setattr(os, "chown", lambda *call: owners.append(call))
+    if has_node:
+        home_module.Home(tmp_path).mesh_file.touch()
+    service._create_user()
+    assert owners == ([] if has_node else [(tmp_path, 7, 8)])
