@@ -6,7 +6,7 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import SECOND
 from meshpacs.common.problems import Problem
 from meshpacs.common.structs import Frozen
-from meshpacs.dataset.attributes import PATIENT_ID
+from meshpacs.dataset.attributes import PATIENT_ID, STUDY_INSTANCE_UID
 from meshpacs.features.practice_software import proposals
 from meshpacs.features.practice_software.hl7.department_store import Department
 from meshpacs.features.practice_software.hl7.departments import departments
@@ -19,7 +19,7 @@ from meshpacs.node.incoming.recent_callers import RecentCallers
 from meshpacs.node.service import NodeService
 from meshpacs.node.worklist.practice_store import Proposal, RefusedMessage, not_waiting
 from meshpacs.query.merge import Match
-from meshpacs.query.order import moment_of
+from meshpacs.query.order import ACCESSION, moment_of
 
 
 class WaitingView(Frozen):
@@ -65,6 +65,14 @@ async def studies_to_choose(node: NodeService, message: RefusedMessage) -> list[
     numbers = await patient_ids_in(node.practice_store, message) if is_one else ()
     found = [e for number in numbers for e in await own_studies_with(node, PATIENT_ID, number)]
     return sorted(found, key=lambda each: moment_of(each.record), reverse=True)
+
+
+async def studies_named(node: NodeService, message: RefusedMessage) -> list[Match]:
+    """The studies with the UID or accession number of a refused report, whatever their patient."""
+    if not message.is_report:
+        return []
+    by_uid = await own_studies_with(node, STUDY_INSTANCE_UID, message.study_uid)
+    return by_uid or await own_studies_with(node, ACCESSION, message.accession)
 
 
 async def retry(node: NodeService, names: Sequence[str], study_uid: str = "") -> RetriedView:

@@ -19,7 +19,7 @@ from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.json_file import JsonFile
 from meshpacs.common.phrases import joined, phrase
 from meshpacs.common.structs import Component, Frozen, replace
-from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, Record
+from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, Record, stripped_text
 from meshpacs.dataset.character_sets import default_codec
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
@@ -34,6 +34,7 @@ from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.patients.person import PERSON_TAGS
 from meshpacs.node.restrictions.recipients import No, Recipients
 from meshpacs.query.delivery import is_uid
+from meshpacs.query.order import ACCESSION
 from meshpacs.query.query import Query
 from meshpacs.query.same_person import Ids, compare_records
 from meshpacs.transcoding.corrections import merged, text_values
@@ -226,6 +227,10 @@ class SeriesMoves(Component):
         data = await _data_set(target if present else source, model)
         study = await trio.to_thread.run_sync(study_values, data, model.transfer_syntax, codec)
         study = merged(study, text_values({STUDY_INSTANCE_UID: move.target}))
+        if not present:  # a new study must not be found by the other patient's order
+            rows = await executor.read(self._patients, source.uid)
+            if len({stripped_text(each, ACCESSION) for each in rows}) == 1:
+                study = merged(study, text_values({ACCESSION: ""}))
 
         def store(entry: InstanceEntry, data: bytes) -> None:
             series_uid, sop_uid = move.new_uid(entry.series_uid), move.new_uid(entry.sop_uid)

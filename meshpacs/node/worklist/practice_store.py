@@ -171,6 +171,8 @@ class RefusedMessage(Frozen):
     """The codes in OBR-24. A decision about one of them retries the message."""
     only: tuple[str, ...] = ()
     """If the message was accepted: the digests of those of its orders that were not applied."""
+    accession: str = ""
+    """A report's accession number, or else its order number."""
 
     @property
     def is_report(self) -> bool:

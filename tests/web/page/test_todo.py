@@ -5,6 +5,8 @@ from time import strftime
 
 import pytest
 
+from meshpacs.features.practice_software.studies import studies_with
+from meshpacs.query.order import ACCESSION
 from meshpacs.web.page.todo import todo
 from meshpacs.web.users import UserRole
 from tests.dataset.small_files import instance
@@ -39,7 +41,7 @@ async def test_a_decision_ends_the_doubt_about_a_given_name(nord, tmp_path, same
     staff = await browser(nord.service, tmp_path)
     assert await listed(staff) == (["Two names under one Patient ID"], 1)
     done = await staff.post("/timeline/1.1?todo", {"other": "1.2", "same": same})
-    assert done.headers["location"] == "/todo"
+    assert done.headers["location"] == "/todo?done=decided"
     assert await listed(staff) == ([], 0)
 
 
@@ -66,13 +68,16 @@ async def test_staff_correct_only_a_listed_study(nord, tmp_path):
 
 
 async def test_staff_move_the_stray_series_of_a_mixed_study(nord, tmp_path):
-    stray = instance("1.1.2.1", study="1.1", series="1.1.2", PatientID="4712", **BELA)
+    stray = instance(
+        "1.1.2.1", study="1.1", series="1.1.2", PatientID="4712", AccessionNumber="A1", **BELA
+    )
     await nord.take_in(tmp_path / "n", {"2": stray})
     staff = await browser(nord.service, tmp_path)
     assert await listed(staff) == (["Studies with two patients"], 1)
     assert b'name="series" value="1.1.2"' in (await staff.get("/patients/1.1/correct?todo")).body
     await staff.post("/privacy/study/1.1/move?todo", {"series": "1.1.2", "confirmed": "on"})
     assert await listed(staff) == ([], 0)
+    assert len(await studies_with(nord.service, ACCESSION, "A1")) == 1
 
 
 async def test_staff_choose_a_version(nord, tmp_path):
@@ -80,7 +85,7 @@ async def test_staff_choose_a_version(nord, tmp_path):
     staff = await browser(nord.service, tmp_path)
     assert await listed(staff) == (["Duplicate instances"], 1)
     done = await staff.post("/conflicts?todo", {"study": "1.1", "use": "first"})
-    assert done.headers["location"] == "/todo"
+    assert done.headers["location"] == "/todo?done=decided"
     assert await listed(staff) == ([], 0)
 
 

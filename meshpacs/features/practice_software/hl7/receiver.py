@@ -184,9 +184,8 @@ class Receiver:
         """Keep a refused message for staff. Returns the refusal, which says so if that failed."""
         with logged("hl7_refusal_not_kept"):
             own_issuer, now_s = self._node.patients.own_issuer, self._store.now_s()
-            status, summary = await self._describe(message, refusal)
             waiting = fields.as_waiting(message, name_for(data), own_issuer, now_s)
-            waiting = replace(waiting, status=status, summary=summary)
+            waiting = await self._described(waiting, message, refusal)
             if await self._store.keep_refused(waiting, data, refusal):
                 return refusal
         if not isinstance(refusal, NoStudy):
@@ -194,16 +193,21 @@ class Receiver:
         fault = LocalFault("The report has no study, and was not kept.", "Send it again later.")
         return Refusal(refusal.place, Code.APPLICATION_INTERNAL_ERROR, fault)
 
-    async def _describe(self, message: Message, refusal: Refusal) -> tuple[str, str]:
-        """The status and the summary of a report that lacks its study; empty for other messages."""
+    async def _described(
+        self, waiting: RefusedMessage, message: Message, refusal: Refusal
+    ) -> RefusedMessage:
+        """Add what staff need to find the study of a report. Other messages stay as they are."""
         is_report = message.first("MSH").text(9) in ("ORU", "MDM")
         if is_report and (
             isinstance(refusal, NoStudy) or refusal.code is Code.UNKNOWN_KEY_IDENTIFIER
         ):
             triage = await triage_for(self._node, message)
             for each in read_reports(message, "", triage, self._store.now_s()):
-                return each.version.status, each.summary
-        return "", ""
+                number = each.numbers.accession or each.numbers.filler or each.numbers.placer
+                return replace(
+                    waiting, status=each.version.status, summary=each.summary, accession=number
+                )
+        return waiting
 
 
 def _check_structure(message: Message) -> None:

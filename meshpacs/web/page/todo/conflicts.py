@@ -53,7 +53,7 @@ class ConflictViews(Views):
             await corrections.use(study, newer=choice == "newer")
         else:
             raise LocalFault("No version was chosen.", "Choose the newer or the first version.")
-        return redirect(request, "/todo" if is_from_todo(request) else "/conflicts")
+        return redirect(request, "/todo?done=decided" if is_from_todo(request) else "/conflicts")
 
 
 async def titles_of(

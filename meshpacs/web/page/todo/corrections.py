@@ -31,8 +31,11 @@ async def follow_correction(node: WholeNode, study_uid: str) -> None:
 
 async def _reports_for(node: WholeNode, study_uid: str) -> list[str]:
     """The names of the refused reports for which a study is offered."""
-    return [
-        each.name
-        for each in await node.practice_store.refused()
-        if study_uid in map(study_uid_of, await waiting.studies_to_choose(node, each))
-    ]
+    names = []
+    for each in await node.practice_store.refused():
+        offered = await waiting.studies_named(node, each) + await waiting.studies_to_choose(
+            node, each
+        )
+        if study_uid in map(study_uid_of, offered):
+            names.append(each.name)
+    return names

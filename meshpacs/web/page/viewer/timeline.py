@@ -79,7 +79,7 @@ class TimelineViews(Views):
         other, same = decision_in(form)
         await self._node.patients.decide(study, other, caller_of(request).name, same=same)
         if is_from_todo(request):
-            return redirect(request, "/todo")
+            return redirect(request, "/todo?done=decided")
         if form.get("view") == "patient":
             return redirect(request, f"/patients/{quote(study)}")
         beside = form.get("with", "")

@@ -1,6 +1,7 @@
 """The view "Practice software": waiting messages and results, and the approval of senders."""
 
 from collections.abc import Mapping, Sequence
+from typing import NamedTuple
 
 from starlette.requests import Request
 from starlette.responses import Response
@@ -28,6 +29,13 @@ CHOICES = 6
 """The newest studies of its patient that are offered for a report. The command takes any."""
 
 
+class _RefusedRow(NamedTuple):
+    message: RefusedMessage
+    choices: list[StudyRow]
+    of_others: list[StudyRow]
+    """The studies with the report's number but another Patient ID, which may be mistyped."""
+
+
 def senders(node: WholeNode) -> Mapping[str, object]:
     """The values of `practice_senders.html`: each recent sender, and whether it is listed now."""
     hosts = node.context.config.config.hl7_hosts
@@ -44,7 +52,7 @@ async def practice_rows(
     """The values of `practice_lists.html`: the first items of each kind, with their studies."""
     return {
         "proposals": [(each, await _studies_of(node, each)) for each in proposed[:SHOWN]],
-        "refused": [(each, await _choices(node, each)) for each in refused[:SHOWN]],
+        "refused": [await _refused_row(node, each) for each in refused[:SHOWN]],
         "results": [(e, await own_study(node.context, e.study_uid)) for e in results[:SHOWN]],
         "further": len(proposed[SHOWN:]) + len(refused[SHOWN:]) + len(results[SHOWN:]),
     }
@@ -56,15 +64,23 @@ async def _studies_of(node: WholeNode, proposal: Proposal) -> list[StudyRow]:
     return [study_row(node, each, node.names()) for each in changed]
 
 
-async def _choices(node: WholeNode, message: RefusedMessage) -> list[StudyRow]:
+async def _refused_row(node: WholeNode, message: RefusedMessage) -> _RefusedRow:
     found, names = await waiting.studies_to_choose(node, message), node.names()
-    return [study_row(node, each, names) for each in found[:CHOICES]]
+    of_patient = {*map(study_uid_of, found)}
+    named = [
+        e for e in await waiting.studies_named(node, message) if study_uid_of(e) not in of_patient
+    ]
+    return _RefusedRow(
+        message,
+        choices=[study_row(node, each, names) for each in found[:CHOICES]],
+        of_others=[study_row(node, each, names) for each in named[:CHOICES]],
+    )
 
 
-def _back(request: Request, done: str = "") -> Response:
+def _back(request: Request, done: str) -> Response:
     """Return to the list with the form, which then says what was `done`."""
     path = "/todo" if is_from_todo(request) else "/practice"
-    return redirect(request, f"{path}?done={done}" if done else path)
+    return redirect(request, f"{path}?done={done}")
 
 
 class PracticeViews(Views):
@@ -136,7 +152,7 @@ class PracticeViews(Views):
             await self._node.results.decide(form.get("result", ""), send="send" in form)
         except LocalFault as fault:
             return await self.show(request, fault)
-        return _back(request)
+        return _back(request, "queued" if "send" in form else "dismissed")
 
     @get("/settings/practice/senders", UserRole.ADMINISTRATOR)
     async def recent_senders(self, request: Request) -> Response:

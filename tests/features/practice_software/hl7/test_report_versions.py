@@ -126,6 +126,16 @@ async def test_a_report_that_fits_two_examinations_waits_until_staff_choose(clin
     assert (await valid(clinic), await clinic.store.refused()) == (["F1"], [])
 
 
+async def test_staff_correct_the_mistyped_id_of_a_reports_study_under_to_do(clinic, tmp_path):
+    await clinic.add_study("1.1", "8")
+    assert await clinic.send(version("F", 1)) != "AA"
+    staff, (refused,) = await browser(clinic.node, tmp_path), await clinic.store.refused()
+    path = "/patients/1.1/correct?todo"
+    assert path in (await staff.get("/todo")).body.decode()
+    await staff.post(path, {"number": refused.patients[0].number, "confirmed": "yes"})
+    assert (await valid(clinic), await clinic.store.refused()) == (["F1"], [])
+
+
 async def choose(clinic, report, study_uid):
     assert await clinic.send(report) != "AA"
     (refused,) = await clinic.store.refused()
