@@ -173,6 +173,7 @@ class FakeLink:
         self.aclosed = False
         self.fails: MeshError | None = None
         self.pacer: CopyPacer | None = None
+        self.is_paced = False
         self._send, self._receive = trio.open_memory_channel[Message](16)
 
     def post(self, message: Message) -> bool:
@@ -185,6 +186,7 @@ class FakeLink:
 
     def pace(self, pacer: CopyPacer) -> None:
         self.pacer = pacer
+        self.is_paced = True
 
     async def run(self, deliver: Callable[[Message], Awaitable[None]]) -> None:
         async for message in self._receive:

@@ -40,7 +40,7 @@ from meshpacs.mesh.protocol.messages import (
 )
 from meshpacs.mesh.transport.dialer import RelayBusy
 from meshpacs.mesh.transport.duplicate_nodes import DuplicateNodes
-from meshpacs.mesh.transport.link import Link, Precedence
+from meshpacs.mesh.transport.link import OVERLAP_S, Link, Precedence
 from meshpacs.mesh.transport.metrics import Meters, is_logged
 from meshpacs.mesh.transport.pacer import CopyPacer
 
@@ -520,11 +520,27 @@ class ConnectionManager:
             if self._control.get(peer) is managed:
                 del self._control[peer]
         goodbye = managed.goodbye
+        if goodbye is None:
+            self._close_paced_links(managed)
         if self.watcher and peer not in self._control and (goodbye is None or goodbye.stops):
             self.watcher.neighbour_lost(peer, stopped=goodbye is not None)
         if not managed.ended:
             managed.ended = True
             await self._driver.tell(lambda engine, now: engine.unlinked(peer, now))
+
+    def _close_paced_links(self, lost: ManagedLink) -> None:
+        """Close the links for copies and prefetches that were open beside a lost control link.
+
+        The peer is silent, or either side has a new address. These links cannot tell that from a
+        speed limit, and would wait for ten minutes (PROTOCOL 2.5).
+        """
+        successor = self.control(lost.peer)
+        lost_s = successor.ready_s if successor else trio.current_time()
+        if lost_s - lost.link.ready_s < OVERLAP_S and lost.pings <= 1:
+            return  # both sides have dialled at once, and this link was the spare one
+        for link in self.links_with(lost.peer):
+            if link.is_paced and link.boot == lost.link.boot and link.ready_s <= lost_s:
+                link.close("the control link was lost")
 
     async def _serve_direct(self, managed: ManagedLink) -> None:
         peer = managed.peer

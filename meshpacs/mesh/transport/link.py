@@ -119,6 +119,8 @@ class Link:
         """The member through which this node has called the peer; None if it has not."""
         self.is_relayed = False
         """Whether `called_through` forwards the bytes. Otherwise the peer has called back."""
+        self.is_paced = False
+        """Whether the link is for copies or prefetches, which may pause for minutes."""
         self.ready_s = trio.current_time()
         """When both `Hello` had been exchanged, in trio's clock."""
         self._channel = channel
@@ -266,6 +268,7 @@ class Link:
         Offers and leases do not wait.
         """
         self._pacer = pacer
+        self.is_paced = True
 
     def measure(self, bandwidth: Speed) -> None:
         """Continue the bandwidth measurement of earlier links. Each `WantChunks` reports it."""

@@ -53,7 +53,7 @@ class _OpenLink(Mutable):
     """Set by the link's last user."""
     idle_since_s: float = 0.0
     broken: bool = False
-    """A message was not sent completely, or the link is lost."""
+    """A message was not sent completely, or the link is lost or has stalled."""
     _before: int = 0
     """The highest request number of the link's former users."""
     _last: int = 0
@@ -106,7 +106,7 @@ class LinkPool:
 
     @asynccontextmanager
     async def transfer(self, peer: NodeId) -> AsyncIterator[MessageChannel]:
-        """A link over which a fetch can request contents. It is used again afterwards.
+        """A link over which a fetch can request contents. It is used again unless it fails.
 
         Raises (on entering):
             Unavailable: the member cannot be reached.
@@ -117,6 +117,9 @@ class LinkPool:
         link.next_user()
         try:
             yield link
+        except (PeerFault, Unavailable):  # only its user knows of a stall
+            link.broken = True
+            raise
         finally:
             if link.broken:
                 for other in (link, *idle):  # the member has probably gone

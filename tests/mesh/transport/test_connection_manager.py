@@ -21,7 +21,7 @@ from meshpacs.mesh.transport.connection_manager import (
     YIELD_S,
     ConnectionManager,
 )
-from meshpacs.mesh.transport.link import Link, Precedence
+from meshpacs.mesh.transport.link import OVERLAP_S, Link, Precedence
 from meshpacs.mesh.transport.metrics import CounterView, Meters
 from meshpacs.mesh.transport.pacer import CopyPacer
 from tests.mesh.fakes import ANNA, BERT, CARL, FakeEngine, FakeLink
@@ -508,3 +508,31 @@ async def test_repeated_errors_do_not_fill_the_log(setup: Setup) -> None:
             setup.manager.report_fault(BERT, "A forged answer came.")
     assert [line["event"] for line in logs] == ["dial_failed"] + ["peer_blamed"] * 3
     assert setup.manager.meters.of(BERT).blamed == 5
+
+
+@pytest.mark.parametrize(
+    ("end", "is_lost"),
+    [("silent", True), ("reset", True), ("replaced", True), ("surplus", False), ("spare", False)],
+)
+async def test_links_for_copies_end_with_a_control_link_only_if_that_is_lost(
+    setup: Setup, mock_clock: trio.testing.MockClock, end: str, is_lost: bool
+) -> None:
+    manager, control = setup.manager, await setup.serve(FakeLink(ANNA))
+    manager._on_bulk = lambda _: trio.sleep_forever()
+    copy = await setup.serve(FakeLink(ANNA, LinkPurpose.COPIES))
+    others = [
+        await setup.serve(FakeLink(ANNA, LinkPurpose.BULK)),
+        await setup.serve(FakeLink(BERT, LinkPurpose.COPIES)),
+    ]
+    mock_clock.jump(0 if end in ("spare", "silent") else OVERLAP_S)
+    if end == "replaced":
+        await setup.serve(FakeLink(ANNA))
+    elif end in ("reset", "spare"):
+        control.end(Unavailable("The connection was reset."))
+    else:
+        for _ in range(3 if end == "silent" else 0):
+            manager.post(ANNA, Ping(1))
+        manager.disconnect(ANNA, end, everything=False)
+    await control.closed.wait()
+    assert bool(copy.reason) == is_lost
+    assert not any(link.reason for link in others)

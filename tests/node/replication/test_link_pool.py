@@ -8,6 +8,7 @@ import trio
 
 from meshpacs.common.errors import Unavailable
 from meshpacs.common.ids import Digest, NodeId
+from meshpacs.mesh.fetching.bulk_client import BulkClient
 from meshpacs.mesh.protocol.messages import Leaves, WantLeaves
 from meshpacs.node.replication.link_pool import IDLE_S, LinkPool
 
@@ -89,3 +90,15 @@ async def test_who_still_uses_links_when_copies_are_switched_off_gets_an_error()
     with pytest.raises(Unavailable, match="no longer makes copies"):
         async with links.transfer(PEER):
             pass
+
+
+async def test_a_link_that_has_stalled_is_never_used_again(links, autojump_clock):
+    async def stall():
+        async with links.transfer(PEER) as link:
+            link.link.send = lambda _: trio.lowlevel.checkpoint()
+            await BulkClient(link).manifests(["1.1"])
+
+    with pytest.raises(Unavailable, match="No data"):
+        await stall()
+    async with links.transfer(PEER):
+        assert (links.dialled.count, links.dialled.open) == (2, 1)
