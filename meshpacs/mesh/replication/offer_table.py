@@ -558,6 +558,13 @@ class OfferTable:
         )
         return False
 
+    def forget_failures(self, holder: NodeId) -> None:
+        """Treat the accepted studies that this member holds as untried, because it is back."""
+        self._con.execute(
+            "UPDATE accepted SET attempts = 0, due_s = 0 WHERE attempts AND instr(holders, ?)",
+            (holder,),
+        )
+
     def drop_excluded(self) -> None:
         """Drop the accepted studies whose owners no longer allow this node to hold them."""
         self._con.execute(

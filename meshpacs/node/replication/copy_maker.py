@@ -18,7 +18,7 @@ from meshpacs.common.errors import Damaged, MeshError, Unavailable
 from meshpacs.common.fetch_results import FetchDone
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.instances import StudyState, study_root
-from meshpacs.common.limits import GIB, MIB
+from meshpacs.common.limits import GIB, MAX_ACCEPTED_PER_MEMBER, MIB
 from meshpacs.common.logger import log
 from meshpacs.common.structs import Component
 from meshpacs.common.workers import UNTIL_WOKEN, Worker
@@ -71,6 +71,8 @@ class CopyMaker(Component):
         """Set, and replaced, when a study was accepted or a copy has ended."""
         self._leased: dict[NodeId, dict[str, None]] = {}
         """By offerer, the studies whose leases are to be reported."""
+        self._linked_s: dict[NodeId, float] = {}
+        """When the last known control link with each member came up."""
         self._is_stopping = False
         # A fault of the store restarts replication, which opens it again.
         self._copier = Worker("copies", self._start_copies, LOOK_S, fatal=(Damaged, Unavailable))
@@ -175,14 +177,24 @@ class CopyMaker(Component):
 
         await self._store.call(note)
 
+    async def _note_returns(self) -> None:
+        """End the pauses of failed copies whose holder has a new control link."""
+        for peer in self._context.other_archives():
+            link = self._context.connections.control(peer)
+            if link is not None and link.ready_s != self._linked_s.get(peer):
+                self._linked_s[peer] = link.ready_s
+                await self._store.call(self._store.offers.forget_failures, peer)
+
     async def _start_copies(self) -> None:
+        """Start the copies that are due. Those that have failed most often come last."""
         await self._used.store(self._note_fetched)
         if len(self._running) >= COPIES_AT_ONCE:
             return
+        await self._note_returns()
         now_s, least = self._context.clock.wall_s(), max(2, self._store.table.least)
-        for accepted in await self._store.do(
-            lambda _: self._store.offers.next_accepted(COPIES_AT_ONCE + len(self._running), now_s)
-        ):
+        offers = self._store.offers
+        due = await self._store.call(offers.next_accepted, MAX_ACCEPTED_PER_MEMBER, now_s)
+        for accepted in sorted(due, key=lambda each: each.attempts):
             uid = accepted.study.study_uid
             is_further = self._node not in accepted.holders and len(accepted.holders) >= least
             most = FURTHER_AT_ONCE if is_further else COPIES_AT_ONCE

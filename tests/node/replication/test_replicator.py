@@ -1,5 +1,7 @@
 """Nodes copy each other's studies: whole ones, and in simulated time."""
 
+from types import SimpleNamespace
+
 import pytest
 import trio
 
@@ -507,3 +509,42 @@ async def test_a_study_deleted_by_its_owner_is_reported_when_its_last_copy_is_lo
     assert [copy.confirmed_us for copy in (await anna.copying.leases(STUDY)).copies] == [0]
     anna.parts.store.table.forget_lost(1 << 39)
     assert (await anna.copying.overview()).lost_studies == (STUDY,)
+
+
+async def test_ten_copies_that_always_fail_do_not_hold_up_the_eleventh(
+    copying_nodes, autojump_clock
+):
+    anna, bert = await copying_nodes(2)
+    copy, tried = bert.fetcher.copy, []
+
+    async def stall_the_first_ten(uid, *rest):
+        tried.append(uid)
+        if uid in [*dict.fromkeys(tried)][:10]:
+            await trio.sleep(60)
+            raise Unavailable("It has stalled.")
+        return await copy(uid, *rest)
+
+    bert.fetcher.copy = stall_the_first_ten
+    for number in range(11):
+        anna.take(study(number))
+    await eventually(lambda: len({*tried}) == 11 and 2 in anna.counted().values())
+    assert len({*tried[:12]}) == 11  # three rounds of four
+
+
+async def test_a_failed_copy_is_repeated_as_soon_as_its_holder_is_back(
+    copying_nodes, autojump_clock
+):
+    anna, bert = await copying_nodes(2)
+    tried = []
+
+    async def fail(*_):
+        tried.append(trio.current_time())
+        raise Unavailable("It cannot be reached.")
+
+    bert.fetcher.copy = fail
+    anna.take(study(1))
+    await eventually(lambda: len(tried) == 4)
+    back_s = trio.current_time()
+    bert.control = lambda _: SimpleNamespace(ready_s=back_s, boot=anna.boot)
+    await eventually(lambda: len(tried) > 4)
+    assert tried[4] - back_s <= copy_maker.LOOK_S
