@@ -42,6 +42,8 @@ CREATE TABLE IF NOT EXISTS studies (
     deleted   INTEGER NOT NULL DEFAULT 0   -- by a user here
 ) WITHOUT ROWID;
 CREATE INDEX IF NOT EXISTS studies_state ON studies (state, moment);
+CREATE INDEX IF NOT EXISTS studies_queue ON studies (state, reason = '', moment)
+    WHERE state = 'waiting';
 CREATE INDEX IF NOT EXISTS studies_unverified ON studies (moment) WHERE NOT verified;
 
 -- Sums of `studies`: progress is shown every second.
@@ -163,11 +165,12 @@ class MigrationStore(SqliteStore):
         )
 
     async def newest(self, but: Collection[str], *, unverified: bool = False) -> ListedStudy | None:
-        """The next study to copy, or to verify."""
+        """The next study to copy, or to verify. Those that have failed are copied last."""
         condition = "NOT verified" if unverified else "state = 'waiting'"
+        order = "moment DESC" if unverified else "reason = '' DESC, moment DESC"
         rows = await self.execute(
             "SELECT uid, moment, expected, instances, reason, uid IN listed"  # noqa: S608
-            f" FROM studies WHERE {condition} ORDER BY moment DESC LIMIT ?",
+            f" FROM studies WHERE {condition} ORDER BY {order} LIMIT ?",
             len(but) + 1,
         )
         for uid, moment, expected, here, reason, is_listed in rows:

@@ -111,6 +111,9 @@ class Prefetcher(Component):
         """The number of priors for which the plans were made."""
         self._running: dict[str, trio.CancelScope] = {}
         self._failed: set[str] = set()
+        """The priors that wait for the next search before they are tried again."""
+        self._failures: dict[str, int] = {}
+        """How often the fetch of each prior has failed."""
         self._too_large: dict[str, int] = {}
         self._context.events.deleted.add(self._note_deleted)
         self._read_worklist: Scheduled
@@ -288,6 +291,7 @@ class Prefetcher(Component):
         stored.kept = selected if is_complete else stored.kept | selected
         stored.deleted &= stored.kept
         self._failed &= stored.kept
+        self._failures = {uid: n for uid, n in self._failures.items() if uid in stored.kept}
         self._too_large = {uid: n for uid, n in self._too_large.items() if uid in stored.kept}
         if not self.is_on:
             stored.arrived.clear()
@@ -335,7 +339,10 @@ class Prefetcher(Component):
         return [each for each in prior.holders if each != self._context.node]
 
     def _dispatch(self) -> None:
-        """Run the most urgent fetches. Others stop; what they have received stays staged."""
+        """Run the most urgent fetches. Others stop; what they have received stays staged.
+
+        The priors that have failed most often come last.
+        """
         left_out = {*self._failed, *self._too_large, *self._stored.deleted}
         waiting = (
             prior
@@ -344,7 +351,8 @@ class Prefetcher(Component):
             if (self.is_on or isinstance(plan, KeptPlan)) and uid in plan.lacking - left_out
             if uid in self._running or not self._fetcher.is_fetching(uid)
         )
-        chosen = {study_uid_of(prior): prior for prior in next_fetches(waiting, self._holders)}
+        queue = sorted(waiting, key=lambda prior: self._failures.get(study_uid_of(prior), 0))
+        chosen = {study_uid_of(prior): prior for prior in next_fetches(queue, self._holders)}
         for uid in self._running.keys() - chosen.keys():
             self._running[uid].cancel()
         for uid, prior in chosen.items():
@@ -365,6 +373,7 @@ class Prefetcher(Component):
             log.info("prefetch_failed", study=uid, cause=fault.what)
             if uid not in self._too_large:
                 self._failed.add(uid)
+                self._failures[uid] = self._failures.get(uid, 0) + 1
                 for plan in self._all_plans():
                     if uid in plan.priors:
                         plan.due_s = min(plan.due_s, trio.current_time() + RETRY_S)

@@ -522,3 +522,14 @@ async def test_an_image_whose_uid_another_study_has_is_not_blamed_on_the_source(
     pacs.rows[-1][SOP_INSTANCE_UID] = "1.1.1.1"
     (failure,) = (await migrate(nord.service.migration)).failures
     assert "meshpacs conflicts" in failure.reason
+
+
+async def test_ten_studies_that_have_failed_come_after_an_untried_one(nord, pacs):
+    for n in range(11):
+        pacs.add(f"1.{n}", day=f"20{30 - n}0101")
+    pacs.broken = {f"1.{n}.1.1" for n in range(10)}
+    await migrate(nord.service.migration, parallel=1)
+    retrieve, asked = pacs.retrieve, []
+    pacs.retrieve = lambda how, part, sink: asked.append(part.study) or retrieve(how, part, sink)
+    view = await migrate(nord.service.migration, parallel=1)
+    assert (asked[0], view.copied, view.failed) == ("1.10", 1, 10)

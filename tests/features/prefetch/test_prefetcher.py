@@ -10,7 +10,7 @@ from xml.etree import ElementTree as ET
 import pytest
 import trio
 
-from meshpacs.common.errors import MeshError
+from meshpacs.common.errors import MeshError, Unavailable
 from meshpacs.common.limits import GIB
 from meshpacs.dataset.attributes import PATIENT_ID, Level
 from meshpacs.dicom.scp.modality_worklist import Worklist
@@ -321,3 +321,24 @@ async def test_it_yields_to_users_and_not_to_copies_and_a_viewer_takes_it_over(c
                 async with nord.service.retrievals.retrieve("1.9", viewing=True, **viewed) as found:
                     assert len([entry async for entry in found]) == 1
             assert (await clinics.settled()).here == 3
+
+
+@pytest.mark.expensive
+async def test_ten_priors_that_always_fail_do_not_hold_up_the_eleventh(
+    clinics, tmp_path, monkeypatch
+):
+    more = {str(n): file(f"2.{n}", "4711", HERS, f"201{n}0202") for n in range(7)}
+    await clinics.sued.take_in(tmp_path / "more", more)
+    prefetch, tried = clinics.nord.service.prefetch, []
+
+    async def fail_slowly(uid, _prior):
+        tried.append(uid)
+        await prefetch._worker.catch_up()  # the pauses of the earlier ones end meanwhile
+        raise Unavailable("It has stalled.")
+
+    monkeypatch.setattr(prefetcher, "RETRY_S", 0)
+    monkeypatch.setattr(prefetch, "_fetch", fail_slowly)
+    save_entry(clinics.nord.home, KNEE)
+    async with clinics.prefetching(**{"prefetch.priors": 11}):
+        await until(lambda: len(tried) >= 11)
+    assert len({*tried[:11]}) == 11
