@@ -357,3 +357,28 @@ async def test_after_12_hours_without_copies_the_requestor_keeps_its_instances(
         (report,) = setup.reports
         assert (report.committed, report.failed) == ((TWO,), ((ONE, RESOURCE_LIMITATION),))
         nursery.cancel_scope.cancel()
+
+
+async def test_ten_reports_that_always_fail_do_not_hold_up_the_eleventh(
+    monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock, without_threads: None
+) -> None:
+    tried: list[CommitmentReport] = []
+    delivered = trio.Event()
+
+    async def deliver(_entry: object, _calling: str, report: CommitmentReport, _: object) -> None:
+        tried.append(report)
+        if report.failed:
+            await trio.sleep(commitment_reporter.RESPONSE_S)
+            raise OFF
+        delivered.set()
+
+    async with running_setup(monkeypatch) as setup, trio.open_nursery() as nursery:
+        monkeypatch.setattr(commitment_reporter, "deliver_report", deliver)
+        await nursery.start(setup.reporter.worker.run)
+        for number, reference in enumerate([TWO] * 10 + [ONE]):
+            request = "CT1", "192.0.2.7", "MESHPACS", f"1.9.{number}", (reference,)
+            setup.reporter.begin(await setup.mesh.commitments.keep(*request), None)
+            await trio.testing.wait_all_tasks_blocked()
+        await delivered.wait()
+        assert len(tried) == 11
+        nursery.cancel_scope.cancel()
