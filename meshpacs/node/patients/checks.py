@@ -23,8 +23,8 @@ def two_patients(context: NodeContext, decisions: Decisions) -> Iterator[Problem
         yield ProminentNote(
             Health.FINE,
             "These studies have images of two patients: {studies}{more}.",
-            "No report on them can be signed. Correct the wrong series with `meshpacs correct "
-            "STUDY_UID --series UID`, or the whole study if it is one person.",
+            "No report on them can be signed. Staff correct them under To do on the page, or use "
+            "`meshpacs correct STUDY_UID --series UID`.",
         ).format(studies=", ".join(studies[:SHOWN]), more=more)
 
 
