@@ -122,7 +122,7 @@ BUGS: dict[str, tuple[Any, str, str, str, str, tuple[str, ...], int]] = {
         "answer_offers",
         "copy == (study.root, 0)",
         "copy is not None",
-        "TrafficEnds",
+        "OnlyCopiesHaveLeases",
         ("full",),
         0,
     ),
