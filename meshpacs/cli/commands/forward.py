@@ -60,6 +60,11 @@ def forward() -> None:
     help="Change the rule NAME, keeping its unsent studies and its secret. Give all keys and "
     "options again.",
 )
+@click.option(
+    "--drop-unmatched",
+    is_flag=True,
+    help="With --replace: give up the unsent instances that no longer match.",
+)
 def add(home: Home, **body: object) -> Output:
     """Add a rule. Its keys are those of `find` for studies and series, and SOPClassUID.
 
@@ -70,7 +75,7 @@ def add(home: Home, **body: object) -> Output:
     added = Client(home).post("/v1/forwarding/add", body, answer_s=None)
     yield Answer(added)
     yield f"{'Replaced' if body['replace'] else 'Added'} the rule {_heading(added['rule'])}."
-    which = "new images and those that were waiting" if body["replace"] else "new images"
+    which = "new images and waiting ones that match" if body["replace"] else "new images"
     senders = ", counting all senders" if body["sender"] else ""
     yield (
         f"It would have matched {added['matched']} of last week's "

@@ -68,6 +68,8 @@ class Forwarding(Component):
         self._looked_us: float = inf
         self._gate_s = self._shrink_s = -inf
         self._page = ""
+        self._outdated_us: dict[str, int] = {}
+        """When this process has removed each rule that a restore had brought back."""
         self.worker = Worker("forwarding", self._look, LOOK_S)
 
     @property
@@ -103,6 +105,7 @@ class Forwarding(Component):
         await self.intake.close_receipts()
         for name in [name for name, sender in self._senders.items() if sender.is_removed]:
             await self.remove(name)  # a restore has brought it back
+            self._outdated_us[name] = self._context.clock.wall()
         now_s, now_us = trio.current_time(), self._context.clock.wall()
         if now_s >= self._shrink_s and self.store.exists:
             self._shrink_s = now_s + SHRINK_S
@@ -169,13 +172,15 @@ class Forwarding(Component):
         inside_clinic: bool = False,
         allow_http: bool = False,
         replace: bool = False,
+        drop_unmatched: bool = False,
     ) -> AddedRule:
         """Add a rule for the instances that arrive from now on.
 
         With `replace`, it takes over the unsent studies and the secret of the rule of that name.
 
         Raises:
-            LocalFault: its name, a key, the sender or the destination is wrong.
+            LocalFault: its name, a key, the sender or the destination is wrong, or it would not
+                send all that is due and `drop_unmatched` is not set.
         """
         to, sender = to.strip(), sender.strip()
         rules.check_name(name)
@@ -206,7 +211,9 @@ class Forwarding(Component):
                 inside_clinic=inside_clinic,
                 secret=(old_secret or destinations.new_secret()) if rules.is_url(to) else "",
             )
-            new = self._new_sender(rule)
+            new = self._new_sender(rule.as_successor_of(old.rule) if old else rule)
+            if old:
+                warnings += await self._check_unmatched(old, new, may_drop=drop_unmatched)
             matched, of_studies = await self._context.executor.read(self._try_on_last_week, new)
             await (self._replace(old, new) if old else self._append(new))
         done = f"replaces the one to {old.rule.destination}" if old else "added"
@@ -225,15 +232,30 @@ class Forwarding(Component):
         await trio.to_thread.run_sync(self._file.write, Rules((*self._rules, new.rule)))
         self._senders[new.rule.name] = new
 
+    async def _check_unmatched(
+        self, old: RuleSender, new: RuleSender, *, may_drop: bool
+    ) -> list[str]:
+        """Refuse a replacement that loses unsent instances, or return a warning if it may."""
+        await self.intake.close_receipts()
+        if not (count := len(await old.unmatched_by(new))):
+            return []
+        if may_drop:
+            return [phrase("Dropped unsent instances of {studies}.", studies=_studies(count))]
+        raise LocalFault(
+            "The rule was not changed: unsent instances of {studies} would no longer match.",
+            "Check the keys, --from and --to. To give those instances up, add --drop-unmatched.",
+        ).format(studies=_studies(count))
+
     async def _replace(self, old: RuleSender, new: RuleSender) -> None:
-        """Swap two versions of a rule. The old one counts as removed, so no restore revives it."""
+        """Swap two rules. An outdated version counts as removed, so no restore revives it."""
         await new.take_over(old)
         changed = tuple(new.rule if each.id == new.rule.id else each for each in self._rules)
         await trio.to_thread.run_sync(self._file.write, Rules(changed))
         old.stop()
         self._senders[new.rule.name] = new
-        with logged("removal_not_signed"):
-            await self._node.access_changes.remove(old.rule.credential)
+        if new.rule.version != old.rule.version:
+            with logged("removal_not_signed"):
+                await self._node.access_changes.remove(old.rule.credential)
         await self.store.recheck(await self.store.in_state(new.rule, *UNSENT))
         self._wake_all()
 
@@ -285,6 +307,8 @@ class Forwarding(Component):
                 "clinics with the same ID look alike there.",
                 title=to,
             )
+        for uid in rules.unknown_sop_classes(keys):
+            yield phrase("{uid} is not a known SOP class. Check it for a typing error.", uid=uid)
         for key in rules.case_sensitive(keys):
             yield phrase(
                 "Letter case matters in {key}. Separate several spellings by a backslash.", key=key
@@ -435,6 +459,15 @@ class Forwarding(Component):
                     "`meshpacs forward dismiss`.",
                 ).format(name=view.name, studies=_studies(view.refused + view.held))
                 found.append(stuck)
+        for name, removed_us in self._outdated_us.items():
+            if name not in self._senders and now_us - removed_us < GAP_NOTE_US:
+                outdated = ProminentNote(
+                    Health.FINE,
+                    "The forwarding rule {name} was not restored, because it was changed or "
+                    "removed after the backup.",
+                    "If it is still needed, add it again with `meshpacs forward add`.",
+                ).format(name=name)
+                found.append(outdated)
         if self._rules and await self.store.has_gap(now_us - GAP_NOTE_US):
             found.append(
                 ProminentNote(

@@ -1,7 +1,7 @@
 """`Rule`: which series go where, and the checks of what an administrator has typed."""
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from urllib.parse import urlsplit
 
 from meshpacs.common.acting_user import TOKEN_PREFIX
@@ -12,12 +12,14 @@ from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset import attributes
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Attribute, Level, tag_of
+from meshpacs.dataset.uids import is_storage
 from meshpacs.node.patients.person import PERSON_TAGS
 from meshpacs.query.parser import parse_keys, parse_query
 from meshpacs.query.query import Query
 
 ACCESSION = tag_of("AccessionNumber")
 SOP_CLASS = tag_of("SOPClassUID")
+DICOM_ROOT = "1.2.840.10008."
 
 PATIENT_KEYS = frozenset({"IssuerOfPatientID", "PatientSex", "PatientSpeciesDescription"})
 """The keys of the patient level that identify nobody. No erasure reaches a rule's keys."""
@@ -56,6 +58,11 @@ class Rule(Frozen, kw_only=True):
     def credential(self) -> str:
         """The name by which its removal or replacement outlasts a restore; see `AccessChanges`."""
         return f"forwarding rule {self.version}"
+
+    def as_successor_of(self, old: "Rule") -> "Rule":
+        """Keep the version of `old` if only the pause differs: a restore may safely undo that."""
+        same_version = replace(self, replaced_us=old.replaced_us)
+        return same_version if same_version == replace(old, quiet_s=self.quiet_s) else self
 
     def takes_from(self, sender: str) -> bool:
         """Whether this sender's instances count. Nothing is sent back to where it came from."""
@@ -126,6 +133,26 @@ def check_keys(keys: Sequence[str]) -> None:
                 "Separate alternatives by a backslash. There are no other operators.",
             ).format(key=name)
     parse_query(keys, Level.IMAGE)
+    for uid in _standard_sop_classes(keys):
+        if not is_storage(uid):
+            raise LocalFault(
+                "{uid} is not a storage SOP class.", "Check SOPClassUID for a typing error."
+            ).format(uid=uid)
+
+
+def _standard_sop_classes(keys: Sequence[str]) -> list[str]:
+    uids = map(str, dict(parse_keys(keys, Level.IMAGE)).get(SOP_CLASS, ()))
+    return [uid for uid in uids if uid.startswith(DICOM_ROOT)]
+
+
+def unknown_sop_classes(keys: Sequence[str]) -> Iterator[str]:
+    """The SOP classes under the DICOM root that are mistyped, or newer than pydicom."""
+    for uid in _standard_sop_classes(keys):
+        from pydicom.config import IGNORE
+        from pydicom.uid import UID
+
+        if not UID(uid, IGNORE).type:
+            yield uid
 
 
 def case_sensitive(keys: Sequence[str]) -> list[str]:

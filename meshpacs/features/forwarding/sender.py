@@ -387,19 +387,26 @@ class RuleSender(Component):
         due = self._due(study)
         return {each.sop_uid for each in self._visible(study, due)} if due.sop_uids else set()
 
+    async def unmatched_by(self, other: "RuleSender") -> dict[str, set[str]]:
+        """The due instances that another version of this rule would not send, by study."""
+        read, found = self._context.executor.read, {}
+        for uid in await self._store.in_state(self.rule, *State):
+            study = await self._store.study(self.rule, uid)
+            if study and (due := await read(self.unsent_of, study)):
+                receipts = [each for each in study.receipts if each.source.counts_for(other.rule)]
+                if rest := due - await read(other.unsent_of, replace(study, receipts=receipts)):
+                    found[uid] = rest
+        return found
+
     async def take_over(self, old: "RuleSender") -> None:
         """Prepare the studies of the rule that this one replaces.
 
         Instances that only the new rule selects are dismissed, or it would send those of the past
         30 days. Refusals and releases by staff do not apply to another destination.
         """
-        store, rule, read = self._store, self.rule, self._context.executor.read
-        for uid in await store.in_state(rule, *State):
-            study = await store.study(rule, uid)
-            if study and (due := await read(self.unsent_of, study)):
-                receipts = [each for each in study.receipts if each.source.counts_for(old.rule)]
-                if added := due - await read(old.unsent_of, replace(study, receipts=receipts)):
-                    await self._dismiss(uid, added)
+        store, rule = self._store, self.rule
+        for uid, added in (await self.unmatched_by(old)).items():
+            await self._dismiss(uid, added)
 
         def reset(progress: Progress) -> None:
             progress.refused, progress.released_us = {}, 0

@@ -376,6 +376,24 @@ async def test_a_replaced_rule_sends_what_waited_and_nothing_older(started):
     assert [Webhook(added.secret).verify(*call)["study_uid"] for call in new.calls] == [STUDY]
 
 
+async def test_a_replaced_rule_drops_unsent_instances_only_on_request(started, scp):
+    async with started() as north:
+        await north.add()
+        await north.store(instance(1), instance(1, series="2", modality="MR"))
+        for typo in ({"keys": ("Modality=TC",)}, {"keys": ("Modality=CT,RM",)}, {"sender": "CT"}):
+            with pytest.raises(LocalFault, match="of 1 study would no longer match"):
+                await north.add(replace=True, **typo)
+        added = await north.add(replace=True, keys=("Modality=CT",), drop_unmatched=True)
+        assert added.warnings == ("Dropped unsent instances of 1 study.",)
+        assert (await north.rest(), offered(scp)) == ({"sent": 1}, ["1.1"])
+
+
+async def test_an_unknown_sop_class_is_named_unless_it_is_private(started):
+    async with started() as north:
+        (warning,) = (await north.add(keys=(f"SOPClassUID=1.2,{PDF},{PDF}1",))).warnings
+        assert warning.startswith(f"{PDF}1 is not a known")
+
+
 async def test_a_replaced_rule_asks_the_gate_again(started, scp):
     async with started() as north:
         await north.add(inside_clinic=True)
@@ -516,7 +534,11 @@ async def test_a_restored_node_sends_only_once_it_knows_the_later_decisions(
         await north.store(instance(1), changed(instance(1, study=OTHER), PatientID="8"))
         await trio.to_thread.run_sync(back_up, home, tmp_path / "backup", lambda *_: None)
         await north.service.restrictions.restrict("8")
-        await (north.add("former", replace=True) if is_replaced else north.rules.remove("former"))
+        await north.add(replace=True, quiet_s=30)
+        if is_replaced:
+            await north.add("former", replace=True, keys=("Modality=CT",))
+        else:
+            await north.rules.remove("former")
         await until(lambda: south.service.access_changes.is_removed(removed, north.service.node))
         await south.stop()
         await north.node.stop()
@@ -531,6 +553,7 @@ async def test_a_restored_node_sends_only_once_it_knows_the_later_decisions(
         await until(lambda: not north.service.decisions.awaits_notes())
         assert (await north.rest(), offered(scp)) == ({"sent": 1, "withheld": 2}, ["1.1"])
         assert [each.name for each in await north.rules.views()] == ["ward"]
+        assert "rule former was not restored" in await north.problems()
 
 
 async def share_ai(north, scp):

@@ -11,7 +11,7 @@ from meshpacs.features.forwarding.rules import check_keys, check_url
     [
         "Modalty=CT", "CT", "Modality", "Modality=", "PatientName=Doe*", "PatientID=7", "KVP=120",
         "SOPInstanceUID=1.2", "StudyInstanceUID=1.2", "0009,1001=x", "StudyDate=soon",
-        "Modality=CT|MR", "Modality=!SR", "SOPClassUID=*",
+        "Modality=CT|MR", "Modality=!SR", "SOPClassUID=*", "SOPClassUID=1.2.840.10008.5.1.4.1.2",
     ],
 )  # fmt: skip
 def test_a_key_must_select_series_and_name_no_patient(key):
