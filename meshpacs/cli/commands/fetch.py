@@ -10,7 +10,7 @@ from meshpacs.cli.commands.restrict import emergency_option, show_emergency
 from meshpacs.cli.node_command import Answer, Output, caller_command
 from meshpacs.cli.options import FOLDER, KEPT, check_keep, keep_option
 from meshpacs.cli.output import Json, Line, Lines, listed, print_lines, progress_bar, warning
-from meshpacs.cli.wording import count_studies, duration, milliseconds, plural, size
+from meshpacs.cli.wording import count_studies, day, duration, milliseconds, plural, size
 from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.node.core.home import Home
 
@@ -144,9 +144,16 @@ def _fetch_own(client: Client) -> Output:
             "`fetch STUDY_UID --to FOLDER`, and import the folder here:"
         )
         yield from listed([f"{e['study_uid']} at {e['holder']}" for e in unlisted], err=True)
-    if not found["complete"]:
-        silent = ", ".join(found["unheard"]) or "some clinics"
-        yield warning(f"No complete answer from {silent}. Repeat the command later.")
+    away = found.get("away_until_us", {})
+    for name, until_us in sorted(away.items()):
+        yield (
+            f"{name} is away until {day(until_us)}. You need not wait for it. Repeat the command "
+            "once it is back, in case it has studies that no other clinic has."
+        )
+    silent = ", ".join(name for name in found.get("unheard", ()) if name not in away)
+    if silent or not (found["complete"] or away):
+        names = silent or "some clinics"
+        yield warning(f"No complete answer from {names}. Repeat the command later.")
 
 
 def _result_lines(done: Json) -> Lines:

@@ -190,6 +190,14 @@ class RestoredHome(Component):
         yield from self.risks()
         if self._awaited():
             yield Problem(Health.FINE, "Check these decisions before you end the wait:", CHECKLIST)
+        elif absent := self._unheard():
+            yield Problem(
+                Health.FINE,
+                "This node was restored or set back, and shares its studies. Any later decisions "
+                "known only to {names} arrive when those nodes are back.",
+                "Nothing needs to be done now. If one of them is late, this node stops sharing "
+                "until it is back, or until you then run `meshpacs health --acknowledge`.",
+            ).format(names=", ".join(sorted(map(self._context.name_of, absent))))
 
     def risks(self) -> Iterator[Problem]:
         """The problems that need an administrator. `status` shows them, too."""

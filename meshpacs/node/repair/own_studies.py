@@ -11,11 +11,11 @@ from math import inf
 
 import trio
 
-from meshpacs.common.ids import NodeId
+from meshpacs.common.ids import SECOND, Micros, NodeId
 from meshpacs.common.instances import StudyState
 from meshpacs.common.json_file import JsonFile
 from meshpacs.common.problems import Health, Problem
-from meshpacs.common.structs import Component, Frozen
+from meshpacs.common.structs import Component, Frozen, field
 from meshpacs.common.workers import logged
 from meshpacs.mesh.fetching.fetch_services import FetchServices
 from meshpacs.mesh.fetching.manifest import Manifest, StudyManifests
@@ -25,6 +25,7 @@ from meshpacs.node.core.member_requests import NoAnswer, ask_members
 from meshpacs.node.erasure.restricted_copies import RestrictedCopies
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.repair.manifest_recovery import received_manifests
+from meshpacs.node.replication.absences import LATEST_S
 from meshpacs.node.search.all_studies import Ask, Rows, Statuses, ask_for_all_studies
 from meshpacs.query.query import Status
 
@@ -52,6 +53,8 @@ class OwnStudiesView(Frozen):
     unheard: tuple[str, ...] = ()
     """The names of the members that have not answered."""
     unlisted: tuple[UnlistedImages, ...] = ()
+    away_until_us: dict[str, Micros] = field(default_factory=dict)
+    """The announced return of each `unheard` member that is away."""
 
 
 class _UnlistedAt(Frozen):
@@ -131,6 +134,11 @@ class OwnStudies(Component):
             complete=complete and not unheard,
             unheard=tuple(sorted(map(name_of, unheard))),
             unlisted=tuple(UnlistedImages(uid, name_of(node)) for uid, node in sorted(unlisted)),
+            away_until_us={
+                name_of(member.node): min(member.away_until_s, LATEST_S) * SECOND
+                for member in map(self._context.roster.members().get, unheard)
+                if member and member.away_until_s > self._context.clock.wall_s()
+            },
         )
 
     def _is_newer(

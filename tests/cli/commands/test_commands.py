@@ -263,6 +263,16 @@ def test_own_images_that_cannot_be_fetched_are_reported(node: Served) -> None:
     assert f"{STUDY} at Süd" in result.stderr
 
 
+@pytest.mark.parametrize("silent", [(), ("Süd",)])
+def test_fetching_own_studies_says_when_a_clinic_is_back(node: Served, silent) -> None:
+    away = {"West": 1_800_187_200_000_000}
+    view = OwnStudiesView((), complete=False, unheard=(*silent, "West"), away_until_us=away)
+    node.mesh.own_studies.lacking = AsyncMock(return_value=view)
+    result = node.run("fetch", "--own")
+    assert "West is away until Sunday, 2027-01-17" in result.stdout
+    assert (result.return_value, bool(result.stderr)) == (1, bool(silent))
+
+
 def test_a_second_fetch_says_that_the_study_is_here(node: Served) -> None:
     node.mesh.done = replace(DONE, already_here=True)
     assert "are already here" in node.run("fetch", STUDY).stdout

@@ -169,6 +169,8 @@ async def test_a_clean_stop_counts_only_after_a_member_has_answered_and_while_it
         north = await mesh.founder(**COPYING)
         south, west = [await mesh.member(name, north, **COPYING) for name in ("South", "West")]
         await until(lambda: west.service.copies.parts)
+        back_us = (west.context.clock.wall_s() + 14 * 86_400) * SECOND
+        await west.service.membership.announce_absence(until_us=back_us)
         await west.service.clean_stop.run()
         await west.stop()
         await north.take_in(tmp_path / "in", {"a": study(1)})
@@ -187,7 +189,11 @@ async def test_a_clean_stop_counts_only_after_a_member_has_answered_and_while_it
         await south.start()
         await until(lambda: not restored.is_waiting())
         assert uid(1) in await north.service.gate.withheld(OtherMember(south.context.node))
-        assert ([*restored.problems()], await covered()) == ([], [True])
+        (notice,) = restored.problems()
+        assert "known only to West" in notice.what
+        assert notice.what in [each.what for each in (await north.service.health.report()).notes]
+        assert (await restored.acknowledge(), await covered()) == (False, [True])
+        assert (await north.service.own_studies.lacking()).away_until_us == {"West": back_us}
 
         true_time = north.context.clock._wall
         monkeypatch.setattr(north.context.clock, "_wall", lambda: true_time() - 600 * SECOND)
