@@ -402,8 +402,8 @@ def _amount(record: "BackupRecord") -> str:
     )
 
 
-def _decision_lines(home: Home, date: str) -> Lines:
-    """Say what becomes of the decisions that are newer than the backup."""
+def _next_steps(home: Home, date: str) -> Lines:
+    """Say what becomes of the decisions, orders and studies that are newer than the backup."""
     from meshpacs.node.backup.heard_members import CHECKLIST
     from meshpacs.node.core.init_join import read_stored_identity
 
@@ -416,6 +416,13 @@ def _decision_lines(home: Home, date: str) -> Lines:
         yield ALONE.format(date=date)
         yield indent(CHECKLIST, "  ")
     yield LOST
+    if home.practice.exists():
+        yield "Have the practice software send again its orders and cancellations since then."
+    if clinics > 1:
+        yield "Next: `meshpacs up` starts the node. Then, in another window,"
+        yield NEWER
+    else:
+        yield "Next: `meshpacs up` starts the node. The modalities must send newer studies again."
 
 
 def _restored_lines(found: "Restored", tally: Json, home: Home | None) -> Lines:
@@ -442,8 +449,4 @@ def _restored_lines(found: "Restored", tally: Json, home: Home | None) -> Lines:
         yield READS_BUCKET.format(bucket=found.bucket)
     if home.inherited_backup.exists():
         yield "Nightly backups pause. Unless this is a trial, run `meshpacs backup FOLDER` once."
-    yield from _decision_lines(home, clock(record.made_us))
-    if home.practice.exists():
-        yield "Have the practice software send again its orders and cancellations since then."
-    yield "Next: `meshpacs up` starts the node. Then, in another window,"
-    yield NEWER
+    yield from _next_steps(home, clock(record.made_us))

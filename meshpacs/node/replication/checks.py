@@ -56,9 +56,9 @@ def copy_problems(
         )
     elif copies.owed <= copies.lost + copies.missing:  # these are reported already
         own = copies.studies - copies.foreign
-        if copies.arriving:
+        if copies.arriving and not alone:
             yield Problem(Health.FINE, "Studies have just arrived. Their copies are made next.")
-        elif own and not (risks or overdue or copies.failing):
+        elif own and not (copies.arriving or risks or overdue or copies.failing):
             each = phrase("this clinic's unrestricted study")
             if own > 1:
                 each = phrase("each of this clinic's {own} unrestricted studies", own=own)
