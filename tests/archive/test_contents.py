@@ -2,11 +2,13 @@
 
 from contextlib import closing
 from unittest.mock import Mock
+from weakref import WeakSet
 
 import pytest
 
 from meshpacs.archive import contents
 from meshpacs.archive.archive import Archive
+from meshpacs.archive.files import verified_chunks, verify_ahead
 from meshpacs.common.errors import Damaged, Unavailable
 from tests.dataset.small_files import dataset, part10, stored_file, take
 
@@ -25,7 +27,7 @@ def archive(tmp_path, monkeypatch):
 @pytest.fixture
 def read(archive):
     entries = {entry.sop_uid: entry for entry in archive.study_entries("1.2.3.1")}
-    read_leaf = contents.Contents(archive).leaf_reader(list(entries.values()))
+    read_leaf = contents.Contents(archive).leaf_reader([(each, 0) for each in entries.values()])
 
     def read_instance(uid):
         buffer = memoryview(bytearray(entries[uid].size_bytes))
@@ -45,7 +47,10 @@ def test_one_query_finds_all_instances_until_it_is_old(read, monkeypatch):
     assert query.call_count == 2
 
 
-def test_an_instance_is_found_that_was_lost_and_stored_elsewhere_after_the_query(archive, read):
+def test_an_instance_is_found_that_was_lost_and_stored_elsewhere_after_the_query(
+    archive, read, monkeypatch
+):
+    monkeypatch.setattr(verify_ahead, "MOST_CHUNKS", 0)
     read("1.1")
     path, _, _ = stored_file(archive, archive.study_entries("1.2.3.1")[1].root)
     path.write_bytes(path.read_bytes()[:-2] + b"??")
@@ -56,3 +61,40 @@ def test_an_instance_is_found_that_was_lost_and_stored_elsewhere_after_the_query
     take(archive, part10(DATA["1.2"], sop="1.2"))
     assert not path.exists()
     assert read("1.2") == DATA["1.2"]
+
+
+@pytest.fixture
+def early_reads(monkeypatch):
+    """The chunks that were read ahead. That happens at once, and every read is verified."""
+    monkeypatch.setattr(verified_chunks.VerifiedChunks, "has", lambda *_: False)
+    monkeypatch.setattr(verify_ahead.EarlyChunk, "alive", WeakSet())
+    monkeypatch.setattr(verify_ahead, "start_thread_soon", lambda work, *_: work())
+    return verify_ahead.EarlyChunk.alive
+
+
+def test_chunks_that_are_verified_ahead_are_hashed_once(read, early_reads, monkeypatch):
+    monkeypatch.setattr(contents, "is_leaf", hashed := Mock(wraps=contents.is_leaf))
+    assert (read("1.1"), len(early_reads)) == (DATA["1.1"], 2)
+    assert (read("1.2"), read("1.3"), hashed.call_count) == (DATA["1.2"], DATA["1.3"], 3)
+
+
+def test_damage_that_was_read_ahead_is_reported_when_its_chunk_is_due(archive, read, early_reads):
+    path, _, _ = stored_file(archive, archive.study_entries("1.2.3.1")[1].root)
+    path.write_bytes(path.read_bytes()[:-2] + b"??")
+    assert (read("1.1"), len(early_reads)) == (DATA["1.1"], 2)
+    with pytest.raises(Damaged):
+        read("1.2")
+    assert read("1.3") == DATA["1.3"]
+
+
+def test_retrievals_share_one_limit_and_a_cancelled_one_frees_its_part(
+    archive, read, early_reads, monkeypatch
+):
+    monkeypatch.setattr(verify_ahead, "MOST_CHUNKS", 3)
+    first, *_ = entries = archive.study_entries("1.2.3.1")
+    cancelled = contents.Contents(archive).leaf_reader([(each, 0) for each in entries])
+    cancelled(first, 0, memoryview(bytearray(first.size_bytes)))
+    read("1.1")
+    assert len(early_reads) == 3
+    del cancelled
+    assert len(early_reads) == 1

@@ -41,7 +41,7 @@ from meshpacs.common.structs import Frozen
 from meshpacs.dataset.byte_stream import Read
 from meshpacs.node.audit.audit_log import SENT_TO, AuditLog
 from meshpacs.node.audit.messages import Event
-from meshpacs.node.outgoing.data_set import DataSet, data_set_of, in_memory, needs_padding
+from meshpacs.node.outgoing.data_set import DataSet, Leaf, data_set_of, in_memory, needs_padding
 from meshpacs.node.outgoing.frames import InstanceFrames, open_frames
 from meshpacs.node.readers.access import ReadAccess
 from meshpacs.node.readers.activity import MemberActivity
@@ -421,9 +421,9 @@ class OpenStudy:
         """Whether the data is in local files, so that no read has to wait for a bucket."""
         return self._contents.are_files
 
-    def leaf_reader(self, entries: Sequence[InstanceEntry]) -> ReadLeaf:
-        """A function that reads the stored chunks of the data sets of some hundred instances."""
-        return self._contents.leaf_reader(entries)
+    def leaf_reader(self, leaves: Sequence[Leaf]) -> ReadLeaf:
+        """A function that reads some hundred stored chunks, preferably in this order."""
+        return self._contents.leaf_reader(leaves)
 
     def leaf_digests(self, root: Digest) -> bytes:
         """The digests of a content's chunks; empty if it is not here."""
