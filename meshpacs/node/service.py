@@ -137,6 +137,7 @@ class NodeService(NodeParts):
         storing = ExitStack()
 
         def commit(writer: InstanceWriter) -> StoreResult:
+            self.context.connections.pacer.note_arrival()
             with storing:
                 return self.additions.commit(
                     None if announced is None else sender, writer, has_local_ids=has_local_ids

@@ -154,6 +154,8 @@ async def test_jpeg_ls_is_used_if_both_sides_run_it_and_the_line_is_known_to_be_
             assert (await Compressor(codecs).compress(SLICE, ALL, line))[0] is Codec.BYTE_PLANES
         async with codecs._turn:  # another link's job
             assert (await Compressor(codecs).compress(SLICE, ALL, SLOW))[0] is Codec.BYTE_PLANES
+        codecs._is_busy = lambda: True  # a modality sends images
+        assert (codecs.ready, await codecs.jpeg_ls(SLICE)) == (ZSTD_CODECS, b"")
 
 
 async def test_a_slow_jpeg_ls_is_used_only_while_the_line_has_enough_to_carry(

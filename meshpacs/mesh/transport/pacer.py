@@ -1,7 +1,8 @@
 """Slows down the links that carry copies, so that users do not notice them (PROTOCOL 9.4).
 
 All these links of a node share one token bucket for each direction. While a user's transfer runs on
-this node, they carry only enough bytes to stay alive.
+this node, they carry only enough bytes to stay alive. While a modality sends images, they rest for
+a part of each second, which frees the same share of the processor at any bandwidth.
 """
 
 import math
@@ -25,6 +26,15 @@ Over 10 s this adds at most 0.5 %.
 
 RECHECK_S = 0.5
 """Longest pause in seconds until a changed speed is noticed."""
+
+ARRIVING_S = 1.0
+"""Seconds after an image for which its modality counts as sending."""
+
+REST_S = 0.55
+"""The part of each second in which no copies are sent meanwhile.
+
+Even without JPEG-LS they then keep a quarter of their rate, so a long transfer starves none.
+"""
 
 SENT_PER_BYTE = 1514 / 1448
 """Bytes on the wire for each byte of a TCP stream: the headers of Ethernet, IPv4 and TCP."""
@@ -72,6 +82,21 @@ class CopyPacer:
         """Number of links that carry a prefetch."""
         self.sending = TokenBucket(self.speed)
         self.receiving = TokenBucket(self.speed)
+        self._clock = trio.lowlevel.current_clock()
+        self._arrived_s = -math.inf
+
+    def note_arrival(self) -> None:
+        """Note that a modality or another client has stored an image. For any thread."""
+        self._arrived_s = self._clock.current_time()
+
+    def are_images_arriving(self) -> bool:
+        return trio.current_time() < self._arrived_s + ARRIVING_S
+
+    async def wait_to_send(self, size_bytes: int) -> None:
+        """Wait until this number of bytes may be sent."""
+        if size_bytes > SMALL_BYTES and self.are_images_arriving():
+            await trio.sleep(max(0, REST_S - trio.current_time() % 1))
+        await self.sending.take(size_bytes)
 
     @contextmanager
     def slowed(self) -> Iterator[None]:

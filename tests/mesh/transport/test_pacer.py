@@ -230,3 +230,18 @@ async def send_until_closed(link: Link) -> None:
     await link.send(AskSpace())
     with pytest.raises(Unavailable, match="enough"):
         await send_for_ever(link)
+
+
+async def test_copies_keep_half_of_the_line_while_images_arrive_at_both_ends(autojump_clock):
+    line, pacers = Line(), (CopyPacer(), CopyPacer())
+    async with trio.open_nursery() as nursery:
+        for number in range(3):
+            start(nursery, links(line, f"copy {number}", *pacers))
+        for _ in range(20):
+            for each in pacers:
+                each.note_arrival()
+            await trio.sleep(0.5)
+        await trio.sleep(4)
+        nursery.cancel_scope.cancel()
+    assert 0.42 < line.bytes_s("copy", 0, 10) / LINE_BYTES_S < 0.6
+    assert line.bytes_s("copy", 11, autojump_clock.current_time()) > 0.98 * LINE_BYTES_S
