@@ -16,7 +16,7 @@ import trio
 
 from meshpacs.common.disk import disk_fault, sqlite_uri
 from meshpacs.common.errors import LocalFault, MeshError, Reason, Refused, ungrouped
-from meshpacs.common.limits import MAX_DECODERS, REVIEW_BATCH
+from meshpacs.common.limits import DEIDENTIFIER_IDLE_S, MAX_DECODERS, REVIEW_BATCH
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.phrases import from_stored
 from meshpacs.common.sqlite_library import check_sqlite
@@ -48,9 +48,9 @@ class Workers:
     def __init__(self, codec: str = "latin_1") -> None:
         """`codec` decodes bytes that the declared character set does not have."""
         self.codec = codec
-        self.pool = DecoderPool(COMMAND)
+        self.pool = DecoderPool(COMMAND, idle_s=DEIDENTIFIER_IDLE_S)
         has_ocr = all(map(importlib.util.find_spec, ("rapidocr", "onnxruntime")))
-        self.ocr = DecoderPool((*COMMAND, "ocr")) if has_ocr else None
+        self.ocr = DecoderPool((*COMMAND, "ocr"), idle_s=DEIDENTIFIER_IDLE_S) if has_ocr else None
         self.busy = trio.CapacityLimiter(MAX_DECODERS + 1)
         """Limits the instances in memory.
 

@@ -9,7 +9,7 @@ import sys
 import msgspec
 
 from meshpacs.common.errors import Reason, Refused
-from meshpacs.common.limits import OCR_BYTES
+from meshpacs.common.limits import DEIDENTIFIER_IDLE_S, OCR_BYTES
 from meshpacs.deidentification import rules, vocabulary
 from meshpacs.deidentification.instance import CAN_RENDER, clean, inspect
 from meshpacs.deidentification.jobs import Cleaning, Inspection, Job
@@ -42,7 +42,8 @@ def main() -> None:
             what = "An instance cannot be de-identified: {name}."
             raise Refused(Reason.MALFORMED, what).format(name=type(error).__name__) from error
 
-    serve_jobs(Job, run, ("meshpacs.deidentification.pictures",) if CAN_RENDER else ())
+    imports = ("meshpacs.deidentification.pictures",) if CAN_RENDER else ()
+    serve_jobs(Job, run, imports, idle_s=DEIDENTIFIER_IDLE_S)
 
 
 if __name__ == "__main__":

@@ -102,9 +102,14 @@ def serve(decode: Decode = decode) -> None:
 
 
 def serve_jobs(
-    job_type: Any, run: Run, imports: Sequence[str], *, for_chunks: bool = False
+    job_type: Any,
+    run: Run,
+    imports: Sequence[str],
+    *,
+    for_chunks: bool = False,
+    idle_s: float = DECODER_IDLE_S,
 ) -> None:
-    """Do jobs until standard input ends, or no job has come for `DECODER_IDLE_S`.
+    """Do jobs until standard input ends, or no job has come for `idle_s`.
 
     `imports` are the modules that `run` would import late. A process `for_chunks` reads no data
     sets.
@@ -114,7 +119,7 @@ def serve_jobs(
     for stream in (1, 2):
         os.dup2(null, stream)
     memory = _prepare(imports, for_chunks=for_chunks)
-    while _wait_for_job(jobs) and (head := jobs.read(HEAD.size)):
+    while _wait_for_job(jobs, idle_s) and (head := jobs.read(HEAD.size)):
         length, size = HEAD.unpack(head)
         job = msgspec.json.decode(jobs.read(length), type=job_type)
         _limit_memory(memory, size)
@@ -214,12 +219,12 @@ def _time_limit() -> Iterator[None]:
         alarm(0)
 
 
-def _wait_for_job(jobs: BinaryIO) -> bool:
-    """Wait for the next job or the end of input. False after `DECODER_IDLE_S`."""
+def _wait_for_job(jobs: BinaryIO, idle_s: float) -> bool:
+    """Wait for the next job or the end of input. False after `idle_s`."""
     import select
 
     try:
-        ready, _, _ = select.select([jobs], [], [], DECODER_IDLE_S)
+        ready, _, _ = select.select([jobs], [], [], idle_s)
     except (OSError, ValueError):  # Windows cannot wait for a pipe
         return True
     return bool(ready)

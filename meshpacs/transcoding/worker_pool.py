@@ -57,8 +57,8 @@ T = TypeVar("T")
 EXIT_TIMEOUT_S = 1.0
 """Time for the system to remove a process that was killed or is ending."""
 
-REUSE_S = DECODER_IDLE_S - 15
-"""Idle time after which a process gets no job, because it might end by itself at that moment."""
+ENDING_S = 15
+"""The last seconds of a process's idle time. It gets no job then, as it is about to end."""
 
 ONE_THREAD = {"OPENBLAS_NUM_THREADS": "1", "OMP_NUM_THREADS": "1", "MKL_NUM_THREADS": "1"}
 """Environment variables that keep each decoder to one processor.
@@ -212,9 +212,17 @@ class DecoderPool:
     """A pool of processes that decode and render images, each one instance at a time."""
 
     def __init__(
-        self, command: Sequence[str] | None = None, timeout_s: float | None = None
+        self,
+        command: Sequence[str] | None = None,
+        timeout_s: float | None = None,
+        *,
+        idle_s: float = DECODER_IDLE_S,
     ) -> None:
-        """Starts no process yet; `close` ends those that were started."""
+        """Starts no process yet; `close` ends those that were started.
+
+        `idle_s` is the time after which the command ends by itself.
+        """
+        self._reuse_s = idle_s - ENDING_S
         self._command, self._timeout_s = command or COMMAND, timeout_s or limits.DECODE_TIMEOUT_S
         self._processes = trio.CapacityLimiter(limits.MAX_DECODERS)
         self._idle: dict[trio.Process, float] = {}
@@ -296,7 +304,7 @@ class DecoderPool:
     def _take_expired(self) -> trio.Process | None:
         """Remove one idle process that has ended or soon will; other tasks use the pool, too."""
         for process, since_s in self._idle.items():
-            if process.poll() is not None or trio.current_time() >= since_s + REUSE_S:
+            if process.poll() is not None or trio.current_time() >= since_s + self._reuse_s:
                 del self._idle[process]
                 return process
         return None

@@ -232,13 +232,12 @@ async def test_a_decoder_limits_its_own_time() -> None:
         )
 
 
-def test_a_decoder_ends_without_work(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(worker, "DECODER_IDLE_S", 0.01)
+def test_a_decoder_ends_without_work() -> None:
     end, begin = os.pipe()
     with open(end, "rb") as jobs, open(begin, "wb", buffering=0) as node:  # noqa: PTH123
-        assert not worker._wait_for_job(jobs)
+        assert not worker._wait_for_job(jobs, 0.01)
         node.write(b"a job")
-        assert worker._wait_for_job(jobs)
+        assert worker._wait_for_job(jobs, 0.01)
 
 
 async def test_the_real_decoder_decodes_and_reports_what_it_cannot() -> None:
