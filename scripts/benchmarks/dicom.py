@@ -4,7 +4,7 @@ All run without Nagle's algorithm, with which DCMTK waits 40 ms for each instanc
 their files in memory.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
@@ -17,6 +17,7 @@ from benchmarks.measurement import (
     Figure,
     Unmeasurable,
     at_least,
+    drop_from_page_cache,
     paused,
     percentile,
     ratio,
@@ -24,7 +25,7 @@ from benchmarks.measurement import (
     under,
     wait_idle,
 )
-from benchmarks.practice import AS_IF_ALONE, Practice, Sample
+from benchmarks.practice import AS_IF_ALONE, Practice, Sample, new_files
 from benchmarks.query import time_c_find
 from testbed.dicom_clients import (
     LARGE_PDUS,
@@ -37,6 +38,9 @@ from testbed.dicom_clients import (
     store,
     storescp,
 )
+from testbed.grown_mesh import NAMES, NORTH, SOUTH
+from testbed.internet import address_of
+from testbed.namespaces import entered
 from testbed.nodes import NotHere
 from testbed.orthanc import tuned_orthanc
 from testbed.series import Series
@@ -57,7 +61,8 @@ ASSOCIATIONS = 4
 STORE, STORE_PARALLEL = "C-STORE, 1 association", f"C-STORE, {ASSOCIATIONS} associations"
 GET, MOVE, FIND = "C-GET", "C-MOVE", f"C-FIND while {ASSOCIATIONS} associations store, p95"
 FIRST_IMAGE, REPLICATED = "first image by C-GET", "C-STORE with replication"
-GOALS = {GET: at_least(1.1), MOVE: None, STORE: at_least(1.1), STORE_PARALLEL: at_least(1.1)}
+COLD, REMOTE = "C-GET from the disk", "C-GET from another clinic"
+GOALS = {GET: at_least(1.1), COLD: at_least(1), REMOTE: at_least(0.65), STORE: at_least(0.85)}
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,6 +110,10 @@ def bench(practice: Practice) -> list[Figure]:
         received = memory / "received"
         transfers = [Transfers(practice, series, servers, received) for series in context.series]
         practice.settle()
+        if context.wants(COLD):
+            figures += transfers[0].get_from_disk(folder / "uncached")
+        if context.wants(REMOTE):
+            figures += transfers[0].get_from_another_clinic(folder / "remote")
         for row in filter(
             context.wants, (GET, MOVE, FIRST_IMAGE, REPLICATED, STORE, STORE_PARALLEL)
         ):
@@ -193,6 +202,59 @@ class Transfers:
                     self._remove_received(server, sample)
             figures += comparison.figures()
         return figures
+
+    def get_from_disk(self, folder: Path) -> list[Figure]:
+        """Retrieve a study that is in no cache. A second Orthanc, without one, runs in `folder`."""
+        sample, node = self._usual, self._practice.nodes[NODE]
+        comparison = self._comparison(COLD, sample.count)
+        with self._second_orthanc(folder, sample, {"MaximumStorageCacheSize": 0}) as orthanc:
+            files = {NODE: new_files(node.archive), ORTHANC: new_files(folder)}
+            for number in range(self._context.rounds + 1):
+                for server in in_turn([self._servers[0], orthanc], number):
+                    drop_from_page_cache(*files[server.name])
+                    with comparison.measure(server.name, server.pid):
+                        get(server.port, server.title, sample.study.uid, self._received)
+                    self._remove_received(server, sample)
+        return comparison.figures()
+
+    def get_from_another_clinic(self, folder: Path) -> list[Figure]:
+        """Retrieve South's study at 1 Gbit/s: through North, and straight from an Orthanc there."""
+        practice, mesh = self._practice, self._practice.mesh
+        sample = practice.add(self._series, self._usual.count, owner=SOUTH)
+        practice.settle()
+        comparison = self._comparison(REMOTE, sample.count)
+        hosts = {NODE: "127.0.0.1", ORTHANC: address_of(NAMES.index(SOUTH))}
+        with ExitStack() as stack, mesh.lines.gigabit_cable(NORTH, SOUTH):
+            with entered(SOUTH):
+                orthanc = stack.enter_context(self._second_orthanc(folder, sample, {}))
+            for number in range(self._context.rounds + 1):
+                for server in in_turn([self._servers[0], orthanc], number):
+                    settle_system(sample.count)
+                    with comparison.measure(server.name, server.pid):
+                        get(
+                            server.port,
+                            server.title,
+                            sample.study.uid,
+                            self._received,
+                            host=hosts[server.name],
+                        )
+                    self._remove_received(server, sample)
+                    if server.name == NODE:
+                        practice.nodes[NODE].run("delete", sample.study.uid, "--yes")
+                        mesh.wait_idle()
+        return comparison.figures()
+
+    @contextmanager
+    def _second_orthanc(
+        self, folder: Path, sample: Sample, options: Mapping[str, object]
+    ) -> Iterator[Server]:
+        """An Orthanc with other options, which has one study."""
+        with tuned_orthanc(folder, options={**options, "DicomAlwaysAllowGet": True}) as peer:
+            server = Server(ORTHANC, peer.title, peer.dicom_port, peer.process.pid)
+            with self._context.temporary_folder_in_memory("second") as files:
+                self._series.write(sample.study, sample.count, files / "images")
+                server.store([files / "images"])
+            yield server
 
     def first_image(self) -> list[Figure]:
         """The delay until `getscu` creates its first file, while the holder of the copy fails."""

@@ -6,7 +6,7 @@ The benchmarks `open`, `web` and `dimse` share both, and run their clients and O
 import ssl
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import cached_property
 from itertools import count
@@ -202,3 +202,13 @@ def _offer_tls(node: NodeProcess) -> None:
 def trusting(node: NodeProcess) -> ssl.SSLContext:
     """The TLS context of a client that trusts a node of the practice."""
     return ssl.create_default_context(cafile=Home(node.home).dicom_tls / "page-authority.pem")
+
+
+def new_files(storage: Path) -> list[Path]:
+    """The files of an archive, without the many tiny images of the mesh's old studies."""
+    found = []
+    for file in storage.rglob("*"):
+        with suppress(FileNotFoundError):  # a database's log comes and goes
+            if file.stat().st_size > 4096 and file.is_file():
+                found.append(file)
+    return found

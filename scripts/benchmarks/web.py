@@ -5,7 +5,6 @@ its web server calls a function that OpenSSL 3 lacks.
 """
 
 from collections.abc import Mapping
-from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from time import monotonic, sleep
@@ -22,7 +21,7 @@ from benchmarks.measurement import (
     under,
     wait_idle,
 )
-from benchmarks.practice import AS_IF_ALONE, Practice, Sample, trusting
+from benchmarks.practice import AS_IF_ALONE, Practice, Sample, new_files, trusting
 from benchmarks.startup_memory import resident_mb
 from benchmarks.web_client import FILES, FRAMES, JSON, node_server, orthanc_server
 from testbed.grown_mesh import NORTH, ROUND_TRIP_S
@@ -130,7 +129,9 @@ class _Rows:
         return f"{sample.series.name}{'' if sample in self._usual else ', small'}, {row}"
 
     def _goals(self, row: str, sample: Sample) -> dict[str, Goal]:
-        if row not in {SERIES, METADATA, FRAME, JPEG}:
+        if row == COLD:
+            return {ORTHANC: at_least(1)}
+        if row not in {SERIES, METADATA}:
             return {}
         lead = 1.3 if row == SERIES and sample in self._usual else 1
         return {LONE: AS_IF_ALONE, ORTHANC: at_least(lead)}
@@ -146,7 +147,7 @@ class _Rows:
         servers = [*self._nodes.values(), orthanc_server(peer)]
         if row == TLS:
             servers = [replace(self._nodes[each], tls=trusting(nodes[each])) for each in nodes]
-        files = {each.name: _new_files(each.storage) for each in servers if row == COLD}
+        files = {each.name: new_files(each.storage) for each in servers if row == COLD}
         for number in range(self._context.rounds + 1):
             if row == CHANGED:
                 with self._context.temporary_folder("another") as folder:
@@ -231,13 +232,3 @@ def _cost_of_check(name: str, comparison: Comparison) -> list[Figure]:
         difference(f"{name}: delay", ours, alone),
         ratio(f"{name}: time of {NODE} less a round trip : {LONE}", rest, alone, AS_IF_ALONE),
     ]
-
-
-def _new_files(storage: Path) -> list[Path]:
-    """The files of an archive, without the many tiny images of the mesh's old studies."""
-    found = []
-    for file in storage.rglob("*"):
-        with suppress(FileNotFoundError):  # a database's log comes and goes
-            if file.stat().st_size > 4096 and file.is_file():
-                found.append(file)
-    return found

@@ -174,11 +174,11 @@ def store(
     )
 
 
-def get(port: int, called: str, study: str, target: Path) -> None:
+def get(port: int, called: str, study: str, target: Path, host: str = "127.0.0.1") -> None:
     """Retrieve a study by C-GET into a folder, with the fastest settings."""
     _run_together(
         [["getscu", *LARGE_PDUS, *RAW_FILES, "-S", "-aet", "GETSCU", "-aec", called,
-          "-od", str(target), *_study_keys(study), "127.0.0.1", str(port)]],
+          "-od", str(target), *_study_keys(study), host, str(port)]],
         NODELAY,
     )  # fmt: skip
 

@@ -18,10 +18,21 @@ from pathlib import Path
 from time import monotonic, sleep
 
 from testbed.line import PACKET_BYTES, TICK_S, Direction, take_priority, tun_device
-from testbed.namespaces import DEVICE, add_address, ip, namespace_of, namespaces
+from testbed.namespaces import (
+    DEVICE,
+    add_address,
+    connect,
+    inside,
+    ip,
+    namespace_of,
+    namespaces,
+    run_program,
+)
 
 NETWORK = "198.18.0.0/16"
 """It is for benchmarks (RFC 2544), and not routed."""
+
+CABLE = "cable"
 
 DESTINATION = slice(16, 20)
 """The place of the destination address in an IPv4 header."""
@@ -52,6 +63,20 @@ class Internet:
         words = self.hosts.index(host), *astuple(quality)
         self.router.stdin.write(f"{' '.join(map(str, words))}\n".encode())
         self.router.stdout.readline()
+
+    @contextmanager
+    def gigabit_cable(self, one: str, other: str) -> Iterator[None]:
+        """Connect two hosts directly during the block. The router is too slow for 1 Gbit/s."""
+        connect(one, CABLE, other, CABLE)
+        try:
+            for ends in ((one, other), (other, one)):
+                near, far = (address_of(self.hosts.index(host)) for host in ends)
+                limit = "tbf", "rate", "1gbit", "burst", "128k", "latency", "20ms"
+                run_program(*inside(ends[0], "tc", "qdisc", "add", "dev", CABLE, "root", *limit))
+                ip("-n", namespace_of(ends[0]), "route", "add", far, "dev", CABLE, "src", near)
+            yield
+        finally:
+            ip("-n", namespace_of(one), "link", "delete", CABLE)
 
 
 def address_of(number: int) -> str:
