@@ -52,6 +52,6 @@ class VerifyAhead:
             self._chunks[key] = EarlyChunk(read)
 
     def take(self, key: Hashable) -> memoryview | None:
-        """Wait for a chunk. None if it was not read ahead, or is not intact."""
+        """Wait for a chunk. None if the caller has to read it."""
         chunk = self._chunks.pop(key, None)
         return None if chunk is None else chunk.wait()
