@@ -12,6 +12,7 @@ from meshpacs.archive.index.reader import Counts
 from meshpacs.archive.scrub_cursor import RereadProgress
 from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import SECOND, Micros, NodeId, short
+from meshpacs.common.limits import LATEST_S
 from meshpacs.common.members import Member, Role
 from meshpacs.common.phrases import phrase
 from meshpacs.common.problem_kinds import ProblemKind, ProblemKinds
@@ -47,7 +48,7 @@ from meshpacs.node.health.views import (
 )
 from meshpacs.node.membership.membership import Membership
 from meshpacs.node.membership.relay_links import RelayLinks
-from meshpacs.node.replication.absences import LATEST_S, expected_back_s
+from meshpacs.node.replication.absences import expected_back_s
 from meshpacs.node.storage_commitment import GIVEN_UP, CommitmentStore, CommitmentsView
 
 SURVEY_S = 30.0

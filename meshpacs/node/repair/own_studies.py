@@ -14,6 +14,7 @@ import trio
 from meshpacs.common.ids import SECOND, Micros, NodeId
 from meshpacs.common.instances import StudyState
 from meshpacs.common.json_file import JsonFile
+from meshpacs.common.limits import LATEST_S
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Component, Frozen, field
 from meshpacs.common.workers import logged
@@ -25,7 +26,6 @@ from meshpacs.node.core.member_requests import NoAnswer, ask_members
 from meshpacs.node.erasure.restricted_copies import RestrictedCopies
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.repair.manifest_recovery import received_manifests
-from meshpacs.node.replication.absences import LATEST_S
 from meshpacs.node.search.all_studies import Ask, Rows, Statuses, ask_for_all_studies
 from meshpacs.query.query import Status
 

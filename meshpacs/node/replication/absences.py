@@ -8,7 +8,7 @@ import trio
 
 from meshpacs.common.cache import Cache
 from meshpacs.common.ids import SECOND, NodeId
-from meshpacs.common.limits import MAX_CONFIRMATIONS, MAX_MEMBERS, MAX_MONITORED_MEMBERS
+from meshpacs.common.limits import LATEST_S, MAX_CONFIRMATIONS, MAX_MEMBERS, MAX_MONITORED_MEMBERS
 from meshpacs.common.members import Member
 from meshpacs.common.phrases import joined, phrase
 from meshpacs.common.problems import Health, Problem, ProminentNote
@@ -40,9 +40,6 @@ LARGE_PERCENT = 20
 
 SHORTFALLS = 3
 """Maximum periods that the forecast names."""
-
-LATEST_S = 2**33
-"""Members' times are cut at this one, which every platform can still write as a date."""
 
 
 class Absences(Component):
