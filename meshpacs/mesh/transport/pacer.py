@@ -33,7 +33,7 @@ ARRIVING_S = 1.0
 REST_S = 0.55
 """The part of each second in which no copies are sent meanwhile.
 
-Even without JPEG-LS they then keep a quarter of their rate, so a long transfer starves none.
+Without JPEG-LS a CT takes 1.6 times the bytes. By calculation, copies keep 0.27 of their rate.
 """
 
 SENT_PER_BYTE = 1514 / 1448
