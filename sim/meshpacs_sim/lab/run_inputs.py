@@ -22,6 +22,7 @@ from meshpacs_sim.churn.models import DAY, HOUR
 from meshpacs_sim.churn.schedule import Churn, Recorded
 from meshpacs_sim.graphs.csr import Csr
 from meshpacs_sim.lab.activity import Activity
+from meshpacs_sim.lab.copy_history import CopyHistory
 from meshpacs_sim.lab.results import QueryRow
 from meshpacs_sim.lab.scenario import ENGINE_NODES, Content, Scenario
 from meshpacs_sim.lab.timed_faults import PlannedFault, plan_faults, with_crashes
@@ -63,10 +64,16 @@ class PlannedQuery:
 class RunInputs:
     """Draws the random inputs that a scenario describes, each when it is first used."""
 
-    def __init__(self, scenario: Scenario, progress: Progress = lambda *_: None) -> None:
+    def __init__(
+        self,
+        scenario: Scenario,
+        progress: Progress = lambda *_: None,
+        history: CopyHistory | None = None,
+    ) -> None:
         """Keep the scenario. `progress` counts queries, or days if the scenario has `[copies]`."""
         self.scenario = scenario
         self._progress = progress
+        self._history = history
         self._origin_seed = self.seed("askers")
 
     def seed(self, purpose: str) -> int:
@@ -131,28 +138,43 @@ class RunInputs:
             raise LocalFault(f"churn: {error}.", "Change that table.") from error
 
     @cached_property
-    def copy_simulation(self) -> CopySimulation | ClinicMesh | None:
+    def copy_simulation(self) -> CopySimulation | CopyHistory | ClinicMesh | None:
         """The replication simulation of `[copies]`, after its days have been simulated.
 
         None if `copies.days` is 0.
         """
-        scenario, table, seed = self.scenario, self.scenario.copies, self.seed("world")
-        if not table.days:
+        if not self.scenario.copies.days:
             return None
-        hours = table.search_hours(self.size, self._search_hours)
-        calendar = Calendar(table, self._churn_model, self.size, seed, hours, self.churn)
-        contents = scenario.content.contents
-        simulation: CopySimulation | ClinicMesh
-        if scenario.fidelity == "kernel":
-            simulation = simulation_of(table, calendar, seed, contents)
-        else:
-            patients = self._patient_queries
-            assert not isinstance(patients, PatientQueries)
-            workload = patients or StudyWorkload(table, calendar, seed, contents)
-            bandwidths = scenario.links.host_bandwidths(seed, self.size)
-            simulation = ClinicMesh(table, calendar, workload, bandwidths, seed)
-        simulation.run(lambda day, days: self._progress(day, days + self._search_hours // 24))
+        if self.scenario.fidelity == "engine":
+            return self._engine_copies()
+        if self._history is not None:
+            return self._history.begin_run(self._kernel_copies)
+        return self._kernel_copies()
+
+    def _kernel_copies(self) -> CopySimulation:
+        table, contents = self.scenario.copies, self.scenario.content.contents
+        simulation = simulation_of(table, self._calendar(), self.seed("world"), contents)
+        simulation.run(self._note_days)
         return simulation
+
+    def _engine_copies(self) -> ClinicMesh:
+        scenario, table, seed = self.scenario, self.scenario.copies, self.seed("world")
+        calendar = self._calendar()
+        patients = self._patient_queries
+        assert not isinstance(patients, PatientQueries)
+        workload = patients or StudyWorkload(table, calendar, seed, scenario.content.contents)
+        bandwidths = scenario.links.host_bandwidths(seed, self.size)
+        simulation = ClinicMesh(table, calendar, workload, bandwidths, seed)
+        simulation.run(self._note_days)
+        return simulation
+
+    def _calendar(self) -> Calendar:
+        table = self.scenario.copies
+        hours = table.search_hours(self.size, self._search_hours)
+        return Calendar(table, self._churn_model, self.size, self.seed("world"), hours, self.churn)
+
+    def _note_days(self, day: int, days: int) -> None:
+        self._progress(day, days + self._search_hours // 24)
 
     @cached_property
     def _query_times(self) -> list[Micros]:

@@ -24,6 +24,7 @@ import meshpacs
 from meshpacs.common.errors import LocalFault
 from meshpacs.mesh.replication.policy import Policy
 from meshpacs_sim.lab import results
+from meshpacs_sim.lab.copy_history import CopyHistory
 from meshpacs_sim.lab.engine_run import EngineRun, ProtocolRun
 from meshpacs_sim.lab.kernel_run import KernelRun
 from meshpacs_sim.lab.own_code import misspelt_methods, naming_own_lines
@@ -69,10 +70,13 @@ class Run:
         return files | {MANIFEST_FILE: manifest.encode()}
 
 
-def run(scenario: Scenario, *, progress: Progress = lambda *_: None) -> Run:
+def run(
+    scenario: Scenario, *, progress: Progress = lambda *_: None, history: CopyHistory | None = None
+) -> Run:
     """Run one scenario in this process.
 
     `progress` counts queries, the days with `[copies]`, or the chunks that `[viewers]` have.
+    `history` is for sweeps, which pass the same one to all runs of one of their `history_groups`.
 
     An interrupt (Ctrl-C) ends the run early. The results then have the queries answered until then,
     and the manifest says `interrupted`.
@@ -83,7 +87,7 @@ def run(scenario: Scenario, *, progress: Progress = lambda *_: None) -> Run:
     scenario = Scenario.of(scenario.tree)  # checks scenarios made in Python like those from files
     digest, files = scenario.digest, scenario.inputs  # before the user can edit them
     started, clock = datetime.now(UTC), time.monotonic()
-    inputs, interrupted = RunInputs(scenario, progress), False
+    inputs, interrupted = RunInputs(scenario, progress, history), False
     engine = ProtocolRun if isinstance(scenario.search, SearchProtocol) else EngineRun
     searches = engine if scenario.fidelity == "engine" else KernelRun
     with naming_own_lines(scenario):

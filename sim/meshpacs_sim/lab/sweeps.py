@@ -1,7 +1,8 @@
 """Sweeps: many runs into one folder, on the cores of this host or on a Dask cluster.
 
-Each run is written when it ends. Runs that the folder already has are not repeated, so that an
-interrupted sweep continues, and more seeds or values add runs to it.
+Each run is written when it ends; workers return runs that share a history of copies together. Runs
+that the folder already has are not repeated, so that an interrupted sweep continues, and more seeds
+or values add runs to it.
 """
 
 import gc
@@ -25,6 +26,7 @@ import pyarrow as pa
 
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs_sim.lab import runner, toml_tables
+from meshpacs_sim.lab.copy_history import CopyHistory, history_groups
 from meshpacs_sim.lab.dotted_keys import Values, choices, plain, resolved, value_at
 from meshpacs_sim.lab.grid import Grid, SweepTable, brief, in_short
 from meshpacs_sim.lab.results import Format
@@ -65,6 +67,9 @@ It receives the numbers of finished runs, of all runs, and of runs that were alr
 
 Outcome = dict[str, bytes] | str
 """The files of a run, or an error message."""
+
+RunGroup = Mapping[int, dict[str, Any]]
+"""The tables of scenarios that share a history of copies, or of a single scenario, by index."""
 
 
 @dataclass(frozen=True)
@@ -299,16 +304,17 @@ def run_here(
         KeyboardInterrupt: after all processes were ended.
     """
     jobs = min(jobs or _cores(), len(scenarios))
+    groups = _groups(scenarios, jobs)
     if jobs <= 1:
-        for number, scenario in enumerate(scenarios):
-            outcome = _run_one(scenario.tree, form)
-            if outcome == "interrupted":
-                raise KeyboardInterrupt
-            yield number, outcome
+        for group in groups:
+            for number, outcome in _run_each(group, form):
+                if outcome == "interrupted":
+                    raise KeyboardInterrupt
+                yield number, outcome
         return
     missing = dict(enumerate(scenarios))
     try:
-        for number, outcome in _run_in_processes(missing, form, jobs):
+        for number, outcome in _run_in_processes(groups, form, jobs):
             del missing[number]
             yield number, outcome
     except BrokenProcessPool:
@@ -316,15 +322,15 @@ def run_here(
         # only the one that was the cause fails, and each has all the memory.
         for number, scenario in missing.items():
             try:
-                yield from _run_in_processes({number: scenario}, form, 1)
+                yield from _run_in_processes([{number: scenario.tree}], form, 1)
             except BrokenProcessPool:
                 yield number, "its process was killed, perhaps because memory ran out."
 
 
 def _run_in_processes(
-    scenarios: Mapping[int, Scenario], form: Format, jobs: int
+    groups: Sequence[RunGroup], form: Format, jobs: int
 ) -> Iterator[tuple[int, Outcome]]:
-    """Run scenarios in processes of their own.
+    """Run groups of scenarios in processes of their own.
 
     Raises:
         BrokenProcessPool: one of the processes was killed.
@@ -333,11 +339,8 @@ def _run_in_processes(
     context = multiprocessing.get_context("spawn")
     pool = ProcessPoolExecutor(jobs, context, _prepare_process)
     try:
-        futures = {
-            pool.submit(_run_one, each.tree, form): number for number, each in scenarios.items()
-        }
-        for future in as_completed(futures):
-            yield futures[future], future.result()
+        for future in as_completed(pool.submit(_run_all, group, form) for group in groups):
+            yield from future.result()
     except BaseException:
         pool.shutdown(wait=False, cancel_futures=True)
         for child in multiprocessing.active_children():
@@ -373,21 +376,40 @@ def run_on_dask(
             "Start `dask scheduler`, and name its address.",
         ) from error
     with client:
+        groups = _groups(scenarios, sum(client.nthreads().values()))
         # With pure=True, Dask would answer from earlier runs of the same scenario.
-        futures = [client.submit(_run_one, each.tree, form, pure=False) for each in scenarios]
-        numbers = {future.key: number for number, future in enumerate(futures)}
+        futures = {client.submit(_run_all, group, form, pure=False): group for group in groups}
         for future in completed(futures):
             try:
-                outcome = future.result()
+                outcomes = future.result()
             except Exception as error:  # noqa: BLE001 - a worker can raise anything
-                outcome = f"{type(error).__name__}: {error}"
-            yield numbers[future.key], outcome
+                outcomes = [(at, f"{type(error).__name__}: {error}") for at in futures[future]]
+            yield from outcomes
 
 
-def _run_one(tree: dict[str, Any], form: Format) -> Outcome:
+def _groups(scenarios: Sequence[Scenario], workers: int) -> list[RunGroup]:
+    return [{at: scenarios[at].tree for at in each} for each in history_groups(scenarios, workers)]
+
+
+def _run_all(group: RunGroup, form: Format) -> list[tuple[int, Outcome]]:
+    """The task of a worker, which cannot return a generator."""
+    return list(_run_each(group, form))
+
+
+def _run_each(group: RunGroup, form: Format) -> Iterator[tuple[int, Outcome]]:
+    """Run the scenarios of a group in turn; yields the index and outcome of each."""
+    history = CopyHistory() if len(group) > 1 else None
+    for number, tree in group.items():
+        outcome = _run_one(tree, form, history)
+        if isinstance(outcome, str):
+            history = CopyHistory()  # the failed run may have left an hour incomplete
+        yield number, outcome
+
+
+def _run_one(tree: dict[str, Any], form: Format, history: CopyHistory | None) -> Outcome:
     """Run one scenario, in whichever process this is called."""
     try:
-        finished = run(Scenario.of(tree))
+        finished = run(Scenario.of(tree), history=history)
     except MeshError as error:
         return str(error)
     except Exception as error:  # noqa: BLE001 - a fault of one strategy must not end the sweep
