@@ -10,6 +10,7 @@ import json
 import multiprocessing
 import os
 import signal
+import threading
 import tomllib
 import traceback
 from collections import defaultdict
@@ -58,6 +59,11 @@ DASK_TIMEOUT_S = 20
 
 SHOWN_ERRORS = 5
 """Maximum number of different errors that a failed sweep reports."""
+
+PROCESS_DIED = (
+    "its process was killed, perhaps because memory ran out, or it could not start: a script must "
+    'call sweep() below `if __name__ == "__main__":`.'
+)
 
 Progress = Callable[[int, int, int], None]
 """A callback for progress.
@@ -324,7 +330,7 @@ def run_here(
             try:
                 yield from _run_in_processes([{number: scenario.tree}], form, 1)
             except BrokenProcessPool:
-                yield number, "its process was killed, perhaps because memory ran out."
+                yield number, PROCESS_DIED
 
 
 def _run_in_processes(
@@ -422,9 +428,18 @@ def _run_one(tree: dict[str, Any], form: Format, history: CopyHistory | None) ->
 
 
 def _prepare_process() -> None:
-    """Leave Ctrl-C, which reaches all processes of a terminal, to the parent process."""
+    """Leave Ctrl-C, which reaches all processes of a terminal, to the parent, and end with it."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
+    threading.Thread(target=_exit_with_parent, daemon=True).start()
     gc.freeze()  # or the collector would scan all modules again and again, also at the exit
+
+
+def _exit_with_parent() -> None:
+    """End this worker when its parent has ended; a killed parent cannot stop its workers."""
+    parent = multiprocessing.parent_process()
+    assert parent is not None
+    parent.join()
+    os._exit(1)
 
 
 def _cores() -> int:

@@ -1,6 +1,9 @@
 """Sweeps run what is missing, keep what is finished, and refuse folders of other scenarios."""
 
 import json
+import os
+import signal
+import subprocess
 import sys
 from pathlib import Path
 
@@ -195,7 +198,7 @@ class Churn(NoChurn):
     ("fault", "jobs", "message"),
     [
         ("error", 1, r"OverflowError: too large \(faulty\.py, line 13\)"),
-        ("killed", 2, "its process was killed, perhaps because memory ran out"),
+        ("killed", 2, "its process was killed, perhaps because memory ran out.*__main__"),
     ],
 )
 def test_a_fault_of_an_own_class_ends_no_other_run(
@@ -208,6 +211,27 @@ def test_a_fault_of_an_own_class_ends_no_other_run(
     with pytest.raises(LocalFault, match=rf"fault {fault}\), seed 1: {message}"):
         sweep(TINY, {"churn": churn}, out=tmp_path / "out", jobs=jobs)
     assert len(list(Sweep.load(tmp_path / "out").done())) == 2
+
+
+KILLED_SWEEP = """
+import os
+from meshpacs_sim.lab import Scenario, sweeps
+
+tiny = Scenario.of({"mesh": {"size": 4}, "measure": {"queries": 1}})
+for _ in sweeps.run_here([tiny, tiny], "csv", jobs=2):
+    os._exit(9)
+"""
+
+
+def test_workers_end_with_their_parent() -> None:
+    command = [sys.executable, "-c", KILLED_SWEEP]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, start_new_session=True) as parent:
+        try:
+            parent.communicate(timeout=60)  # the pipe stays open until the last worker has ended
+        except subprocess.TimeoutExpired:
+            os.killpg(parent.pid, signal.SIGKILL)
+            raise
+    assert parent.returncode == 9
 
 
 def test_runs_are_repeated_when_a_file_of_the_scenario_has_changed(tmp_path: Path) -> None:
