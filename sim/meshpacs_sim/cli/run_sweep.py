@@ -7,6 +7,7 @@ from typing import Any
 
 import click
 
+from meshpacs.common.errors import LocalFault
 from meshpacs_sim.cli import options
 from meshpacs_sim.cli.main import INTERRUPTED
 from meshpacs_sim.cli.options import duration, progress_of
@@ -21,10 +22,15 @@ from meshpacs_sim.reports.result_groups import GROUPS, ResultFolder
 from meshpacs_sim.reports.summaries import summary_of
 from meshpacs_sim.statistics.intervals import Estimate
 from meshpacs_sim.statistics.replications import Precision, Verdict
+from meshpacs_sim.workload.models import Workload
+
+HIT_RATES = ("found_rare", "found_popular")
+"""The measures that exist only with `[copies]` and the workload `steady`."""
 
 MEASURES = (
     "retrievable",
     "discovered",
+    *HIT_RATES,
     "messages",
     "bytes",
     "latency_ms",
@@ -212,8 +218,16 @@ def sweep_until(
     pairs. `how` are further arguments of `sweeps.sweep`.
 
     Raises:
-        LocalFault: as `sweeps.sweep`.
+        LocalFault: as `sweeps.sweep`, or a point has no rare and popular studies to measure.
     """
+    if measure in HIT_RATES and not all(
+        each.scenario.copies.days and isinstance(each.scenario.workload, Workload)
+        for each in grid.points
+    ):
+        raise LocalFault(
+            f"--of {measure} needs copies.days and the workload steady at every point.",
+            "Use --of retrievable; with --set 'content.copies=[1]' all studies are rare.",
+        )
     seeds = 0
     while True:
         seeds = precision.next_look(seeds)

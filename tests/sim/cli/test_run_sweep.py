@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from meshpacs.common.errors import LocalFault
 from meshpacs_sim.cli import main
 from meshpacs_sim.cli.run_sweep import MEASURES, sweep_until
 from meshpacs_sim.lab import sweeps
@@ -78,6 +79,15 @@ def test_all_points_get_as_many_seeds_as_the_least_precise_one(
     assert (result.verdict, seed_counts) == (Verdict.LIMIT, [5, 7, 9])
     assert len(Sweep.load(tmp_path).runs) == 18
     assert len(list((tmp_path / "runs").iterdir())) == 18
+
+
+def test_the_rare_hit_rate_decides_the_number_of_seeds_only_with_copies(tmp_path: Path) -> None:
+    precision = Precision(0.0, 0.9, least=5)
+    with pytest.raises(LocalFault, match=r"needs copies\.days"):
+        sweep_until(grid(), "found_rare", precision, out=tmp_path, jobs=1)
+    copies = {"copies": {"days": 2, "studies_a_day": 2, "requests_a_day": 0}}
+    result = sweep_until(grid([copies]), "found_rare", precision, out=tmp_path, jobs=1)
+    assert (result.verdict, result.seeds) == (Verdict.PRECISE, 5)
 
 
 def test_reports_have_every_measure_that_can_decide_the_number_of_seeds() -> None:
