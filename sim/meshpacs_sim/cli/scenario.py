@@ -12,6 +12,7 @@ from meshpacs_sim.churn.schedule import Schedule, schedule, write_record
 from meshpacs_sim.cli import options
 from meshpacs_sim.cli.overrides import SEEDS, grid_with, scenario_with, set_option
 from meshpacs_sim.graphs.metrics import GraphMetrics, traits_of
+from meshpacs_sim.graphs.snap import write_snap
 from meshpacs_sim.lab.description import WIDTH, described, tables
 from meshpacs_sim.lab.grid import Overrides
 from meshpacs_sim.lab.run_inputs import RunInputs
@@ -83,12 +84,20 @@ def _indented(text: str, columns: int) -> str:
 @options.scenario_file
 @set_option()
 @click.option("--degrees", is_flag=True, help="Print the number of nodes by degree as CSV instead.")
-def graph(scenario: Path, overrides: Overrides, *, degrees: bool) -> None:
+@click.option(
+    "--edges",
+    type=click.Path(path_type=Path, dir_okay=False),
+    help="Also write the edge list to this file, which the topology snap can read.",
+)
+def graph(scenario: Path, overrides: Overrides, *, degrees: bool, edges: Path | None) -> None:
     """Print degrees, components, path lengths and clustering of a scenario's mesh.
 
     Values of [sweep] are ignored. A million nodes take about ten seconds.
     """
     inputs = RunInputs(scenario_with(scenario, overrides))
+    if edges is not None:
+        with writing(edges, "Name another file."):
+            write_snap(edges, inputs.overlay)
     traits = traits_of(inputs.overlay, inputs.seed("traits"))
     if degrees:
         click.echo("degree,nodes")

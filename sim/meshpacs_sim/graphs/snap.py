@@ -1,4 +1,4 @@
-"""Reads edge lists, such as those of Stanford's network collection (snap.stanford.edu/data).
+"""Reads and writes edge lists, as in Stanford's network collection (snap.stanford.edu/data).
 
 A line has two node numbers; `meshpacs_sim.table_files` reads the lines. The files can have each
 edge in one or both directions, loops, and gaps in the numbering. Here each edge counts once, loops
@@ -82,6 +82,15 @@ def read_snap(path: Path, edges_most: int = EDGES_MOST) -> Imported:
     if _begins_with_counts(*ends, f"{path}, line {first}"):
         ends = ends[0][1:], ends[1][1:]
     return _numbered_anew(path.name, *ends)
+
+
+def write_snap(path: Path, csr: Csr) -> None:
+    """Write each edge once. Nodes without an edge do not appear."""
+    with path.open("w", encoding="utf-8") as file:
+        file.write(f"# Nodes: {csr.size} Edges: {csr.edge_count}\n")
+        for node in range(csr.size):
+            others = csr.neighbours(node).tolist()
+            file.writelines(f"{node} {other}\n" for other in others if node < other)
 
 
 def _node(cell: str) -> int:

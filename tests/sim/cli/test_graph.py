@@ -45,6 +45,15 @@ def test_values_of_a_large_mesh_are_sampled(
     assert "hops or more" in out
 
 
+@pytest.mark.expensive
+def test_written_edges_are_read_as_the_same_graph(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    written = output_of(tmp_path, capsys, "mesh.size = 20", "--edges", str(tmp_path / "edges.txt"))
+    read = output_of(tmp_path, capsys, 'mesh.topology = { kind = "snap", file = "edges.txt" }')
+    assert read.splitlines()[1:] == written.splitlines()[1:]
+
+
 def test_a_wrong_scenario_is_refused(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     path = tmp_path / "mine.toml"
     path.write_text("[mesh]\nsize = 0\n")
