@@ -120,7 +120,8 @@ class Plan:
     name: Annotated[str, Meta(max_length=100)] = "clinics"
     """Title of the page."""
     copies: Annotated[int, Meta(ge=1, le=10)] = 1
-    """Number of sites that keep each study. 1: only the site where it was made."""
+    """Number of sites that keep each study. 1: only the site where it was made. Copies go to the
+    `partner` or to random sites, unlike those of real nodes. Without effect if `least` is set."""
     least: Annotated[int, Meta(ge=0, le=10)] = 0
     """Like `copies`, but as `copies.least` in the nodes' `config.toml`.
 

@@ -26,9 +26,17 @@ NIGHT_HOURS = (*range(6), 22, 23)
 NOTABLE_MBIT = 0.05
 """The summary mentions a variant's additional bandwidth only above this many Mbit/s."""
 
+RANDOM_COPIES = (
+    "This plan puts copies at random sites or the partner. Real nodes choose sites by their opening"
+    " hours, which usually makes more priors available: write least = {least} at the top of the"
+    " file to plan with that."
+)
+
+NO_ABSENCES = "The plan leaves out holidays and outages, which make fewer priors available."
+
 
 def summary(evaluation: Evaluation) -> list[str]:
-    """The main results: first the plan, then each variant."""
+    """The main results: first the plan, then each variant, then what they assume."""
     planned = evaluation.planned
     prefetch = _prefetch_summary(planned) if evaluation.plan.prefetch else []
     if not planned.lookups():
@@ -41,7 +49,9 @@ def summary(evaluation: Evaluation) -> list[str]:
         f" {never} not on that day."
     )
     others = (_variant_summary(evaluation, variant) for variant in evaluation.variants[1:])
-    return [text, *others, *prefetch]
+    plan = evaluation.plan
+    advice = [] if plan.least else [RANDOM_COPIES.format(least=max(2, plan.copies))]
+    return [text, *others, *prefetch, *advice, NO_ABSENCES]
 
 
 def prefetched(variant: Variant, site: int | None = None) -> PrefetchResult:
@@ -105,7 +115,9 @@ def _variant_summary(evaluation: Evaluation, variant: Variant) -> str:
             f" {plain(more_mbit)} Mbit/s more in its busiest hour,"
             f" {percent(float(new.busiest_share))} of its bandwidth"
         )
-    return f"With {variant.name}: {after} at once instead of {before}; {load}."
+    is_random = variant.copies > evaluation.planned.copies and not evaluation.plan.least
+    where = " (copies at random sites or the partner)" if is_random else ""
+    return f"With {variant.name}{where}: {after} at once instead of {before}; {load}."
 
 
 def availability_table(evaluation: Evaluation) -> Table:

@@ -1,6 +1,7 @@
 """Results for a plan: variants, tables, warnings and files."""
 
 import re
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -41,6 +42,16 @@ def test_variants_are_one_more_copy_and_the_best_site_always_on(evaluation: Eval
     planned = shares[0]
     assert planned is not None
     assert all(share is not None and share.value >= planned.value for share in shares)
+
+
+@pytest.mark.expensive
+@pytest.mark.parametrize("least", [0, 2])
+def test_the_summary_names_random_copies_and_what_a_plan_leaves_out(
+    evaluation: Evaluation, least: int
+) -> None:
+    lines = tables.summary(replace(evaluation, plan=replace(evaluation.plan, least=least)))
+    assert ("random sites" in lines[1]) == ("write least = 2" in lines[-2]) == (not least)
+    assert "holidays and outages" in lines[-1]
 
 
 @pytest.mark.expensive
@@ -197,7 +208,7 @@ def test_the_example_can_be_copied_edited_and_evaluated(
     file.write_text(text, encoding="utf-8")
     assert main.run(["plan", str(file), "--out", str(out)]) == 0
     result = capsys.readouterr().out
-    for name in ("Hospital", "Radiology North", "Night practice", "With 2 copies", "Warnings"):
+    for name in ("Hospital", "Radiology North", "Night practice", "With 3 copies:", "Warnings"):
         assert name in result
     page = (out / "plan.html").read_text(encoding="utf-8")
     assert "What would help" in page
