@@ -90,6 +90,8 @@ def _print_run(finished: runner.Run) -> None:
         click.echo(line)
     if len(finished.results.queries):
         (group,) = ResultFolder.of([(finished, {})]).groups
+        if group.model_warning:
+            click.echo(f"warning: {group.model_warning}")
         cells = hit_rate_cells(summary_of(group))
         if cells and "found" not in cells:
             rates = ", ".join(f"{head} {cell}" for head, cell in cells.items())

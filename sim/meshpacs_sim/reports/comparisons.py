@@ -134,6 +134,8 @@ def _of_group(summary: Summary) -> Iterator[str]:
             f" {'this mesh' if seeds == 1 else 'these meshes'} only. With {REPLICATIONS} or more"
             " seeds they hold for other meshes of this kind, too."
         )
+    if group.model_warning:
+        yield group.model_warning
     if group.scenario.viewers.count:
         return
     queries = sum(int(run.counted.sum()) for run in group.runs)

@@ -1,6 +1,6 @@
 """The results of a sweep as one table: the main measures for a terminal, or all as data."""
 
-from collections.abc import Sequence
+from collections.abc import Collection, Iterator, Sequence
 from itertools import groupby
 from math import isfinite
 from typing import Any
@@ -11,14 +11,22 @@ import pyarrow as pa
 from meshpacs.common.errors import LocalFault
 from meshpacs_sim.lab.grid import brief
 from meshpacs_sim.lab.sweeps import Sweep, joined, label_columns
-from meshpacs_sim.reports.result_groups import ResultFolder
+from meshpacs_sim.reports.result_groups import Group, ResultFolder
 from meshpacs_sim.reports.summaries import Summary, summary_of
-from meshpacs_sim.statistics.intervals import Estimate
-from meshpacs_sim.statistics.replications import share_over
+from meshpacs_sim.statistics.intervals import Estimate, proportion_of
+from meshpacs_sim.statistics.replications import REPLICATIONS, share_over
 from meshpacs_sim.strategies.placement import GivenCounts
+
+MODELS = {
+    "kernel": "kernel (fast models of the protocol)",
+    "engine": "engine (the protocol code of real nodes)",
+}
+
+SERVED, QUERIES = "requests served", "of these, queries"
 
 COSTS = {
     "messages": "messages/query",
+    "query_messages": QUERIES,
     "duplicates": "duplicates/query",
     "clinic_sent": "times sent by the clinic",
     "last_complete_s": "seconds until complete",
@@ -52,8 +60,8 @@ def overview(sweep: Sweep) -> str:
 
 
 def overview_lines(summaries: Sequence[Summary]) -> list[str]:
-    """A row for each point, with its swept values, hit rates and costs; then a legend."""
-    rows = [hit_rate_cells(each) | _cost_cells(each) for each in summaries]
+    """A row for each point, with its swept values and main measures; then a legend."""
+    rows = [_measure_cells(each) for each in summaries]
     if not any(rows):
         return []
     labels = _labels(summaries)
@@ -62,13 +70,33 @@ def overview_lines(summaries: Sequence[Summary]) -> list[str]:
         [(label | row).get(head, "-") for head in heads]
         for label, row in zip(labels, rows, strict=True)
     ]
-    levels = sorted({each.group.scenario.measure.confidence for each in summaries})
-    seeds = sorted({len(each.group.runs) for each in summaries})
-    legend = (
+    return [*aligned([list(heads), *cells]), *_legend([each.group for each in summaries], heads)]
+
+
+def _legend(groups: Sequence[Group], heads: Collection[str]) -> Iterator[str]:
+    """Name the model, explain the columns, and warn of figures that would mislead."""
+    scenarios = [each.scenario for each in groups]
+    if models := sorted({MODELS[each.fidelity] for each in scenarios if not each.viewers.count}):
+        yield f"Model: {' or '.join(models)}."
+    if SERVED in heads:
+        yield "Served: a copy was online, at any distance, when another clinic requested the study."
+    if QUERIES in heads:
+        yield "Messages include acknowledgements and answers; papers often count only the queries."
+        if any(each.measure.warm_up_queries for each in scenarios):
+            yield f'Only the column "{QUERIES}" includes the warm-up.'
+    levels = sorted({each.measure.confidence for each in scenarios})
+    seeds = sorted({len(each.runs) for each in groups})
+    yield (
         f"In brackets: {' or '.join(f'{100 * each:g}%' for each in levels)} confidence intervals; "
         f"seeds for each point: {' or '.join(map(str, seeds))}."
     )
-    return [*aligned([list(heads), *cells]), legend]
+    if seeds[0] < REPLICATIONS:
+        yield (
+            f"warning: With fewer than {REPLICATIONS} seeds, intervals can be too narrow: they "
+            f"hold only for the simulated meshes. Use --set sweep.seeds={REPLICATIONS}."
+        )
+    for warning in dict.fromkeys(each.model_warning for each in groups if each.model_warning):
+        yield f"warning: {warning}"
 
 
 def aligned(rows: Sequence[Sequence[str]]) -> list[str]:
@@ -86,6 +114,27 @@ def _labels(summaries: Sequence[Summary]) -> list[dict[str, str]]:
     if len(keys) > MAX_KEY_COLUMNS:
         return [{"point": each.name} for each in groups]
     return [{key: "-" if row[key] is None else brief(row[key]) for key in keys} for row in rows]
+
+
+def _measure_cells(summary: Summary) -> dict[str, str]:
+    """The requests served, if there is `[copies]`; then the hit rates and costs of searches."""
+    cells = {}
+    if served := _served(summary):
+        cells[SERVED] = _cell(served, scale=100, unit="%")
+    if summary.group.measures_searches:
+        cells |= hit_rate_cells(summary) | _cost_cells(summary)
+    return cells
+
+
+def _served(summary: Summary) -> Estimate | None:
+    """The requests served. Without a miss the interval is Wilson's, as Student's has no width."""
+    served, group = summary.estimate("served_elsewhere"), summary.group
+    if served is None or served.low < 1:
+        return served
+    count = int(
+        sum(it.totals["requests_rare"] + it.totals["requests_popular"] for it in group.runs)
+    )
+    return proportion_of(count, count, confidence=group.scenario.measure.confidence)
 
 
 def hit_rate_cells(summary: Summary) -> dict[str, str]:

@@ -18,6 +18,7 @@ from meshpacs_sim.lab.scenario import Scenario
 from meshpacs_sim.lab.sweeps import FILE as SWEEP_FILE
 from meshpacs_sim.lab.sweeps import Sweep
 from meshpacs_sim.statistics.intervals import Floats
+from meshpacs_sim.strategies.flooding import Everyone
 from meshpacs_sim.units import HOUR_US
 
 Bools = npt.NDArray[np.bool_]
@@ -160,6 +161,22 @@ class Group:
     def scenario(self) -> Scenario:
         """The scenario of the first run."""
         return self.runs[0].scenario
+
+    @property
+    def measures_searches(self) -> bool:
+        """False if `[copies]` is followed by only the one search that every run must have."""
+        return not self.scenario.copies.days or self.scenario.measure.queries > 1
+
+    @property
+    def model_warning(self) -> str | None:
+        """A warning if the kernel has replaced the search of real nodes by a costlier one."""
+        is_pruned = isinstance(self.scenario.search, Everyone) and self.scenario.mesh.pruning
+        if not (is_pruned and self.measures_searches) or self.scenario.viewers.count:
+            return None
+        return (
+            'The kernel runs "everyone" as a full flood. Real nodes prune it, and send far fewer '
+            'messages: fidelity = "engine" measures that.'
+        )
 
 
 @dataclass(frozen=True, eq=False)

@@ -137,6 +137,8 @@ def _queries(runs: Runs) -> Measures:
 
     yield "messages", "messages per query", mean_over, cost("messages")
     yield "messages_p99", "messages per query: 99th percentile", p99, cost("messages")
+    label = "messages per query that carry the query itself, including the warm-up"
+    yield "query_messages", label, mean_of_runs, [_query_messages(run) for run in runs]
     yield "bytes", "bytes per query", mean_over, cost("bytes")
     label = "copies per query that reached a node which had it"
     yield "duplicates", label, mean_over, cost("duplicates")
@@ -155,6 +157,14 @@ def _queries(runs: Runs) -> Measures:
     yield "coverage", "their share of the nodes online", mean_over, cost("coverage")
     label = "nodes that can know who holds a content without holding it"
     yield "could_tell", label, mean_of_runs, [run.totals.get("could_tell") for run in runs]
+
+
+def _query_messages(run: Observations) -> float | None:
+    """The Asks per query, which the kernel calls `ask`; None if the protocol has sent none."""
+    for purpose, name, messages, _ in run.kinds:
+        if purpose == "search" and name.lower() == "ask" and run.sent:
+            return messages / run.sent
+    return None
 
 
 def _retrievable_or_local(run: Observations) -> Floats | None:
