@@ -1,9 +1,10 @@
 """Line plots of values with intervals: over a swept parameter, the number of copies, or time."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import pairwise
 from math import isclose
+from statistics import fmean
 from typing import TYPE_CHECKING
 
 import numpy as np
@@ -45,6 +46,9 @@ ABOVE_FIRST = ((0, 1), (-1, 0), (1, 0), (0, -1))
 SAME_X = 0.05
 """Relative distance in x up to which points with the same label share it."""
 
+SPREAD, WIDEST_BAND = 0.017, 0.11
+"""Distance between the points that share a label, and the limit for all; in widths of the data."""
+
 
 @dataclass(frozen=True, slots=True)
 class Curve:
@@ -60,6 +64,8 @@ class Curve:
     """
     labels: Sequence[str] = ()
     """A text for each point, such as its TTL, which `curve_grid` writes beside it."""
+    bold: bool = False
+    """Whether the curve stands out by a thick, solid line, below the others."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,11 +97,6 @@ class Panel:
     title: str
     series: Sequence[Curve]
 
-    @property
-    def has_labels(self) -> bool:
-        """Whether any point has a label."""
-        return any(any(curve.labels) for curve in self.series)
-
 
 def curves(
     name: str, title: str, panels: Sequence[Panel], x: Axis, y: Axis, shade: Shade | None = None
@@ -109,53 +110,89 @@ def curves(
     numbers, titles = _numbers(every), [panel.title for panel in panels]
     labels = [*numbers, *([shade.label] if shade else [])]
     with titled_panels(titles, labels, sharex=True, sharey=True) as (figure, axes):
-        words = [_panel(*pair, numbers, x, y) for pair in zip(axes, panels, strict=True)]
-        for each in axes:
+        for each, panel in zip(axes, panels, strict=True):
+            _panel(each, panel, numbers, y)
             if shade is not None:
                 each.axvspan(shade.low, shade.high, color="#EFEFEF", zorder=0, label=shade.label)
             each.set_ylabel(y.label)
         _scales(axes[0], every, x, y)
         axes[-1].set_xlabel(x.label)
-    return Plot(name, title, " ".join(words), figure)
+    return Plot(name, title, " ".join(_description(each, x, y) for each in panels), figure)
 
 
 def curve_grid(
     name: str, title: str, panels: Sequence[tuple[Panel, Axis]], x: Axis, columns: int = 2
 ) -> Plot:
     """Like `curves`, in columns. Each panel has its own y axis, named only in the description."""
-    numbers, words = _numbers([curve for panel, _ in panels for curve in panel.series]), []
-    titles, row_in = [each.title for each, _ in panels], GRID_ROW_HEIGHT if panels[columns:] else 0
+    numbers = _numbers([curve for panel, _ in panels for curve in panel.series])
+    titles = [each.title for each, _ in panels]
+    row_in = GRID_ROW_HEIGHT if 1 < columns < len(panels) else 0
+    spread = [_spread(panel) for panel, _ in panels]
     with titled_panels(titles, [*numbers], columns, row_in) as (figure, axes):
-        for each, (panel, y) in zip(axes, panels, strict=True):
-            words.append(_panel(each, panel, numbers, x, y))
-            each.set_xlabel(x.label)
-            if panel.has_labels:
-                each.margins(x=0.1)
+        for each, (panel, y), (drawn, bands) in zip(axes, panels, spread, strict=True):
+            _panel(each, drawn, numbers, y)
+            note = "; the points in a grey band belong at its centre" if drawn != panel else ""
+            each.set_xlabel(x.label + note)
+            if bands:
+                each.margins(x=0.05)
             _scales(each, panel.series, x, y)
-            if panel.has_labels:
-                each.set_ylim(top=1.07 * each.get_ylim()[1])
-    for each, (panel, y) in zip(axes, panels, strict=True):
-        if panel.has_labels:
-            _label(each, panel, y)  # now that the panels have their final positions
-    return Plot(name, title, " ".join(words), figure)
+            if bands:
+                each.set_ylim(top=1.12 * each.get_ylim()[1])
+    for each, (_, y), (drawn, bands) in zip(axes, panels, spread, strict=True):
+        if bands:
+            _label(each, drawn, bands, y)  # now that the panels have their final positions
+    return Plot(name, title, " ".join(_description(each, x, y) for each, y in panels), figure)
 
 
-def _label(axes: "Axes", panel: Panel, y: Axis) -> None:
-    """Label the points. Those with the same label and x are joined by a band, and labelled once."""
+@dataclass(frozen=True, slots=True)
+class _Band:
+    """Points with the same label and x, which are drawn side by side."""
+
+    label: str
+    x: float
+    reach: float
+    """The factor from the centre to an edge; 1 for a single point."""
+    top: float
+    """The value above which the label stands."""
+
+
+def _spread(panel: Panel) -> tuple[Panel, list[_Band]]:
+    """Move points with the same label and x apart, on a logarithmic axis, so that none is hidden.
+
+    The highest curve goes left. Rising curves would be moved onto each other in the other order.
+    """
+    stacks: dict[tuple[str, float], list[tuple[Curve, int]]] = {}
+    labelled = [curve for curve in panel.series if any(curve.labels)]
+    for curve in sorted(labelled, key=lambda curve: -fmean(each.value for each in curve.y)):
+        for index, (label, x) in enumerate(zip(curve.labels, curve.x, strict=True)):
+            near = (at for text, at in stacks if text == label and isclose(at, x, rel_tol=SAME_X))
+            stacks.setdefault((label, next(near, x)), []).append((curve, index))
+    if not stacks:
+        return panel, []
+    centres = [x for _, x in stacks]
+    width = max(centres) / min(centres) if min(centres) > 0 else 1.0
+    places, bands = {curve.name: list(curve.x) for curve in panel.series}, []
+    for (label, x), points in stacks.items():
+        count = len(points)
+        step = width ** min(SPREAD, WIDEST_BAND / count) if count > 1 else 1.0
+        for rank, (curve, index) in enumerate(points):
+            places[curve.name][index] = x * step ** (rank - (count - 1) / 2)
+        top = max(bar_of(curve.y[index])[-1] for curve, index in points)
+        bands.append(_Band(label, x, step ** (count / 2), top))
+    return Panel(panel.title, [replace(each, x=places[each.name]) for each in panel.series]), bands
+
+
+def _label(axes: "Axes", panel: Panel, bands: Sequence[_Band], y: Axis) -> None:
+    """Shade each band, and label it once."""
     from matplotlib import rc_context
 
     scale = 100 if y.share else 1
-    stacks: dict[tuple[str, float], list[float]] = {}
-    for curve in panel.series:
-        for label, x, estimate in zip(curve.labels, curve.x, curve.y, strict=False):
-            near = (at for text, at in stacks if text == label and isclose(at, x, rel_tol=SAME_X))
-            stacks.setdefault((label, next(near, x)), []).append(scale * estimate.value)
+    axes.autoscale(enable=False)
+    for band in bands:
+        axes.axvspan(band.x / band.reach, band.x * band.reach, facecolor="#EFEFEF", zorder=0)
     covered = [box for curve in panel.series for box in _boxes_along(axes, curve, scale)]
-    points = []
-    for (label, x), values in stacks.items():
-        if label:
-            axes.vlines(x, min(values), max(values), color="#E4E4E4", linewidth=6, zorder=1)
-            points.append(LabelledPoint(x, max(values), label, FAINT))
+    gap = 0.025 * axes.get_ylim()[1]  # clears the markers beside the centre
+    points = [LabelledPoint(each.x, scale * each.top + gap, each.label, FAINT) for each in bands]
     with rc_context(STYLE):
         label_points(axes, points, covered, ABOVE_FIRST)
 
@@ -172,11 +209,18 @@ def _boxes_along(axes: "Axes", curve: Curve, scale: int) -> list[tuple[float, fl
     return [(left, low, right, high) for (left, low), (right, high) in corners]
 
 
-def _panel(axes: "Axes", panel: Panel, numbers: dict[str, int], x: Axis, y: Axis) -> str:
-    """Draw the series of a panel, and return a text description of them."""
-    words = [f"{panel.title}."] if panel.title else []
+def _description(panel: Panel, x: Axis, y: Axis) -> str:
+    """The series of a panel in words."""
+    title = [f"{panel.title}."] if panel.title else []
+    return " ".join(title + [_words(curve, x, y) for curve in panel.series if len(curve.x)])
+
+
+def _panel(axes: "Axes", panel: Panel, numbers: dict[str, int], y: Axis) -> None:
+    """Draw the series of a panel."""
     count = max(numbers.values()) + 1
     sizes = np.linspace(min(LARGEST_MARKER_PT, MARKER_PT + 1.5 * count), MARKER_PT, count)
+    if any(curve.labels for curve in panel.series):
+        sizes[:] = MARKER_PT + 1  # `_spread` keeps these apart
     has_hollow = any(curve.hollow for curve in panel.series)
     for curve in panel.series:
         if len(curve.x):
@@ -184,9 +228,7 @@ def _panel(axes: "Axes", panel: Panel, numbers: dict[str, int], x: Axis, y: Axis
             # Open markers hide nothing, so they are filled only to differ from a hollow curve's.
             is_filled = has_hollow and not curve.hollow
             _curve(axes, curve, number, y, marker_pt=sizes[number], is_filled=is_filled)
-            words.append(_words(curve, x, y))
     axes.tick_params(which="minor", color=FAINT)
-    return " ".join(words)
 
 
 def _numbers(series: Sequence[Curve]) -> dict[str, int]:
@@ -212,6 +254,8 @@ def _curve(
     if y.logarithmic:  # 0 is not on the axis
         lows = np.where(lows > 0, lows, np.minimum(min(values[values > 0], default=1.0), values))
     line = ":" if curve.hollow else dash(number)
+    if curve.bold:
+        line = "-"
     face = ink if is_filled else "none"
     if len(values) > FEW:
         axes.fill_between(curve.x, lows, highs, color=ink, alpha=0.18, linewidth=0)
@@ -228,7 +272,8 @@ def _curve(
         markersize=marker_pt,
         elinewidth=1.0,
         capsize=2.5,
-        linewidth=1.0 if curve.hollow else 1.5,
+        linewidth=1.0 if curve.hollow else 3.0 if curve.bold else 1.5,
+        zorder=1.8 if curve.bold else 2,
         label=curve.name,
     )
 

@@ -56,6 +56,8 @@ class Column:
 
     Other values are on a logarithmic scale with their numbers beside them.
     """
+    numbered: bool = False
+    """Whether shares have their numbers beside them, too."""
 
 
 def dot_plot(name: str, title: str, rows: Sequence[str], columns: Sequence[Column]) -> Plot:
@@ -109,6 +111,17 @@ def _shares(axes: "Axes", column: Column, kinds: Sequence[str]) -> None:
                 zorder=2 if marks.hollow else 3,
                 label="" if row else marks.kind,
             )
+            if column.numbered:
+                is_left = value > 50
+                axes.annotate(
+                    percent(estimate.value),
+                    (100 * ends[0 if is_left else 1], y),
+                    (-5 if is_left else 5, 0),
+                    textcoords="offset points",
+                    ha="right" if is_left else "left",
+                    va="center",
+                    fontsize=7.5,
+                )
 
 
 def _numbers(axes: "Axes", column: Column, kinds: Sequence[str]) -> None:

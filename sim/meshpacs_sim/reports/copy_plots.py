@@ -1,11 +1,18 @@
 """The plots of scenarios with `[copies]`: hit rates, requests served, and losses."""
 
 from collections.abc import Callable, Iterator, Sequence
+from textwrap import fill
 
 from meshpacs_sim.figures.figure import SERIES, Plot
 from meshpacs_sim.figures.line_plot import Axis, Curve, Panel, curve_grid
 from meshpacs_sim.figures.table_plots import Column, Marks, dot_plot
-from meshpacs_sim.reports.policy_comparisons import Policies, by_conditions, difference, name_of
+from meshpacs_sim.reports.policy_comparisons import (
+    Policies,
+    by_conditions,
+    difference,
+    is_as_real_nodes,
+    name_of,
+)
 from meshpacs_sim.reports.result_groups import Group
 from meshpacs_sim.reports.summaries import Summary
 from meshpacs_sim.statistics.intervals import Estimate
@@ -18,6 +25,10 @@ PANELS = (
 )
 """Measure, title and axis of each panel of `hit_rates`."""
 
+KINDS = {"rare": "rare studies", "popular": "popular studies"}
+
+REAL_NODES = "as real nodes: "
+"""The beginning of the label of the policy that real nodes have."""
 
 ROWS = 3
 """Maximum rows of panels, one for each condition, in one plot of `served_by_bytes`."""
@@ -34,7 +45,7 @@ def hit_rates(summaries: Sequence[Summary], key: str) -> Iterator[Plot]:
         panels = [(panel_of(title, lines, "messages", y), axis) for y, title, axis in PANELS[:2]]
         if len(lines) <= SERIES:
             title = "Hit rates of rare and popular studies against messages"
-            yield curve_grid("hit-rates", title, panels, PANELS[2][2])
+            yield curve_grid("hit-rates", title, panels, PANELS[2][2], columns=1)
     swept = [each for each in summaries if each.group.values.get(key) is not None]
     if 0 < len(lines := lines_of(swept, lambda group: group.name_without(key))) <= SERIES:
         panels = [(panel_of(title, lines, key, y), axis) for y, title, axis in PANELS]
@@ -69,6 +80,8 @@ def _label(line: Sequence[Summary]) -> str:
     if len(line) == 1:
         is_default = group.search == "everyone" and group.scenario.fidelity == "engine"
         return f"{'default search' if is_default else group.search}, {name}"
+    if is_as_real_nodes(group.scenario.copies):
+        name = REAL_NODES + name
     return name if holders <= 1 else f"{name} ({holders:.1f} holders)"
 
 
@@ -89,7 +102,8 @@ def panel_of(title: str, lines: Policies, x: str, y: str, minus: Group | None = 
         ]
         places = [_at(each, x) for each, _ in points]
         labels = [_search_label(each.group) for each, _ in points] if x == "messages" else []
-        series.append(Curve(name, places, [found for _, found in points], labels=labels))
+        values = [found for _, found in points]
+        series.append(Curve(name, places, values, labels=labels, bold=name.startswith(REAL_NODES)))
     return Panel(title, series)
 
 
@@ -100,6 +114,39 @@ def _search_label(group: Group) -> str:
         return parameters.replace("ttl", "TTL")
     ttl = group.scenario.tree["search"].get("ttl")
     return f"TTL {ttl}" if ttl else strategy
+
+
+def mechanisms(summaries: Sequence[Summary]) -> Iterator[Plot]:
+    """The gain and the space of each policy, if the points differ in nothing but their policy."""
+    for base, policies in by_conditions(summaries).values():
+        if len(policies) != len(summaries) or len(policies) > SERIES:
+            return
+        served, found = (
+            [_marks(summaries, f"{measure}_{key}", kind) for key, kind in KINDS.items()]
+            for measure in ("served", "found")
+        )
+        columns = [
+            Column("requests with\na copy online", served, share=True, numbered=True),
+            Column(f"hit rate\n({_search_label(base)})", found, share=True, numbered=True),
+            Column("space: holders\nof a study", [_marks(summaries, "holders")]),
+        ]
+        names = [
+            REAL_NODES + name
+            if only.group is base and is_as_real_nodes(base.scenario.copies)
+            else name
+            for name, (only,) in policies.items()
+        ]
+        if _is_complete(columns, len(names)):
+            rows = [fill(name, width=28) for name in names]
+            yield dot_plot("mechanisms", "What each mechanism gains", rows, columns)
+
+
+def _marks(summaries: Sequence[Summary], key: str, kind: str = "") -> Marks:
+    return Marks(kind, [found for each in summaries if (found := each.estimate(key))])
+
+
+def _is_complete(columns: Sequence[Column], rows: int) -> bool:
+    return all(len(each.values) == rows for column in columns for each in column.marks)
 
 
 def served_by_bytes(summaries: Sequence[Summary]) -> Iterator[Plot]:
@@ -125,24 +172,21 @@ def copies_kept(summaries: Sequence[Summary]) -> Iterator[Plot]:
     if not kept or len(kept) > SERIES:
         return
 
-    def marks(key: str, kind: str = "") -> Marks:
-        return Marks(kind, [found for each in kept if (found := each.estimate(key))])
-
     def missed(key: str, kind: str) -> Marks:
         """The number of requests in 10,000 for which no copy was online."""
-        served = marks(key).values
+        served = _marks(kept, key).values
         ends = [([10_000 * (1 - x) for x in (it.value, it.high, it.low)], it.n) for it in served]
         return Marks(kind, [Estimate(value, low, high, n) for (value, low, high), n in ends])
 
-    kinds = {"rare": "rare studies", "popular": "popular studies"}.items()
-    unserved = [missed(f"served_{key}", kind) for key, kind in kinds]
+    unserved = [missed(f"served_{key}", kind) for key, kind in KINDS.items()]
+    messages = [_marks(kept, f"messages_{key}", kind) for key, kind in KINDS.items()]
     columns = [
         Column("of 10,000\nrequests, no\ncopy online", unserved),
-        Column("studies\nlost", [marks("studies_lost")]),
-        Column("clinics that\nhold a study", [marks("holders")]),
-        Column("messages\nof a search", [marks(f"messages_{key}", kind) for key, kind in kinds]),
+        Column("studies\nlost", [_marks(kept, "studies_lost")]),
+        Column("clinics that\nhold a study", [_marks(kept, "holders")]),
+        Column("messages\nof a search", messages),
     ]
-    if all(len(each.values) == len(kept) for column in columns for each in column.marks):
+    if _is_complete(columns, len(kept)):
         strategies = [each.group.scenario.copies.policy_name for each in kept]
         names = strategies if len(set(strategies)) == len(kept) else [e.group.name for e in kept]
         yield dot_plot("copies-kept", "Copies kept by clinics", names, columns)

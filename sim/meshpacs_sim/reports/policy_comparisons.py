@@ -30,6 +30,8 @@ HEADS = {
     "studies_lost": "studies lost",
 }
 
+DEFAULTS = CopiesTable()
+
 Policies = dict[str, list[Summary]]
 """The points of each policy, by its name. The points of a policy differ in its parameters."""
 
@@ -46,17 +48,29 @@ def name_of(table: CopiesTable) -> str:
     return f"{leases} and cache" if table.cache_gb else leases
 
 
+def is_as_real_nodes(table: CopiesTable) -> bool:
+    """Whether the policy, its numbers of copies and the cache have their defaults."""
+    limits = table.least, table.most, table.cache_gb
+    is_default = table.strategy in ("meshpacs", Meshpacs())
+    return is_default and limits == (DEFAULTS.least, DEFAULTS.most, DEFAULTS.cache_gb)
+
+
 def by_conditions(summaries: Sequence[Summary]) -> dict[str, tuple[Group, Policies]]:
     """For each condition with several policies, the baseline point and all the policies."""
     found: dict[str, Policies] = {}
     keys = {key: key.startswith(POLICY_KEYS) for each in summaries for key in each.group.values}
     for key in keys.keys() & LIMIT_KEYS if "copies.strategy" in keys else ():
         keys[key] = any(each.group.values[key] is None for each in summaries)
+    # Beside the default cache, another size is a policy of its own, and not a point of a curve.
+    sizes = {each.group.scenario.copies.cache_gb for each in summaries}
+    names_caches = keys.get("copies.cache_gb") and DEFAULTS.cache_gb in sizes
     for each in summaries:
         values, table = each.group.values, each.group.scenario.copies
         words = short_values(values, [key for key, of_policy in keys.items() if not of_policy])
         if table.days:
             name = name_of(table)
+            if names_caches and name.endswith("cache") and table.cache_gb != DEFAULTS.cache_gb:
+                name += f" of {table.cache_gb:g} GB"
             if keys.get("copies.moves") and not table.moves:
                 name += ", no moves"
             found.setdefault(words, {}).setdefault(name, []).append(each)
@@ -71,7 +85,8 @@ def _likeness(group: Group) -> tuple[bool, ...]:
     """A sort key that is highest for the policy closest to that of real nodes."""
     table = group.scenario.copies
     is_default = table.strategy in ("meshpacs", Meshpacs())
-    return is_default, table.moves, table.least < table.most, table.cache_gb > 0
+    has_leases = table.least < table.most
+    return is_default, table.moves, has_leases, table.cache_gb > 0, is_as_real_nodes(table)
 
 
 def difference(pairs: Pairs, key: str) -> Estimate | None:

@@ -20,6 +20,7 @@ from meshpacs_sim.reports.copy_plots import (
     copies_kept,
     hit_rates,
     lines_of,
+    mechanisms,
     panel_of,
     served_by_bytes,
 )
@@ -86,7 +87,7 @@ def main_plots(summaries: Sequence[Summary], out: Path) -> Iterator[str]:
     Other plots there may be of an earlier sweep. A last line names them, as they are not removed.
     """
     others = {file for form in get_args(Form) for file in out.glob(f"*.{form}")}
-    plots = [*hit_rates(summaries, _swept_key(summaries)[0]), *served_by_bytes(summaries)]
+    plots = list(_policy_plots(summaries))
     for each in plots or islice(chain(_tradeoffs(summaries), _sweeps(summaries)), 2):
         others.discard(file := _write(each, out, "svg"))
         yield f"{file}: {each.title}"
@@ -106,8 +107,7 @@ def _write(drawn: Plot, out: Path, form: Form) -> Path:
 
 def plots_of(folder: ResultFolder, summaries: Sequence[Summary]) -> Iterator[Plot]:
     """All plots for which the results have data, the most important first."""
-    yield from hit_rates(summaries, _swept_key(summaries)[0])
-    yield from served_by_bytes(summaries)
+    yield from _policy_plots(summaries)
     yield from copies_kept(summaries)
     yield from _tradeoffs(summaries)
     yield from _by_copies(summaries)
@@ -117,6 +117,12 @@ def plots_of(folder: ResultFolder, summaries: Sequence[Summary]) -> Iterator[Plo
     yield from availability_plots(folder.groups)
     hours, unit = _unit(folder.groups)
     yield from fault_plots(folder.groups, hours * HOUR_US, unit)
+
+
+def _policy_plots(summaries: Sequence[Summary]) -> Iterator[Plot]:
+    yield from mechanisms(summaries)
+    yield from hit_rates(summaries, _swept_key(summaries)[0])
+    yield from served_by_bytes(summaries)
 
 
 def _tradeoffs(summaries: Sequence[Summary]) -> Iterator[Plot]:

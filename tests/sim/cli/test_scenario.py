@@ -57,3 +57,14 @@ def test_the_examples_of_own_classes_run_in_a_parallel_sweep(tmp_path: Path) -> 
 def test_there_are_scenarios_and_examples() -> None:
     assert len(SCENARIOS) >= 1
     assert len(EXAMPLES) >= 2
+
+
+@pytest.mark.parametrize("name", ["rare-studies", "mechanisms"])
+def test_the_readmes_examples_have_working_days_many_popular_studies_and_seeds(name: str) -> None:
+    grid = Grid.load(SIM / "scenarios" / f"{name}.toml")
+    copies = grid.base.copies
+    assert 3 <= grid.base.tree["churn"]["begins"] / 24 < 5
+    assert (
+        copies.days - 1
+    ) * copies.studies_a_day * grid.base.mesh.size >= 20 * copies.popular_one_in
+    assert len({each.scenario.seed for each in grid.points}) >= 5

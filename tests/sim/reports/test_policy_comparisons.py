@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from meshpacs_sim.lab import Scenario, sweep
-from meshpacs_sim.reports.copy_plots import lines_of
+from meshpacs_sim.reports.copy_plots import lines_of, mechanisms
 from meshpacs_sim.reports.policy_comparisons import difference, policy_differences
 from meshpacs_sim.reports.result_groups import ResultFolder
 from meshpacs_sim.reports.result_plots import main_plots
@@ -73,3 +73,14 @@ def test_policies_are_compared_at_each_size_of_a_swept_cache(summaries, tmp_path
     sweep(summaries[0].group.scenario, grid, out=tmp_path, jobs=1)
     table = policy_differences([summary_of(each) for each in ResultFolder.load(tmp_path).groups])
     assert [row[0] for row in table.rows] == ["cache gb 1.0", "cache gb 9.0", "mean of all"]
+
+
+def test_each_mechanism_has_its_own_row_even_with_a_small_cache(tmp_path):
+    small = {"mesh.size": [6], "copies.days": [3], "measure.queries": [20]}
+    sweep("mechanisms", small, out=tmp_path, seeds=1, jobs=1)
+    found = [summary_of(each) for each in ResultFolder.load(tmp_path).groups]
+    (plot,) = mechanisms(found)
+    rows = [" ".join(each.get_text().split()) for each in plot.figure.axes[0].get_yticklabels()]
+    assert rows.pop(4) == "as real nodes: square-root leases and cache"
+    assert rows[-1] == "square-root leases and cache of 0.2 GB"
+    assert rows == [row[1] for row in policy_differences(found).rows]

@@ -110,7 +110,9 @@ def test_a_sweep_over_the_ttl_with_copies_draws_the_hit_rates_of_rare_studies(tm
         assert {each.get_text() for each in axes.texts} == {"TTL 1", "TTL 2", "everyone"}
         lines = [each.lines[0] for each in axes.containers]
         assert {each.get_markerfacecolor() for each in lines} == {"none"}
-        assert "-" not in [each.get_linestyle() for each in lines[1:]]
+        none, real = (it for it in axes.containers if "default search" not in it.get_label())
+        assert real.get_label().startswith("as real nodes")
+        assert real.lines[0].get_linewidth() > none.lines[0].get_linewidth()
     for axes in drawn.figure.axes:
         assert len(axes.get_legend_handles_labels()[1]) == 2
         assert all(tick == round(tick) for tick in axes.get_xticks())
