@@ -87,6 +87,13 @@ class PatientViews(Views):
             return await self.show(request, findings=findings)
         return redirect(request, _path(request))
 
+    async def _lead_to_correction(self, request: Request, refusal: MixedStudy) -> Response:
+        """Open the form that corrects a mixed study, or refuse a user who may not correct it."""
+        study = request.path_params["study"]
+        if not await may_correct(self._node, caller_of(request).role, study):
+            raise refusal
+        return redirect(request, f"{_path(request)}/correct")
+
     @get("/patients/{study}")
     async def show(
         self, request: Request, found: tuple[PatientView, ...] = (), findings: Sequence[str] = ()
@@ -96,10 +103,8 @@ class PatientViews(Views):
         asked, names = request.query_params, node.names()
         try:
             timeline = await find_timeline(self._patients, study, is_asked="priors" in asked)
-        except MixedStudy:
-            if not await may_correct(node, caller_of(request).role, study):
-                raise
-            return redirect(request, f"{_path(request)}/correct")
+        except MixedStudy as refusal:
+            return await self._lead_to_correction(request, refusal)
         person = timeline.person
         if only := asked.getlist("only"):  # the studies that the link of a RIS selects
             selected = (each for each in timeline.studies if study_uid_of(each[0]) in only)
