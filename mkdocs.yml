@@ -79,6 +79,9 @@ nav:
           - own-protocols.md
           - own-policies.md
   - Reference:
+      - special-cases-setup.md
+      - special-cases-operation.md
+      - special-cases-patients.md
       - commands.md
       - settings.md
       - typed-values.md
