@@ -9,9 +9,10 @@ import pytest
 from markdown import markdown
 
 import update_references
-from manual.hooks import CommonMark, anchor_of
+from manual.hooks import CommonMark
 from meshpacs.cli.main import meshpacs
 from meshpacs.cli.options import CommandWithOthers
+from meshpacs.common.manual import anchor_of, manual_pages
 from meshpacs.mesh.protocol.messages import MESSAGES
 
 ROOT = Path(__file__).parents[1]
@@ -100,6 +101,13 @@ def test_pages_that_the_code_names_exist() -> None:
     assert not missing
 
 
+def test_pages_that_messages_cite_exist() -> None:
+    files = [*ROOT.glob("meshpacs/**/*.py"), *ROOT.glob("sim/**/*.py"), *PAGES]
+    cited = re.findall(r"`meshpacs\s+help\s+([a-z0-9-]+)`", "".join(map(text_of, files)))
+    assert cited
+    assert set(cited) <= set(manual_pages())
+
+
 def test_sections_of_the_protocol_that_the_code_cites_exist() -> None:
     protocol = "".join(map(text_of, ROOT.glob("docs/protocol*.md")))
     sections = set(re.findall(r"^#+ ([\d.]+) ", protocol, re.MULTILINE))
@@ -114,8 +122,9 @@ def test_sections_of_the_protocol_that_the_code_cites_exist() -> None:
 
 
 def test_the_glossary_is_in_alphabetical_order() -> None:
-    terms = re.findall(r"^\| (.*?) \|", text_of(ROOT / "docs" / "glossary.md"), re.MULTILINE)[1:]
-    assert terms == sorted(terms, key=str.lower)
+    for section in text_of(ROOT / "docs" / "glossary.md").split("\n## "):
+        terms = re.findall(r"^\| (.*?) \|", section, re.MULTILINE)[1:]
+        assert terms == sorted(terms, key=str.lower)
 
 
 def command_of(words: list[str]) -> click.Command:

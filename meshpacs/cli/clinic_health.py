@@ -21,7 +21,7 @@ def clinics_lines(view: Json) -> Lines:
 
 def clinics_table(view: Json) -> Table:
     """A row for each clinic. One without a current report shows its last one, with its age."""
-    figures = "Free", "Full on", "Backup", "Only\nthere", "Last\nreceived"
+    figures = "Free", "Full on", "Backup", "No 2nd\ncopy", "Last\nreceived"
     table = Table(
         "Clinic", "Health", "Problems", "Version", *figures, right=figures, max_width=COLUMNS
     )

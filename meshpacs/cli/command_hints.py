@@ -32,6 +32,7 @@ GUESSES = {
     "remove": "rm del delete uninstall",
     "cancel": "rm delete remove",
     "change": "edit set update password passwd",
+    "help": "man manual docs",
     "--help": "help",
     "--version": "version",
 }

@@ -87,7 +87,8 @@ class LazyGroup(click.Group):
         if declared is None:
             return None
         module = importlib.import_module(f"meshpacs.cli.commands.{declared.module}")
-        command = module.__dict__["import_" if cmd_name == "import" else cmd_name.replace("-", "_")]
+        is_reserved = cmd_name in ("import", "help")  # by Python
+        command = module.__dict__[f"{cmd_name}_" if is_reserved else cmd_name.replace("-", "_")]
         assert isinstance(command, click.Command)
         return command
 
@@ -139,7 +140,7 @@ def command_groups() -> dict[str, list[tuple[str, str]]]:
 def meshpacs(ctx: click.Context, home: Path | None) -> None:
     """Store a clinic's DICOM studies, and search and fetch those of other clinics.
 
-    `meshpacs COMMAND --help` explains a command.
+    `meshpacs COMMAND --help` explains a command, and `meshpacs help` has the manual.
     """
     ctx.obj = home
 

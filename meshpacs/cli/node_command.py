@@ -49,7 +49,7 @@ def _shell(function: Function) -> Callable[..., int]:
         "--json",
         "as_json",
         is_flag=True,
-        help="Print a JSON document for scripts (docs/json-output.md).",
+        help="Print a JSON document for scripts (`meshpacs help json-output`).",
     )
     @wraps(function)
     def command(*, as_json: bool, **options: Any) -> int:

@@ -115,7 +115,7 @@ def _require_shared_program() -> None:
         if each.is_relative_to(profiles):
             raise LocalFault(
                 f"The service cannot run {each}, which is in the folder of a user.",
-                "Install Python and meshpacs for all users (docs/install.md).",
+                "Install Python and meshpacs for all users (`meshpacs help install`).",
             )
 
 

@@ -14,7 +14,7 @@ EXTENSIONS = {"JSON": "SELECT json('1')", "FTS5": "CREATE VIRTUAL TABLE test USI
 
 HOW = (
     "Install meshpacs with a Python that has its own SQLite, such as that of conda-forge, or run "
-    "the container. See docs/install.md."
+    "the container. See `meshpacs help install`."
 )
 
 

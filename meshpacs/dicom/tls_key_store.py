@@ -436,7 +436,10 @@ def credential_problems(
     )
     yield from _expiry(phrase("This node's certificate"), credentials.own, mend, now_us)
     if credentials.authority is not None:
-        mend = "Make a new one before it expires (docs/dicom.md), and have the other AEs trust it."
+        mend = (
+            "Make a new one before it expires (`meshpacs help dicom`), and have the other AEs "
+            "trust it."
+        )
         yield from _expiry(phrase("This node's authority"), credentials.authority, mend, now_us)
     for name, certificates in credentials.trusted.items():
         mend = phrase(

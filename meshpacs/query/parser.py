@@ -51,7 +51,7 @@ _AGE = re.compile(r"\d{3}[DWMY]")
 
 EXAMPLES = (
     "Write KEY=VALUE, such as 'PatientName=Meier*' or StudyDate=20240101-20241231; "
-    "docs/dicom.md lists the usual keys."
+    "`meshpacs help dicom` lists the usual keys."
 )
 
 

@@ -164,5 +164,5 @@ async def _answer(route: Route, parts: Mapping[str, object], request: Request) -
 async def _no_such_route(request: Request, error: Exception) -> Response:
     del request
     assert isinstance(error, HTTPException)
-    body = {"what": f"{error.detail}.", "mend": "docs/admin-api.md lists the routes."}
+    body = {"what": f"{error.detail}.", "mend": "`meshpacs help admin-api` lists the routes."}
     return JSONResponse(body, error.status_code, headers=error.headers)

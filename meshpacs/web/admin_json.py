@@ -40,7 +40,8 @@ async def read_json(request: Request, body_type: type[T], limit: int = MAX_HTTP_
         return msgspec.json.decode(body or b"{}", type=body_type)
     except msgspec.DecodeError as error:
         raise LocalFault(
-            f"The request's body cannot be used: {error}.", "docs/admin-api.md describes it."
+            f"The request's body cannot be used: {error}.",
+            "`meshpacs help admin-api` describes it.",
         ) from error
 
 

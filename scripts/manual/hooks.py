@@ -1,7 +1,5 @@
 """MkDocs hooks that make the site show the pages as a git host shows them."""
 
-import re
-from pathlib import Path
 from xml.etree import ElementTree as ET
 
 from markdown import Extension, Markdown
@@ -11,8 +9,7 @@ from mkdocs.config.defaults import MkDocsConfig
 from mkdocs.structure.files import File, Files
 from mkdocs.structure.pages import Page
 
-ROOT = Path(__file__).parents[2]
-PAGES_OUTSIDE_DOCS = ("CHANGES.md", "CONTRIBUTING.md")
+from meshpacs.common.manual import PAGES_OUTSIDE_DOCS, ROOT, anchor_of
 
 
 class WholePage(BlockProcessor):
@@ -40,11 +37,6 @@ class CommonMark(Extension):
         md.preprocessors.deregister("html_block")
         md.treeprocessors.deregister("inline")
         md.parser.blockprocessors.register(WholePage(md.parser), "commonmark", priority=1000)
-
-
-def anchor_of(heading: str, separator: str = "-") -> str:
-    """The anchor that GitHub makes of a heading."""
-    return re.sub(r"[^\w -]", "", heading.lower()).replace(" ", separator)
 
 
 def on_config(config: MkDocsConfig) -> None:

@@ -16,7 +16,7 @@ from meshpacs.cli.main import FAILED, run
         ("search Muster", "find"),
         ("--home North start", "up"),
         ("echo", "dicom echo"),
-        ("help", "--help"),
+        ("manual", "help"),
         ("user ls", "user list"),
         ("user delete eva", "user remove"),
         ("dicom ae ad", "dicom ae add"),

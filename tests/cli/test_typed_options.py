@@ -33,6 +33,7 @@ READ_ELSEWHERE = {
     "user filter values": "by `filters_in`",
     "count query": "a text query",
     "case find words": "a text query",
+    "help words": "the name of one page or command",
     "label labels": "values may have commas",
     "up only_neighbour": "hidden, and checked",
 }

@@ -103,7 +103,8 @@ class FolderId:
                 if left := images.left_in(former):
                     raise ArchiveMissing(
                         "There are still images in {left}, but they belong in {root} now.",
-                        "Stop the node, and move them there (docs/disks.md). Or undo the change.",
+                        "Stop the node, and move them there (`meshpacs help disks`). Or undo the "
+                        "change.",
                     ).format(left=left, root=images.root)
             if not self._is_usable():
                 raise self._missing()

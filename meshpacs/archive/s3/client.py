@@ -85,7 +85,8 @@ class S3Client:
             from botocore.exceptions import BotoCoreError
         except ImportError:
             raise LocalFault(
-                "Images in S3 need the extra `s3`.", "Install it (docs/install.md), and restart."
+                "Images in S3 need the extra `s3`.",
+                "Install it (`meshpacs help install`), and restart.",
             ) from None
         config = Config(
             connect_timeout=CONNECT_S,

@@ -24,7 +24,7 @@ BUSY = ("SlowDown", "ServiceUnavailable", "503")
 MAX_SKEW_S = 15 * 60
 """S3 refuses a signature whose time differs more from its own."""
 
-NEW_CREDENTIALS = phrase("Give the right credentials to `meshpacs s3 move` (docs/s3.md).")
+NEW_CREDENTIALS = phrase("Give the right credentials to `meshpacs s3 move` (`meshpacs help s3`).")
 
 UNLOCK = phrase(
     "Lift its retention or legal hold in the store, or use a bucket without Object Lock."
@@ -86,7 +86,7 @@ def _refusal(code: str, status: int, message: str, skew_s: float) -> BucketUnava
             pass
     fault = BucketUnavailable(
         "The S3 store refuses a request with {code!r}.",
-        "Check the credentials and their permissions (docs/s3.md)."
+        "Check the credentials and their permissions (`meshpacs help s3`)."
         if code in DENIED
         else "Check the bucket, its region, and the store's state.",
     ).format(code=code)

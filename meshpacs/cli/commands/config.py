@@ -69,7 +69,8 @@ def set_(settings: tuple[str, ...], *, restart: bool, home: Home) -> Output:
         meshpacs config set copies.least=3 backup.folder=/media/disk/north
 
     Separate the entries of a list by commas, or repeat the key; KEY= empties it. If the web page is
-    opened to other hosts, the node gets a certificate for TLS. docs/settings.md has all keys.
+    opened to other hosts, the node gets a certificate for TLS. `meshpacs help settings` has all
+    keys.
     """
     from meshpacs.cli.client import Client, NodeNotRunning
     from meshpacs.cli.commands.up_down import restart_node

@@ -30,7 +30,7 @@ COMMANDS = {
     default="member",
     show_default=True,
     help="A clinic or a hub is a member. A relay connects clinics, and stores nothing; custodian "
-    "is an old name for it. docs/protocol.md, 1.3, explains the others.",
+    "is an old name for it. `meshpacs help protocol`, 1.3, explains the others.",
 )
 @click.option(
     "--expires",
@@ -68,7 +68,7 @@ def invite(role: str, expires: str, withdraw: str | None, *, local: bool, home: 
         yield warning(
             f"It points to {' and '.join(hosts)}, which can be reached only from your local "
             "network. For a clinic elsewhere, first open a port of your router, or add a relay: "
-            "see Clinics behind routers in docs/connect-clinics.md."
+            "see Clinics behind routers in `meshpacs help connect-clinics`."
         )
 
 

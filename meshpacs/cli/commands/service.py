@@ -264,7 +264,7 @@ def _require_runnable() -> None:
     if in_home or subprocess.run(line, capture_output=True, check=False).returncode:
         raise LocalFault(
             f"The service's user cannot run {found}.",
-            "Install meshpacs for all users (docs/install.md), or use `--user`.",
+            "Install meshpacs for all users (`meshpacs help install`), or use `--user`.",
         )
 
 

@@ -73,8 +73,8 @@ def up(only_neighbour: tuple[NodeId, ...], home: Home, **options: Any) -> int:
     """Run the node until Ctrl-C or `meshpacs down`.
 
     Prints a line that begins with `ready` when it accepts connections. The log goes to standard
-    error. Options given here override config.toml. docs/install.md shows how to start the node at
-    boot.
+    error. Options given here override config.toml. `meshpacs help install` shows how to start the
+    node at boot.
     """
     say_readings()
     import_node()

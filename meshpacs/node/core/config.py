@@ -254,12 +254,12 @@ class Config(Frozen):
     images: Annotated[str, Setting(
         "archive.images", '"/mnt/images/north"',
         'The folder for the images, on another disk or a share; "" for the home. The index stays '
-        "in the home. Move the images first (docs/disks.md).", restart=True,
+        "in the home. Move the images first (`meshpacs help disks`).", restart=True,
     )] = ""
     s3: Annotated[str, Setting(
         "archive.s3", '"https://s3.example.org/north"',
-        "The bucket for the images; `meshpacs s3 move` sets it (docs/s3.md). If it is emptied, the "
-        "images move back to the local disk.",
+        "The bucket for the images; `meshpacs s3 move` sets it (`meshpacs help s3`). If it is "
+        "emptied, the images move back to the local disk.",
     )] = ""
     s3_region: Annotated[str, Setting(
         "archive.s3_region", '"eu-central-1"', "The region of that bucket.",

@@ -76,7 +76,7 @@ def dicomweb_app(node: WholeNode, callers: Callers) -> ASGIApp:
 
 async def _no_such_route(request: Request, error: Exception) -> Response:
     assert isinstance(error, HTTPException)
-    body = {"what": f"{error.detail}.", "mend": "docs/conformance.md lists the requests."}
+    body = {"what": f"{error.detail}.", "mend": "`meshpacs help conformance` lists the requests."}
     is_method = error.status_code == HTTPStatus.METHOD_NOT_ALLOWED
     headers = _allow(request, request.app.routes) if is_method else error.headers
     return JSONResponse(body, error.status_code, headers=headers)

@@ -6,6 +6,7 @@ member's, is shown in English. `en.toml` has only the templates whose advice is 
 page, where a form replaces a command.
 
 In a translation, `{name}` is a value, and `[label](/path)` a link to a view for administrators.
+The command that shows a page of the manual also links to that page.
 """
 
 import re
@@ -25,6 +26,8 @@ _MARKUP = re.compile(
     rf"`(?P<code>[^`]+)`|\[(?P<label>[^]]+)\]\((?P<path>/[^)]*)\)|{PLACEHOLDER.pattern}"
 )
 
+_CITED_PAGE = re.compile(r"meshpacs help ([a-z0-9-]+)")
+
 
 class _Piece(Frozen):
     text: str
@@ -43,7 +46,11 @@ def advice_html(language: str, text: str, url: Callable[[str], str] | None = Non
 
     def html(piece: _Piece) -> Markup:
         if piece.is_code:
-            return Markup("<code>{}</code>").format(piece.text)
+            code = Markup("<code>{}</code>").format(piece.text)
+            if url is not None and (cited := _CITED_PAGE.fullmatch(piece.text)):
+                link = Markup('<a href="{}" target="_blank">{}</a>')
+                return link.format(url(f"/help/{cited[1]}"), code)
+            return code
         if piece.path and url is not None:
             return Markup('<a href="{}">{}</a>').format(url(piece.path), piece.text)
         if piece.is_english and language != "en" and any(map(str.isalpha, piece.text)):

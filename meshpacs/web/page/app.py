@@ -10,6 +10,7 @@ from starlette.types import ASGIApp
 from meshpacs.common.errors import LocalFault
 from meshpacs.features.whole_node import WholeNode
 from meshpacs.web.callers import Callers
+from meshpacs.web.page.help.help import HelpViews
 from meshpacs.web.page.mesh.members import MemberViews
 from meshpacs.web.page.mesh.mesh import MeshViews
 from meshpacs.web.page.patients.patient_correction import PatientCorrectionViews
@@ -56,7 +57,7 @@ def page_app(node: WholeNode, callers: Callers, viewer_files: ViewerFiles | None
         ViewerTools, ExportViews, AttachViews, ReviewViews, ReportViews,
         TimelineViews, ScheduledViews, PracticeViews, RequestViews,
         CollectionViews, CaseViews, PublishViews, MigrationViews, FullViewer, ImageDisplay,
-        ToDoViews,
+        ToDoViews, HelpViews,
     )  # fmt: skip
 
     async def no_such_page(request: Request, error: Exception) -> Response:

@@ -35,6 +35,7 @@ from meshpacs.web.admin_json import EventStream, until_disconnect
 from meshpacs.web.callers import CALLER, SAFE_METHODS, Caller, Callers, is_from_other_site
 from meshpacs.web.error_responses import error_response
 from meshpacs.web.page.advice import advice_html, advice_text
+from meshpacs.web.page.help.guides import guide_for
 from meshpacs.web.page.texts import Texts, languages, preferred_language, texts_in
 from meshpacs.web.sessions import Session
 from meshpacs.web.users import User, UserRole
@@ -147,8 +148,8 @@ class PageWriter:
 
         Besides the values of `render` it has `clinic` (this node's name), `clinics` (their
         number), `requested` (its decision about each request), `start`, `has_collections`
-        (projects), `has_cases` (communities), `can_render` (the extra `pixel` is installed), and
-        `full_viewer` (whether there is one).
+        (projects), `has_cases` (communities), `can_render` (the `pixel` extra is installed),
+        `full_viewer` (whether there is one), and `guide` (what "Help" opens).
         """
         read = self.node.datasets.all()
         shared = {
@@ -159,6 +160,7 @@ class PageWriter:
             "count_questions": self.node.questions.count,
             "todo_counts": self.todo_counts,
             "start": self.start,
+            "guide": guide_for(path_of(request)),
             "has_collections": any(not each.definition.community for each in read),
             "has_cases": any(each.definition.community for each in read),
             "can_render": bool(self.node.renderable),

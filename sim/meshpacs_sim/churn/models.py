@@ -287,7 +287,7 @@ class Record:
     """Nodes are online at recorded times."""
 
     file: str
-    """CSV file with the columns node,up_us,down_us; see docs/simulator.md."""
+    """CSV file with the columns node,up_us,down_us; see `meshpacs help simulator`."""
     silent_percent: Percent = 0
     """Percentage of stops without closing links, as in a power cut. With the engine only."""
 

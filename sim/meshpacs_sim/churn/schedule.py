@@ -319,5 +319,5 @@ class _RecordReader:
     def _fault(self, what: str, line: int) -> LocalFault:
         return LocalFault(
             f"{self._path}, line {line}: {what}.",
-            "docs/simulator.md describes the format.",
+            "`meshpacs help simulator` describes the format.",
         )

@@ -206,7 +206,7 @@ def _relay_warnings(evaluation: Evaluation) -> Iterator[str]:
     if not plan.reachable:
         yield (
             "No site can be dialled, so none can search or fetch from another. Open the mesh port "
-            "of one, or rent a small server as a relay (docs/connect-clinics.md)."
+            "of one, or rent a small server as a relay (`meshpacs help connect-clinics`)."
         )
         return
     apart = sum(
@@ -220,7 +220,7 @@ def _relay_warnings(evaluation: Evaluation) -> Iterator[str]:
         yield (
             f"In {plain(apart / 60)} hours a week several sites are open, but none that others "
             "can dial, so they exchange neither queries nor images. Let one more be reached, or "
-            "rent a small server as a relay (docs/connect-clinics.md)."
+            "rent a small server as a relay (`meshpacs help connect-clinics`)."
         )
     for use in bandwidth_uses(evaluation, evaluation.planned):
         busiest = max(use.relayed_gb())
@@ -272,5 +272,6 @@ def _precision_warnings(evaluation: Evaluation) -> Iterator[str]:
     if evaluation.engine.refused:
         yield (
             f"{plain(evaluation.engine.refused)} queries of the first repetition were not sent,"
-            " because the node was offline or over its rate limit (docs/protocol-search.md, 4.6)."
+            " because the node was offline or over its rate limit "
+            "(`meshpacs help protocol-search`, 4.6)."
         )

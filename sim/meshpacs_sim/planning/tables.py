@@ -341,8 +341,8 @@ def method(evaluation: Evaluation) -> list[str]:
         )
     studies = (
         "Studies and queries: random, at rates that follow the hour and the weekday, with sizes by"
-        " modality without compression (docs/simulator.md, Content and workloads). All variants"
-        " have the same."
+        " modality without compression (`meshpacs help simulator`, Content and workloads). All"
+        " variants have the same."
     )
     intervals = (
         f"Intervals: 95 %, from {plan.repeats} repetitions of {plan.days} days. Hours of the week"

@@ -43,7 +43,7 @@ class CopiesTable:
     strategy: Annotated[str | Policy, Strategy] = "meshpacs"
     """The replication policy: `meshpacs` (that of real nodes), `none`, `even`, `logarithmic`,
     `owner`, `path`, `random`, `uniform`, `proportional`, `square_root`, `oracle`, your own
-    `module:Class`, or a table with parameters. docs/own-policies.md explains them."""
+    `module:Class`, or a table with parameters. `meshpacs help own-policies` explains them."""
     least: Annotated[int, Meta(ge=1, le=16)] = 2
     """Number of clinics that should hold each study."""
     most: Annotated[int, Meta(ge=1, le=16)] = 4

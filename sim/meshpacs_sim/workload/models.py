@@ -68,8 +68,8 @@ class WorkloadFile:
     """New studies and queries from a file."""
 
     file: str
-    """CSV file of arrivals; see docs/simulator.md. A relative name starts from the scenario's
-    folder."""
+    """CSV file of arrivals; see `meshpacs help simulator`. A relative name starts from the
+    scenario's folder."""
 
     def arrivals(self, seed: int, size: int, until: Micros) -> Iterator[Arrival]:  # noqa: ARG002
         """All arrivals of the file before a time."""

@@ -92,7 +92,9 @@ async def test_the_printout_has_one_row_for_a_grant_that_all_holders_record(thre
     await listed(three.sued, "PatientName=Muster^Anna^Lena", ANNA[1])
     at_west = Browser(three.west.service, tmp_path / "web")
     await at_west.sign_in()
-    assert (await at_west.get(f"/patients/{STUDY}/accesses")).body.count(b"Named the patient") == 1
+    assert (await at_west.get(f"/patients/{STUDY}/accesses")).body.count(
+        b"Looked up the patient"
+    ) == 1
 
 
 async def test_the_schedule_asks_nobody_about_a_patient_without_consent(three, browser):

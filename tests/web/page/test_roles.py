@@ -19,6 +19,7 @@ ROUTES = {
         GET /  GET /app-config.js  GET /IHEInvokeImageDisplay  GET /gdt/show
         GET /sign-in  POST /sign-in  POST /sign-out  POST /language
         POST /sign-in/code  GET /session
+        GET /help  GET /help/{name}  GET /help/pictures/{name}
     """,
     "viewer": """
         GET /password  POST /password

@@ -40,8 +40,8 @@ def worklist(title: str | None, home: Home) -> Output:
     """Show scheduled examinations (modality worklist).
 
     Modalities ask the node for them. They come from `meshpacs schedule`, and from *.wl and *.json
-    files in the folder `worklist` of the node; docs/dicom.md has an example. Those that a modality
-    has ended are left out. Exits with 1 if a file has errors, and names them.
+    files in the folder `worklist` of the node; `meshpacs help dicom` has an example. Those that a
+    modality has ended are left out. Exits with 1 if a file has errors, and names them.
     """
     from meshpacs.dicom.scp.modality_worklist import Worklist
     from meshpacs.node.core.config_file import load_config

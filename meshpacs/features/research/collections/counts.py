@@ -95,7 +95,8 @@ def check_terms(text: str) -> set[str]:
         elif term.tag not in TECHNIQUE:
             raise LocalFault(
                 "A cohort cannot be chosen by the attribute {tag:08X}.",
-                "Use words, technique, sex, decades of age and years; docs/research.md lists them.",
+                "Use words, technique, sex, decades of age and years; `meshpacs help research` "
+                "lists them.",
             ).format(tag=term.tag)
     return words
 

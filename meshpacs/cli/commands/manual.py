@@ -1,0 +1,52 @@
+"""`meshpacs help`: shows the manual in the terminal, also if the node does not start."""
+
+from difflib import get_close_matches
+
+import click
+
+from meshpacs.cli.main import meshpacs
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.manual import INDEX, manual_pages, page_name
+
+COMMANDS = {"Node": {"help": "Read the manual."}}
+
+
+@click.command("help")
+@click.argument("words", metavar="[PAGE]", nargs=-1)
+@click.option("--home", hidden=True, expose_value=False)  # every command accepts it
+def help_(words: tuple[str, ...]) -> None:
+    """Show a PAGE of the manual, or list all pages.
+
+    The name of a command shows that command's options. Help on the web page has the same manual
+    with its pictures.
+
+    Example: meshpacs help troubleshooting
+    """
+    pages = manual_pages()
+    name = page_name("-".join(words))
+    if not words:
+        _list_pages()
+    elif name in pages:
+        click.echo_via_pager(pages[name].read_text(encoding="utf-8"))
+    elif meshpacs.get_command(click.get_current_context(), words[0]):
+        meshpacs.main([*words, "--help"], prog_name="meshpacs", standalone_mode=False)
+    else:
+        similar = [each for each in pages if name in each] or get_close_matches(name, pages)
+        guess = f"Did you mean `meshpacs help {similar[0]}`? " if similar else ""
+        raise LocalFault(
+            f"The manual has no page {' '.join(words)!r}.", f"{guess}`meshpacs help` lists all."
+        )
+
+
+def _list_pages() -> None:
+    rows = []
+    for name, file in sorted(manual_pages().items()):
+        if name != INDEX:
+            lines = file.read_text(encoding="utf-8").splitlines()
+            title = next(line for line in lines if line.startswith("# "))
+            rows.append((name, title.removeprefix("# ")))
+    formatter = click.HelpFormatter()
+    with formatter.section("Pages of the manual"):
+        formatter.write_dl(rows)
+    click.echo(formatter.getvalue())
+    click.echo("`meshpacs help PAGE` shows a page, and `meshpacs --help` lists the commands.")

@@ -1,0 +1,1 @@
+"""Help: this release's manual on the page, without the internet."""
