@@ -117,7 +117,8 @@ def _variant_summary(evaluation: Evaluation, variant: Variant) -> str:
         )
     is_random = variant.copies > evaluation.planned.copies and not evaluation.plan.least
     where = " (copies at random sites or the partner)" if is_random else ""
-    return f"With {variant.name}{where}: {after} at once instead of {before}; {load}."
+    gain = f"still {after} at once" if after == before else f"{after} at once instead of {before}"
+    return f"With {variant.name}{where}: {gain}; {load}."
 
 
 def availability_table(evaluation: Evaluation) -> Table:
