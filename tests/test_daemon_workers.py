@@ -87,7 +87,7 @@ async def test_the_node_survives_each_worker_and_health_names_it_while_it_fails(
     async def troubles():
         return [each.what for each in (await nord.service.health.report()).troubles]
 
-    names = documented("monitoring.md", "Background workers")
+    names = documented("metrics.md", "Background workers")
     with trio.fail_after(100), capture_logs() as logs:
         usual = await troubles()
         for name in sorted(names):

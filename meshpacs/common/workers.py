@@ -121,7 +121,7 @@ class Worker:
         """Does nothing before `run`.
 
         Args:
-            name: for the log and for `health`; `docs/monitoring.md` lists all.
+            name: for the log and for `health`; `docs/metrics.md` lists all.
             step: may return a float to replace the next pause, or `RETRY`.
             pause_s: seconds between two steps.
             delay_s: seconds before the first step.

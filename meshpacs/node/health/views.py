@@ -17,7 +17,7 @@ from meshpacs.node.storage_commitment import CommitmentsView
 
 
 class Verdict(StrEnum):
-    """A member's condition, as `verdicts.judge` decides; `docs/monitoring.md` explains each."""
+    """A member's condition, as `verdicts.judge` decides; `docs/metrics.md` explains each."""
 
     ONLINE = "online"
     RELAYED = "relayed"
