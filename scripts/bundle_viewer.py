@@ -37,7 +37,7 @@ def main(source: str = "") -> None:
             with package.open("rb") as file:
                 viewer_package.unpack_viewer(file, folder)
         except LocalFault as fault:
-            sys.exit(f"{package}: {fault.what} See docs/viewer.md for the tested package.")
+            sys.exit(f"{package}: {fault.what} See docs/install.md for the tested package.")
         except OSError as error:
             sys.exit(str(error))
     for path in (folder.parents[1], folder.parent, folder, *folder.rglob("*")):

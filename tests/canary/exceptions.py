@@ -98,7 +98,7 @@ THIRD_PRACTICE_LEARNS = {
         "* id note opt-out",
     ),
 }
-"""What a practice learns that has no study of a patient, in the words of docs/go-live.md.
+"""What a practice learns that has no study of a patient, in the words of docs/security.md.
 
 These lines have no clinic.
 """

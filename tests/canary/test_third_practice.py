@@ -1,4 +1,4 @@
-"""A practice that treats none of the canary's patients learns only what docs/go-live.md lists.
+"""A practice that treats none of the canary's patients learns only what docs/security.md lists.
 
 West is searched as its administrator could: its files, each message that it has decrypted, and the
 signed notes that it can open with the UIDs of the studies.
@@ -168,6 +168,6 @@ def test_an_uninvolved_practice_learns_only_the_exceptions(tmp_path):
 
 
 def test_the_manual_lists_exactly_the_exceptions():
-    manual = (Path(__file__).parents[2] / "docs/go-live.md").read_text(encoding="utf-8")
+    manual = (Path(__file__).parents[2] / "docs/security.md").read_text(encoding="utf-8")
     table = manual.partition("| every member learns |")[2].partition("\n\n")[0]
     assert re.findall(r"^\| (.*?) \|", table, re.MULTILINE) == [*THIRD_PRACTICE_LEARNS]

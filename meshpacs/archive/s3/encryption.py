@@ -1,4 +1,4 @@
-"""`BucketKey`: the names and the bytes of objects. docs/s3.md describes the format.
+"""`BucketKey`: the names and the bytes of objects. docs/security.md describes the format.
 
 An object is a blob's file in segments that are encrypted one by one, so that a range can be read
 and verified alone.
