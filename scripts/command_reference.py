@@ -33,8 +33,8 @@ port, and IPv6 addresses are written in brackets. See also the
 [spellings of values](typed-values.md) and the [exit codes](admin-api.md#exit-codes-and-errors)."""
 
 MARKED_UP = re.compile(
-    r"(?P<code>`[^`]+`)"
-    r"|\bdocs/(?P<page>[\w-]+\.md)"
+    r"`meshpacs help (?P<page>[a-z][\w-]*)`"
+    r"|(?P<code>`[^`]+`)"
     r"|(?P<option>(?<![\w-])--[a-z][\w-]*)"
     r"|[\\`*<>&~\[\]]|\b_|_\b"
 )
@@ -127,7 +127,7 @@ def _markdown(text: str) -> str:
         if match["code"]:
             return match["code"]
         if match["page"]:
-            return f"[{match['page']}]({match['page']})"
+            return f"[{match[0]}]({match['page']}.md)"
         if match["option"]:
             return f"`{match['option']}`"
         return "\\" + match[0]
