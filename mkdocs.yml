@@ -79,17 +79,18 @@ nav:
           - own-protocols.md
           - own-policies.md
   - Reference:
-      - special-cases-setup.md
-      - special-cases-operation.md
-      - special-cases-patients.md
+      - special-cases.md
       - commands.md
       - settings.md
       - typed-values.md
       - home.md
       - admin-api.md
       - json-output.md
+      - metrics.md
       - conformance.md
       - dicom.md
+      - practice-messages.md
+      - research-formats.md
       - interop.md
       - simulator-keys.md
       - glossary.md
