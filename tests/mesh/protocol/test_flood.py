@@ -179,8 +179,8 @@ def test_a_relay_forwards_without_answering() -> None:
     assert not [e for e in effects if isinstance(e, SearchLocal)]
     token = only(Ask, sent(effects, BERT)).token
     assert harness.engine.receive(BERT, Closed(token), NOW) == [Send(ANNA, Closed(1))]
-    late = harness.ask(DORA, 2, counter=2, sent_at_us=NOW - 3600 * SECOND)
-    assert sent(harness.engine.receive(ANNA, late, NOW)) == [Got(2), Closed(2, (ME,))]
+    skewed = harness.ask(DORA, 2, counter=2, sent_at_us=NOW + 27 * 3600 * SECOND)
+    assert sent(harness.engine.receive(ANNA, skewed, NOW)) == [Got(2), Closed(2, (ME,))]
 
 
 def test_a_token_in_use_is_refused() -> None:
@@ -449,7 +449,7 @@ def test_the_trace_of_an_own_query_has_no_parent() -> None:
 
 def test_a_query_that_is_forged_or_not_forwarded_has_no_trace() -> None:
     harness = Harness((ANNA, BERT))
-    harness.engine.receive(ANNA, harness.ask(DORA, 1, sent_at_us=1), NOW)
+    harness.engine.receive(ANNA, harness.ask(DORA, 1, sent_at_us=NOW + 27 * 3600 * SECOND), NOW)
     with pytest.raises(PeerFault):
         harness.engine.receive(ANNA, replace(harness.ask(DORA, 2), signature=b"x" * 64), NOW)
     assert not harness.engine.traces.all()
