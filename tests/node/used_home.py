@@ -118,6 +118,7 @@ async def _use_parts_of_the_daemon(node):
     await service.notifier._write_sent()
     for file in (service.clinics._file, service.health_sharing._file):
         file.write(file.now)
+    service.handovers._acknowledged.write((bytes(32),))
     service.activity.note_retrieval(bytes(32), STUDY, prefetch=False)
     await service.activity.worker.catch_up()
     await service.results.outbox.add(Channel.HL7, "1.2", "", 0)
