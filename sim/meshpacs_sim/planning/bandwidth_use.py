@@ -197,7 +197,7 @@ def _opening_hour_warnings(evaluation: Evaluation) -> Iterator[str]:
     if apart:
         yield (
             "Never open at the same time, so they exchange neither queries nor copies: "
-            f"{'; '.join(apart)}. A copy at a third site or a node that is always on helps."
+            f"{'; '.join(apart)}. They get each other's studies only from a copy at a third site."
         )
 
 

@@ -177,7 +177,7 @@ def variant_table(evaluation: Evaluation) -> Table:
         "gain (points)",
         "later / not that day",
         "busiest connection",
-        f"copies {LATE_MINUTES // 60} h late",
+        f"copies over {LATE_MINUTES // 60} open hours",
     ]
     return Table("What would help: the same patients, lookups and bandwidths", heads, rows)
 

@@ -80,6 +80,8 @@ def _legend(groups: Sequence[Group], heads: Collection[str]) -> Iterator[str]:
         yield f"Model: {' or '.join(models)}."
     if SERVED in heads:
         yield "Served: a copy was online, at any distance, when another clinic requested the study."
+    if SERVED in heads and "rare found" in heads:
+        yield "Found: from separate searches, without the holidays and outages that requests meet."
     if QUERIES in heads:
         yield "Messages include acknowledgements and answers; papers often count only the queries."
         if any(each.measure.warm_up_queries for each in scenarios):
