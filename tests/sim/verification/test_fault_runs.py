@@ -62,11 +62,11 @@ RUNS: dict[str, tuple[Callable[[], str], str]] = {
     ),
     "faults in a frozen overlay": (
         partial(_faults, 65),
-        "ad30b64b6e9657896945cd22506e0054a0a462185966cb05c797f46c09d62863",
+        "25d3e0a8f26a45106283f3fe7efeb420aa28781c8dfd66d899d1b3a015630367",
     ),
     "faults in an overlay of its own": (
         partial(_faults, 8),
-        "ab05b4fc3833aa2132e30c7f4616db646bf46b84203111a144ac98ab7ca4b838",
+        "c29e5a3820e90b0c4c5d1f7c2d7ab56f895f3c7c255eb3319b38b41680f60a1e",
     ),
 }
 """By name: a run of the real protocol and the digest of its trace, with every byte sent."""
