@@ -107,9 +107,13 @@ def read_find_identifier(
 def read_retrieve_identifier(data_set: DataSet, levels: tuple[Level, ...]) -> RetrieveIdentifier:
     """Read the identifier of a C-GET or C-MOVE request (PS3.4 C.4.2.1.4.1).
 
+    The level PATIENT is also accepted in Study Root, because Orthanc asks for a patient that way.
+
     Raises:
         IdentifierMismatch: it does not fit the information model; the error names the tag.
     """
+    if data_set.record.get(QUERY_LEVEL) == (Level.PATIENT.value,):
+        levels = attributes.LEVELS
     level = _level(data_set, levels)
     keys = {
         above: (_single_key(data_set, above),)

@@ -511,6 +511,11 @@ def test_a_retrieve_request_has_the_unique_keys_down_to_its_level() -> None:
     assert found.keys == {Level.STUDY: ("1.2",), Level.SERIES: ("1.3", "1.4")}
 
 
+def test_a_patient_can_be_retrieved_in_study_root_as_orthanc_asks() -> None:
+    found = read_retrieve_identifier(asked("PATIENT", PatientID="7"), STUDY_ROOT)
+    assert (found.level, found.keys) == (Level.PATIENT, {Level.PATIENT: ("7",)})
+
+
 def test_a_study_can_be_retrieved_without_the_patients_number() -> None:
     for fields in ({}, {"PatientID": ""}):
         data = asked("STUDY", StudyInstanceUID="1.2", **fields)
