@@ -21,6 +21,7 @@ from meshpacs.dicom.scp.worklist_entries import (
 from meshpacs.dicom.scp.worklist_files import STUDY_UID
 from meshpacs.features.prefetch.worklist import appointments
 from meshpacs.web.users import UserRole
+from tests.dataset.small_files import instance
 from tests.dicom.running_server import run_dcmtk, running_server
 from tests.dicom.scp.test_c_find import printed_values
 from tests.dicom.scp.test_mpps import today
@@ -28,7 +29,7 @@ from tests.features.attachments.test_attachments import PDF
 from tests.node.replication.test_replicator import COPYING
 from tests.node.whole_nodes import local_mesh, uids
 from tests.waiting import until
-from tests.web.page.test_patients import ANNA, browser, file
+from tests.web.page.test_patients import ANNA, BELA, browser, file
 
 FORM = {
     "family": "Muster", "given": "Anna", "patient_id": "4711", "birth_date": "1970-01-01",
@@ -241,3 +242,13 @@ async def test_reception_confirms_a_prior_before_the_examination_and_prefetch_fo
         await until(lambda: nord.context.archive.study_uids() == ("1.2",))
         await person.post(address, {"other": "1.3", "same": "no"})
         assert "similar patient" not in await text_of(person, day)
+
+
+@pytest.mark.parametrize("accession", ["A1", "A2"], ids=["the examination", "a prior"])
+async def test_a_study_with_two_patients_is_marked(nord, tmp_path, accession):
+    person = await browser(nord.service, tmp_path)
+    await person.post("/scheduled/new", FORM | {"accession": accession})
+    assert "Two patients" not in await text_of(person, DAY)
+    stray = instance("1.1.2.1", study="1.1", series="1.1.2", PatientID="4712", **BELA)
+    await nord.take_in(tmp_path / "stray", {"2": stray})
+    assert (await text_of(person, DAY)).count("Two patients") == 1

@@ -80,6 +80,8 @@ class _Row(Frozen, kw_only=True):
     """Identifies the examination in URLs; empty if it is from a file in the worklist folder."""
     study_uid: str
     """The UID of the examination's study, once that has images; of several, one to read."""
+    mixed: list[StudyRow]
+    """The examination's studies that have images of two patients."""
     key: str
     """Identifies the examination when a file is attached to it."""
     attached: list[StudyRow]
@@ -168,6 +170,11 @@ class ScheduledViews(Views):
             referrer=person_name(entry.referrer),
             name=step.file.stem if step.file.parent == self._worklist.entries_folder else "",
             study_uid=own,
+            mixed=[
+                study_row(self._node, match, names)
+                for match in timeline.of(Relation.SAME)
+                if study_uid_of(match) in all_own and self._node.patients.is_mixed(match.patients)
+            ],
             key=key_of(step),
             attached=[study_row(self._node, match, names) for match in attached],
             certain=[study_row(self._node, match, names) for match in certain[:shown]],
