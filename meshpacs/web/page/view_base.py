@@ -35,7 +35,7 @@ from meshpacs.web.admin_json import EventStream, until_disconnect
 from meshpacs.web.callers import CALLER, SAFE_METHODS, Caller, Callers, is_from_other_site
 from meshpacs.web.error_responses import error_response
 from meshpacs.web.page.advice import advice_html, advice_text
-from meshpacs.web.page.help.guides import guide_for
+from meshpacs.web.page.guides import guide_for
 from meshpacs.web.page.texts import Texts, languages, preferred_language, texts_in
 from meshpacs.web.sessions import Session
 from meshpacs.web.users import User, UserRole

@@ -7,8 +7,8 @@ import pytest
 
 from meshpacs.common.manual import manual_pages, manual_pictures
 from meshpacs.web.page.advice import advice_html
+from meshpacs.web.page.guides import GUIDES
 from meshpacs.web.page.help.articles import read_article
-from meshpacs.web.page.help.guides import GUIDES
 from tests.node.whole_nodes import local_mesh
 from tests.web.page.browser import Browser
 
