@@ -1,6 +1,6 @@
 """Looks up the studies that a received report may mean, and refuses it unless one is certain."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.dataset.attributes import PATIENT_ID, STUDY_INSTANCE_UID, stripped_text, tag_of
@@ -26,6 +26,7 @@ from meshpacs.features.practice_software.studies import (
 )
 from meshpacs.node.patients.person import is_unidentified, patient_in, study_uid_of
 from meshpacs.node.patients.timeline import has_only_attachments
+from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.service import NodeService
 from meshpacs.node.worklist.practice_store import PlacedOrder, name_for
 from meshpacs.query.merge import Match
@@ -120,11 +121,15 @@ async def _candidates(node: NodeService, report: SentReport, clues: Clues) -> li
         record = people[0].record
         accession, patient_id = stripped_text(record, ACCESSION), stripped_text(record, PATIENT_ID)
         is_old = bool(clues.orders) and await is_imported_before(node.context, record, clues.orders)
+        are_of_patient = [
+            await is_of_patient(node, report.patients, each, withdraws=report.withdraws)
+            for each in people
+        ]
         candidate = Candidate(
             uid=uid,
             accession=grouped.get(uid, accession),
             side=examinations.side_in(stripped_text(record, DESCRIPTION)),
-            is_of_patient=all([await _is_of_patient(node, report, each) for each in people]),
+            is_of_patient=all(are_of_patient),
             is_wrong_entry=await node.performed_steps.is_wrong_entry(uid, accession, patient_id),
             is_old_import=is_old,
             has_only_attachments=has_only_attachments(people[0]),
@@ -155,16 +160,18 @@ async def orders_for(node: NodeService, report: SentReport) -> list[PlacedOrder]
     return examinations.related(sent, orders)
 
 
-async def _is_of_patient(node: NodeService, report: SentReport, study: Match) -> bool:
-    """Whether a report names a study's patient, perhaps under a linked or announced former ID."""
+async def is_of_patient(
+    node: NodeService, patients: Sequence[StudyPatient], study: Match, *, withdraws: bool = False
+) -> bool:
+    """Whether a report's `patients` include a study's, perhaps under a linked or former ID."""
     present = patient_in(study.record)
     announced = node.decisions.identities.former(present)
     people = [present, *(each for each in announced if each.number != present.number)]
-    if report.withdraws:  # a report stays with a corrected study, and its sender does not know that
+    if withdraws:  # a report stays with a corrected study, and its sender does not know that
         people += await former_patients(node.context, study.record)
     return any(
         may_file(sent=sent, stored=stored, own_issuer=node.patients.own_issuer)
         for each in people
         for stored in node.decisions.known_as(each)
-        for sent in report.patients
+        for sent in patients
     )

@@ -10,6 +10,7 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.dataset.attributes import PATIENT_ID
 from meshpacs.features.practice_software import proposals, waiting
 from meshpacs.features.practice_software.hl7 import departments
+from meshpacs.features.practice_software.hl7.report_studies import is_of_patient
 from meshpacs.features.practice_software.hl7.server import is_listed
 from meshpacs.features.practice_software.model.results import ResultView
 from meshpacs.features.practice_software.results.own_study import own_study
@@ -33,7 +34,7 @@ class _RefusedRow(NamedTuple):
     message: RefusedMessage
     choices: list[StudyRow]
     of_others: list[StudyRow]
-    """The studies with the report's number but another Patient ID, which may be mistyped."""
+    """The studies with the report's number but other patient data, which may be mistyped."""
 
 
 def senders(node: WholeNode) -> Mapping[str, object]:
@@ -65,15 +66,18 @@ async def _studies_of(node: WholeNode, proposal: Proposal) -> list[StudyRow]:
 
 
 async def _refused_row(node: WholeNode, message: RefusedMessage) -> _RefusedRow:
-    found, names = await waiting.studies_to_choose(node, message), node.names()
-    of_patient = {*map(study_uid_of, found)}
-    named = [
-        e for e in await waiting.studies_named(node, message) if study_uid_of(e) not in of_patient
-    ]
+    of_others = {
+        study_uid_of(each): each
+        for each in await waiting.studies_named(node, message)
+        if not await is_of_patient(node, message.patients, each)
+    }
+    with_id = await waiting.studies_to_choose(node, message)
+    choices = [each for each in with_id if study_uid_of(each) not in of_others]
+    names = node.names()
     return _RefusedRow(
         message,
-        choices=[study_row(node, each, names) for each in found[:CHOICES]],
-        of_others=[study_row(node, each, names) for each in named[:CHOICES]],
+        choices=[study_row(node, each, names) for each in choices[:CHOICES]],
+        of_others=[study_row(node, each, names) for each in [*of_others.values()][:CHOICES]],
     )
 
 

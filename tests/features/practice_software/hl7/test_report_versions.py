@@ -136,6 +136,16 @@ async def test_staff_correct_the_mistyped_id_of_a_reports_study_under_to_do(clin
     assert (await valid(clinic), await clinic.store.refused()) == (["F1"], [])
 
 
+async def test_a_study_with_a_mistyped_birth_date_is_offered_only_for_correction(clinic, tmp_path):
+    await clinic.add_study(
+        "1.1", person={"PatientName": "Muster^Anna", "PatientBirthDate": "19700102"}
+    )
+    assert await clinic.send(version("F", 1)) != "AA"
+    page = (await (await browser(clinic.node, tmp_path)).get("/todo")).body.decode()
+    assert "/patients/1.1/correct?todo" in page
+    assert "Apply to this study" not in page
+
+
 async def choose(clinic, report, study_uid):
     assert await clinic.send(report) != "AA"
     (refused,) = await clinic.store.refused()
