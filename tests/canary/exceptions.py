@@ -64,6 +64,7 @@ MAY_STAY = {
         "corrected North * GET /dicomweb/workitems*",
         "corrected North * GET */scheduled*",
         "corrected North * GET */practice",
+        "corrected North * GET /todo",
     ),
     "A withdrawal names the patient whose chart may have got the result.": (
         "corrected North * withdrawal",
@@ -108,7 +109,12 @@ NOT_PLANTED = {
         "GET /display/{name}",
         "GET /gdt/show",
     ),
-    "It shows no patient.": ("GET /mesh/revoke", "GET /settings/authority.pem", "GET /viewer*"),
+    "It shows no patient.": (
+        "GET /help/*",
+        "GET /mesh/revoke",
+        "GET /settings/authority.pem",
+        "GET /viewer*",
+    ),
     "It needs a migration, whose list stays as the record of what the old archive had.": (
         "GET /settings/migration/report",
     ),

@@ -81,7 +81,10 @@ def test_a_terminal_breaks_lines_at_spaces_but_not_within_a_command(
 
 
 def test_only_the_shell_prints_by_itself() -> None:
-    """Otherwise a member's name could move the cursor. The exceptions print JSON or a unit file."""
+    """Otherwise a member's name could move the cursor.
+
+    The exceptions print JSON, a unit file or the manual.
+    """
     printing = {
         file.name
         for file, tree in SOURCES.items()
@@ -89,7 +92,7 @@ def test_only_the_shell_prints_by_itself() -> None:
         if isinstance(node, ast.Call)
         and ast.unparse(node.func) in ("print", "click.echo", "click.secho", "click.confirm")
     }
-    assert printing == {"output.py", "main.py", "mesh_watch.py", "service.py"}
+    assert printing == {"output.py", "main.py", "manual.py", "mesh_watch.py", "service.py"}
 
 
 def test_no_generator_of_lines_is_called_without_being_read() -> None:

@@ -24,6 +24,7 @@ from meshpacs_sim.verification.byzantine_safety import (
     OutsideMeansOutOfReach,
     RelayedBytesAreLimited,
 )
+from meshpacs_sim.verification.liveness import WRONG_CLOCK_US
 from meshpacs_sim.verification.safety import Violation
 from tests.sim.verification.stopped_world import SentAsks, stopped
 
@@ -83,7 +84,7 @@ def test_a_search_for_a_query_with_an_old_boot_number_is_detected() -> None:
         (Status.UNSUPPORTED, 0),
         (Status.BUSY, 0),
         (Status.FAILED, 0),
-        (Status.SKEWED, 400 * SECOND),
+        (Status.SKEWED, WRONG_CLOCK_US),
     ],
 )
 def test_a_failure_status_without_a_reason_is_detected(status: Status, skew_us: int) -> None:
@@ -109,9 +110,9 @@ def test_a_failure_status_with_a_reason_is_accepted() -> None:
     checker.found(world.now, 1, query.query_id, None)
     report(1, Status.FAILED)
     report(0, Status.FAILED)
-    faults.set_clock(world, 2, 400 * SECOND)
+    faults.set_clock(world, 2, WRONG_CLOCK_US)
     faults.set_clock(world, 2, 0)
-    report(2, Status.SKEWED, 400 * SECOND)
+    report(2, Status.SKEWED, WRONG_CLOCK_US)
     with pytest.raises(Violation, match="skewed"):
         report(2, Status.SKEWED, 100 * SECOND)
     world.hosts[0].malicious = True

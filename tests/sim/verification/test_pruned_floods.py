@@ -13,6 +13,7 @@ from meshpacs_sim.simulation.adversaries import Dropper
 from meshpacs_sim.simulation.fake_archive import FixedArchive, clinic, every_study
 from meshpacs_sim.simulation.world import World
 from meshpacs_sim.verification.byzantine_safety import safety
+from meshpacs_sim.verification.liveness import WRONG_CLOCK_US
 from tests.costs import sampled_rows
 
 ROWS = clinic(1, 1, 1).search(every_study())[0]
@@ -64,7 +65,7 @@ FAULTS = {
     "blocked link": lambda world: faults.block(world, 0, neighbour(world)),
     "half-open link": lambda world: faults.half_open(world, neighbour(world), 0),
     "partition": lambda world: faults.partition(world, [host % 3 == 1 for host in range(12)]),
-    "wrong clock": lambda world: faults.set_clock(world, neighbour(world), 400 * SECOND),
+    "wrong clock": lambda world: faults.set_clock(world, neighbour(world), WRONG_CLOCK_US),
     "stuck disk": lambda world: faults.stick_disk(world, neighbour(world)),
     "black hole": lambda world: faults.start_lying(world, neighbour(world), Dropper()),
 }
