@@ -272,7 +272,8 @@ class RandomFaults:
         return lambda: faults.repair_disk(world, host)
 
     def _set_clock(self) -> Repair:
+        """Set a clock wrong by up to twice the tolerance, so that half of them are refused."""
         world, host = self._world, self._host()
-        offset_us = (self._draws.below("offset", 1200) - 600) * SECOND
+        offset_us = (self._draws.below("offset", 1200) - 600) * world.settings.skew_us // 300
         faults.set_clock(world, host, offset_us)
         return lambda: faults.set_clock(world, host, 0)
