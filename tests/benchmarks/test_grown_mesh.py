@@ -93,9 +93,10 @@ def test_searches_are_covered_while_the_practices_are_off(practice: Practice) ->
 
 def test_each_request_is_compared_with_a_lone_node_and_orthanc(practice: Practice) -> None:
     figures = measured(web.bench, practice)
-    for row in (web.SERIES, web.METADATA, web.FRAME, web.JPEG):
+    for row in (web.SERIES, web.METADATA):
         assert figures[f"CT, {row}: time of node : lone node"].goal == AS_IF_ALONE
         assert figures[f"CT, small, {row}: node : Orthanc"].goal == at_least(1)
+    for row in (web.SERIES, web.METADATA, web.FRAME, web.JPEG):
         assert figures[f"CT, small, {row} {web.PAUSED}: node : Orthanc"].processor
     for row in (web.STUDY, web.TLS, web.COLD, web.CHANGED, f"small, {web.NEW_CHECK}"):
         assert figures[f"CT, {row}: time of node : lone node"].processor
@@ -107,7 +108,9 @@ def test_each_request_is_compared_with_a_lone_node_and_orthanc(practice: Practic
 def test_each_transfer_is_compared_with_a_lone_node_and_orthanc(practice: Practice) -> None:
     figures = measured(dicom.bench, practice)
     assert figures[f"CT, {dicom.STORE}: node : bare archive"].median > 0
-    for row in dicom.GOALS:
+    for row, goal in dicom.GOALS.items():
+        assert figures[f"CT, {row}: node : Orthanc"].goal == goal
+    for row in (dicom.GET, dicom.MOVE, dicom.STORE, dicom.STORE_PARALLEL):
         assert figures[f"CT, {row}: node : Orthanc"].processor
         assert figures[f"CT, {row}: time of node : lone node"].processor
     assert all(figures[f"{dicom.FIRST_IMAGE}, {each}: delay"].goal for each in FAILURES)

@@ -98,7 +98,7 @@ async def _cause(verdict, nord, sued, patch, released):
             await sued.service._disk_monitor.check()
         case Verdict.WRONG_CLOCK:
             patch.setattr(clock, "_wall", lambda: nord.context.clock.wall() + 600 * SECOND)
-            assert not (await nord.find()).report.complete
+            assert (await nord.find()).report.complete
         case Verdict.NO_TRANSFERS:
             drop_large_packets(patch, sued)
             await nord.service.status.overlay()

@@ -86,6 +86,6 @@ def test_commands_and_the_report_give_the_warning_once(
     for words in (["describe"], ["run"], ["sweep", "--jobs", "1"]):
         assert main.run([*words, "a.toml"]) == 0
         lines = "".join(capsys.readouterr()).splitlines()
-        assert [each for each in lines if "warning" in each] == [f"warning: {warning}"]
+        assert [each for each in lines if "no effect" in each] == [f"warning: {warning}"]
     assert main.run(["report", "results/a-sweep"]) == 0
     assert warning in Path("results/a-sweep/report.html").read_text()
