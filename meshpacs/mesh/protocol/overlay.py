@@ -188,6 +188,33 @@ class Overlay:
         spare = [node for node in dialled if node not in ring[:1] + ring[-1:] and not is_busy(node)]
         return self._pick(spare) if spare else None
 
+    def greeted(self, peer: NodeId, now: Micros) -> list[Effect]:
+        """End the pause of a member with relays, or of a relay, since a link shows that it is back.
+
+        A relay's outage makes the pauses grow at both ends, so neither would dial soon.
+        """
+        if peer not in self._pauses or not (self._relays_of(peer) or self._is_relay(peer)):
+            return []
+        if peer in self._dialling:  # that dial may have begun too early
+            del self._pauses[peer]
+        self.redials.clear(peer)
+        return self.fill(now)
+
+    def resume_calls(self, neighbour: NodeId, now: Micros) -> list[Effect]:
+        """End the pauses of the members for which a new neighbour is a relay."""
+        paused = [node for node in self._pauses if neighbour in self._relays_of(node)]
+        for node in paused:
+            del self._pauses[node]
+            self.redials.clear(node)
+        return self.fill(now) if paused else []
+
+    def _relays_of(self, node: NodeId) -> tuple[NodeId, ...]:
+        member = self._newest().get(node)
+        return () if member is None else member.relays
+
+    def _is_relay(self, node: NodeId) -> bool:
+        return any(node in member.relays for member in self._newest().values())
+
     def dial_is_slow(self, peer: NodeId) -> None:
         """Handle a slow dial: it continues, but other members are dialled meanwhile."""
         self._failures += peer in self._dialling
