@@ -2,6 +2,9 @@
 
 Random neighbours alone stay in the parts that a partition has left. So one of them is the node's
 *successor*: the next member by id that answers. These links form a ring through all members.
+
+A link between two members that both have relays counts as *relayed*. It is slower and loads a
+relay, so it never takes the place of a link that can be dialled, and a node calls only a few.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
@@ -9,7 +12,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from meshpacs.common.ids import SECOND, Micros, NodeId
 from meshpacs.common.members import Member, MemberList
 from meshpacs.mesh.protocol.effects import Dial, Disconnect, Effect
-from meshpacs.mesh.protocol.neighbours import Neighbours
+from meshpacs.mesh.protocol.neighbours import Neighbour, Neighbours
 from meshpacs.mesh.protocol.prng import Draws
 from meshpacs.mesh.protocol.settings import Settings
 from meshpacs.mesh.protocol.timers import Timers
@@ -68,41 +71,74 @@ class Overlay:
     def _fully_connected(self) -> bool:
         return len(self._member_list) <= self._settings.full_mesh
 
+    @property
+    def has_relays(self) -> bool:
+        """Whether this node's record says that others cannot dial it."""
+        return bool(self._relays_of(self._member_list.node))
+
+    @property
+    def _calls(self) -> bool:
+        """Whether this node keeps relayed links: only queries are worth a relay's load."""
+        return self.has_relays and self._member_list.answering
+
     def fill(self, now: Micros) -> list[Effect]:
         """Dial members to make up the missing number of neighbours."""
         if self._settings.frozen_overlay:
             chosen = self._candidates(self._settings.frozen_neighbours)
         elif self._fully_connected:
-            chosen = self._candidates(sorted(self._member_list.members))
+            chosen = self._candidates(filter(self._is_useful, sorted(self._member_list.members)))
         else:
             if not self.shuffles:
                 pause_s = self._draws.below("overlay/shuffle", self._settings.shuffle_us // SECOND)
                 self.shuffles.set("next", now + self._settings.shuffle_us // 2 + pause_s * SECOND)
-            ring = self._dial(self._candidates(self._up_to_successor()), now)
-            return ring + self._dial(self._choose(), now)
+            dials = self._dial(self._candidates(self._up_to_successor()), now)
+            dials += self._dial(self._choose(), now)
+            dials += self._dial(self._choose_calls(), now)
+            return dials + self._dial(self._choose_if_alone(), now)
         self._dialling.update(dict.fromkeys(chosen))
         return [Dial(node) for node in chosen]
+
+    def _is_useful(self, node: NodeId) -> bool:
+        """Whether a small mesh needs this link: a relayed one only if it carries queries.
+
+        While a member's relays fail, it is dialled anyway, as it may be behind the same router.
+        """
+        if not self._is_relayed(node):
+            return True
+        carries_queries = self._member_list.answering and self._member_list.answers(node)
+        return carries_queries or all(relay in self._pauses for relay in self._relays_of(node))
 
     def _dial(self, chosen: list[NodeId], now: Micros) -> list[Effect]:
         for node in chosen:
             self._dialling[node] = None
             self.slow_dials.set(node, now + self._settings.dial_us)
-            if self._missing() <= 0:
+            if self._missing() <= 0 and not self._is_relayed(node):
                 self._extra[node] = None
         return [Dial(node) for node in chosen]
 
     def _in_ring(self) -> list[NodeId]:
-        """The other members that get queries and can be dialled, in the order of the ring."""
+        """The other members that can be this node's successor, in the order of the ring.
+
+        A node that can be dialled skips members with relays. Their own successors connect them, and
+        so no full or older relay breaks the ring.
+        """
         members, own = self._newest(), self._member_list.node
         if self._ring[0] is not members:
-            ids = sorted(n for n, each in members.items() if each.answers and not each.relays)
+            calls = self._calls
+            ids = sorted(
+                node
+                for node, member in members.items()
+                if member.answers and (calls or not member.relays)
+            )
             self._ring = members, [n for n in ids if n > own] + [n for n in ids if n < own]
         return self._ring[1]
 
     def _up_to_successor(self) -> Iterator[NodeId]:
         """The next members of the ring, up to the first that has not failed or been slow."""
         own = self._newest().get(self._member_list.node)
-        for node in () if own is None or own.relays else self._in_ring()[:MOST_SKIPPED]:
+        if own is None or (own.relays and not own.answers):
+            return
+        for node in self._in_ring()[:MOST_SKIPPED]:
             yield node
             if node in self._dialling:
                 is_skipped = node in self._pauses or node not in self.slow_dials
@@ -113,11 +149,28 @@ class Overlay:
             if node in self._neighbours or not is_skipped:
                 return
 
-    def _missing(self) -> int:
+    def _unrelayed(self) -> list[Neighbour]:
+        """The neighbours whose links pass no relay."""
         neighbours = self._neighbours.all()
+        if not self.has_relays:
+            return neighbours
+        return [neighbour for neighbour in neighbours if not self._relays_of(neighbour.node)]
+
+    def _called(self) -> list[NodeId]:
+        """The neighbours that this node has called through a relay, the oldest link first."""
+        outbound = (neighbour.node for neighbour in self._neighbours.all() if neighbour.outbound)
+        return [node for node in outbound if self._is_relayed(node)]
+
+    def _calling(self) -> list[NodeId]:
+        """The members that this node is calling through a relay."""
+        return [node for node in self._dialling if self._is_relayed(node)]
+
+    def _missing(self) -> int:
+        """How many more links this node wants that pass no relay."""
+        neighbours = self._unrelayed()
         return max(
             self._settings.neighbours - len(neighbours),
-            self._settings.self_dialled - sum(each.outbound for each in neighbours),
+            self._settings.self_dialled - sum(neighbour.outbound for neighbour in neighbours),
         )
 
     def _candidates(self, members: Iterable[NodeId]) -> list[NodeId]:
@@ -132,37 +185,66 @@ class Overlay:
         ]
 
     def _choose(self) -> list[NodeId]:
-        """Choose random members to dial, preferring reachable ones that have not failed lately.
+        """Choose random members without relays, preferring those that have not failed lately.
 
         After a power cut most members may be offline. So the number of concurrent dials grows every
         few failures, until there are enough neighbours.
         """
-        neighbours, missing = self._neighbours, self._missing()
+        missing = self._missing()
         if missing <= 0:
             self._failures = self._refusals = 0
-            skipped = (node for node in self._up_to_successor() if node in self._pauses)
-            self._pauses = {node: self._pauses[node] for node in skipped}
+            retried = [node for node in self._up_to_successor() if node in self._pauses]
+            retried += filter(self._is_relayed, self._pauses)
+            self._pauses = {node: self._pauses[node] for node in retried}
             return []
         at_once = missing * (1 + self._failures // FAILURES)
-        wanted = min(at_once, self._settings.dials_most) - len(self.slow_dials)
+        calls = [node for node in self._calling() if node in self.slow_dials]
+        under_way = len(self.slow_dials) - len(calls)
+        wanted = min(at_once, self._settings.dials_most) - under_way
         if wanted <= 0:
             return []
-        rested: list[NodeId] = []
-        failed: list[NodeId] = []
-        relayed: list[NodeId] = []
-        newest = self._newest()
-        for node in self._candidates(sorted(self._member_list.members)):
-            if node in newest and newest[node].relays:
-                relayed.append(node)
-            else:
-                (failed if node in self._pauses else rested).append(node)
+        members = sorted(self._member_list.members)
+        return self._pick_several((node for node in members if not self._relays_of(node)), wanted)
+
+    def _choose_calls(self) -> list[NodeId]:
+        """Choose random members to call through relays, if too few neighbours answer queries.
+
+        A slow call still counts, because further calls would make a busy relay slower.
+        """
+        if not self._calls:
+            return []
+        likely = [neighbour.node for neighbour in self._neighbours.all()]
+        likely += (node for node in self._dialling if self._is_promising(node))
+        room = self._settings.relayed_neighbours - len(self._called()) - len(self._calling())
+        wanted = min(self._lacking(likely), room)
+        if wanted <= 0:
+            return []
+        return self._pick_several(filter(self._relays_of, self._in_ring()), wanted)
+
+    def _is_promising(self, node: NodeId) -> bool:
+        """Whether the running dial of this member is neither slow nor a repetition."""
+        return node in self.slow_dials and node not in self._pauses
+
+    def _lacking(self, neighbours: Iterable[NodeId]) -> int:
+        """How many members that answer queries are worth calling in addition to these."""
+        answering = [node for node in neighbours if self._member_list.answers(node)]
+        return self._settings.relayed_neighbours - len(answering)
+
+    def _choose_if_alone(self) -> list[NodeId]:
+        """Choose one member with relays as a last resort: it may be behind the same router."""
+        if self._neighbours or self.slow_dials:
+            return []
+        return self._pick_several(filter(self._relays_of, sorted(self._member_list.members)), 1)
+
+    def _pick_several(self, members: Iterable[NodeId], wanted: int) -> list[NodeId]:
+        """Pick random ones of these members to dial, first those that have not failed lately."""
+        candidates = self._candidates(members)
+        rested = [node for node in candidates if node not in self._pauses]
+        failed = [node for node in candidates if node in self._pauses]
         chosen: list[NodeId] = []
         for group in (rested, failed):
             while group and len(chosen) < wanted:
                 chosen.append(self._pick(group))
-        if relayed and not (chosen or neighbours or self.slow_dials):
-            # Only nodes behind the same router can dial such a member, so try one at a time.
-            chosen.append(self._pick(relayed))
         return chosen
 
     def _pick(self, group: list[NodeId]) -> NodeId:
@@ -174,7 +256,13 @@ class Overlay:
             return []
         self._next_extra_us = now + self._settings.redial_most_us
         group = self._candidates(node for node in self._in_ring() if node in among)
+        if not self._needs_calls():
+            group = [node for node in group if not self._is_relayed(node)]
         return self._dial([self._pick(group)] if group else [], now)
+
+    def _needs_calls(self) -> bool:
+        """Whether too few neighbours would answer queries without relayed links."""
+        return self._lacking(neighbour.node for neighbour in self._unrelayed()) > 0
 
     def surplus(self, peer: NodeId, is_busy: Callable[[NodeId], bool]) -> NodeId | None:
         """Choose the neighbour that a new link replaces; None if no link is to be closed.
@@ -184,9 +272,27 @@ class Overlay:
         if peer not in self._extra or self._missing() > 0:
             return None
         ring = [node for node in self._in_ring() if node in self._neighbours or node == peer]
-        dialled = (each.node for each in self._neighbours.all() if each.outbound)
+        dialled = (neighbour.node for neighbour in self._unrelayed() if neighbour.outbound)
         spare = [node for node in dialled if node not in ring[:1] + ring[-1:] and not is_busy(node)]
         return self._pick(spare) if spare else None
+
+    def surplus_calls(self, is_busy: Callable[[NodeId], bool]) -> list[NodeId]:
+        """Choose the called links to close: beyond the limit, or needless beside dialled links.
+
+        The oldest go first, those with an open query only if the limit leaves no choice, and those
+        of the ring never.
+        """
+        if self._settings.frozen_overlay or self._fully_connected or not self.has_relays:
+            return []
+        called = self._called()
+        ring = [node for node in self._in_ring() if node in self._neighbours]
+        spare = [node for node in called if node not in ring[:1] + ring[-1:]]
+        idle = [node for node in spare if not is_busy(node)]
+        excess = max(0, len(called) - self._settings.relayed_neighbours)
+        are_needed = self._needs_calls() if self._calls else not self._unrelayed()
+        if not are_needed and len(idle) >= excess:
+            return idle
+        return sorted(spare, key=is_busy)[:excess]
 
     def greeted(self, peer: NodeId, now: Micros) -> list[Effect]:
         """End the pause of a member with relays, or of a relay, since a link shows that it is back.
@@ -211,6 +317,9 @@ class Overlay:
     def _relays_of(self, node: NodeId) -> tuple[NodeId, ...]:
         member = self._newest().get(node)
         return () if member is None else member.relays
+
+    def _is_relayed(self, peer: NodeId) -> bool:
+        return self.has_relays and bool(self._relays_of(peer))
 
     def _is_relay(self, node: NodeId) -> bool:
         return any(node in member.relays for member in self._newest().values())

@@ -65,6 +65,12 @@ class Settings(Frozen):
     self_dialled: int = 2
     """How many of its neighbours a node dials itself, against eclipse attacks. PROTOCOL 7."""
 
+    relayed_neighbours: int = 3
+    """Most control links that a node in a larger mesh calls through relays. PROTOCOL 7.4.
+
+    A relay carries 512 links for queries, so 100 clinics leave it room for their recalls.
+    """
+
     neighbours_most: int = 512
     """Number of neighbours above which a node in a larger mesh refuses links. PROTOCOL 7.
 

@@ -64,9 +64,9 @@ class Connections:
         self._direct: dict[tuple[int, int], int | None] = {}
         """Hosts with a direct link, and the relay that connects them, if any."""
         self._relayed_calls: dict[int, int] = {}
-        """Attempts to open a direct link through a relay, and the relay."""
+        """Attempts to open a link through a relay, and the relay."""
         self.relayed_connections: Counter[int] = Counter()
-        """Direct links that each relay has connected."""
+        """Control links and direct links that each relay has connected."""
         self.relayed_bytes: Counter[int] = Counter()
         """Bytes of messages that each relay has passed on."""
         self.dials = 0
@@ -93,7 +93,11 @@ class Connections:
         self.dials += 1
         host.dials[dst] = attempt = self._new_attempt(host, dst)
         channel = self._world.network.direct(host.index, dst)
-        self._world.network.send(channel, LinkRequested(attempt), self._world.now)
+        request = LinkRequested(attempt)
+        if dst not in self._world.dial_only:
+            self._world.network.send(channel, request, self._world.now)
+        elif (call_us := self._call(host.index, dst, attempt)) is not None:
+            self._world.network.transmit_later(channel, request, self._world.now, call_us)
 
     def _new_attempt(self, host: Host, dst: int) -> int:
         self._attempts += 1
@@ -106,7 +110,10 @@ class Connections:
         world, caller = self._world, self._world.hosts[src]
         if host.powered_off or host.frozen or not world.network.reachable(host.index, src):
             return
-        if host.index in world.dial_only:  # its router drops the request
+        relay = self._relayed_calls.pop(attempt, None)
+        if host.index in world.dial_only and caller.dials.get(host.index) != attempt:
+            return  # the caller has given up its call
+        if relay is not None and not self._can_relay(relay, src):
             return
         if host.engine is None:
             world.network.send(
@@ -116,15 +123,20 @@ class Connections:
         if self.is_linked(host.index, src) or not self._boot_is_current(host, caller):
             return
         if src in host.dials:
-            # PROTOCOL 2.3: where two handshakes overlap, the smaller NodeId's dial wins. But this
-            # host's own dial never arrives if others cannot dial the caller.
-            if host.node < caller.node and src not in world.dial_only:
+            # PROTOCOL 2.3: where two handshakes overlap, the smaller NodeId's dial wins. But a
+            # call takes longer than a dial, and may never arrive.
+            is_slower = src in world.dial_only and host.index not in world.dial_only
+            if host.node < caller.node and not is_slower:
                 return
             del host.dials[src]
         if src in host.links:
             self.link_lost(host, src)
         host.seen_boots[caller.node] = caller.stored_boot
         self._serials += 1
+        if relay is not None:
+            self.relayed_connections[relay] += 1
+            world.network.route(src, host.index, relay, world.now)
+            world.network.route(host.index, src, relay, world.now)
         accepted = LinkAccepted(attempt, self._serials)
         world.network.send(world.network.control(host.index, src), accepted, world.now)
         self._link_up(host, src, self._serials, outbound=False)
@@ -172,6 +184,19 @@ class Connections:
         network = self._world.network
         network.send(network.control(host.index, peer), Fin(serial), self._world.now)
 
+    def relay_crashed(self, relay: Host) -> None:
+        """End the control links that pass this host. After a power cut their ends are not told."""
+        world = self._world
+        for index in sorted(world.dial_only):
+            for peer, serial in world.hosts[index].links.items():
+                if world.network.control(index, peer).relay != relay.index:
+                    continue
+                for src, dst in ((index, peer), (peer, index)):
+                    channel = world.network.control(src, dst)
+                    if not relay.powered_off:
+                        world.network.send(channel, Fin(serial), world.now)
+                    channel.lost_serial = max(channel.lost_serial, serial)
+
     def relink(self, every_us: Micros) -> None:
         """From now on, regularly dial the missing links of a frozen overlay."""
         world = self._world
@@ -209,6 +234,8 @@ class Connections:
             channel = world.network.control(host.index, dst)
             if not world.network.send(channel, Delivery(serial, message), world.now):
                 self._dropped(host, dst, message)
+            elif channel.relay is not None and serial > channel.lost_serial:
+                self._count_relayed(channel.relay, message)
 
     def _report_dropped_parts(self, host: Host, dst: int, message: Message) -> Message:
         """If this host dropped parts of an answer, name it as unreached in the Closed.
@@ -258,18 +285,38 @@ class Connections:
         # third message carries this one.
         handshake_us = 4 * channel.latency_us
         if dst in world.dial_only:
-            relay = next((each for each in world.relays_of(dst) if world.hosts[each].running), None)
-            if relay is None:
-                return  # nobody passes the call on, so the attempt times out
-            # The relay is dialled first and passes the call on. Then the called host dials the
-            # caller or, if others cannot dial that either, the relay (PROTOCOL 14.2).
-            handshake_us += 4 * world.network.direct(host.index, relay).latency_us
-            handshake_us += world.network.direct(relay, dst).latency_us
-            if host.index in world.dial_only:
-                self._relayed_calls[attempt] = relay
-                handshake_us += 5 * self._detour_us(host.index, relay, dst)
+            call_us = self._call(host.index, dst, attempt)
+            if call_us is None:
+                return
+            handshake_us += call_us
         delivery = DirectDelivery(attempt, message)
         world.network.transmit_later(channel, delivery, world.now, handshake_us)
+
+    def _call(self, src: int, dst: int, attempt: int) -> Micros | None:
+        """Call a host through a relay; return how much longer than a dial that takes.
+
+        Returns None if no relay passes the call on, so that the attempt times out.
+        """
+        world = self._world
+        # `relays_of` draws long before it gives up.
+        if not any(self._can_relay(host.index, src) for host in world.hosts):
+            return None
+        relay = next((host for host in world.relays_of(dst) if self._can_relay(host, src)), None)
+        if relay is None:
+            return None
+        # The relay is dialled first and passes the call on. Then the called host dials the
+        # caller or, if others cannot dial that either, the relay (PROTOCOL 14.2).
+        call_us = 4 * world.network.direct(src, relay).latency_us
+        call_us += world.network.direct(relay, dst).latency_us
+        if src in world.dial_only:
+            self._relayed_calls[attempt] = relay
+            call_us += 5 * self._detour_us(src, relay, dst)
+        return call_us
+
+    def _can_relay(self, host: int, caller: int) -> bool:
+        world = self._world
+        can_be_dialled = host not in world.dial_only and world.network.reachable(caller, host)
+        return can_be_dialled and world.hosts[host].running
 
     def _count_relayed(self, relay: int, message: Message) -> None:
         self.relayed_bytes[relay] += frame_size(message)
@@ -306,12 +353,15 @@ class Connections:
         """A connection attempt was refused or has timed out."""
         world = self._world
         self._relayed_calls.pop(attempt, None)
-        if host.dials.get(peer) == attempt:
+        is_control = host.dials.get(peer) == attempt
+        if is_control:
             del host.dials[peer]
         elif host.direct_dials.pop(attempt, None) is None:
             return
         assert host.engine is not None
-        world.carry_out(host, host.engine.unreachable(world.hosts[peer].node, world.now))
+        is_called = is_control and peer in world.dial_only
+        report = host.engine.only_callable if is_called else host.engine.unreachable
+        world.carry_out(host, report(world.hosts[peer].node, world.now))
 
     def close_direct(self, a: int, b: int) -> None:
         """Close the direct link between two hosts, if there is one."""

@@ -49,6 +49,7 @@ def crash(world: World, index: int, *, power_cut: bool = False) -> None:
     ):  # fmt: skip
         lost.clear()
     world.connections.close_all_direct(index)
+    world.connections.relay_crashed(host)
 
 
 def restart(world: World, index: int) -> None:

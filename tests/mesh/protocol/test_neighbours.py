@@ -151,7 +151,7 @@ def test_a_lost_neighbour_is_replaced() -> None:
 
 
 def test_after_refused_links_the_next_member_is_dialled_after_growing_pauses() -> None:
-    members = MANY | {ME: Member(ME, "m", Role.MEMBER, relays=(ANNA,))}  # it has no successor
+    members = MANY | {ME: Member(ME, "m", Role.OBSERVER, relays=(ANNA,))}  # it has no successor
     harness = Harness((), members, replace(LIVE, neighbours=1, self_dialled=1))
     now, pauses = NOW, []
     (peer,) = dialled(harness.engine.start(now))
@@ -188,7 +188,7 @@ def test_members_that_can_be_dialled_and_have_not_failed_are_dialled_first() -> 
 
 
 def test_members_with_relays_are_dialled_one_after_another_and_only_without_neighbours() -> None:
-    # Otherwise clinics behind routers, with one server that can be dialled, would dial for ever.
+    # This node can be dialled, so they come to it.
     server, *clinics = OTHERS
     relayed = {n: replace(MANY[n], relays=(server,)) for n in clinics}
     harness = Harness((), {**MANY, **relayed}, LIVE)

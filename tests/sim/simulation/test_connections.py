@@ -34,6 +34,8 @@ def world():
         1, graph("none", 10, ()), settings=Settings(), observers=[pings], dial_only=DIAL_ONLY
     )
     made.run(20 * SECOND)
+    made.connections.relayed_connections.clear()  # of the control links
+    made.connections.relayed_bytes.clear()
     made.receivers = pings.receivers
     return made
 
@@ -44,7 +46,7 @@ def ping(world, src, dst):
 
 
 def test_all_answer_a_query_though_most_cannot_be_dialled(world):
-    assert all(a < 4 or b < 4 for a in range(10) for b in world.hosts[a].links)
+    assert all({0, 1, 2, 3} <= set(world.hosts[host].links) for host in DIAL_ONLY)
     query = world.ask(9)
     world.finish(query)
     assert query.report.complete
@@ -73,7 +75,8 @@ def test_another_relay_is_used_if_one_is_off(world):
     faults.crash(world, first, power_cut=True)
     ping(world, 8, 9)
     assert world.receivers == [9, 9]
-    assert len(world.connections.relayed_connections) == 2
+    second = next(relay for relay in world.relays_of(9) if relay != first)
+    assert world.connections.relayed_connections == {first: 1, second: 1}
 
 
 def test_without_a_relay_nobody_reaches_a_member_that_cannot_be_dialled(world):
