@@ -106,6 +106,11 @@ class Member:
         return self._is_at_least(0, 4)
 
     @property
+    def relays_control_links(self) -> bool:
+        """Whether the member's release has enough connections to relay control links (14.4)."""
+        return self._is_at_least(0, 4)
+
+    @property
     def takes_any_call(self) -> bool:
         """Whether the member's release passes on and accepts calls over control links (14.7)."""
         return self._is_at_least(0, 5)

@@ -25,7 +25,8 @@ from meshpacs.mesh.transport.listener import Listener
 from meshpacs.mesh.transport.local_network import LocalNetwork
 from meshpacs.mesh.transport.metrics import Meters
 from meshpacs.mesh.transport.pacer import CopyPacer
-from meshpacs.mesh.transport.relay import Relay, RelayLimits
+from meshpacs.mesh.transport.relay import Relay
+from meshpacs.mesh.transport.relay_quotas import RelayLimits, RelayQuotas
 from meshpacs.node.core.config_file import ConfigFile
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.home import Home
@@ -80,8 +81,7 @@ class Network:
         self.relay = Relay(
             roster.members,
             self.dialer,
-            partial(_relay_limits, config),
-            partial(_relay_speed, config),
+            RelayQuotas(partial(_relay_limits, config), partial(_relay_speed, config)),
             self._control,
         )
         self.connector = Connector(

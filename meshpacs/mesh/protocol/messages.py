@@ -975,7 +975,9 @@ class Call(Message, tag=31):
     token: bytes
     """A token that the caller chooses, and that the target sends back in `AcceptCall`."""
     for_queries: bool | None = None
-    """Whether the call is for a direct link, which has limits of its own (PROTOCOL 14.4)."""
+    """Whether the call is for small messages, which have limits of their own (PROTOCOL 14.4)."""
+    for_copies: bool | None = None
+    """Whether the call is for the images of copies, which yield to fetches."""
 
 
 class CallResult(IntEnum):
@@ -994,6 +996,8 @@ class CallAnswer(Message, tag=161):
     """Answers a `Call`. It is omitted if the target has dialled the caller itself."""
 
     result: int
+    setting: str | None = None
+    """With `BUSY`, the name of the relay's setting whose limit is reached."""
 
 
 class Called(Message, tag=162):

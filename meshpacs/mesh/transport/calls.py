@@ -25,13 +25,14 @@ from meshpacs.common.ids import NodeId, short
 from meshpacs.common.limits import HANDSHAKE_TIMEOUT_S
 from meshpacs.common.logger import log
 from meshpacs.common.members import Member
-from meshpacs.common.structs import Component, Mutable, replace
+from meshpacs.common.structs import Component, Frozen, Mutable, replace
 from meshpacs.mesh.membership.authentication import Authenticator
 from meshpacs.mesh.protocol.messages import AcceptCall, Call, CallAnswer, CallResult, LinkPurpose
 from meshpacs.mesh.transport.dialer import Dialer, RelayBusy, Ways, first_link
 from meshpacs.mesh.transport.handshake import answer, member_handshake
 from meshpacs.mesh.transport.link import Link, unexpected_message
 from meshpacs.mesh.transport.relay import ANSWER_S, ExpectedCall, Relay
+from meshpacs.mesh.transport.relay_quotas import CONNECTIONS_SETTING, VOLUME_SETTING, Traffic
 
 TOKEN_BYTES = 16
 
@@ -45,10 +46,13 @@ THIRDS, THIRD_S = 3, 8.0
 """The most third members that are tried, and the seconds for a call through one."""
 
 MAX_CALLS = 32
-"""Maximum calls accepted at the same time. A relay could otherwise keep a member busy."""
+"""Maximum accepted calls whose handshake is unfinished. A relay could else keep a member busy."""
 
-DIALLED_ONLY = frozenset({LinkPurpose.CONTROL, LinkPurpose.RELAY})
-"""The purposes of links that are never relayed, as that would only add load: overlay and relay."""
+BY_RECORD_ONLY = frozenset({LinkPurpose.CONTROL, LinkPurpose.DIRECT, LinkPurpose.RELAY})
+"""The purposes of links for which only the member's record is tried, and no third member.
+
+Queries find their own way through the overlay.
+"""
 
 FOR_USERS = frozenset({LinkPurpose.BULK, LinkPurpose.DELIVERY})
 """The purposes of links that wait for a holder's new relays.
@@ -71,12 +75,6 @@ CALL_AGAIN_S = 0.25
 ASK_AGAIN_S = 60.0
 """Seconds after an unsuccessful wait for relays in which dials of that holder do not wait."""
 
-REFUSED: Mapping[int, str] = {
-    CallResult.ABSENT: "has no link with it now",
-    CallResult.BUSY: "has reached its limits as a relay",
-    CallResult.UNANSWERED: "had no answer from it",
-}
-
 
 class Holders(Protocol):
     """Information about other members that comes from queries. `EngineDriver` implements it."""
@@ -86,6 +84,13 @@ class Holders(Protocol):
 
     async def ask_to_check(self, node: NodeId) -> bool:
         """Ask a member to check its reachability; return whether the request has reached it."""
+
+
+class _Use(Frozen):
+    """What a link is for: the member is told its purpose, and a relay its traffic."""
+
+    purpose: LinkPurpose
+    traffic: Traffic
 
 
 class _Wait(Mutable):
@@ -111,17 +116,18 @@ class Connector(Component):
         self.through: dict[NodeId, NodeId] = {}
         """The third member through which each member was reached, if its last link needed one."""
 
-    async def __call__(self, member: Member, purpose: LinkPurpose) -> Link:
+    async def __call__(self, member: Member, purpose: LinkPurpose, traffic: Traffic) -> Link:
         """Connect to this member, handshake and `Hello` included.
 
         Raises:
             Unavailable: it could not be reached in any way, or does not answer.
             PeerFault: another node answered.
         """
-        if purpose in DIALLED_ONLY or purpose is LinkPurpose.DIRECT:  # queries have the overlay
-            return await self._connect(member, purpose)
+        use = _Use(purpose, traffic)
+        if purpose in BY_RECORD_ONLY:
+            return await self._connect(member, use)
         try:
-            link = await self._connect_any_way(member, purpose)
+            link = await self._connect_any_way(member, use)
         except MeshError:
             self.through.pop(member.node, None)
             raise
@@ -131,20 +137,20 @@ class Connector(Component):
             self.through[member.node] = link.called_through
         return link
 
-    async def _connect_any_way(self, member: Member, purpose: LinkPurpose) -> Link:
+    async def _connect_any_way(self, member: Member, use: _Use) -> Link:
         """Connect by the member's record; if that fails or is slow, try the other ways, too."""
         node, last = member.node, self.through.get(member.node)
-        known = self._third_calls(member, purpose, [last] if last else [])
-        others = [*self._third_calls(member, purpose, [n for n in self.thirds(node) if n != last])]
-        if purpose in FOR_USERS and self._holders().has_just_answered(node):
-            others.insert(0, partial(self._await_relays, member, purpose))
+        known = self._third_calls(member, use, [last] if last else [])
+        others = [*self._third_calls(member, use, [n for n in self.thirds(node) if n != last])]
+        if use.purpose in FOR_USERS and self._holders().has_just_answered(node):
+            others.insert(0, partial(self._await_relays, member, use))
         if not others:
-            return await self._connect(member, purpose, known)
+            return await self._connect(member, use, known)
         errors: list[MeshError] = []
 
         async def connect() -> Link:
             try:
-                return await self._connect(member, purpose, known)
+                return await self._connect(member, use, known)
             except MeshError as error:
                 errors.append(error)
                 raise
@@ -157,7 +163,7 @@ class Connector(Component):
         self._waits.pop(member.node, None)
         return link
 
-    async def _await_relays(self, tried: Member, purpose: LinkPurpose) -> Link:
+    async def _await_relays(self, tried: Member, use: _Use) -> Link:
         """Ask a holder to check its reachability, and try the ways that it then publishes.
 
         Its earlier relays are called again, since it may only now connect to them.
@@ -180,9 +186,9 @@ class Connector(Component):
                 await trio.sleep(CALL_AGAIN_S)
                 if (member := self._members().get(node)) is None:
                     break
-                ways = self._calls(member, purpose)
+                ways = self._calls(member, use)
                 if member.addresses != tried.addresses:
-                    ways, tried = self._ways(member, purpose), member
+                    ways, tried = self._ways(member, use), member
                 try:
                     link = await first_link(ways, member.name)
                 except (RelayBusy, PeerFault):
@@ -194,23 +200,26 @@ class Connector(Component):
             raise Unavailable("{name} has not published a way to reach it.").format(name=tried.name)
         return link
 
-    def _ways(self, member: Member, purpose: LinkPurpose) -> Ways:
+    def _ways(self, member: Member, use: _Use) -> Ways:
         """The ways to connect to a member: first its addresses, then its relays."""
         if member.relays:  # it is on another host, or its relays could dial it
             elsewhere = (a for a in member.addresses if not is_loopback(parse_address(a)[0]))
             member = replace(member, addresses=tuple(elsewhere))
-        return [*self._dialer.ways(member, purpose), *self._calls(member, purpose)]
+        return [*self._dialer.ways(member, use.purpose), *self._calls(member, use)]
 
-    def _calls(self, member: Member, purpose: LinkPurpose) -> Ways:
-        members, relays = self._members(), () if purpose in DIALLED_ONLY else member.relays
-        return [partial(self._call, members[n], member, purpose) for n in relays if n in members]
+    def _calls(self, member: Member, use: _Use) -> Ways:
+        if use.purpose is LinkPurpose.RELAY:  # a call passes only one relay
+            return ()
+        members = self._members()
+        relays = [members[node] for node in member.relays if node in members]
+        return [partial(self._call, relay, member, use) for relay in relays]
 
-    def _third_calls(self, member: Member, purpose: LinkPurpose, thirds: Sequence[NodeId]) -> Ways:
+    def _third_calls(self, member: Member, use: _Use, thirds: Sequence[NodeId]) -> Ways:
         """Calls through members that are not the member's relays. This node can be one of them."""
 
         async def call(third: Member) -> Link:
             with trio.move_on_after(THIRD_S):
-                return await self._call(third, member, purpose)
+                return await self._call(third, member, use)
             raise _unanswered(member, third)
 
         # Without addresses it is still starting, and would not accept the call.
@@ -221,8 +230,8 @@ class Connector(Component):
         able = [m for m in known if m.node == own or (m.relaying and m.takes_any_call)]
         return [partial(call, third) for third in able[:THIRDS]]
 
-    async def _connect(self, member: Member, purpose: LinkPurpose, further: Ways = ()) -> Link:
-        ways = [*self._ways(member, purpose), *further]
+    async def _connect(self, member: Member, use: _Use, further: Ways = ()) -> Link:
+        ways = [*self._ways(member, use), *further]
         if not ways and (member.relays or not member.addresses):
             raise Unavailable(
                 "{name} has not published an address at which it can be reached.",
@@ -230,20 +239,27 @@ class Connector(Component):
             ).format(name=member.name)
         return await first_link(ways, member.name)
 
-    async def _call(self, relay: Member, member: Member, purpose: LinkPurpose) -> Link:
+    async def _call(self, relay: Member, member: Member, use: _Use) -> Link:
         """Call a member through one of its relays.
 
         Raises:
             Unavailable: the relay or the member does not answer.
             PeerFault: another node has answered.
         """
+        if use.purpose is LinkPurpose.CONTROL and not relay.relays_control_links:
+            raise _refusal(CallAnswer(CallResult.BUSY), relay, member)
         token = random_bytes(TOKEN_BYTES)
         stream = None
         with self._relay.expect(member.node, token) as call, trio.move_on_after(2 * ANSWER_S):
             if relay.node == self._authenticator.identity.node:
                 stream = await self._call_here(member, call, token)
             else:
-                request = Call(member.node, token, purpose is LinkPurpose.DIRECT or None)
+                request = Call(
+                    member.node,
+                    token,
+                    for_queries=use.traffic is Traffic.QUERIES or None,
+                    for_copies=use.traffic is Traffic.COPIES or None,
+                )
                 stream = await self._call_through(relay, member, call, request)
         if stream is None:
             raise _unanswered(member, relay)
@@ -251,7 +267,7 @@ class Connector(Component):
             with trio.fail_after(HANDSHAKE_TIMEOUT_S):
                 address = f"called through {relay.name}"
                 link = await member_handshake(
-                    stream, self._authenticator, member.node, purpose, address
+                    stream, self._authenticator, member.node, use.purpose, address
                 )
         except BaseException as error:
             await trio.aclose_forcefully(stream)
@@ -319,9 +335,32 @@ async def _until_connected(link: Link, relay: Member, member: Member) -> None:
     if not isinstance(message, CallAnswer):
         raise unexpected_message(message)
     if message.result != CallResult.CONNECTED:
-        reason = REFUSED.get(message.result, "has refused")
-        kind = RelayBusy if message.result == CallResult.BUSY else Unavailable
-        raise kind(f"{relay.name}, through which {member.name} is reached, {reason}.")
+        raise _refusal(message, relay, member)
+
+
+def _refusal(refused: CallAnswer, relay: Member, member: Member) -> MeshError:
+    """The error for a call that a relay has not connected."""
+    error: MeshError
+    if refused.result == CallResult.ABSENT:
+        error = Unavailable("{relay}, through which {name} is reached, has no link with it now.")
+    elif refused.result != CallResult.BUSY:
+        error = Unavailable("{relay}, through which {name} is reached, had no answer from it.")
+    elif refused.setting == VOLUME_SETTING:
+        error = RelayBusy(
+            "{relay}, through which {name} is reached, has used up its daily volume.",
+            "Raise relay.day_gib at {relay}.",
+        )
+    elif refused.setting == CONNECTIONS_SETTING:
+        error = RelayBusy(
+            "{relay}, through which {name} is reached, has no free connection.",
+            "If this happens often, raise relay.connections at {relay}.",
+        )
+    else:
+        error = RelayBusy(
+            "{relay}, through which {name} is reached, has reached its limits as a relay.",
+            "Check relay.connections and relay.day_gib at {relay}.",
+        )
+    return error.format(relay=relay.name, name=member.name)
 
 
 class CallAcceptor(Component):
@@ -346,23 +385,39 @@ class CallAcceptor(Component):
         if member is None or not self._limiter.available_tokens:
             log.info("call_refused", caller=short(caller), member=member is not None)
             return
-        async with self._limiter:
+        try:
+            async with self._limiter:
+                link = await self._answer(member, relay, token)
             try:
-                stream = await self._connect_to(member, relay, token)
-                async with stream:
-                    with trio.fail_after(HANDSHAKE_TIMEOUT_S):
-                        link = await answer(
-                            stream, self._authenticator, f"call of {member.name}", lambda: None
-                        )
-                    await self._serve(link)
-            except (MeshError, trio.TooSlowError) as error:
-                log.info("call_failed", caller=short(caller), cause=str(error))
-            except Exception:
-                # As in `Listener`: an error while serving one link must not end all others.
-                log.exception("link_failed", caller=short(caller))
+                await self._serve(link)
+            finally:
+                with trio.CancelScope(shield=True):  # closing a socket does not wait
+                    await link.aclose()
+        except (MeshError, trio.TooSlowError) as error:
+            log.info("call_failed", caller=short(caller), cause=str(error))
+        except Exception:
+            # As in `Listener`: an error while serving one link must not end all others.
+            log.exception("link_failed", caller=short(caller))
 
-    async def _connect_to(self, caller: Member, relay: NodeId, token: bytes) -> trio.SocketStream:
-        """Connect to the caller directly, or else through the relay."""
+    async def _answer(self, caller: Member, relay: NodeId, token: bytes) -> Link:
+        """Connect to the caller directly, or else through the relay, and answer its handshake."""
+        direct = await self._dial_back(caller, relay, token)
+        stream = direct or await self._connect_and_accept(relay, token)
+        try:
+            with trio.fail_after(HANDSHAKE_TIMEOUT_S):
+                address = f"call of {caller.name}"
+                link = await answer(stream, self._authenticator, address, lambda: None)
+        except BaseException:
+            await trio.aclose_forcefully(stream)
+            raise
+        link.called_through = relay
+        link.is_relayed = direct is None and relay != caller.node
+        return link
+
+    async def _dial_back(
+        self, caller: Member, relay: NodeId, token: bytes
+    ) -> trio.SocketStream | None:
+        """Accept a call at the caller's own address; None if the caller cannot be dialled."""
         failed_s = self._undialled_s.get(caller.node, -math.inf)
         may_answer = not caller.relays and trio.current_time() >= failed_s + DIAL_BACK_AGAIN_S
         if caller.node == relay or (caller.addresses and may_answer):
@@ -372,7 +427,7 @@ class CallAcceptor(Component):
             except (MeshError, trio.TooSlowError) as error:
                 self._undialled_s[caller.node] = trio.current_time()
                 log.info("caller_not_dialled", caller=short(caller.node), cause=str(error))
-        return await self._connect_and_accept(relay, token)
+        return None
 
     async def _connect_and_accept(self, node: NodeId, token: bytes) -> trio.SocketStream:
         async with self._connect(node) as link:

@@ -20,7 +20,7 @@ from meshpacs.common.limits import (
     MAX_UNREACHED_HINTS,
 )
 from meshpacs.common.logger import log
-from meshpacs.common.members import Member, version_number
+from meshpacs.common.members import Member
 from meshpacs.common.structs import Mutable, field, replace
 from meshpacs.compression.speed import FASTEST_BYTES_S, Speed
 from meshpacs.mesh.protocol.effects import Effect
@@ -43,6 +43,7 @@ from meshpacs.mesh.transport.duplicate_nodes import DuplicateNodes
 from meshpacs.mesh.transport.link import OVERLAP_S, Link, Precedence
 from meshpacs.mesh.transport.metrics import Meters, is_logged
 from meshpacs.mesh.transport.pacer import CopyPacer
+from meshpacs.mesh.transport.relay_quotas import Traffic
 
 DIRECT_WAITING = 64
 """Messages that can wait while a direct link is dialled. A query needs one."""
@@ -73,7 +74,7 @@ GOODBYE_S = 0.3
 class DialFunction(Protocol):
     """Connects to a member, handshake and `Hello` included."""
 
-    async def __call__(self, member: Member, purpose: LinkPurpose) -> Link:
+    async def __call__(self, member: Member, purpose: LinkPurpose, traffic: Traffic) -> Link:
         """Try the member's addresses, and return the first link that is ready.
 
         Raises:
@@ -145,6 +146,8 @@ class ConnectionManager:
         self.boots: dict[NodeId, int] = {}
         """The boot number of each peer's newest link. It changes when that peer has restarted."""
         self.duplicates = DuplicateNodes(precedence.node, meters.wall)
+        self.callable_since_s: float | None = None
+        """Since when this node waits for calls at a relay, in trio's clock; None if at none."""
         self.watcher: Watcher | None = None
         self.on_called: Callable[[NodeId, NodeId, bytes], None] = lambda *_: None
         """Gets the neighbour, caller and token of a call on a control link (PROTOCOL 14.7)."""
@@ -303,15 +306,17 @@ class ConnectionManager:
 
     async def _dial_control(self, peer: NodeId) -> None:
         link = None
+        is_relay_busy = False
         try:
-            with suppress(MeshError):  # the engine learns of it below
-                link = await self._connect(peer, LinkPurpose.CONTROL)
+            link = await self._connect(peer, LinkPurpose.CONTROL, Traffic.QUERIES)
+        except MeshError as error:  # the engine learns of it below
+            is_relay_busy = isinstance(error, RelayBusy)
         finally:
             self._dialling.pop(peer, None)
         served = link is not None and await self.serve(link)
         if served or peer in self._control:
             return
-        if not self._is_called(peer):
+        if not is_relay_busy:
             await self._driver.tell(lambda engine, now: engine.unreachable(peer, now))
             return
         await self._driver.tell(lambda engine, now: engine.only_callable(peer, now))
@@ -333,7 +338,7 @@ class ConnectionManager:
         if not (peer < own and self._is_called(own) and self._is_called(peer)):
             return False
         relays = (members[node] for node in members[peer].relays if node in members)
-        return all(not each.answers and version_number(each.version) < (0, 4) for each in relays)
+        return all(not (relay.answers or relay.relays_control_links) for relay in relays)
 
     async def _dial_direct(self, peer: NodeId) -> None:
         if self._yields_to(peer):
@@ -344,7 +349,7 @@ class ConnectionManager:
                 return
         link = None
         with suppress(MeshError):  # the engine learns of it below
-            link = await self._connect(peer, LinkPurpose.DIRECT)
+            link = await self._connect(peer, LinkPurpose.DIRECT, Traffic.QUERIES)
         if link is None or not await self.serve(link):
             del self._waiting[peer]
             await self._driver.tell(lambda engine, now: engine.unreachable(peer, now))
@@ -356,27 +361,37 @@ class ConnectionManager:
             Unavailable: the member cannot be reached.
             PeerFault: another node answered.
         """
-        return self._dialled(peer, LinkPurpose.BULK)
+        return self._dialled(peer, LinkPurpose.BULK, Traffic.FETCHES)
+
+    def requests(self, peer: NodeId) -> AbstractAsyncContextManager[Link]:
+        """A bulk link for small requests, which images cannot keep out at a relay."""
+        return self._dialled(peer, LinkPurpose.BULK, Traffic.QUERIES)
 
     def delivery(self, peer: NodeId) -> AbstractAsyncContextManager[Link]:
         """Like `bulk`, a link for one delivery that this member carries out (PROTOCOL 12)."""
-        return self._dialled(peer, LinkPurpose.DELIVERY)
+        return self._dialled(peer, LinkPurpose.DELIVERY, Traffic.QUERIES)
 
     def copies(self, peer: NodeId) -> AbstractAsyncContextManager[Link]:
-        """Like `bulk`, a link for offers, leases and transfers of copies (PROTOCOL 10)."""
-        return self._dialled(peer, LinkPurpose.COPIES)
+        """Like `bulk`, a link for transfers of copies (PROTOCOL 10)."""
+        return self._dialled(peer, LinkPurpose.COPIES, Traffic.COPIES)
+
+    def copy_requests(self, peer: NodeId) -> AbstractAsyncContextManager[Link]:
+        """Like `requests`, a link for the offers and leases of copies."""
+        return self._dialled(peer, LinkPurpose.COPIES, Traffic.QUERIES)
 
     def relay(self, peer: NodeId) -> AbstractAsyncContextManager[Link]:
         """Like `bulk`, a link to wait for calls at this relay, or to accept one (PROTOCOL 14)."""
-        return self._dialled(peer, LinkPurpose.RELAY)
+        return self._dialled(peer, LinkPurpose.RELAY, Traffic.QUERIES)
 
     def viewer(self, peer: NodeId) -> AbstractAsyncContextManager[Link]:
         """Like `bulk`, a link for a browser that opens this member's share link (PROTOCOL 15)."""
-        return self._dialled(peer, LinkPurpose.VIEWER)
+        return self._dialled(peer, LinkPurpose.VIEWER, Traffic.FETCHES)
 
     @asynccontextmanager
-    async def _dialled(self, peer: NodeId, purpose: LinkPurpose) -> AsyncIterator[Link]:
-        managed = self._add(await self._connect(peer, purpose))
+    async def _dialled(
+        self, peer: NodeId, purpose: LinkPurpose, traffic: Traffic
+    ) -> AsyncIterator[Link]:
+        managed = self._add(await self._connect(peer, purpose, traffic))
         is_local = is_loopback(managed.link.address.rpartition(":")[0].strip("[]"))
         bandwidth = Speed(FASTEST_BYTES_S if is_local else 0)
         managed.link.measure(self._bandwidths.setdefault((peer, purpose), bandwidth))
@@ -387,16 +402,16 @@ class ConnectionManager:
             with trio.move_on_after(CLOSE_S, shield=True):
                 await self._remove(managed)
 
-    async def _connect(self, peer: NodeId, purpose: LinkPurpose) -> Link:
+    async def _connect(self, peer: NodeId, purpose: LinkPurpose, traffic: Traffic) -> Link:
         """Dial a member; log and store the error if that fails."""
         member, began_s = self._members().get(peer), trio.current_time()
         try:
             if member is None:
                 raise Unavailable("{peer} is no longer a member.").format(peer=short(peer))
-            return await self._dial_link(member, purpose)
+            return await self._dial_link(member, purpose, traffic)
         except MeshError as error:
-            if purpose is LinkPurpose.CONTROL and member is not None and member.relays:
-                raise  # as expected: it dials this node, or both have neighbours that they can dial
+            if purpose is LinkPurpose.CONTROL and isinstance(error, RelayBusy):
+                raise  # no fault of the member: queries reach it through others, or by direct links
             meter = self.meters.of(peer)
             if error.what != meter.last_error:  # logged once, not at each repeated dial
                 log.info(

@@ -108,7 +108,7 @@ async def dial_invite(invite: Invite, identity: Identity, version: str, further:
 
 
 class RelayBusy(Unavailable):
-    """A relay has no free connection now."""
+    """A relay has reached one of its limits, which says nothing about the called member."""
 
 
 async def first_link(ways: Ways, name: str, stagger_s: float | None = None) -> Link:

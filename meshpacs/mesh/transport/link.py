@@ -116,9 +116,9 @@ class Link:
         self.outbound = outbound
         self.invite = invite
         self.called_through: NodeId | None = None
-        """The member through which this node has called the peer; None if it has not."""
+        """The member through which one side has called the other; None for a dialled link."""
         self.is_relayed = False
-        """Whether `called_through` forwards the bytes. Otherwise the peer has called back."""
+        """Whether `called_through` forwards the bytes. Otherwise the target has called back."""
         self.is_paced = False
         """Whether the link is for copies or prefetches, which may pause for minutes."""
         self.ready_s = trio.current_time()

@@ -4,7 +4,6 @@ It forwards the bytes that they encrypt for each other, and cannot read or chang
 """
 
 import math
-from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 
@@ -13,16 +12,16 @@ import trio
 from meshpacs.common.addresses import is_loopback, parse_address, write_address
 from meshpacs.common.errors import MeshError, PeerFault, Unavailable
 from meshpacs.common.ids import NodeId, short
-from meshpacs.common.limits import MAX_RELAYED_QUERY_LINKS
 from meshpacs.common.logger import log
 from meshpacs.common.members import Member
-from meshpacs.common.structs import Component, Frozen, Mutable, field, replace
+from meshpacs.common.structs import Component, Mutable, field, replace
 from meshpacs.mesh.protocol import messages
 from meshpacs.mesh.protocol.messages import Message
 from meshpacs.mesh.transport.congestion import ask_for_bbr
 from meshpacs.mesh.transport.dialer import Dialer
 from meshpacs.mesh.transport.link import Link, unexpected_message
-from meshpacs.mesh.transport.pacer import TokenBucket
+from meshpacs.mesh.transport.pacer import SMALL_BYTES
+from meshpacs.mesh.transport.relay_quotas import PIECE_BYTES, RelayQuotas, Traffic
 
 FIRST_MESSAGE_S = 10.0
 """Seconds within which a new link must send its first message."""
@@ -43,17 +42,6 @@ ANSWER_S = 10.0
 IDLE_S = 900.0
 """Seconds without traffic after which a relayed connection is closed. Copies can pause for 10
 minutes (PROTOCOL 9.4)."""
-
-PIECE_BYTES = 256 * 1024
-"""Maximum bytes per read; each direction of a connection has such a buffer."""
-
-QUERY_PIECE_BYTES = 16 * 1024
-"""`PIECE_BYTES` for direct links. It is smaller, as there are many more of them."""
-
-QUERY_BYTES_S = 2_500_000
-"""Bandwidth of all relayed direct links together: 20 Mbit/s."""
-
-DAY_S = 86_400
 
 
 class ExpectedCall(Mutable, eq=False):
@@ -77,61 +65,16 @@ class ExpectedCall(Mutable, eq=False):
         return stream
 
 
-class RelayLimits(Frozen):
-    """The limits of a node's service as a relay."""
-
-    connections: int
-    """Maximum connections relayed at the same time; 0: none."""
-    day_bytes: int
-    """Maximum bytes relayed per day. Beyond it connections are closed and new ones refused."""
-
-
-class _Quota(Mutable):
-    """The limits for one kind of relayed connections, and their use."""
-
-    limits: Callable[[], RelayLimits]
-    bucket: TokenBucket
-    piece_bytes: int
-    callers: Counter[NodeId] = field(default_factory=Counter)
-    """Members whose calls are relayed now, and how many each has."""
-    day_began_s: float = field(default_factory=trio.current_time)
-    day_bytes: int = 0
-
-    def has_capacity(self, caller: NodeId) -> bool:
-        """Whether this member may open another relayed connection.
-
-        It must have fewer connections than are still free. So one member alone can use half of
-        them, and others are still served ("dynamic thresholds", Choudhury and Hahne 1998).
-        """
-        free = self.limits().connections - self.callers.total()
-        return self.callers[caller] < free and self.has_day_bytes()
-
-    def has_day_bytes(self) -> bool:
-        now_s = trio.current_time()
-        if now_s - self.day_began_s >= DAY_S:
-            self.day_began_s, self.day_bytes = now_s, 0
-        return self.day_bytes < self.limits().day_bytes
-
-
 class Relay(Component):
     """Serves the links of other members that call, wait for calls or accept one."""
 
     _members: Callable[[], Mapping[NodeId, Member]]
     _dialer: Dialer
-    _limits: Callable[[], RelayLimits]
-    _speed: Callable[[], float]
-    """Returns the bytes per second that all relayed transfers may use now."""
+    quotas: RelayQuotas
     _control: Callable[[NodeId], Link | None] = lambda _: None
     """Returns the control link with a member."""
 
     def __post_init__(self) -> None:
-        self._transfers = _Quota(self._limits, TokenBucket(self._speed), PIECE_BYTES)
-        bucket = TokenBucket(lambda: QUERY_BYTES_S)
-        self._queries = _Quota(self._query_limits, bucket, QUERY_PIECE_BYTES)
-        """The quota for direct links.
-
-        It is separate, so that image transfers cannot block queries.
-        """
         self._waiting: dict[NodeId, Link] = {}
         """Links of the members that wait for calls."""
         self._waiting_changed = trio.Event()
@@ -140,15 +83,6 @@ class Relay(Component):
         """Calls of this node and of others, by token."""
         self.relayed_bytes = 0
         """Bytes relayed since this node started."""
-
-    @property
-    def connections(self) -> int:
-        """Number of connections that are relayed now."""
-        return self._transfers.callers.total() + self._queries.callers.total()
-
-    def _query_limits(self) -> RelayLimits:
-        limits = self._limits()
-        return RelayLimits(limits.connections and MAX_RELAYED_QUERY_LINKS, limits.day_bytes // 10)
 
     async def serve(self, link: Link) -> None:
         """Serve a link of purpose RELAY until it ends.
@@ -163,9 +97,8 @@ class Relay(Component):
             match message:
                 case messages.AwaitCalls():
                     await self._serve_waiting(link)
-                case messages.Call(target, token, for_queries):
-                    quota = self._queries if for_queries else self._transfers
-                    await self._serve_call(link, target, token, quota)
+                case messages.Call():
+                    await self._serve_call(link, message)
                 case messages.AcceptCall(token):
                     self._accept(link, token)
                 case None:
@@ -274,49 +207,50 @@ class Relay(Component):
         if call is not None and call.target == link.peer:  # else too late, so the link is closed
             call.accept(link)
 
-    async def _serve_call(self, link: Link, target: NodeId, token: bytes, quota: _Quota) -> None:
-        if token in self._expected:
+    async def _serve_call(self, link: Link, request: messages.Call) -> None:
+        if request.token in self._expected:
             raise PeerFault("It has called twice with one token.")
-        if not quota.has_capacity(link.peer):
-            await link.send(messages.CallAnswer(messages.CallResult.BUSY))
+        traffic = _traffic_of(request)
+        if setting := self.quotas.refusal(link.peer, traffic):
+            await link.send(messages.CallAnswer(messages.CallResult.BUSY, setting))
             return
-        quota.callers[link.peer] += 1
-        try:
-            with self.expect(target, token) as call:
-                waiting = True
-                with trio.move_on_after(ANSWER_S):
-                    told = await self.notify(target, link.peer, token)
-                    waiting = told is not None
-                    if told is not None:
-                        async with trio.open_nursery() as nursery:
-                            nursery.start_soon(self.notify_again, told, link.peer, token)
-                            await _until_accepted(call, link)
-                            nursery.cancel_scope.cancel()
-                if not waiting:
-                    await link.send(messages.CallAnswer(messages.CallResult.ABSENT))
-                    return
+        with self.quotas.connection(link.peer, traffic):
+            with self.expect(request.target, request.token) as call:
+                result = await self._pass_call_on(link, request.token, call)
                 answering = call.take_stream()
             if answering is None:
-                await link.send(messages.CallAnswer(messages.CallResult.UNANSWERED))
+                await link.send(messages.CallAnswer(result))
                 return
             async with answering:
-                await link.send(messages.CallAnswer(messages.CallResult.CONNECTED))
-                await self._connect(link, target, answering, quota)
-        finally:
-            quota.callers[link.peer] -= 1
-            if not quota.callers[link.peer]:
-                del quota.callers[link.peer]
+                await link.send(messages.CallAnswer(result))
+                await self._connect(link, request.target, answering, traffic)
+
+    async def _pass_call_on(
+        self, link: Link, token: bytes, call: ExpectedCall
+    ) -> messages.CallResult:
+        """Notify the target of the call that came over this link, and wait until it accepts."""
+        with trio.move_on_after(ANSWER_S):
+            told = await self.notify(call.target, link.peer, token)
+            if told is None:
+                return messages.CallResult.ABSENT
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self.notify_again, told, link.peer, token)
+                await _until_accepted(call, link)
+                nursery.cancel_scope.cancel()
+        if call.accepted.is_set():
+            return messages.CallResult.CONNECTED
+        return messages.CallResult.UNANSWERED
 
     async def _connect(
-        self, link: Link, target: NodeId, answering: trio.SocketStream, quota: _Quota
+        self, link: Link, target: NodeId, answering: trio.SocketStream, traffic: Traffic
     ) -> None:
         """Forward bytes in both directions until one side closes its connection."""
         before = self.relayed_bytes
         log.info("relaying", caller=short(link.peer), target=short(target))
         async with link.detach() as calling, trio.open_nursery() as nursery:
             nursery.cancel_scope.deadline = trio.current_time() + IDLE_S
-            nursery.start_soon(self._pass_on, calling, answering, nursery.cancel_scope, quota)
-            nursery.start_soon(self._pass_on, answering, calling, nursery.cancel_scope, quota)
+            nursery.start_soon(self._pass_on, calling, answering, nursery.cancel_scope, traffic)
+            nursery.start_soon(self._pass_on, answering, calling, nursery.cancel_scope, traffic)
         log.info(
             "relayed",
             caller=short(link.peer),
@@ -329,23 +263,34 @@ class Relay(Component):
         source: trio.SocketStream,
         sink: trio.SocketStream,
         both: trio.CancelScope,
-        quota: _Quota,
+        traffic: Traffic,
     ) -> None:
-        if quota is self._transfers:
+        if traffic is not Traffic.QUERIES:
             ask_for_bbr(sink)
-        buffer = memoryview(bytearray(quota.piece_bytes))
+        buffer = memoryview(bytearray(PIECE_BYTES[traffic]))
+        unpaced_bytes = 0
         try:
             while count := await source.socket.recv_into(buffer):
                 both.deadline = trio.current_time() + IDLE_S
                 self.relayed_bytes += count
-                quota.day_bytes += count
-                await quota.bucket.take(count)
+                self.quotas.count(traffic, count)
+                # A handshake does not wait, but images that arrive packet by packet must.
+                unpaced_bytes += count
+                if unpaced_bytes > SMALL_BYTES:
+                    await self.quotas.wait_for_bandwidth(traffic, unpaced_bytes)
+                    unpaced_bytes = 0
                 await sink.send_all(buffer[:count])
-                if not quota.has_day_bytes():
+                if not self.quotas.has_volume(traffic):
                     break
         except (OSError, trio.BrokenResourceError, trio.ClosedResourceError):
             pass  # both members notice it and try again
         both.cancel()
+
+
+def _traffic_of(request: messages.Call) -> Traffic:
+    if request.for_queries:
+        return Traffic.QUERIES
+    return Traffic.COPIES if request.for_copies else Traffic.FETCHES
 
 
 async def _until_accepted(call: ExpectedCall, link: Link) -> None:

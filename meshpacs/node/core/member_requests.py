@@ -110,17 +110,21 @@ async def ask_members(
     work: Callable[[Link], Awaitable[T]],
     within_s: float,
     unheard: str,
+    *,
+    is_large: bool = False,
 ) -> dict[NodeId, T | NoAnswer]:
     """Do `work` on a bulk link to each member, and return the result of each.
 
     `within_s` limits the time for all. `unheard` is the log event for a member that fails.
+    `is_large` says that the answers can have many megabytes, which a relay counts like images.
     """
     results: dict[NodeId, T | NoAnswer] = dict.fromkeys(nodes, NoAnswer.SILENT)
     limiter = trio.CapacityLimiter(AT_ONCE)
+    dial = connections.bulk if is_large else connections.requests
 
     async def ask(node: NodeId) -> None:
         try:
-            async with limiter, connections.bulk(node) as link:
+            async with limiter, dial(node) as link:
                 results[node] = await work(link)
         except _Unsupported:
             results[node] = NoAnswer.UNSUPPORTED

@@ -36,9 +36,14 @@ class RelayTimes(Frozen):
     """Times in seconds, which tests shorten."""
 
     start_s: float = 3.0
-    """The delay after the node's start, so that it has links with others."""
+    """The delay after the start of a node without relays, so that it has links with others."""
     retry_s: float = 15.0
     """The interval between attempts to find a relay, and polls for a changed network."""
+    redial_s: float = 2.0
+    """The interval between the first attempts to reach a lost relay. The clinics that its outage
+    has cut off should return together, so that they can tell each other of erasures."""
+    redialling_s: float = 600.0
+    """How long after the loss of a relay, or the node's start, `redial_s` applies."""
     check_s: float = 600.0
     """The interval at which relays try again to dial this node."""
     ping_s: float = 15.0
@@ -106,8 +111,10 @@ class RelayLinks:
         """Whether a member has requested a check that has not run yet."""
         context.engine_driver.on_undialled = self._check_soon
         context.connections.on_called = self._accept
-        times = self._times
-        self._worker = Worker("relay_links", self._keep_up, times.retry_s, delay_s=times.start_s)
+        self._lost_s = trio.current_time()
+        """When the node has started or has last lost a relay, in trio's clock."""
+        delay_s = 0 if self._published_relays() else self._times.start_s
+        self._worker = Worker("relay_links", self._keep_up, self._times.retry_s, delay_s=delay_s)
 
     def view(self) -> ReachView:
         """How others reach this node, and what it relays for them."""
@@ -122,8 +129,9 @@ class RelayLinks:
                 for node, member in self._context.roster.members().items()
                 if self._context.node in member.relays
             ),
-            relayed_connections=relay.connections,
+            relayed_connections=relay.quotas.connections,
             relayed_bytes=relay.relayed_bytes,
+            limits_reached=relay.quotas.reached(),
         )
 
     async def _serve(self, link: Link) -> None:
@@ -140,13 +148,17 @@ class RelayLinks:
         if config.map_port and not config.advertise:
             yield local_port_worker("port_mapping", self._context.listening, self._port_mapping.run)
 
-    async def _keep_up(self) -> None:
-        """Keep links with relays if they are needed."""
+    async def _keep_up(self) -> float | None:
+        """Keep links with relays if they are needed. Return a short pause while one is lost."""
         await trio.sleep_until(self._asked_s)
         self._is_asked = False
         self._leave_unsuitable()
         if self._is_check_due():
             await self._check()
+        lacks_relay = any(relay not in self._links for relay in self._published_relays())
+        if lacks_relay and trio.current_time() < self._lost_s + self._times.redialling_s:
+            return min(self._times.redial_s, self._times.retry_s)
+        return None
 
     def _check_soon(self) -> None:
         """Check without delay, because a member could not dial this node."""
@@ -182,7 +194,6 @@ class RelayLinks:
         """Ask relays until `RELAYS` of them have answered."""
         self._checked_s = trio.current_time()
         self._checks += 1
-        had_relays = bool(self._links)
         for relay in self._candidates():
             if len(self._links) >= RELAYS:
                 break
@@ -193,19 +204,28 @@ class RelayLinks:
             self._doubtful |= self._urgent  # a member has failed to dial this node already
             await self._evaluate()
             self._urgent = self._is_asked and self._urgent
-            if not had_relays and not self._dialled:
-                self._announce()
+
+    def _update_callable(self) -> None:
+        """Record whether this node can be called, and tell the others when that begins."""
+        connections = self._context.connections
+        if not any(relay in self._links for relay in self._published_relays()):
+            connections.callable_since_s = None
+        elif connections.callable_since_s is None:
+            connections.callable_since_s = trio.current_time()
+            self._announce()
 
     def _announce(self) -> None:
         """Ping the members that only a relay reaches, so that their queries wait for this node.
 
         They may have found this node silent, and no flood passes a node with the role relay.
+        Neighbours know that this node is there.
         """
         context, members = self._context, self._context.roster.members()
         if any(node in members and not members[node].answers for node in self._links):
             called = [node for node in context.other_archives() if members[node].relays]
             for node in called[:MAX_RECALLS]:
-                context.connections.send_direct(node, messages.Ping(0))
+                if context.connections.control(node) is None:
+                    context.connections.send_direct(node, messages.Ping(0))
 
     async def _evaluate(self) -> None:
         """Publish the relays, or disconnect from them if all of them can dial this node.
@@ -223,6 +243,7 @@ class RelayLinks:
             with logged("reachability_not_published"):  # the membership's worker tries again
                 relays = () if dialled else self._relays_to_publish()
                 await self._membership.publish_reachability(relays, reached)
+            self._update_callable()
         if self._dialled:
             for link in self._links.values():
                 link.scope.cancel()
@@ -290,17 +311,24 @@ class RelayLinks:
                     own.reached = await self._ask(link, own)
                     self._links[relay] = own
                     own.since_s = trio.current_time()
+                    self._update_callable()
                     tried.set()
                     await self._serve_calls(link, own)
         except PeerFault as fault:
             self._context.connections.report_fault(relay, fault.what)
         except Unavailable as lost:
-            log.info("relay_lost", relay=short(relay), cause=lost.what)
-            if trio.current_time() - own.since_s > self._times.retry_s:
-                self._worker.wake()
+            if relay in self._links:
+                log.info("relay_lost", relay=short(relay), cause=lost.what)
+                self._lost_s = trio.current_time()
+                self._worker.start_soon(self._wake_at, own.since_s + self._times.redial_s)
         finally:
             self._links.pop(relay, None)
+            self._update_callable()
             tried.set()
+
+    async def _wake_at(self, due_s: float) -> None:
+        await trio.sleep_until(due_s)
+        self._worker.wake()
 
     def _published_addresses(self) -> tuple[str, ...]:
         own = self._context.roster.members().get(self._context.node)
@@ -319,6 +347,9 @@ class RelayLinks:
     async def _ask(self, link: Link, own: _RelayLink) -> str:
         await self._ask_to_try(link, own)
         own.tried = ()  # it is asked again soon, because it may not know this node's record yet
+        if link.peer in self._published_relays():  # its last verdict holds until it has a new one
+            own.due_s = self._times.answer_s
+            return ""
         with trio.move_on_after(self._times.answer_s):
             while True:
                 message = None

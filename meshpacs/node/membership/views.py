@@ -3,6 +3,7 @@
 from meshpacs.common.ids import Micros, NodeId
 from meshpacs.common.members import Role
 from meshpacs.common.structs import Frozen
+from meshpacs.mesh.transport.relay_quotas import ReachedLimit
 
 
 class ReachView(Frozen):
@@ -20,6 +21,8 @@ class ReachView(Frozen):
     """Connections that this node relays now."""
     relayed_bytes: int = 0
     """Bytes that this node has relayed since its start."""
+    limits_reached: tuple[ReachedLimit, ...] = ()
+    """The limits because of which this node refuses to relay some calls."""
 
 
 class InviteView(Frozen):

@@ -160,7 +160,9 @@ class MetadataFinder(Component):
 
         connections = self._context.connections
         (found,) = (
-            await ask_members(connections, [holder], ask, inf, "metadata_not_received")
+            await ask_members(
+                connections, [holder], ask, inf, "metadata_not_received", is_large=True
+            )
         ).values()
         return [] if isinstance(found, NoAnswer) else found
 

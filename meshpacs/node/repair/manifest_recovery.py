@@ -60,7 +60,9 @@ async def _recover(
         if member.answers and node != context.node
     ]
     nodes, ask = {*members} - asked, partial(_ask, services, studies)
-    found = await ask_members(context.connections, nodes, ask, inf, "manifests_not_received")
+    found = await ask_members(
+        context.connections, nodes, ask, inf, "manifests_not_received", is_large=True
+    )
     if answered := {node for node in nodes if found[node] is not NoAnswer.SILENT}:
         asked |= answered
         await erasures.erased_copies.apply()  # some have waited for manifests

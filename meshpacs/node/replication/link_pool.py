@@ -90,9 +90,10 @@ class _OpenLink(Mutable):
 class LinkPool:
     """The links that this node has dialled for copies."""
 
-    def __init__(self, dial: Dial) -> None:
-        """`dial` is `ConnectionManager.copies`."""
+    def __init__(self, dial: Dial, dial_requests: Dial) -> None:
+        """The functions are `ConnectionManager.copies` and `ConnectionManager.copy_requests`."""
         self._dial = dial
+        self._dial_requests = dial_requests
         self._idle: dict[NodeId, list[_OpenLink]] = {}
         self.worker = Worker("copy_links", self._close_idle, IDLE_S / 2)
 
@@ -161,7 +162,7 @@ class LinkPool:
             Unavailable: the member cannot be reached.
             PeerFault: another node answered.
         """
-        async with self._dial(peer) as link:
+        async with self._dial_requests(peer) as link:
             yield Requests(link)
 
 

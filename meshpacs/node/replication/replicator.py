@@ -209,7 +209,7 @@ class Replicator:
         policy = OwnPolicy(name, context.home.folder) if name else POLICY
         store = await CopyStore.open(context.home.copies, context.node, least, started_s, policy)
         try:
-            links = LinkPool(context.connections.copies)
+            links = LinkPool(context.connections.copies, context.connections.copy_requests)
             parts = self._create_parts(store, links)
             await parts.demand.update_wanted()  # before the holders renew their leases
             await parts.contacts.load()

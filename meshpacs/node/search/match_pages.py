@@ -120,7 +120,7 @@ class MatchPages(Component):
         self._paged.add(holder, received.rows, last=received.last or too_many)
 
     async def _dial(self, holder: NodeId) -> MessageChannel:
-        return await self._stack.enter_async_context(self._context.connections.bulk(holder))
+        return await self._stack.enter_async_context(self._context.connections.requests(holder))
 
 
 async def all_matches(next_page: Callable[[], Awaitable[QueryResult | None]]) -> QueryResult:

@@ -192,7 +192,7 @@ class NoteExchange:
         self._contacted_s[peer] = began_s = trio.current_time()
         known = len(self.store.table.notes)
         try:
-            async with self._context.connections.bulk(peer) as link:
+            async with self._context.connections.requests(peer) as link:
                 acts = await self._compare(peer, link)
             await self._apply_new(acts)
         except MeshError as fault:

@@ -171,6 +171,12 @@ class FetchNode:
     def bulk(self, peer: NodeId) -> AbstractAsyncContextManager[Link]:
         return self._dialled(peer, LinkPurpose.BULK)
 
+    def requests(self, peer: NodeId) -> AbstractAsyncContextManager[Link]:
+        return self.bulk(peer)
+
+    def copy_requests(self, peer: NodeId) -> AbstractAsyncContextManager[Link]:
+        return self.copies(peer)
+
     def copies(self, peer: NodeId) -> AbstractAsyncContextManager[Link]:
         return self._dialled(peer, LinkPurpose.COPIES)
 

@@ -28,9 +28,10 @@ from meshpacs.mesh.protocol.messages import (
 )
 from meshpacs.mesh.transport import calls
 from meshpacs.mesh.transport.calls import CallAcceptor, Connector
-from meshpacs.mesh.transport.dialer import Dialer
+from meshpacs.mesh.transport.dialer import Dialer, RelayBusy
 from meshpacs.mesh.transport.link import Link
-from meshpacs.mesh.transport.relay import Relay, RelayLimits
+from meshpacs.mesh.transport.relay import Relay
+from meshpacs.mesh.transport.relay_quotas import RelayLimits, RelayQuotas, Traffic
 from tests.mesh.membership.sample_mesh import Mesh, mesh_of
 from tests.mesh.transport.running_listener import (
     authenticator,
@@ -110,10 +111,12 @@ class Members(dict[str, Caller]):
                         accept = self[name].acceptor.accept
                         self.nursery.start_soon(accept, link.peer, caller, token)
 
-    async def call(self, caller: str, target: str) -> tuple[Link, Link]:
+    async def call(
+        self, caller: str, target: str, traffic=Traffic.FETCHES, purpose=LinkPurpose.BULK
+    ) -> tuple[Link, Link]:
         """Connect, and return both ends."""
         member = self.known[self[target].node]
-        ours = await self[caller].connector(member, LinkPurpose.BULK)
+        ours = await self[caller].connector(member, purpose, traffic)
         self.links.append(ours)
         return ours, await self[target].served.receive()
 
@@ -122,7 +125,9 @@ class Members(dict[str, Caller]):
 async def running(members: Members, name: str, identity: Identity) -> AsyncIterator[None]:
     own = authenticator(identity, members.mesh.copy())
     dialer = Dialer(own)
-    relay = Relay(lambda: members.known, dialer, lambda: members.limits, lambda: math.inf)
+    relay = Relay(
+        lambda: members.known, dialer, RelayQuotas(lambda: members.limits, lambda: math.inf)
+    )
     serve_link, served = trio.open_memory_channel[Link](10)
 
     async def on_link(link: Link) -> None:
@@ -281,8 +286,8 @@ async def test_a_relay_also_tries_the_host_from_which_the_member_came(members: M
 @pytest.mark.parametrize(
     ("limits", "reason"),
     [
-        (RelayLimits(connections=0, day_bytes=1 << 30), "has reached its limits"),
-        (RelayLimits(connections=4, day_bytes=0), "has reached its limits"),
+        (RelayLimits(connections=0, day_bytes=1 << 30), "has no free connection"),
+        (RelayLimits(connections=4, day_bytes=0), "has used up its daily volume"),
         (RelayLimits(connections=4, day_bytes=1 << 30), "has no link with it"),
     ],
 )
@@ -298,10 +303,10 @@ async def test_one_member_cannot_take_all_connections_of_a_relay(members: Member
         await members.wait_for_calls(name)
     for _ in range(2):
         await members.call(WEST, EAST)
-    with pytest.raises(Unavailable, match="has reached its limits"):
+    with pytest.raises(Unavailable, match="has no free connection"):
         await members.call(WEST, EAST)
     await members.call(EAST, WEST)
-    assert members[MIDDLE].relay.connections == 3
+    assert members[MIDDLE].relay.quotas.connections == 3
 
 
 async def test_only_the_called_member_can_accept_a_call(members: Members):
@@ -358,7 +363,7 @@ async def test_a_member_with_a_new_link_is_told_again_of_a_call(members: Members
 
 
 async def until_free(relay: Relay) -> None:
-    await until(lambda: not relay.connections)
+    await until(lambda: not relay.quotas.connections)
 
 
 async def test_a_call_that_needs_no_relay_soon_occupies_none(members: Members, monkeypatch):
@@ -393,7 +398,7 @@ async def test_an_error_while_a_call_is_served_ends_only_that_call(members: Memb
     await members.wait_for_calls(EAST)
     members[EAST].served.close()  # so that serving the link fails
     member = members.known[members[EAST].node]
-    link = await members[WEST].connector(member, LinkPurpose.BULK)
+    link = await members[WEST].connector(member, LinkPurpose.BULK, Traffic.FETCHES)
     members.links.append(link)
     with pytest.raises(Unavailable):
         await link.receive()
@@ -415,3 +420,35 @@ async def test_addresses_are_not_tried_again_at_once(members: Members):
     with trio.move_on_after(0.1) as waiting:
         await link.receive()
     assert waiting.cancelled_caught
+
+
+async def test_a_control_link_passes_a_relay_whose_volume_for_images_is_used_up(members: Members):
+    await members.wait_for_calls(EAST)
+    members[MIDDLE].relay.quotas.count(Traffic.FETCHES, 1 << 30)
+    ends = await members.call(WEST, EAST, Traffic.QUERIES, LinkPurpose.CONTROL)
+    assert {(end.called_through, end.is_relayed) for end in ends} == {(members[MIDDLE].node, True)}
+
+
+async def test_a_relay_before_0_4_is_not_asked_for_control_links(members: Members):
+    await members.wait_for_calls(EAST)
+    members.change(MIDDLE, version="0.3.0")
+    with pytest.raises(RelayBusy):
+        await members.call(WEST, EAST, Traffic.QUERIES, LinkPurpose.CONTROL)
+    await members.call(WEST, EAST, Traffic.QUERIES, LinkPurpose.DIRECT)
+
+
+async def test_a_relay_tells_copies_from_fetches(members: Members):
+    await members.wait_for_calls(EAST)
+    members[MIDDLE].relay.quotas.count(Traffic.COPIES, 900 << 20)
+    with pytest.raises(RelayBusy, match="daily volume") as refusal:
+        await members.call(WEST, EAST, Traffic.COPIES, LinkPurpose.COPIES)
+    assert refusal.value.mend == "Raise relay.day_gib at middle."
+    await members.call(WEST, EAST)
+
+
+async def test_an_open_link_does_not_keep_further_calls_out(members: Members):
+    await members.wait_for_calls(EAST)
+    members[EAST].acceptor._limiter.total_tokens = 1
+    for _ in range(2):
+        _, theirs = await members.call(WEST, EAST)
+        assert theirs.peer == members[WEST].node

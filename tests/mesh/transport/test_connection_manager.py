@@ -21,9 +21,11 @@ from meshpacs.mesh.transport.connection_manager import (
     YIELD_S,
     ConnectionManager,
 )
+from meshpacs.mesh.transport.dialer import RelayBusy
 from meshpacs.mesh.transport.link import OVERLAP_S, Link, Precedence
 from meshpacs.mesh.transport.metrics import CounterView, Meters
 from meshpacs.mesh.transport.pacer import CopyPacer
+from meshpacs.mesh.transport.relay_quotas import Traffic
 from tests.mesh.fakes import ANNA, BERT, CARL, FakeEngine, FakeLink
 
 MEMBERS = {
@@ -59,9 +61,9 @@ class Setup:
         await self.engine_ready.wait()
         turn(self.engine, 0)
 
-    async def _dial(self, member: Member, purpose: LinkPurpose) -> FakeLink:
-        if not member.addresses and purpose is LinkPurpose.CONTROL:
-            raise Unavailable("It has no address.")
+    async def _dial(self, member: Member, purpose: LinkPurpose, _traffic) -> FakeLink:
+        if member.relays and purpose is LinkPurpose.CONTROL:
+            raise RelayBusy("Its relay is full.")
         self.dialled.append((member.node, purpose))
         await self.dial_done.wait()
         answer = self.answers[member.node]
@@ -263,7 +265,7 @@ async def test_a_node_that_is_no_member_is_not_dialled(setup: Setup) -> None:
 
 
 @pytest.mark.parametrize("there", [True, False])
-async def test_after_an_error_a_member_that_nobody_can_dial_is_called(setup, monkeypatch, there):
+async def test_after_an_error_a_member_behind_a_full_relay_is_pinged(setup, monkeypatch, there):
     monkeypatch.setitem(MEMBERS, BERT, replace(MEMBERS[BERT], relays=(ANNA,)))
     meter = setup.manager.meters.of(BERT)
     setup.manager.dial(BERT)
@@ -401,7 +403,7 @@ async def test_the_bandwidth_of_a_member_is_kept_for_its_next_link(setup: Setup)
     async def bandwidth(peer: NodeId, address: str, purpose: LinkPurpose = LinkPurpose.BULK) -> Any:
         setup.answers[peer] = link = FakeLink(peer, purpose, outbound=True)
         link.address = address
-        async with setup.manager._dialled(peer, purpose):
+        async with setup.manager._dialled(peer, purpose, Traffic.FETCHES):
             return link.bandwidth
 
     first = await bandwidth(ANNA, "192.0.2.1:7117")

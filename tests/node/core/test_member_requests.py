@@ -24,7 +24,7 @@ async def bulk(node):
 
 async def test_each_member_has_an_answer_or_a_reason(autojump_clock):
     blamed = []
-    connections = SimpleNamespace(bulk=bulk, report_fault=lambda node, _: blamed.append(node))
+    connections = SimpleNamespace(requests=bulk, report_fault=lambda node, _: blamed.append(node))
     nodes = [*ANSWERS, b"off", b"stuck"]
     found = await ask_members(
         connections, nodes, lambda link: request(link, AskSpace(), Space), 5, "unheard"

@@ -98,10 +98,10 @@ async def test_a_member_that_cannot_be_connected_is_not_silent_while_its_neighbo
     await a.stop()
     await a.start()
 
-    async def dial(real, member, purpose):
+    async def dial(real, member, *use):
         if member.name in firewalled:
             raise Unavailable("A firewall refuses.")
-        return await real(member, purpose)
+        return await real(member, *use)
 
     for connections in (a.context.connections, d.context.connections):
         connections._dial_link = partial(dial, connections._dial_link)

@@ -142,10 +142,10 @@ async def test_all_places_agree_also_during_a_redial(
         before = await _assert_all_agree(browser, verdict, level)
         assert b"reached through Nord" not in (await browser.get("/mesh")).body
 
-        async def slow_dial(member, purpose, dial=connections._dial_link):
+        async def slow_dial(member, purpose, traffic, dial=connections._dial_link):
             if purpose.name == "CONTROL":
                 await connects.wait()
-            return await dial(member, purpose)
+            return await dial(member, purpose, traffic)
 
         connections._dial_link = slow_dial
         connections.disconnect(node, "replaced", everything=False)

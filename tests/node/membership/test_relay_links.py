@@ -8,9 +8,11 @@ import trio
 
 from meshpacs.common.members import Role
 from meshpacs.common.structs import replace
-from meshpacs.mesh.protocol.received_queries import ReceivedQueries
+from meshpacs.mesh.protocol.engine import Engine
+from meshpacs.mesh.protocol.messages import Ask
 from meshpacs.mesh.transport import calls, dialer
 from meshpacs.mesh.transport.relay import Relay
+from meshpacs.mesh.transport.relay_quotas import Traffic
 from meshpacs.node.health import status_reporter as status
 from meshpacs.node.health.views import PeerState
 from meshpacs.node.membership.relay_links import RelayLinks, RelayTimes
@@ -40,8 +42,9 @@ async def test_two_members_that_nobody_can_dial_fetch_from_each_other_through_a_
         await until_callable(east, west, middle)
         assert (await west.fetch("1.2.826.0.1.1")).partial is False
         assert (await middle.service.status.report()).reached.relayed_bytes > 1000
+        await until(lambda: west.context.connections.control(east.context.node))
         states = {peer.name: peer.state for peer in await west.service.status.peers()}
-        assert states["Ost"] is PeerState.IDLE, "it has no control link, and nothing is wrong"
+        assert states["Ost"] is PeerState.LINKED
         assert (await west.service.status.report()).troubles == ()
 
 
@@ -116,13 +119,16 @@ async def test_a_node_does_not_dial_its_own_address_for_a_member_that_has_the_sa
 async def test_a_restarted_relay_is_used_again_and_no_record_is_published(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         middle = await mesh.founder("Mitte", relay_times=FAST)
-        east = await mesh.member("Ost", middle, **HIDDEN)
+        times = replace(FAST, redial_s=0.05)
+        east = await mesh.member("Ost", middle, **HIDDEN | {"relay_times": times})
         await until_callable(east, middle)
+        east.service.status._relay_links._worker._pause_s = 3600  # so only a redial finds it
         published = east.context.roster.record(east.context.node)
         await middle.stop()
         with trio.fail_after(30):
             while (await east.service.status.report()).reached.relays:
                 await trio.sleep(0.02)
+            assert east.context.connections.callable_since_s is None
             await middle.start()
             while not (await east.service.status.report()).reached.relays:
                 await trio.sleep(0.02)
@@ -198,7 +204,14 @@ async def test_five_clinics_that_nobody_can_dial_answer_through_a_full_relay_tha
     tmp_path, monkeypatch
 ):
     asked = []
-    monkeypatch.setattr(ReceivedQueries, "receive_ask", lambda *ask: asked.append(ask) or [])
+    receive = Engine.receive
+
+    def record(engine, peer, message, now, **options):
+        if isinstance(message, Ask):
+            asked.append(engine._member_list.node)
+        return receive(engine, peer, message, now, **options)
+
+    monkeypatch.setattr(Engine, "receive", record)
 
     async def search(node):
         report = (await node.find()).report
@@ -221,7 +234,8 @@ async def test_five_clinics_that_nobody_can_dial_answer_through_a_full_relay_tha
         await until(lambda: all(len(each.context.roster.members()) == 6 for each in clinics))
         for each in clinics:
             await until_callable(each, *clinics)
-        relay.service.status._relay_links._relay._transfers.day_bytes = 2**60
+        relay.service.status._relay_links._relay.quotas.count(Traffic.FETCHES, 2**60)
+        await until(lambda: all(len(c.context.connections.neighbours()) == 5 for c in clinics))
         async with trio.open_nursery() as nursery:
             for each in clinics:
                 nursery.start_soon(search, each)
@@ -233,4 +247,5 @@ async def test_five_clinics_that_nobody_can_dial_answer_through_a_full_relay_tha
         await last.start()
         await until(lambda: first.context.connections.links_with(gone))
         await search(first)
-        assert asked == []
+        assert asked
+        assert relay.context.node not in asked

@@ -45,7 +45,7 @@ class Dialled:
 @pytest.fixture
 async def links(nursery):
     dialled = Dialled()
-    links = LinkPool(dialled)
+    links = LinkPool(dialled, dialled)
     links.dialled = dialled
     await nursery.start(links.worker.run)
     return links
@@ -83,7 +83,7 @@ async def test_a_member_that_cannot_be_reached_is_an_error_of_the_caller_alone(l
 
 async def test_who_still_uses_links_when_copies_are_switched_off_gets_an_error():
     dialled = Dialled()
-    links = LinkPool(dialled)
+    links = LinkPool(dialled, dialled)
     async with trio.open_nursery() as nursery:
         await nursery.start(links.worker.run)
         nursery.cancel_scope.cancel()
