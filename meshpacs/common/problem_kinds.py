@@ -48,6 +48,7 @@ class ProblemKind(IntEnum):
     HANDOVER = 34
     RUNS_TWICE = 35
     FORWARDING = 36
+    RELAY = 37
 
 
 SHARED_KINDS = frozenset((

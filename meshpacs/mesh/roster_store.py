@@ -178,9 +178,10 @@ def _has_mark(data: bytes, start: int) -> bool:
     return False
 
 
-def _with_kinds(
+def with_kinds(
     entries: Iterable[bytes], admissions: Iterable[bytes], records: Iterable[bytes]
 ) -> list[tuple[Kind, bytes]]:
+    """Roster items as the records of a `RosterLog`."""
     return [
         (kind, signed)
         for kind, some in zip(KINDS, (entries, admissions, records), strict=True)
@@ -221,7 +222,7 @@ class RosterStore(Component):
         self, entries: Iterable[bytes], admissions: Iterable[bytes], records: Iterable[bytes]
     ) -> None:
         """Add signed items of the roster."""
-        self._records += _with_kinds(entries, admissions, records)
+        self._records += with_kinds(entries, admissions, records)
         self._notify_writer()
 
     async def write_ahead(self, kind: Kind, signed: bytes) -> None:
@@ -310,7 +311,7 @@ class RosterStore(Component):
 
     def _current_records(self) -> list[tuple[Kind, bytes]]:
         roster = self._everything()
-        known = _with_kinds(roster.entries, roster.admissions, roster.records)
+        known = with_kinds(roster.entries, roster.admissions, roster.records)
         self._not_in_roster = [each for each in self._not_in_roster if each not in known]
         return known + self._not_in_roster
 

@@ -394,7 +394,7 @@ class Joining(LinkTarget):
             return self._admit(request)
 
         async def answer_request(stream: trio.abc.Stream) -> None:
-            await answer_join_request(self.link(stream, LinkPurpose.JOIN), admit)
+            await answer_join_request(self.link(stream, LinkPurpose.JOIN), mesh.roster(), admit)
 
         async def join(stream: trio.abc.Stream) -> None:
             link = self.link(stream, LinkPurpose.JOIN)

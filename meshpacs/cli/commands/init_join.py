@@ -19,6 +19,7 @@ from meshpacs.cli.wording import plural, size
 from meshpacs.common.addresses import is_loopback, parse_address
 from meshpacs.common.limits import GIB
 from meshpacs.common.members import Role
+from meshpacs.common.structs import replace
 from meshpacs.node.core.home import Home
 
 if TYPE_CHECKING:
@@ -171,16 +172,34 @@ def join(
 
     At least one clinic of the mesh must be running. The settings are saved in config.toml. A
     separate practice should choose its --holders.
+
+    If the home already has a node of that mesh, running or stopped, it only learns the present
+    members, such as a new relay. That changes no setting, and does not use up the invite.
     """
     import trio
 
     from meshpacs.node.core.config_file import written_fields
+    from meshpacs.node.core.init_join import (
+        is_for_own_mesh,
+        new_config,
+        refuse_changes,
+        refuse_other_mesh,
+    )
     from meshpacs.node.core.init_join import join as join_mesh
-    from meshpacs.node.core.init_join import new_config, refuse_other_mesh
 
     if if_missing and home.has_node:
         refuse_other_mesh(home, invite)
         yield from _existing_node(home)
+        return
+    if is_for_own_mesh(home, invite):
+        fields = {
+            "name": name,
+            "copies_least": copies,
+            "copies_space_gib": space,
+            "copies_members": holders or None,
+        }
+        refuse_changes(home, separate, fields | config_fields(options))
+        yield from _update_roster(home, invite)
         return
     prepared = written_fields(home.config)
     config = new_config(home, name, copies, space, **config_fields(options))
@@ -188,7 +207,8 @@ def join(
     if node.unwritten:
         print_lines(warning(node.unwritten, "yellow"))
     _warn_of_replaced_values(home, prepared)
-    _warn_of_addresses(home)
+    is_tunnelled = node.role is Role.RELAY and _is_tunnelled(home, invite)
+    _warn_of_addresses(home, is_tunnelled=is_tunnelled)
     through = {"node": node.through.hex(), "name": node.through_name}
     yield Answer(_node_json(home, created=True) | {"members": node.members, "through": through})
     yield (
@@ -208,7 +228,31 @@ def join(
     elif node.role in (Role.RELAY, Role.CUSTODIAN):
         yield f"As a {node.role} it only relays connections between clinics, and stores no studies."
         yield "A hub, which stores copies, needs an invite with the role member."
+    if is_tunnelled:
+        yield "Close the SSH tunnel now, because the node needs its port."
     yield f"Next: `{home.start_command}` starts the node."
+
+
+def _update_roster(home: Home, invite: str) -> Output:
+    import trio
+
+    from meshpacs.cli.client import Client, NodeNotRunning
+    from meshpacs.node.core.view_json import to_json
+    from meshpacs.node.membership.roster_update import update_stopped_node
+
+    try:
+        update = Client(home).post("/v1/roster/update", {"invite": invite}, answer_s=None)
+        next_step = "`meshpacs peers` shows which members it reaches."
+    except NodeNotRunning:
+        update = to_json(trio.run(update_stopped_node, home, invite))
+        next_step = f"`{home.start_command}` starts the node."
+    node = _node_json(home, created=False)
+    yield Answer(node | update)
+    yield f"{node['name']} is already a member of the mesh {node['mesh_name']}."
+    names = ", ".join(member["name"] for member in update["new_members"]) or "none"
+    yield f"It has updated its roster from {update['through']['name']}. New members: {names}."
+    yield "Its settings and studies are unchanged, and this has not used up the invite."
+    yield f"Next: {next_step}"
 
 
 def _existing_node(home: Home) -> Output:
@@ -231,12 +275,26 @@ def _warn_of_replaced_values(home: Home, prepared: Mapping[str, object]) -> None
         print_lines(warning(told, "yellow"))
 
 
-def _warn_of_addresses(home: Home) -> None:
+def _is_tunnelled(home: Home, invite: str) -> bool:
+    """Whether an invite names the node's own mesh port on this host, as with `ssh -R`."""
+    from meshpacs.mesh.membership.invite import read_invite
+    from meshpacs.node.core.config_file import load_config
+
+    config = load_config(home.config)
+    own_ports = {parse_address(address, any_port=True)[1] for address in config.mesh_listen}
+    invited = map(parse_address, read_invite(invite).addresses)
+    return any(is_loopback(host) and port in own_ports for host, port in invited)
+
+
+def _warn_of_addresses(home: Home, *, is_tunnelled: bool = False) -> None:
     """Warn of ports in use. That is not an error: the old PACS, say, may be stopped later."""
     from meshpacs.node.core.config_file import load_config
     from meshpacs.web.listeners import unusable_addresses
 
-    if faults := [fault.what for fault in unusable_addresses(load_config(home.config))]:
+    config = load_config(home.config)
+    if is_tunnelled:  # the tunnel has the mesh port only until it is closed
+        config = replace(config, mesh_listen=())
+    if faults := [fault.what for fault in unusable_addresses(config)]:
         print_lines(warning(f"The node cannot start yet. {' '.join(faults)}", "yellow"))
         print_lines(warning(f"  Free each address, or choose another in {home.config}."))
 

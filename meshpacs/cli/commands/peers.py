@@ -84,7 +84,8 @@ def peer_lines(entries: list[Json]) -> Lines:
         words, colour = verdict_words(peer)
         since = f"\nsince {clock(peer['since_us'])}" if peer["since_us"] else ""
         ping, seen = milliseconds(peer["round_trip_us"]), clock(peer["last_seen_us"])
-        address = "by a relay" if peer["relays"] and not is_linked else peer["address"]
+        is_relayed = peer.get("link_relayed") if is_linked else peer["relays"]
+        address = "by a relay" if is_relayed else peer["address"]
         listing.add_row(
             f"{peer['name']}\n{peer['node'][:8]}, {peer['role']}",
             text(words + since, colour),

@@ -45,6 +45,10 @@ class Dialer(Component):
     _further: Callable[[NodeId], Sequence[str]] = lambda _: ()
     _own: Callable[[], Sequence[str]] = tuple
 
+    def __post_init__(self) -> None:
+        self._errors: dict[NodeId, dict[str, MeshError]] = {}
+        """The last error at each address of a member, since a dial of it last succeeded."""
+
     async def __call__(self, member: Member, purpose: LinkPurpose) -> Link:
         """Connect to this member, handshake and `Hello` included.
 
@@ -56,8 +60,26 @@ class Dialer(Component):
 
     def ways(self, member: Member, purpose: LinkPurpose) -> Ways:
         """For each address of this member, a function that connects to it."""
-        handshake = partial(self.handshake, member, purpose)
-        return [partial(_connect, each, handshake) for each in self.addresses(member)]
+        return [partial(self._dial, member, purpose, address) for address in self.addresses(member)]
+
+    async def _dial(self, member: Member, purpose: LinkPurpose, address: str) -> Link:
+        # Taken first, so that a slow failure does not count after another dial has succeeded.
+        errors = self._errors.setdefault(member.node, {})
+        try:
+            link = await _connect(address, partial(self.handshake, member, purpose))
+        except MeshError as error:
+            for former in errors.keys() - self.addresses(member):
+                del errors[former]
+            errors[address] = error
+            raise
+        self._errors.pop(member.node, None)
+        return link
+
+    def last_error(self, member: Member) -> MeshError | None:
+        """The error at a member's best address, if the last dials of all its addresses failed."""
+        errors = self._errors.get(member.node, {})
+        addresses = self.addresses(member) if errors else []
+        return errors[addresses[0]] if addresses and errors.keys() >= set(addresses) else None
 
     def addresses(self, member: Member) -> list[str]:
         """The addresses at which a member is dialled, best first.

@@ -20,7 +20,7 @@ from meshpacs.mesh.membership.invite import Invite
 from meshpacs.mesh.membership.keys import Identity, KeyPair, read_chain, sign
 from meshpacs.mesh.membership.roster import Roster, heads_digest
 from meshpacs.mesh.protocol.codec import decode, encode, pack, unpack
-from meshpacs.mesh.protocol.messages import Hello, LinkPurpose
+from meshpacs.mesh.protocol.messages import Hello, LinkPurpose, RosterItems
 from meshpacs.mesh.transport.encrypted_stream import EncryptedStream
 from meshpacs.mesh.transport.link import Link
 from meshpacs.mesh.transport.noise import MESSAGE_BYTES, Forged, Handshake, is_aes_faster
@@ -164,15 +164,17 @@ async def joiner_handshake(
     claim = pack(authentication.JoinClaim(pack(invite.granted), tag, proof))
     await messages.write(handshake.write(claim), opening=opening)
     # Message 3 has this node's id, so it is sent only to a proven member.
-    member = _verify_member(invite, handshake.read(await messages.read()), handshake.remote_static)
+    membership = unpack(authentication.Proof, handshake.read(await messages.read()))
+    member = _verify_member(invite, membership, handshake.remote_static)
     await messages.write(handshake.write(pack(authentication.HandshakeCredentials(identity.chain))))
     hello = Hello(int(LinkPurpose.JOIN), 0, version, is_aes_faster())
-    return await _send_hello(messages.encrypted(handshake), member, hello, address)
+    link = await _send_hello(messages.encrypted(handshake), member, hello, address)
+    link.proof = RosterItems(membership.entries, membership.admissions, membership.records)
+    return link
 
 
-def _verify_member(invite: Invite, payload: bytes, static: bytes) -> NodeId:
+def _verify_member(invite: Invite, proof: authentication.Proof, static: bytes) -> NodeId:
     """Verify the proof that the node with this static key is a member of the invite's mesh."""
-    proof = unpack(authentication.Proof, payload)
     keys = read_chain(proof.chain)
     roster = Roster(invite.mesh, allow_gaps=True)
     roster.merge(proof.entries, proof.admissions, proof.records)

@@ -3,6 +3,8 @@
 joiner                     member
   Knock              →
                      ←     Welcome, RosterNews …   or Sorry
+
+A node that is already a member sends `Heads` instead, and gets only the `RosterNews`, or `Sorry`.
 """
 
 from collections.abc import Awaitable, Callable
@@ -17,7 +19,15 @@ from meshpacs.mesh.membership.invite import Invite
 from meshpacs.mesh.membership.keys import Identity, SignedBody, read_chain
 from meshpacs.mesh.membership.roster import Roster
 from meshpacs.mesh.protocol.codec import pack, unpack
-from meshpacs.mesh.protocol.messages import Knock, RosterItems, RosterNews, Sorry, Welcome
+from meshpacs.mesh.protocol.messages import (
+    Heads,
+    Knock,
+    Message,
+    RosterItems,
+    RosterNews,
+    Sorry,
+    Welcome,
+)
 from meshpacs.mesh.transport.link import Link, unexpected_message
 
 NEWS_MESSAGES = 1_000
@@ -46,20 +56,12 @@ async def request_to_join(
     statement = identity.chain[0]
     await link.send(Knock(pack(invite.granted), statement, invite.redeem(statement), record))
     reply = await link.receive()
-    if isinstance(reply, Sorry):
-        raise Unavailable(
-            "The mesh does not admit this node: {reason}", "Ask whoever sent the invite."
-        ).format(reason=reply.reason)
+    _raise_if_refused(reply)
     if not isinstance(reply, Welcome):
         raise unexpected_message(reply)
     roster = Roster(invite.mesh)
-    for _ in range(NEWS_MESSAGES):
-        news = await link.receive()
-        if not isinstance(news, RosterNews):
-            raise unexpected_message(news)
-        roster.merge(news.entries, news.admissions, news.records)
-        if news.last:
-            break
+    items = await _receive_roster(link, await link.receive())
+    roster.merge(items.entries, items.admissions, items.records)
     roster.merge(admissions=(reply.admission,), records=(record,))
     if identity.node not in roster.members():
         raise PeerFault(
@@ -69,8 +71,51 @@ async def request_to_join(
     return JoinResult(reply.mesh_secret, roster)
 
 
+async def request_roster(link: Link, heads: Heads) -> RosterItems:
+    """Request the roster for a node that is already a member. The items are not verified yet.
+
+    A release before 0.8.0 closes the link instead. Its proof of membership is returned then, which
+    is enough to dial it and get the rest by gossip.
+
+    Raises:
+        Unavailable: the member has refused the request, or the link is lost.
+        PeerFault: the answer is invalid.
+    """
+    await link.send(heads)
+    try:
+        reply = await link.receive()
+    except Unavailable:
+        return link.proof
+    _raise_if_refused(reply)
+    return await _receive_roster(link, reply)
+
+
+def _raise_if_refused(reply: Message) -> None:
+    if isinstance(reply, Sorry):
+        raise Unavailable(
+            "The mesh does not admit this node: {reason}", "Ask whoever sent the invite."
+        ).format(reason=reply.reason)
+
+
+async def _receive_roster(link: Link, first: Message) -> RosterItems:
+    """Collect the items of a series of `RosterNews`, of which `first` has been received."""
+    entries: list[bytes] = []
+    admissions: list[bytes] = []
+    records: list[bytes] = []
+    for number in range(NEWS_MESSAGES):
+        news = first if number == 0 else await link.receive()
+        if not isinstance(news, RosterNews):
+            raise unexpected_message(news)
+        entries += news.entries
+        admissions += news.admissions
+        records += news.records
+        if news.last:
+            break
+    return RosterItems(tuple(entries), tuple(admissions), tuple(records))
+
+
 async def answer_join_request(
-    link: Link, admitting: Callable[[Knock], Awaitable[tuple[Welcome, RosterItems]]]
+    link: Link, roster: Roster, admitting: Callable[[Knock], Awaitable[tuple[Welcome, RosterItems]]]
 ) -> None:
     """Answer the request on a join link.
 
@@ -82,6 +127,12 @@ async def answer_join_request(
         PeerFault: the joiner broke the protocol, or was refused and got the reason.
     """
     message = await link.receive()
+    if isinstance(message, Heads):
+        if reason := roster.exclusion_reason(link.peer):
+            await link.send(Sorry(reason))
+            raise HandshakeRefused(reason)
+        await _send_roster(link, roster.everything())
+        return
     if not isinstance(message, Knock):
         raise unexpected_message(message)
     admitted: tuple[Welcome, RosterItems] | MeshError
@@ -94,6 +145,10 @@ async def answer_join_request(
         raise admitted
     welcome, everything = admitted
     await link.send(welcome)
+    await _send_roster(link, everything)
+
+
+async def _send_roster(link: Link, everything: RosterItems) -> None:
     for news in everything.messages():
         await link.send(news)
     # The joiner closes the link once it has read everything.

@@ -30,7 +30,7 @@ from meshpacs.mesh.membership.invite import BadInvite, Invite, read_invite
 from meshpacs.mesh.membership.keys import FounderKey, Identity
 from meshpacs.mesh.membership.node_record import write_record
 from meshpacs.mesh.membership.roster import Roster
-from meshpacs.mesh.roster_store import KINDS, Kind, RosterLog
+from meshpacs.mesh.roster_store import KINDS, Kind, RosterLog, with_kinds
 from meshpacs.mesh.transport.dialer import dial_invite
 from meshpacs.mesh.transport.join import JoinResult, request_to_join
 from meshpacs.mesh.transport.link import Link
@@ -65,6 +65,9 @@ JOIN_S = 60.0
 
 ESSENTIAL = frozenset({"name", "readers_browse", "copies_members"})
 """Settings without which no node is created: it would not start, or would disclose studies."""
+
+RELAY_SETTINGS = {"relay_connections": 128, "relay_limits": ("unlimited",)}
+"""The settings of a new node of the role relay. The defaults suit a clinic that helps out."""
 
 ELSEWHERE = (
     "The invite has private addresses, which can be reached only from one local network. For "
@@ -246,6 +249,25 @@ def refuse_other_mesh(home: Home, invite_text: str) -> None:
         ).format(folder=home.folder)
 
 
+def is_for_own_mesh(home: Home, invite_text: str) -> bool:
+    """Whether the home has a node of the invite's mesh. Raises `BadInvite` if it cannot tell."""
+    return home.has_node and read_invite(invite_text).mesh.hex() == home.facts()["mesh"]
+
+
+def refuse_changes(home: Home, separate: bool | None, fields: Mapping[str, Any]) -> None:
+    """Raise `LocalFault` if options contradict an existing node's settings. None is no option."""
+    present = load_config(home.config)
+    given = {field: value for field, value in fields.items() if value is not None}
+    wanted = _with_browsing(replace(present, **given), separate)
+    changed = [field for field in SETTINGS if getattr(wanted, field) != getattr(present, field)]
+    if changed:
+        raise LocalFault(
+            "There is already a node in {folder}, and `join` does not change its {keys}.",
+            "To update its roster, give only the invite. For a new node, choose another folder "
+            "with --home.",
+        ).format(folder=home.folder, keys=", ".join(SETTINGS[field].key for field in changed))
+
+
 def needs_health_choice(home: Home) -> bool:
     """Whether this is a separate practice that has not said who may see its health."""
     if not is_separate_practice(home):
@@ -261,10 +283,14 @@ def _with_browsing(config: Config, separate: bool | None) -> Config:
 
 
 def _for_role(home: Home, config: Config, role: Role) -> Config:
-    """The settings without space for copies if the role stores none. A prepared value stays."""
+    """The settings that suit a role: only a member stores copies. Prepared values stay."""
     if role is Role.MEMBER:
         return config
-    return replace(config, copies_space_gib=written_fields(home.config).get("copies_space_gib", 0))
+    prepared = written_fields(home.config)
+    values: dict[str, Any] = {"copies_space_gib": prepared.get("copies_space_gib", 0)}
+    if role is Role.RELAY:
+        values |= {field: RELAY_SETTINGS[field] for field in RELAY_SETTINGS.keys() - prepared}
+    return replace(config, **values)
 
 
 def _update_prepared(home: Home, config: Config) -> tuple[Config, str]:
@@ -448,12 +474,7 @@ async def join(
         PeerFault: the node that answered does not belong to the invite's mesh.
     """
     home.require_no_node()  # before the lock too: a running node holds it, and is the reason
-    invite = read_invite(invite_text)
-    if invite.expires_s < time.time():
-        raise LocalFault(
-            "This invite expired on {day}.",
-            "Ask for a new one. If it should not have expired, check this host's clock.",
-        ).format(day=time.strftime("%d %B %Y", time.gmtime(invite.expires_s)))
+    invite = read_unexpired_invite(invite_text)
     with home.lock():
         home.require_no_node()
         if separate is None and invite.separate_practices:
@@ -468,11 +489,7 @@ async def join(
             config = _with_holders(config, holders, possible_holders(roster, identity.node))
             _update_prepared(home, config)
         everything = roster.everything()
-        records: list[tuple[Kind, bytes]] = [
-            *(("entry", item) for item in everything.entries),
-            *(("admission", item) for item in everything.admissions),
-            *(("record", item) for item in everything.records),
-        ]
+        records = with_kinds(everything.entries, everything.admissions, everything.records)
         write_secret(home.mesh_secret, joined.secret)
         _write_home(home, config, roster.mesh, roster.name, records)
         members = roster.members()
@@ -488,6 +505,17 @@ async def join(
             issuer=config.issuer,
             unwritten=unwritten,
         )
+
+
+def read_unexpired_invite(invite_text: str) -> Invite:
+    """Read an invite; raise `LocalFault` if it is invalid or has expired."""
+    invite = read_invite(invite_text)
+    if invite.expires_s < time.time():
+        raise LocalFault(
+            "This invite expired on {day}.",
+            "Ask for a new one. If it should not have expired, check this host's clock.",
+        ).format(day=time.strftime("%d %B %Y", time.gmtime(invite.expires_s)))
+    return invite
 
 
 def _with_holders(config: Config, typed: Sequence[str], clinics: Mapping[NodeId, str]) -> Config:

@@ -26,6 +26,7 @@ from meshpacs.node.core.context import NodeContext
 from meshpacs.node.erasure.checks import erasure_problems, returned_studies
 from meshpacs.node.erasure.erasures import Erasures
 from meshpacs.node.erasure.views import ErasureView
+from meshpacs.node.health.relay_findings import limit_problems
 from meshpacs.node.health.status_reporter import StatusReporter
 from meshpacs.node.health.views import (
     ArchiveView,
@@ -97,6 +98,7 @@ class HealthReporter(Component):
         grows = not (s3.is_on and self._context.config.config.s3 and s3.files.is_key_saved())
         growth = self._arrived_by_week if grows else (0,)
         further = kinds.mark(ProblemKind.DECISIONS, returned_studies(returned))
+        further += kinds.mark(ProblemKind.RELAY, limit_problems(status.reached.limits_reached))
         if status.role is Role.MEMBER:
             further += unchosen_holders(self._context.config.config, copies)
         view = assess(status, peers, copies, growth, now_us, erasures, further=further, kinds=kinds)

@@ -133,6 +133,11 @@ WORDS: dict[int, KindWords] = {
         phrase("The clock differs from those of the other clinics."),
         phrase("Synchronize the host's clock with NTP."),
     ),
+    ProblemKind.RELAY: KindWords(
+        phrase("relay limit"),
+        phrase("The node has reached a limit as a relay."),
+        phrase("`meshpacs health` names the setting to raise."),
+    ),
     ProblemKind.CONNECTION: KindWords(
         phrase("connection"),
         phrase("The connection to the other clinics is faulty."),

@@ -8,7 +8,7 @@ it only suggests third members for calls (PROTOCOL 14.7).
 """
 
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from math import inf
 
 import trio
@@ -26,6 +26,7 @@ from meshpacs.mesh.protocol.messages import AskCondition, Condition, Hint, Hints
 from meshpacs.mesh.replication.holder_sets import read_holder_sets
 from meshpacs.mesh.signed_notes.erasure_steps import is_clock_right
 from meshpacs.mesh.transport.calls import Connector
+from meshpacs.mesh.transport.dialer import Dialer
 from meshpacs.mesh.transport.link import Link
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.member_requests import AT_ONCE, NoAnswer, ask_members, request
@@ -89,7 +90,7 @@ class _Record(Mutable):
     """When other members last heard the member before an absence."""
     neighbours: tuple[NodeId, ...] | None = None
     was_online: bool = False
-    """Whether the member has answered since this node started, and not only through a relay."""
+    """Whether the member has answered since this node started, and a stop would be announced."""
     was_dialled: bool = False
     witness: NodeId | None = None
     """A neighbour of the member, which is asked if this node has never been able to dial it."""
@@ -97,6 +98,8 @@ class _Record(Mutable):
     """Whether the last check has found the member online, but only with another member's help."""
     is_unconnected: bool = False
     """Whether a witness has heard the member, while no link with it was possible."""
+    is_blocked: bool = False
+    """Whether the member is this node's relay, and is heard but cannot be dialled."""
     is_disputed: bool = False
     """Whether a neighbour hears the member that this node finds silent, until the next check."""
     told: Condition = Condition.FINE
@@ -113,6 +116,7 @@ class MemberMonitor(Component):
     _context: NodeContext
     _disk: DiskMonitor
     _connector: Connector
+    _dialer: Dialer
 
     def __post_init__(self) -> None:
         self._records: dict[NodeId, _Record] = {}
@@ -162,14 +166,40 @@ class MemberMonitor(Component):
             self.worker.wake()
         self._records = {node: self._record(node) for node in members if node != engine.node}
         seen = {node: self._observe(members[node], engine, now) for node in self._records}
+        for node in self._records:
+            if relays := self._lost_relays(members[node], seen):
+                seen[node] = replace(seen[node], lost_relays=relays)
+        silent = [node for node in seen if seen[node].condition is Condition.SILENT]
+        self.outages.excuse([node for node in silent if seen[node].lost_relays])
         self.outages.compare(
-            [node for node, each in seen.items() if each.condition is Condition.SILENT],
+            [node for node in silent if not seen[node].lost_relays],
             max((each.heard_us for each in seen.values()), default=0)
             if all(each.condition in (None, *ABSENT) for each in seen.values())
             else None,
             self._context.clock.wall(),
         )
         return seen | {node: replace(seen[node], is_cut_off=True) for node in self.outages.cut_off}
+
+    def _lost_relays(
+        self, member: Member, seen: Mapping[NodeId, Observation]
+    ) -> tuple[NodeId, ...]:
+        """A member's relays, if this node needs one to reach it, and can reach none of them."""
+        control = self._context.connections.control(member.node)
+        is_dialled = control is not None and control.called_through is None
+        if is_dialled or self._context.node in member.relays:
+            return ()
+        relays = tuple(relay for relay in member.relays if relay in seen)
+        return relays if all(seen[relay].is_unreachable for relay in relays) else ()
+
+    def _is_own_relay(self, node: NodeId) -> bool:
+        own = self._context.roster.members().get(self._context.node)
+        return own is not None and node in own.relays
+
+    def _has_old_relay(self, member: Member) -> bool:
+        """Whether a member has a relay before 0.4.0, which carries no control links."""
+        members = self._context.roster.members()
+        relays = (members[node] for node in member.relays if node in members)
+        return not all(relay.relays_control_links for relay in relays)
 
     def _observe(self, member: Member, engine: Engine, now: Micros) -> Observation:
         record, wall_us = self._records[member.node], self._context.clock.wall()
@@ -203,17 +233,25 @@ class MemberMonitor(Component):
                 is_dropout=has_dropped and condition is Condition.SILENT and _is_monitoring(member),
             )  # fmt: skip
         elif condition is not None:
-            record.was_online |= not member.relays or member.node in engine.peers
+            record.was_online |= member.node in engine.peers or not self._has_old_relay(member)
             if self.outages.note_present(member.node, wall_us):
                 self.on_dropout(member.node)
         neighbour, absence = engine.peers.get(member.node), self.outages.of(member.node)
         needs_link = member.role is Role.MEMBER and not member.relays  # a relay may only be full
+        dial_error = self._dialer.last_error(member) if member.relaying else None
+        # A firewall may let old links live, but each call needs a new connection to the relay.
+        record.is_blocked = (
+            dial_error is not None and condition not in ABSENT and self._is_own_relay(member.node)
+        )
+        if record.is_blocked and record.due_s == inf:
+            self._schedule(member.node, LOOK_S)
         return Observation(
             condition, unix(record.since_us), unix(heard_us), record.offset_us,
             is_overdue=absence.overdue_us > 0,
             round_trip_us=neighbour.rtt_us or None if neighbour else None,
             unstable_us=absence.unstable_since(wall_us),
-            is_unconnected=record.is_unconnected and needs_link,
+            is_unconnected=record.is_blocked or (record.is_unconnected and needs_link),
+            dial_error=dial_error,
             third=self._connector.through.get(member.node),
         )  # fmt: skip
 
@@ -370,7 +408,7 @@ class MemberMonitor(Component):
             if record.due_s <= now_s and record.checking is None:
                 record.due_s = inf
                 is_well = record.condition is Condition.FINE and not record.is_unconnected
-                if node not in self._links or not is_well:
+                if node not in self._links or record.is_blocked or not is_well:
                     self._start_check(node)
         return min([LOOK_S, *(r.due_s - now_s for r in records.values() if r.checking is None)])
 
@@ -519,18 +557,14 @@ class MemberMonitor(Component):
                     self._schedule(other, SOON_S)
             return answer
 
-        # Few calls at a time, because users' fetches need the connections of the same relays.
-        async with self._calls if member and member.relays else self._dials:
+        # At an old relay, checks and users' fetches share a few connections.
+        async with self._calls if member and self._has_old_relay(member) else self._dials:
             began_s = trio.current_time()
             answers = await ask_members(
                 context.connections, [node], work, ANSWER_S, "check_unheard"
             )
-        meter = context.connections.meters.of(node)
         if trio.current_time() >= began_s + ANSWER_S:  # a cancelled dial leaves no error
-            meter.unreached(began_s)
-        elif answers[node] is NoAnswer.SILENT and meter.unreached_s < began_s:
-            # A relay that carries no more transfers still carries direct links.
-            context.connections.send_direct(node, Ping(0))
+            context.connections.meters.of(node).unreached(began_s)
         return answers[node]
 
     async def _answer(self, link: Link) -> None:

@@ -9,6 +9,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from statistics import median
 
 from meshpacs.common.ids import SECOND, NodeId
+from meshpacs.common.members import Member, Role
 from meshpacs.common.phrases import phrase
 from meshpacs.common.problem_kinds import ProblemKind, ProblemKinds
 from meshpacs.common.problems import Health, Problem
@@ -18,6 +19,7 @@ from meshpacs.node.core.context import NodeContext
 from meshpacs.node.health import verdicts
 from meshpacs.node.health.outages import DROPOUTS, MemberOutages
 from meshpacs.node.health.overlay import Groups
+from meshpacs.node.health.relay_findings import relay_findings
 from meshpacs.node.health.verdicts import ABSENT, CLOCK_OFFSET_US, Blockage, Observation
 from meshpacs.node.health.views import PeerView, Verdict
 
@@ -63,9 +65,13 @@ def mesh_problems(
 
 
 def member_problems(peers: Sequence[PeerView], kinds: ProblemKinds) -> Iterator[Problem]:
-    """Report the verdicts that need attention. A finding that members share has its cause here."""
+    """Report the verdicts that need attention.
+
+    A finding that members share has its cause here, unless it is that of their relay.
+    """
     unwell = [peer for peer in peers if peer.finding.level is not Health.FINE]
-    sharing = Counter(peer.finding for peer in unwell)
+    unwell.sort(key=lambda peer: peer.relays_lost)  # a relay's finding is about the relay
+    sharing = Counter(peer.finding for peer in unwell if not peer.relays_lost)
     for peer in unwell:
         if sharing[peer.finding] < LEAST:
             yield from kinds.mark(ProblemKind.MEMBER, [peer.finding], about=peer.node)
@@ -79,11 +85,13 @@ def compared(
     peers: Sequence[PeerView],
     seen: Mapping[NodeId, Observation],
     blocked: Mapping[NodeId, Blockage],
+    members: Mapping[NodeId, Member],
 ) -> list[PeerView]:
-    """The members, with one finding for all those whose symptom has its cause at this node."""
-    shared = {
+    """The members, with one finding for all whose symptom has its cause here or at a relay."""
+    observed = [peer for peer in peers if peer.node in seen and peer.node in members]
+    shared = relay_findings(observed, seen, members) | {
         peer.node: problem
-        for group, problem in _own_faults([p for p in peers if p.node in seen], seen, blocked)
+        for group, problem in _own_faults(observed, seen, blocked)
         for peer in group
     }
     return [replace(peer, finding=shared.get(peer.node, peer.finding)) for peer in peers]
@@ -103,7 +111,8 @@ def _own_faults(
     online = [peer.node for peer in peers if seen[peer.node].condition not in (None, *ABSENT)]
 
     group = [peer for peer in having(Verdict.SILENT) if seen[peer.node].is_cut_off]
-    if len(group) >= LEAST:
+    if len(group) >= LEAST and any(peer.role is not Role.RELAY for peer in group):
+        group += [peer for peer in having(Verdict.SILENT) if peer.relays_lost]
         yield group, Problem(
             Health.DEGRADED,
             "This node's internet connection seems to be down: it reaches no other clinic. "

@@ -46,7 +46,7 @@ class Outages:
         self._dropped_us: dict[NodeId, Micros] = {}
         """When each dropout that has not ended was noticed."""
         self._excused: set[NodeId] = set()
-        """Members whose present absence has begun with a loss of this node's connection."""
+        """Members whose present absence is due to this node's connection, or to their relays."""
         self.cut_off: Collection[NodeId] = ()
         """The members that are absent now because this node's own connection is down."""
 
@@ -86,6 +86,10 @@ class Outages:
             self._known[node] = MemberOutages(0, (*known.dropouts, *[now_us] * counts)[-DROPOUTS:])
         return counts
 
+    def excuse(self, nodes: Collection[NodeId]) -> None:
+        """Do not count these members' present absences as dropouts: the cause is elsewhere."""
+        self._excused.update(nodes)
+
     def compare(self, silent: Collection[NodeId], heard_us: Micros | None, now_us: Micros) -> None:
         """Decide whether this node is cut off: two members are missed, and none was heard since.
 
@@ -93,7 +97,7 @@ class Outages:
         """
         missed = [n for n in silent if heard_us is not None and self.of(n).overdue_us > heard_us]
         self.cut_off = missed if len(missed) > 1 else ()
-        self._excused.update(self.cut_off)
+        self.excuse(self.cut_off)
         if not self.cut_off:
             self.note_present(self._own, now_us)
         elif self._dropped_us.keys() >= set(self.cut_off):  # not if this node has started first

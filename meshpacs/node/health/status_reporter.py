@@ -122,8 +122,9 @@ class StatusReporter(Component):
             for node, member in members.items()
         ]
         views.sort(key=lambda view: (view.name.casefold(), view.node))
-        is_shut_out = context.node in state.revoked
-        return tuple(views if is_shut_out else compared(views, seen, self._paths.blocked))
+        if context.node in state.revoked:
+            return tuple(views)
+        return tuple(compared(views, seen, self._paths.blocked, state.members))
 
     async def mesh_problems(self, kinds: ProblemKinds | None = None) -> tuple[Problem, ...]:
         """The problems of the mesh that no verdict on another member shows."""
@@ -217,6 +218,8 @@ class StatusReporter(Component):
             failed_transfers=self._paths.failed_transfers[node],
             usual_hours=hours_in_words(hours, published_for_s // HOUR_S) if has_hours else (),
             expected_back_us=back_us if verdict in (Verdict.CLOSED, Verdict.AWAY) else 0,
+            relays_lost=bool(seen.lost_relays),
+            link_relayed=control is not None and control.is_relayed,
         )
 
     def _joined_s(self, node: NodeId) -> int:
@@ -470,6 +473,10 @@ class StatusReporter(Component):
         linked = [peer for peer in peers if peer.state is PeerState.LINKED]
         if reached.dialled or reached.relays or not linked:
             return
+        members = self._context.roster.members()
+        others = (member for node, member in members.items() if node != self._context.node)
+        if any(member.role is Role.RELAY and member.relaying for member in others):
+            return  # that relay is used in a moment, or its own finding says why not
         if only_loopback(self._membership.advertised):
             elsewhere = any(not only_loopback(peer.addresses) for peer in linked)
             known = elsewhere and self._context.clock.now() > RELAYS_FOUND_US
@@ -487,7 +494,7 @@ class StatusReporter(Component):
 
 def _address(member: Member, control: Link | None) -> str:
     """Where a member listens. An inbound link has only its host: the port is a source port."""
-    if control is not None and control.outbound:
+    if control is not None and control.outbound and control.called_through is None:
         return control.address
     host = control.address.rpartition(":")[0] if control else None
     return min(member.addresses, key=lambda each: each.rpartition(":")[0] != host, default="")

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Sequence
 
+from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import SECOND, Micros, NodeId
 from meshpacs.common.members import Member
 from meshpacs.common.phrases import joined, phrase
@@ -56,6 +57,15 @@ class Observation(Frozen):
     """Whether its neighbours hear the member, while this node can neither dial nor call it."""
     third: NodeId | None = None
     """The member through which it is called, because this node cannot dial it."""
+    dial_error: MeshError | None = None
+    """Why this node cannot dial the member, if that is a relay."""
+    lost_relays: tuple[NodeId, ...] = ()
+    """The member's relays, if it needs one and none of them can be reached."""
+
+    @property
+    def is_unreachable(self) -> bool:
+        """Whether no new connection with the member is possible."""
+        return self.condition in ABSENT or self.is_unconnected
 
 
 def is_wrong_clock(offset_us: Micros | None) -> bool:

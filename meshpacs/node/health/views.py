@@ -115,6 +115,10 @@ class PeerView(VerdictView):
     """The member's learned hours, in this host's local time; empty until they are known."""
     expected_back_us: Micros = 0
     """When a member that is closed or away should return; 0 for others, or if that is not known."""
+    relays_lost: bool = False
+    """Whether this node needs one of the member's `relays`, and can reach none of them."""
+    link_relayed: bool = False
+    """Whether the control link passes a relay."""
 
 
 class OverlayMemberView(Frozen):

@@ -276,13 +276,15 @@ class Membership:
         )
 
     def _addresses_of_others(self, *, local: bool) -> tuple[str, ...]:
-        """One address of each other member, neighbours first, for use while this node is off.
+        """One address of each other member, for use while this node is off or cannot be dialled.
 
-        An invite text holds a few addresses; those at the end are left out.
+        An invite text holds only a few addresses. So members that can be dialled come first, and
+        among them the neighbours.
         """
         context = self._context
         members = [m for m in context.roster.members().values() if m.node != context.node]
         members.sort(key=lambda member: context.connections.control(member.node) is None)
+        members.sort(key=lambda member: bool(member.relays))
         found: list[str] = []
         for member in members:
             usable = [each for each in member.addresses if local or not only_loopback((each,))]
@@ -318,7 +320,7 @@ class Membership:
             log.info("member_admitted", peer=short(link.peer), invite=short(link.invite))
             return admission
 
-        await answer_join_request(link, admitting)
+        await answer_join_request(link, context.roster, admitting)
 
     # ------------------------------------------------------------ revocation
 

@@ -1,10 +1,12 @@
 """Routes of the admin API for invites, founders and members."""
 
 from meshpacs.common.members import Role
+from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.routes import Routes
 from meshpacs.node.membership.founders import Founders
 from meshpacs.node.membership.membership import Membership
 from meshpacs.node.membership.retirement import Retirement
+from meshpacs.node.membership.roster_update import update_running_node
 
 ROUTES = Routes()
 ROUTES.call("GET /v1/founders", "founders", Founders.all, "founders")
@@ -32,6 +34,11 @@ async def _invite(
 async def _withdraw_invite(founders: Founders, *, invite: str) -> object:
     await founders.withdraw_invite(invite)
     return {"withdrawn": True}
+
+
+@ROUTES.add("POST /v1/roster/update")
+async def _update_roster(context: NodeContext, *, invite: str) -> object:
+    return await update_running_node(context, invite)
 
 
 @ROUTES.add("POST /v1/retire")

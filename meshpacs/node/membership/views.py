@@ -59,6 +59,17 @@ class MemberView(Frozen):
     name: str
 
 
+class RosterUpdateView(Frozen):
+    """The result of `join` in a home that already has a node."""
+
+    members: int
+    """Number of current members, including this node."""
+    through: MemberView
+    """The member that has sent its roster."""
+    new_members: tuple[MemberView, ...]
+    """The members that this node did not know before."""
+
+
 class AwayView(Frozen):
     """An absence that this node has announced."""
 

@@ -16,7 +16,7 @@ import trio
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.init_join import read_stored_identity
 from testbed.nodes import NodeProcess, ending, free_ports
-from tests.cli.installed_program import ANYWHERE, meshpacs
+from tests.cli.installed_program import ANYWHERE, meshpacs, up
 from tests.waiting import until
 
 PAGE = (Path(__file__).parents[3] / "docs" / "unattended.md").read_text(encoding="utf-8")
@@ -138,3 +138,27 @@ def test_the_name_may_be_prepared_and_a_replaced_value_is_named(tmp_path):
     done = meshpacs(tmp_path, "init", *ANYWHERE)
     assert "West has founded the mesh West." in done.out
     assert "have changed copies.least in" in done.err
+
+
+@pytest.mark.expensive
+@pytest.mark.live
+def test_a_relay_joins_through_a_tunnel_and_join_tells_an_existing_node_of_it(tmp_path):
+    north, south, relay = (tmp_path / name for name in ("north", "south", "relay"))
+    meshpacs(north, *INIT)
+    with up(north):
+        first = meshpacs(north, "invite", "--local", "--json").json["text"]
+        meshpacs(south, "join", first, "--name", "South", *ANYWHERE)
+        invite = meshpacs(north, "invite", "--local", "--role", "relay", "--json").json
+        tunnel = ("--mesh-listen", invite["addresses"][0], *ANYWHERE[2:])
+        joined = meshpacs(relay, "join", invite["text"], "--name", "Relay", *tunnel)
+        assert (joined.code, joined.err) == (0, "")
+        assert "Close the SSH tunnel" in joined.out
+
+        again = ("join", meshpacs(north, "invite", "--local", "--json").json["text"])
+        for options in (["--name", "Other"], ["--separate-practices"], ["--copies", "3"]):
+            refused = meshpacs(south, *again, *options)
+            assert (refused.code, "does not change its" in refused.err) == (2, True)
+        assert "New members: Relay." in meshpacs(south, *again, "--name", "South", *ANYWHERE).out
+        with up(south):
+            update = meshpacs(south, *again, "--json").json
+        assert (update["created"], update["members"], update["new_members"]) == (False, 3, [])

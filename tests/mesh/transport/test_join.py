@@ -66,7 +66,7 @@ async def admitting(
             return welcome, member.roster.everything()
 
         try:
-            await answer_join_request(link, admit)
+            await answer_join_request(link, member.roster, admit)
         except MeshError as error:
             errors.append(error)
         await link.aclose()

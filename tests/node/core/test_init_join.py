@@ -303,3 +303,25 @@ async def test_only_a_member_gets_space_and_can_be_named_as_a_holder(tmp_path, r
     assert load_config(hub.home.config).copies_space_gib == (9 if stores else 0)
     warning = f"copies.members names Hub, whose role {role} cannot store copies."
     assert (warning in problems) is not stores
+
+
+@pytest.mark.parametrize(
+    ("role", "prepared", "limits"),
+    [
+        (Role.RELAY, "", (128, ("unlimited",), 50)),
+        (Role.RELAY, "[relay]\nconnections = 16\n", (16, ("unlimited",), 50)),
+        (Role.MEMBER, "", (16, ("20 Mbit/s",), 50)),
+    ],
+)
+async def test_a_new_relay_gets_wider_limits_unless_they_are_prepared(
+    tmp_path, role, prepared, limits
+):
+    home = Home(tmp_path / "new")
+    if prepared:
+        home.folder.mkdir()
+        home.config.write_text(prepared, encoding="utf-8")
+    async with local_mesh(tmp_path) as mesh:
+        invite = (await mesh.founder()).service.membership.invite(role, local=True)
+        await setup.join(home, invite.text, setup.new_config(home, "New"))
+    config = load_config(home.config)
+    assert (config.relay_connections, config.relay_limits, config.relay_day_gib) == limits

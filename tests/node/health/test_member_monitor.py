@@ -8,6 +8,7 @@ import trio
 from meshpacs.archive.disk_monitor import DiskState
 from meshpacs.common.errors import Unavailable
 from meshpacs.mesh.protocol.messages import Condition, Hint, Hints, Ping
+from meshpacs.mesh.transport.relay_quotas import Traffic
 from meshpacs.node.health import path_monitor
 from meshpacs.node.health.views import PeerState, Verdict
 from tests.node.health.monitored_nodes import cut_power, has_verdict, quick_checks  # noqa: F401
@@ -183,7 +184,7 @@ async def test_a_frozen_neighbour_is_unreachable_after_a_search_and_after_its_ke
 async def test_a_member_behind_a_full_relay_is_judged_all_the_same(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         relay = await mesh.founder()
-        relay.service.network.relay._transfers.day_bytes = 2**60
+        relay.service.network.relay.quotas.count(Traffic.FETCHES, 2**60)
         west, east = [await mesh.member(name, relay, **HIDDEN) for name in ("West", "Ost")]
         await until(lambda: west.context.roster.record(east.context.node))
         await has_verdict(west, "Ost", Verdict.RELAYED)

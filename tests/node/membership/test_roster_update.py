@@ -1,0 +1,77 @@
+"""An invite tells an existing node of a new relay, and changes nothing else."""
+
+import pytest
+
+from meshpacs.common.errors import LocalFault, Unavailable
+from meshpacs.common.structs import replace
+from meshpacs.mesh.membership.invite import read_invite, write_invite
+from meshpacs.mesh.transport import join
+from meshpacs.node.core.init_join import read_stored_identity
+from meshpacs.node.health.views import Verdict
+from meshpacs.node.membership.roster_update import update_running_node, update_stopped_node
+from tests.node.health.monitored_nodes import cut_power, has_verdict, quick_checks  # noqa: F401
+from tests.node.rented_relay import relayed_mesh, rent_relay
+from tests.node.whole_nodes import local_mesh
+
+pytestmark = pytest.mark.expensive
+
+
+def leading_to(invite, *nodes):
+    addresses = tuple(node.context.listening[0] for node in nodes)
+    return write_invite(replace(read_invite(invite), addresses=addresses))
+
+
+@pytest.mark.parametrize("case", ["running", "stopped", "older relay"])
+async def test_a_clinic_learns_of_a_new_relay_and_leaves_the_invite_unused(
+    tmp_path, monkeypatch, case
+):
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        old, north, south = await relayed_mesh(mesh)
+        lost = old.context.node
+        await cut_power(old)
+        await north.service.membership.revoke("Relay")
+        new = await rent_relay(mesh, north, "New", "127.0.0.1:7117")
+        cut_off = await has_verdict(north, "South", Verdict.SILENT, absent=True)
+        assert "its relay is no longer a member" in cut_off.finding.what
+        invite = leading_to(await north.invite(), south, new)
+        files = south.home.config, south.home.identity_key, south.home.mesh_file
+        before = [file.read_bytes() for file in files]
+        if case == "older relay":
+            monkeypatch.setattr(join, "Heads", type(None))  # it does not expect that message
+        if case == "running":
+            update = await update_running_node(south.context, invite)
+        else:
+            await south.stop()
+            update = await update_stopped_node(south.home, invite)
+            stored = read_stored_identity(south.home).roster
+            assert (lost in stored.members()) is (case == "older relay")
+            await south.start()
+        assert [member.name for member in update.new_members] == [update.through.name] == ["New"]
+        await has_verdict(north, "South", Verdict.RELAYED)
+        assert lost not in south.context.roster.members()
+        assert [file.read_bytes() for file in files] == before
+        assert (await mesh.new_node("West").join(invite)).members == 4
+
+
+async def test_only_a_member_gets_the_roster_and_only_from_another_one(tmp_path):
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        north = await mesh.founder("North")
+        south = await mesh.member("South", north)
+        stranger = await mesh.founder("Stranger")
+        invite = await north.invite()
+        with pytest.raises(LocalFault, match="another mesh"):
+            await update_running_node(stranger.context, invite)
+        with pytest.raises(Unavailable, match="this node itself"):
+            await update_running_node(south.context, leading_to(invite, south))
+        await south.stop()
+        await north.service.membership.revoke("South")
+        with pytest.raises(Unavailable, match=r"does not admit this node.*revoked"):
+            await update_stopped_node(south.home, invite)
+
+
+async def test_an_invite_names_the_relay_before_the_clinics_behind_it(tmp_path):
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        _, north, _ = await relayed_mesh(mesh)
+        await rent_relay(mesh, north, "Second", "127.0.0.1:7118")
+        addresses = read_invite(await north.invite()).addresses
+        assert set(addresses[1:3]) == {"127.0.0.1:7117", "127.0.0.1:7118"}
