@@ -632,6 +632,7 @@ def backup_age(context: NodeContext) -> Iterator[Problem]:
         past = {each: at_us for each, at_us in made.items() if at_us < now_us + CLOCK_ERROR_US}
         folder = max(past or made, key=made.__getitem__)
         old = not past or now_us - made[folder] > BACKUP_OLD_US
+        old = old and not context.is_dedicated_relay  # it needs only its keys back
         yield Problem(
             Health.DEGRADED if old else Health.FINE,
             "The last backup was made on {day}, in {folder}.",

@@ -115,6 +115,12 @@ class NodeContext(Mutable):
             return "the founding clinic"
         return self.names().get(NodeId(node), f"node {short(NodeId(node))}")
 
+    @property
+    def is_dedicated_relay(self) -> bool:
+        """Whether this node has the role relay, and so has no studies."""
+        own = self.roster.members().get(self.node)
+        return own is not None and own.role is Role.RELAY
+
     def names(self) -> dict[NodeId, str]:
         """The name to show for each member, including past and suspended members if known.
 

@@ -63,6 +63,8 @@ def shared_issuer(context: NodeContext) -> Iterator[Problem]:
 
 def former_issuer(context: NodeContext) -> Iterator[Problem]:
     """Report that a clinic has rejoined with a new default issuer for the same Patient IDs."""
+    if context.is_dedicated_relay:
+        return
     config, roster = context.config.config, context.roster
     former = [
         roster.issuers[node]

@@ -9,7 +9,9 @@ from meshpacs.common.errors import Unavailable
 from meshpacs.common.limits import GIB
 from meshpacs.common.members import Member
 from meshpacs.common.problem_kinds import ProblemKind, ProblemKinds
+from meshpacs.common.problems import Health
 from meshpacs.mesh.transport.relay_quotas import Traffic
+from meshpacs.node.backup import backup
 from meshpacs.node.health.views import Verdict
 from tests.node.health.monitored_nodes import cut_power, has_verdict, quick_checks  # noqa: F401
 from tests.node.rented_relay import relayed_mesh, rent_relay
@@ -66,6 +68,14 @@ async def test_a_relayed_control_link_changes_no_verdict(tmp_path, monkeypatch, 
             assert (peer.verdict, peer.link_relayed) == (Verdict.RELAYED, is_carried)
             assert not overlay.split
             assert (await node.service.status.report()).troubles == ()
+
+
+async def test_only_a_relays_backup_never_gets_too_old(tmp_path, monkeypatch):
+    monkeypatch.setattr(backup, "backups_made", lambda _: {"/backup": 1})
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        relay, north, _ = await relayed_mesh(mesh)
+        assert [problem.level for problem in backup.backup_age(relay.context)] == [Health.FINE]
+        assert [problem.level for problem in backup.backup_age(north.context)] == [Health.DEGRADED]
 
 
 async def test_a_replaced_relay_is_named_with_its_remedy(tmp_path):
