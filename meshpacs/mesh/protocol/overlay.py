@@ -124,14 +124,20 @@ class Overlay:
         """
         members, own = self._newest(), self._member_list.node
         if self._ring[0] is not members:
-            calls = self._calls
+            relays = self._usable_relays()
             ids = sorted(
                 node
                 for node, member in members.items()
-                if member.answers and (calls or not member.relays)
+                if member.answers and (not member.relays or relays.intersection(member.relays))
             )
             self._ring = members, [n for n in ids if n > own] + [n for n in ids if n < own]
         return self._ring[1]
+
+    def _usable_relays(self) -> set[NodeId]:
+        """The members through which this node would call a control link."""
+        if not self._calls:
+            return set()
+        return {node for node, member in self._newest().items() if member.relays_control_links}
 
     def _up_to_successor(self) -> Iterator[NodeId]:
         """The next members of the ring, up to the first that has not failed or been slow."""

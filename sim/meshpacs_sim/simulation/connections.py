@@ -353,15 +353,12 @@ class Connections:
         """A connection attempt was refused or has timed out."""
         world = self._world
         self._relayed_calls.pop(attempt, None)
-        is_control = host.dials.get(peer) == attempt
-        if is_control:
+        if host.dials.get(peer) == attempt:
             del host.dials[peer]
         elif host.direct_dials.pop(attempt, None) is None:
             return
         assert host.engine is not None
-        is_called = is_control and peer in world.dial_only
-        report = host.engine.only_callable if is_called else host.engine.unreachable
-        world.carry_out(host, report(world.hosts[peer].node, world.now))
+        world.carry_out(host, host.engine.unreachable(world.hosts[peer].node, world.now))
 
     def close_direct(self, a: int, b: int) -> None:
         """Close the direct link between two hosts, if there is one."""
