@@ -17,9 +17,11 @@ from meshpacs.mesh.protocol.engine import Engine
 from meshpacs.mesh.protocol.messages import LinkPurpose, RosterItems
 from meshpacs.mesh.protocol.settings import Settings
 from meshpacs.mesh.roster_store import RosterLog, RosterStore
-from meshpacs.mesh.transport.calls import CallAcceptor, Connector
+from meshpacs.mesh.transport.call_acceptor import CallAcceptor
+from meshpacs.mesh.transport.calls import Connector
 from meshpacs.mesh.transport.connection_manager import ConnectionManager
 from meshpacs.mesh.transport.dialer import Dialer
+from meshpacs.mesh.transport.hole_punching import Punches
 from meshpacs.mesh.transport.link import Link, Precedence
 from meshpacs.mesh.transport.listener import Listener
 from meshpacs.mesh.transport.local_network import LocalNetwork
@@ -78,10 +80,12 @@ class Network:
             return (*([typed] if typed else ()), *self.local_network.addresses(node))
 
         self.dialer = Dialer(authenticator, further_addresses, self._own_addresses)
+        self.punches = Punches(lambda: config.config.hole_punching)
         self.relay = Relay(
             roster.members,
             self.dialer,
             RelayQuotas(partial(_relay_limits, config), partial(_relay_speed, config)),
+            self.punches,
             self._control,
         )
         self.connector = Connector(
@@ -90,6 +94,7 @@ class Network:
             self.dialer,
             self.relay,
             lambda: self.context.engine_driver,
+            self.punches,
         )
         connections = ConnectionManager(
             members=roster.members,
@@ -132,7 +137,7 @@ class Network:
         )
         self.membership = Membership(self.context, gossip)
         self.acceptor = CallAcceptor(
-            authenticator, roster.members, connections.relay, connections.serve
+            authenticator, roster.members, connections.relay, connections.serve, self.punches
         )
 
     def _report_fault(self, node: NodeId, what: str) -> None:

@@ -978,6 +978,8 @@ class Call(Message, tag=31):
     """Whether the call is for small messages, which have limits of their own (PROTOCOL 14.4)."""
     for_copies: bool | None = None
     """Whether the call is for the images of copies, which yield to fetches."""
+    punches: bool | None = None
+    """Whether the caller wants to punch a hole through both routers (PROTOCOL 14.8)."""
 
 
 class CallResult(IntEnum):
@@ -998,6 +1000,8 @@ class CallAnswer(Message, tag=161):
     result: int
     setting: str | None = None
     """With `BUSY`, the name of the relay's setting whose limit is reached."""
+    seen: str | None = None
+    """The address from which the target has connected to the relay, if both members punch."""
 
 
 class Called(Message, tag=162):
@@ -1005,12 +1009,16 @@ class Called(Message, tag=162):
 
     caller: NodeId
     token: bytes
+    seen: str | None = None
+    """The address from which the caller has connected to the relay, if it punches."""
 
 
 class AcceptCall(Message, tag=163):
     """The first message to the caller or the relay. Everything after it belongs to the caller."""
 
     token: bytes
+    punches: bool | None = None
+    """Whether the target dials the address that `Called` has named."""
 
 
 # ---------------------------------------------------------------- questions (PROTOCOL 18)

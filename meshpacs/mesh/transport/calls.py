@@ -1,7 +1,8 @@
 """Calls: how two members connect if the one that is wanted cannot be dialled (PROTOCOL 14).
 
 The caller asks a relay of the wanted member. That member then connects to the caller, or else to
-the relay, which passes everything on. Afterwards both perform the usual handshake.
+the relay. In that case both try to punch a hole through their routers, and if that fails, the relay
+passes everything on. Afterwards both perform the usual handshake.
 
 A member that has just started, or whose firewall has just closed, has no relays yet. If it holds a
 study that is wanted, the caller asks it to find some, and waits for them (PROTOCOL 14.6).
@@ -11,8 +12,7 @@ neighbours passes the call on (PROTOCOL 14.7).
 """
 
 import math
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Protocol
 
@@ -21,32 +21,29 @@ from nacl.utils import random as random_bytes
 
 from meshpacs.common.addresses import is_loopback, parse_address
 from meshpacs.common.errors import MeshError, PeerFault, Unavailable
-from meshpacs.common.ids import NodeId, short
-from meshpacs.common.limits import HANDSHAKE_TIMEOUT_S
-from meshpacs.common.logger import log
+from meshpacs.common.ids import NodeId
 from meshpacs.common.members import Member
 from meshpacs.common.structs import Component, Frozen, Mutable, replace
 from meshpacs.mesh.membership.authentication import Authenticator
-from meshpacs.mesh.protocol.messages import AcceptCall, Call, CallAnswer, CallResult, LinkPurpose
+from meshpacs.mesh.protocol.messages import (
+    Call,
+    CallAnswer,
+    Called,
+    CallResult,
+    LinkPurpose,
+)
+from meshpacs.mesh.transport.call_handshake import CallHandshake
 from meshpacs.mesh.transport.dialer import Dialer, RelayBusy, Ways, first_link
-from meshpacs.mesh.transport.handshake import answer, member_handshake
-from meshpacs.mesh.transport.link import Link, unexpected_message
+from meshpacs.mesh.transport.handshake import member_handshake
+from meshpacs.mesh.transport.hole_punching import HEAD_START_S, Punches, public_address
+from meshpacs.mesh.transport.link import Connection, Link, unexpected_message
 from meshpacs.mesh.transport.relay import ANSWER_S, ExpectedCall, Relay
 from meshpacs.mesh.transport.relay_quotas import CONNECTIONS_SETTING, VOLUME_SETTING, Traffic
 
 TOKEN_BYTES = 16
 
-DIAL_BACK_S = 4.0
-"""Seconds to dial a caller before the relay is used instead: less than half of `ANSWER_S`."""
-
-DIAL_BACK_AGAIN_S = 600.0
-"""Seconds after a failed dial of a caller in which its calls are accepted at the relay at once."""
-
 THIRDS, THIRD_S = 3, 8.0
 """The most third members that are tried, and the seconds for a call through one."""
-
-MAX_CALLS = 32
-"""Maximum accepted calls whose handshake is unfinished. A relay could else keep a member busy."""
 
 BY_RECORD_ONLY = frozenset({LinkPurpose.CONTROL, LinkPurpose.DIRECT, LinkPurpose.RELAY})
 """The purposes of links for which only the member's record is tried, and no third member.
@@ -108,9 +105,12 @@ class Connector(Component):
     _relay: Relay
     """This node's own relay, which accepts the answers to its calls."""
     _holders: Callable[[], Holders]
+    _punches: Punches
 
     def __post_init__(self) -> None:
         self._waits: dict[NodeId, _Wait] = {}
+        self._undialled: set[NodeId] = set()
+        """The members whose last link was called, because none of their addresses has worked."""
         self.thirds: Callable[[NodeId], Sequence[NodeId]] = lambda _: ()
         """Returns likely neighbours of a member, best first; none unless it seems to be online."""
         self.through: dict[NodeId, NodeId] = {}
@@ -205,7 +205,13 @@ class Connector(Component):
         if member.relays:  # it is on another host, or its relays could dial it
             elsewhere = (a for a in member.addresses if not is_loopback(parse_address(a)[0]))
             member = replace(member, addresses=tuple(elsewhere))
-        return [*self._dialer.ways(member, use.purpose), *self._calls(member, use)]
+        dials = self._dialer.ways(member, use.purpose)
+        calls = self._calls(member, use)
+        if dials and calls and member.node in self._undialled:
+            # The call need not wait for the dials. One that works is still faster than a call.
+            both = [partial(first_link, ways, member.name) for ways in (dials, calls)]
+            return [partial(first_link, both, member.name, 0)]
+        return [*dials, *calls]
 
     def _calls(self, member: Member, use: _Use) -> Ways:
         if use.purpose is LinkPurpose.RELAY:  # a call passes only one relay
@@ -237,7 +243,12 @@ class Connector(Component):
                 "{name} has not published an address at which it can be reached.",
                 "Start its node if that has never run; otherwise set mesh.advertise at {name}.",
             ).format(name=member.name)
-        return await first_link(ways, member.name)
+        link = await first_link(ways, member.name)
+        if link.called_through is None:
+            self._undialled.discard(member.node)
+        else:
+            self._undialled.add(member.node)
+        return link
 
     async def _call(self, relay: Member, member: Member, use: _Use) -> Link:
         """Call a member through one of its relays.
@@ -248,65 +259,77 @@ class Connector(Component):
         """
         if use.purpose is LinkPurpose.CONTROL and not relay.relays_control_links:
             raise _refusal(CallAnswer(CallResult.BUSY), relay, member)
-        token = random_bytes(TOKEN_BYTES)
+        request = self._request(member, use)
         stream = None
-        with self._relay.expect(member.node, token) as call, trio.move_on_after(2 * ANSWER_S):
+        with (
+            self._relay.expect(member.node, request.token) as call,
+            trio.move_on_after(2 * ANSWER_S),
+        ):
             if relay.node == self._authenticator.identity.node:
-                stream = await self._call_here(member, call, token)
+                await self._call_here(member, call, Called(relay.node, request.token))
             else:
-                request = Call(
-                    member.node,
-                    token,
-                    for_queries=use.traffic is Traffic.QUERIES or None,
-                    for_copies=use.traffic is Traffic.COPIES or None,
-                )
-                stream = await self._call_through(relay, member, call, request)
+                await self._call_through(relay, member, call, request)
+            stream = call.take_stream()
         if stream is None:
-            raise _unanswered(member, relay)
-        try:
-            with trio.fail_after(HANDSHAKE_TIMEOUT_S):
-                address = f"called through {relay.name}"
-                link = await member_handshake(
-                    stream, self._authenticator, member.node, use.purpose, address
-                )
-        except BaseException as error:
-            await trio.aclose_forcefully(stream)
-            if isinstance(error, trio.TooSlowError):
-                raise Unavailable("{name} did not finish the handshake in time.").format(
-                    name=member.name
-                ) from error
-            raise
-        link.called_through, link.is_relayed = relay.node, call.is_relayed
-        return link
+            raise call.refusal or _unanswered(member, relay)
+        perform = partial(
+            member_handshake,
+            authenticator=self._authenticator,
+            target=member.node,
+            purpose=use.purpose,
+            address=f"called through {relay.name}",
+        )
+        handshake = CallHandshake(perform, member, relay.node, self._punches)
+        if not call.is_relayed:  # the member has called back
+            return await handshake.over(stream, Connection.DIRECT)
+        remote = public_address(call.seen)
+        if remote is None:
+            return await handshake.over(stream, Connection.RELAYED)
+        if call.refusal is None:
+            return await handshake.punched_or_relayed(stream, remote, HEAD_START_S)
+        if link := await handshake.punched(stream, remote):
+            return link
+        raise call.refusal
 
-    async def _call_here(
-        self, member: Member, call: ExpectedCall, token: bytes
-    ) -> trio.SocketStream | None:
-        """Call a member that waits for calls at this node."""
-        own = self._authenticator.identity.node
-        told = await self._relay.notify(member.node, own, token)
+    def _request(self, member: Member, use: _Use) -> Call:
+        """A new call. After a failed punch, only links for which nobody waits try another."""
+        can_wait = use.purpose is LinkPurpose.CONTROL or use.traffic is Traffic.COPIES
+        is_worth_trying = can_wait or not self._punches.has_just_failed(member.node)
+        return Call(
+            member.node,
+            random_bytes(TOKEN_BYTES),
+            for_queries=use.traffic is Traffic.QUERIES,
+            for_copies=use.traffic is Traffic.COPIES,
+            punches=self._punches.is_enabled() and is_worth_trying,
+        )
+
+    async def _call_here(self, member: Member, call: ExpectedCall, called: Called) -> None:
+        """Call a member that waits for calls at this node, and wait until it has accepted."""
+        told = await self._relay.notify(member.node, called)
         if told is None:
             raise Unavailable("{name} has no link with this node now.").format(name=member.name)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._relay.notify_again, told, own, token)
+            nursery.start_soon(self._relay.notify_again, told, called)
             await call.accepted.wait()
             nursery.cancel_scope.cancel()
-        return call.take_stream()
 
     async def _call_through(
         self, relay: Member, member: Member, call: ExpectedCall, request: Call
-    ) -> trio.SocketStream | None:
-        """Call through another node; use the relay's or the member's answer, whichever is first."""
+    ) -> None:
+        """Call through another node, and wait until that answers or the member calls back."""
         link = await self._dialer(relay, LinkPurpose.RELAY)
-        refusals: list[MeshError] = []
 
         async def wait_for_relay() -> None:
             try:
-                await _until_connected(link, relay, member)
-                call.accept(link)
+                answer = await _receive_answer(link)
+                if answer.result != CallResult.CONNECTED:
+                    call.refusal = _refusal(answer, relay, member)
+                seen = answer.seen if request.punches else None
+                if call.refusal is None or public_address(seen):
+                    call.accept(link, seen)
             except MeshError as error:
-                refusals.append(error)
-                nursery.cancel_scope.cancel()
+                call.refusal = error
+            nursery.cancel_scope.cancel()
 
         try:
             await link.send(request)
@@ -317,25 +340,19 @@ class Connector(Component):
         finally:
             with trio.CancelScope(shield=True):  # closing a socket does not wait
                 await link.aclose()
-        stream = call.take_stream()
-        if stream is None and refusals:
-            raise refusals[0]
-        return stream
+
+
+async def _receive_answer(link: Link) -> CallAnswer:
+    message = await link.receive()
+    if not isinstance(message, CallAnswer):
+        raise unexpected_message(message)
+    return message
 
 
 def _unanswered(member: Member, relay: Member) -> MeshError:
     return Unavailable("{name} did not answer a call through {other}.").format(
         name=member.name, other=relay.name
     )
-
-
-async def _until_connected(link: Link, relay: Member, member: Member) -> None:
-    """Wait until the relay has connected this link with the member."""
-    message = await link.receive()
-    if not isinstance(message, CallAnswer):
-        raise unexpected_message(message)
-    if message.result != CallResult.CONNECTED:
-        raise _refusal(message, relay, member)
 
 
 def _refusal(refused: CallAnswer, relay: Member, member: Member) -> MeshError:
@@ -361,75 +378,3 @@ def _refusal(refused: CallAnswer, relay: Member, member: Member) -> MeshError:
             "Check relay.connections and relay.day_gib at {relay}.",
         )
     return error.format(relay=relay.name, name=member.name)
-
-
-class CallAcceptor(Component):
-    """Accepts the calls that a relay passes on to this node.
-
-    `_connect` opens a link of purpose RELAY. `_serve` serves the caller's link.
-    """
-
-    _authenticator: Authenticator
-    _members: Callable[[], Mapping[NodeId, Member]]
-    _connect: Callable[[NodeId], AbstractAsyncContextManager[Link]]
-    _serve: Callable[[Link], Awaitable[bool]]
-
-    def __post_init__(self) -> None:
-        self._limiter = trio.CapacityLimiter(MAX_CALLS)
-        self._undialled_s: dict[NodeId, float] = {}
-        """When a dial of each caller last failed, in trio's clock."""
-
-    async def accept(self, relay: NodeId, caller: NodeId, token: bytes) -> None:
-        """Connect to the caller, and serve its link until it ends. Never raises for a failure."""
-        member = self._members().get(caller)
-        if member is None or not self._limiter.available_tokens:
-            log.info("call_refused", caller=short(caller), member=member is not None)
-            return
-        try:
-            async with self._limiter:
-                link = await self._answer(member, relay, token)
-            try:
-                await self._serve(link)
-            finally:
-                with trio.CancelScope(shield=True):  # closing a socket does not wait
-                    await link.aclose()
-        except (MeshError, trio.TooSlowError) as error:
-            log.info("call_failed", caller=short(caller), cause=str(error))
-        except Exception:
-            # As in `Listener`: an error while serving one link must not end all others.
-            log.exception("link_failed", caller=short(caller))
-
-    async def _answer(self, caller: Member, relay: NodeId, token: bytes) -> Link:
-        """Connect to the caller directly, or else through the relay, and answer its handshake."""
-        direct = await self._dial_back(caller, relay, token)
-        stream = direct or await self._connect_and_accept(relay, token)
-        try:
-            with trio.fail_after(HANDSHAKE_TIMEOUT_S):
-                address = f"call of {caller.name}"
-                link = await answer(stream, self._authenticator, address, lambda: None)
-        except BaseException:
-            await trio.aclose_forcefully(stream)
-            raise
-        link.called_through = relay
-        link.is_relayed = direct is None and relay != caller.node
-        return link
-
-    async def _dial_back(
-        self, caller: Member, relay: NodeId, token: bytes
-    ) -> trio.SocketStream | None:
-        """Accept a call at the caller's own address; None if the caller cannot be dialled."""
-        failed_s = self._undialled_s.get(caller.node, -math.inf)
-        may_answer = not caller.relays and trio.current_time() >= failed_s + DIAL_BACK_AGAIN_S
-        if caller.node == relay or (caller.addresses and may_answer):
-            try:
-                with trio.fail_after(DIAL_BACK_S):
-                    return await self._connect_and_accept(caller.node, token)
-            except (MeshError, trio.TooSlowError) as error:
-                self._undialled_s[caller.node] = trio.current_time()
-                log.info("caller_not_dialled", caller=short(caller.node), cause=str(error))
-        return None
-
-    async def _connect_and_accept(self, node: NodeId, token: bytes) -> trio.SocketStream:
-        async with self._connect(node) as link:
-            await link.send(AcceptCall(token))
-            return link.detach()

@@ -149,8 +149,8 @@ class ConnectionManager:
         self.callable_since_s: float | None = None
         """Since when this node waits for calls at a relay, in trio's clock; None if at none."""
         self.watcher: Watcher | None = None
-        self.on_called: Callable[[NodeId, NodeId, bytes], None] = lambda *_: None
-        """Gets the neighbour, caller and token of a call on a control link (PROTOCOL 14.7)."""
+        self.on_called: Callable[[NodeId, Called], None] = lambda *_: None
+        """Gets a neighbour, and the call that it has passed on (PROTOCOL 14.7)."""
         self.on_confirmation: Callable[[Link, ConfirmCopies | Confirmations], None]
         """Gets requests for confirmations, and their answers, on control links (PROTOCOL 10.13)."""
         self.on_confirmation = lambda *_: None
@@ -628,7 +628,7 @@ class ConnectionManager:
         elif isinstance(message, Hints) and self.watcher is not None:
             self.watcher.receive_hints(managed.peer, message)
         elif isinstance(message, Called):
-            self.on_called(managed.peer, message.caller, message.token)
+            self.on_called(managed.peer, message)
         elif isinstance(message, ConfirmCopies | Confirmations):
             self.on_confirmation(managed.link, message)
         return isinstance(message, Goodbye | Hints | Called | ConfirmCopies | Confirmations)

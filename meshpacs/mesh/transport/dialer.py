@@ -7,6 +7,7 @@ import os
 import socket
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
+from typing import Any, TypeVar
 
 import trio
 
@@ -29,6 +30,8 @@ STAGGER_S = 0.25
 
 Handshake = Callable[[trio.SocketStream, str], Awaitable[Link]]
 """Performs a handshake over a connection to this address."""
+
+Opened = TypeVar("Opened", Link, trio.SocketStream)
 
 Ways = Sequence[Callable[[], Awaitable[Link]]]
 """Alternative functions that each connect to the same member, best first."""
@@ -65,8 +68,9 @@ class Dialer(Component):
     async def _dial(self, member: Member, purpose: LinkPurpose, address: str) -> Link:
         # Taken first, so that a slow failure does not count after another dial has succeeded.
         errors = self._errors.setdefault(member.node, {})
+        handshake = partial(self.handshake, member, purpose)
         try:
-            link = await _connect(address, partial(self.handshake, member, purpose))
+            link = await _connect(address, handshake, shares_port=purpose is LinkPurpose.RELAY)
         except MeshError as error:
             for former in errors.keys() - self.addresses(member):
                 del errors[former]
@@ -133,7 +137,9 @@ class RelayBusy(Unavailable):
     """A relay has reached one of its limits, which says nothing about the called member."""
 
 
-async def first_link(ways: Ways, name: str, stagger_s: float | None = None) -> Link:
+async def first_link(
+    ways: Sequence[Callable[[], Awaitable[Opened]]], name: str, stagger_s: float | None = None
+) -> Opened:
     """Try several ways to connect, return the first link that is ready, and close the others.
 
     Each way begins when the previous one has failed, or `stagger_s` after that one began (default:
@@ -143,7 +149,7 @@ async def first_link(ways: Ways, name: str, stagger_s: float | None = None) -> L
         Unavailable: no way leads to a member that answers.
         PeerFault: another node answered.
     """
-    links: list[Link] = []
+    links: list[Opened] = []
     errors: dict[int, MeshError] = {}
 
     async def attempt(place: int, failed: trio.Event) -> None:
@@ -160,7 +166,7 @@ async def first_link(ways: Ways, name: str, stagger_s: float | None = None) -> L
             for place in range(len(ways)):
                 failed = trio.Event()
                 nursery.start_soon(attempt, place, failed)
-                with trio.move_on_after(stagger_s or STAGGER_S):
+                with trio.move_on_after(STAGGER_S if stagger_s is None else stagger_s):
                     await failed.wait()
     except BaseException:
         # Cancelled at the moment in which a link was ready, so nobody else will close it.
@@ -175,12 +181,18 @@ async def first_link(ways: Ways, name: str, stagger_s: float | None = None) -> L
     return links[0]
 
 
-async def _connect(address: str, handshake: Handshake) -> Link:
-    """Connect to one address and perform the handshake, within the deadline."""
+async def _connect(address: str, handshake: Handshake, *, shares_port: bool = False) -> Link:
+    """Connect to one address and perform the handshake, within the deadline.
+
+    `shares_port` lets hole punching dial from the connection's local port later.
+    """
     host, port = parse_address(address)
     with trio.move_on_after(HANDSHAKE_TIMEOUT_S):
         try:
-            stream = await trio.open_tcp_stream(host, port, happy_eyeballs_delay=STAGGER_S)
+            if shares_port:
+                stream = await open_with_shared_port(host, port)
+            else:
+                stream = await trio.open_tcp_stream(host, port, happy_eyeballs_delay=STAGGER_S)
         except OSError as error:
             raise Unavailable(
                 "{address} cannot be reached: {cause}.",
@@ -200,6 +212,49 @@ async def _connect(address: str, handshake: Handshake) -> Link:
         "{address} did not answer within {seconds} s.",
         "Is the node up, and is its port open in the firewall?",
     ).format(address=address, seconds=HANDSHAKE_TIMEOUT_S)
+
+
+async def open_with_shared_port(host: str, port: int) -> trio.SocketStream:
+    """Like `trio.open_tcp_stream`, which cannot set an option before its socket has a port.
+
+    Raises:
+        OSError: the host's name cannot be resolved, or none of its addresses can be reached.
+    """
+    errors: list[OSError] = []
+
+    async def attempt(family: socket.AddressFamily, remote: tuple[Any, ...]) -> trio.SocketStream:
+        try:
+            return await connect_from(family, ("", 0), remote)
+        except OSError as error:
+            errors.append(error)
+            raise Unavailable(_cause(error)) from error
+
+    targets = await trio.socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    # IPv4 first: two members can only punch a hole if both reach the relay by the same protocol.
+    targets.sort(key=lambda target: target[0] != socket.AF_INET)
+    ways = [partial(attempt, family, remote) for family, *_, remote in targets]
+    try:
+        return await first_link(ways, host)
+    except Unavailable:
+        raise errors[0] from None
+
+
+async def connect_from(
+    family: socket.AddressFamily, local: tuple[str, int], remote: tuple[Any, ...]
+) -> trio.SocketStream:
+    """Connect from a local port that other connections may share.
+
+    Never use it for the mesh port: on Windows, `SO_REUSEADDR` lets other programs take the port.
+    """
+    connection = trio.socket.socket(family)
+    try:
+        connection.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        await connection.bind(local)
+        await connection.connect(remote)
+    except BaseException:
+        connection.close()
+        raise
+    return trio.SocketStream(connection)
 
 
 def _cause(error: OSError) -> str:

@@ -8,6 +8,7 @@ and `receive`.
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager
+from enum import StrEnum
 from typing import Protocol
 
 import trio
@@ -45,6 +46,16 @@ BATCH_BYTES = 64 * limits.KIB
 OVERLAP_S = limits.HANDSHAKE_TIMEOUT_S + 2
 """Two links that became ready within this time were dialled at the same time: a handshake takes at
 most `HANDSHAKE_TIMEOUT_S`, and both sides see a link become ready within a round trip."""
+
+
+class Connection(StrEnum):
+    """The way that the bytes of a link take (PROTOCOL 14)."""
+
+    DIRECT = "direct"
+    """One side has dialled the other's mesh port, perhaps to answer a call."""
+    PUNCHED = "punched"
+    """Straight through the routers of both sides, which a relay has only introduced."""
+    RELAYED = "relayed"
 
 
 class MessageChannel(Protocol):
@@ -120,8 +131,7 @@ class Link:
         """On a dialled join link, the items by which the peer has proven that it is a member."""
         self.called_through: NodeId | None = None
         """The member through which one side has called the other; None for a dialled link."""
-        self.is_relayed = False
-        """Whether `called_through` forwards the bytes. Otherwise the target has called back."""
+        self.connection = Connection.DIRECT
         self.is_paced = False
         """Whether the link is for copies or prefetches, which may pause for minutes."""
         self.ready_s = trio.current_time()

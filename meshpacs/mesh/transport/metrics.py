@@ -39,7 +39,7 @@ def is_logged(count: int) -> bool:
     return count & (count - 1) == 0
 
 
-class Traffic(Mutable):
+class MessageCounts(Mutable):
     """Messages of one type on links of one purpose, and the bytes of their frames."""
 
     messages_in: int = 0
@@ -56,7 +56,7 @@ class Counters:
     """Message counts by purpose and type. It keeps the counts of links that have ended."""
 
     def __init__(self) -> None:
-        self._ended: dict[Kind, Traffic] = {}
+        self._ended: dict[Kind, MessageCounts] = {}
 
     def ended(self, link: Link) -> None:
         """Add the counts of a link that has ended."""
@@ -80,14 +80,14 @@ class Counters:
         )
 
 
-def _add(total: dict[Kind, Traffic], link: Link) -> None:
+def _add(total: dict[Kind, MessageCounts], link: Link) -> None:
     # A link counts payloads. A frame also has a length (PROTOCOL 3.1).
     for number, count in link.meter.by_type_in.items():
-        traffic = total.setdefault((link.purpose, number), Traffic())
+        traffic = total.setdefault((link.purpose, number), MessageCounts())
         traffic.messages_in += count.messages
         traffic.bytes_in += count.bytes + LENGTH_BYTES * count.messages
     for number, count in link.meter.by_type_out.items():
-        traffic = total.setdefault((link.purpose, number), Traffic())
+        traffic = total.setdefault((link.purpose, number), MessageCounts())
         traffic.messages_out += count.messages
         traffic.bytes_out += count.bytes + LENGTH_BYTES * count.messages
 

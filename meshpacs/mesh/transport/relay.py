@@ -19,6 +19,7 @@ from meshpacs.mesh.protocol import messages
 from meshpacs.mesh.protocol.messages import Message
 from meshpacs.mesh.transport.congestion import ask_for_bbr
 from meshpacs.mesh.transport.dialer import Dialer
+from meshpacs.mesh.transport.hole_punching import Punches
 from meshpacs.mesh.transport.link import Link, unexpected_message
 from meshpacs.mesh.transport.pacer import SMALL_BYTES
 from meshpacs.mesh.transport.relay_quotas import PIECE_BYTES, RelayQuotas, Traffic
@@ -52,11 +53,18 @@ class ExpectedCall(Mutable, eq=False):
     stream: trio.SocketStream | None = None
     """The connection with the target, once it has accepted."""
     is_relayed: bool = False
+    """Whether `stream` leads to a relay, and not to the target itself."""
+    seen: str | None = None
+    """The target's public address, if it punches a hole."""
+    refusal: MeshError | None = None
+    """Why the relay will not carry this node's call."""
 
-    def accept(self, link: Link) -> None:
+    def accept(self, link: Link, seen: str | None) -> None:
         """Use this link's connection, unless there is one already."""
         if not self.accepted.is_set():
-            self.stream, self.is_relayed = link.detach(), link.peer != self.target
+            self.stream = link.detach()
+            self.is_relayed = link.peer != self.target
+            self.seen = seen
             self.accepted.set()
 
     def take_stream(self) -> trio.SocketStream | None:
@@ -71,6 +79,7 @@ class Relay(Component):
     _members: Callable[[], Mapping[NodeId, Member]]
     _dialer: Dialer
     quotas: RelayQuotas
+    _punches: Punches
     _control: Callable[[NodeId], Link | None] = lambda _: None
     """Returns the control link with a member."""
 
@@ -99,8 +108,8 @@ class Relay(Component):
                     await self._serve_waiting(link)
                 case messages.Call():
                     await self._serve_call(link, message)
-                case messages.AcceptCall(token):
-                    self._accept(link, token)
+                case messages.AcceptCall():
+                    self._accept(link, message)
                 case None:
                     pass
                 case _:
@@ -170,7 +179,7 @@ class Relay(Component):
             if call.stream is not None:
                 call.stream.socket.close()
 
-    async def notify(self, target: NodeId, caller: NodeId, token: bytes) -> Link | None:
+    async def notify(self, target: NodeId, called: messages.Called) -> Link | None:
         """Notify a member of a call, and return the link that was used; None if there is none.
 
         A member that is not waiting here is notified if it is a neighbour (PROTOCOL 14.7).
@@ -180,14 +189,14 @@ class Relay(Component):
             member, control = self._members().get(target), self._control(target)
             if member is None or control is None or not member.takes_any_call:
                 return None
-            return control if control.post(messages.Called(caller, token)) else None
+            return control if control.post(called) else None
         try:
-            await link.send(messages.Called(caller, token))
+            await link.send(called)
         except MeshError:
             return None
         return link
 
-    async def notify_again(self, told: Link, caller: NodeId, token: bytes) -> None:
+    async def notify_again(self, told: Link, called: messages.Called) -> None:
         """Repeat a notification on each new link of the called member, until cancelled.
 
         If the member's address has changed, it has not received the one sent over the old link.
@@ -200,41 +209,52 @@ class Relay(Component):
                 await changed.wait()
             else:
                 told = link
-                await self.notify(target, caller, token)
+                await self.notify(target, called)
 
-    def _accept(self, link: Link, token: bytes) -> None:
-        call = self._expected.get(token)
+    def _accept(self, link: Link, acceptance: messages.AcceptCall) -> None:
+        call = self._expected.get(acceptance.token)
         if call is not None and call.target == link.peer:  # else too late, so the link is closed
-            call.accept(link)
+            call.accept(link, link.address if acceptance.punches else None)
 
     async def _serve_call(self, link: Link, request: messages.Call) -> None:
         if request.token in self._expected:
             raise PeerFault("It has called twice with one token.")
+        punches = request.punches and self._punches.is_enabled()
+        called = messages.Called(link.peer, request.token, link.address if punches else None)
         traffic = _traffic_of(request)
         if setting := self.quotas.refusal(link.peer, traffic):
-            await link.send(messages.CallAnswer(messages.CallResult.BUSY, setting))
+            await self._refuse(link, request.target, called, setting)
             return
         with self.quotas.connection(link.peer, traffic):
             with self.expect(request.target, request.token) as call:
-                result = await self._pass_call_on(link, request.token, call)
+                result = await self._pass_call_on(link, called, call)
                 answering = call.take_stream()
             if answering is None:
                 await link.send(messages.CallAnswer(result))
                 return
             async with answering:
-                await link.send(messages.CallAnswer(result))
+                await link.send(messages.CallAnswer(result, seen=call.seen))
                 await self._connect(link, request.target, answering, traffic)
 
+    async def _refuse(
+        self, link: Link, target: NodeId, called: messages.Called, setting: str
+    ) -> None:
+        """Refuse to carry a call, but tell members that punch a hole each other's addresses."""
+        with self.expect(target, called.token) as call:
+            if called.seen is not None:
+                await self._pass_call_on(link, called, call)
+        await link.send(messages.CallAnswer(messages.CallResult.BUSY, setting, call.seen))
+
     async def _pass_call_on(
-        self, link: Link, token: bytes, call: ExpectedCall
+        self, link: Link, called: messages.Called, call: ExpectedCall
     ) -> messages.CallResult:
         """Notify the target of the call that came over this link, and wait until it accepts."""
         with trio.move_on_after(ANSWER_S):
-            told = await self.notify(call.target, link.peer, token)
+            told = await self.notify(call.target, called)
             if told is None:
                 return messages.CallResult.ABSENT
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self.notify_again, told, link.peer, token)
+                nursery.start_soon(self.notify_again, told, called)
                 await _until_accepted(call, link)
                 nursery.cancel_scope.cancel()
         if call.accepted.is_set():

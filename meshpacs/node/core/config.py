@@ -110,6 +110,11 @@ class Config(Frozen):
         "mesh.map_port", "false", 'Ask the router to forward the port, unless "advertise" is set.',
         restart=True,
     )] = True
+    hole_punching: Annotated[bool, Setting(
+        "mesh.hole_punching", "false",
+        "Connect to members behind routers straight through both routers, if these allow it. Those "
+        "members then see this clinic's public address. At a relay, it applies to all its calls.",
+    )] = True
     discover: Annotated[bool, Setting(
         "mesh.discover", "false", "Find members on the local network, and be found there, by mDNS.",
         restart=True,

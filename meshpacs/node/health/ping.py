@@ -12,6 +12,7 @@ from meshpacs.common.phrases import joined, phrase
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Component, Frozen, replace
 from meshpacs.mesh.protocol.messages import DialResult
+from meshpacs.mesh.transport.link import Connection
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.health.member_monitor import MemberMonitor
 from meshpacs.node.health.path_monitor import PathMonitor
@@ -104,7 +105,13 @@ def report(member: Member, own: str, path: Path, offset_us: Micros | None, relay
                 failures.append((views[-1], result.problem))
     route = None
     if link is not None:
-        route = Route.RELAYED if link.is_relayed else Route.CALLED_BACK if relay else Route.DIRECT
+        route = (
+            Route.RELAYED
+            if link.connection is not Connection.DIRECT
+            else Route.CALLED_BACK
+            if relay
+            else Route.DIRECT
+        )
     fine = Problem(Health.FINE, "The path to {name} works.").format(name=name)
     first, finding = failures[0] if failures else (None, fine)
     return PingView(

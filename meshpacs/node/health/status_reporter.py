@@ -22,7 +22,7 @@ from meshpacs.mesh.protocol.effects import Effect
 from meshpacs.mesh.protocol.engine import Engine
 from meshpacs.mesh.protocol.query_traces import QueryTrace
 from meshpacs.mesh.replication.presence import ALWAYS, HOUR_S, WEEK, is_usual, unpack_hours
-from meshpacs.mesh.transport.link import Link
+from meshpacs.mesh.transport.link import Connection, Link
 from meshpacs.mesh.transport.metrics import CounterView
 from meshpacs.node.core.checks import CHECK_S, Report
 from meshpacs.node.core.context import NodeContext
@@ -219,7 +219,7 @@ class StatusReporter(Component):
             usual_hours=hours_in_words(hours, published_for_s // HOUR_S) if has_hours else (),
             expected_back_us=back_us if verdict in (Verdict.CLOSED, Verdict.AWAY) else 0,
             relays_lost=bool(seen.lost_relays),
-            link_relayed=control is not None and control.is_relayed,
+            link_relayed=control is not None and control.connection is Connection.RELAYED,
         )
 
     def _joined_s(self, node: NodeId) -> int:

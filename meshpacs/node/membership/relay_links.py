@@ -19,7 +19,7 @@ from meshpacs.common.structs import Frozen, Mutable, field
 from meshpacs.common.workers import Worker, logged
 from meshpacs.mesh.membership.founder_chains import readable
 from meshpacs.mesh.protocol import messages
-from meshpacs.mesh.transport.calls import CallAcceptor
+from meshpacs.mesh.transport.call_acceptor import CallAcceptor
 from meshpacs.mesh.transport.link import Link, unexpected_message
 from meshpacs.mesh.transport.relay import Relay
 from meshpacs.node.core.context import NodeContext
@@ -358,8 +358,8 @@ class RelayLinks:
                 match message:
                     case messages.Reachability(reached) if _is_valid(reached):
                         return reached
-                    case messages.Called(caller, token):  # it passes on calls while it still tries
-                        self._accept(link.peer, caller, token)
+                    case messages.Called():  # it passes on calls while it still tries
+                        self._accept(link.peer, message)
                     case None if self._urgent:  # a firewall that drops packets lets it try for 8 s
                         own.due_s = self._times.answer_s
                         return ""
@@ -369,9 +369,9 @@ class RelayLinks:
                         raise unexpected_message(message)
         raise Unavailable("The relay did not answer in time.")
 
-    def _accept(self, relay: NodeId, caller: NodeId, token: bytes) -> None:
+    def _accept(self, relay: NodeId, call: messages.Called) -> None:
         # In a task of its own, because the call may outlive the link with the relay.
-        self._worker.start_soon(self._acceptor.accept, relay, caller, token)
+        self._worker.start_soon(self._acceptor.accept, relay, call)
 
     async def _serve_calls(self, link: Link, own: _RelayLink) -> None:
         while True:
@@ -380,8 +380,8 @@ class RelayLinks:
                 message = await link.receive()
             was_due, own.due_s = own.due_s, 0.0
             match message:
-                case messages.Called(caller, token):
-                    self._accept(link.peer, caller, token)
+                case messages.Called():
+                    self._accept(link.peer, message)
                 case messages.Reachability(reached) if _is_valid(reached):
                     own.reached = reached
                     await self._evaluate()

@@ -150,6 +150,7 @@ class Simulation(trio.abc.Instrument):
             },
             "trio.open_tcp_listeners": self._listen,
             "trio.open_tcp_stream": self._connect,
+            "meshpacs.mesh.transport.dialer.open_with_shared_port": self._connect,
             "trio.to_thread.run_sync": self._run_in_task,
             "trio._path.run_sync": self._run_in_task,  # `trio.Path` has imported that function
             "trio.from_thread.run_sync": _run_in_loop,

@@ -27,9 +27,11 @@ from meshpacs.mesh.protocol.messages import (
     Reachability,
 )
 from meshpacs.mesh.transport import calls
-from meshpacs.mesh.transport.calls import CallAcceptor, Connector
+from meshpacs.mesh.transport.call_acceptor import CallAcceptor
+from meshpacs.mesh.transport.calls import Connector
 from meshpacs.mesh.transport.dialer import Dialer, RelayBusy
-from meshpacs.mesh.transport.link import Link
+from meshpacs.mesh.transport.hole_punching import Punches
+from meshpacs.mesh.transport.link import Connection, Link
 from meshpacs.mesh.transport.relay import Relay
 from meshpacs.mesh.transport.relay_quotas import RelayLimits, RelayQuotas, Traffic
 from tests.mesh.membership.sample_mesh import Mesh, mesh_of
@@ -77,6 +79,7 @@ class Members(dict[str, Caller]):
         """Members whose rows have just come."""
         self.asked: list[NodeId] = []
         self.online = True
+        self.without_punching: set[str] = set()
 
     def has_just_answered(self, node: NodeId) -> bool:
         return node in self.answered
@@ -107,9 +110,9 @@ class Members(dict[str, Caller]):
                 match await link.receive():
                     case Reachability(reached):
                         task_status.started(reached)
-                    case Called(caller, token):
+                    case Called() as call:
                         accept = self[name].acceptor.accept
-                        self.nursery.start_soon(accept, link.peer, caller, token)
+                        self.nursery.start_soon(accept, link.peer, call)
 
     async def call(
         self, caller: str, target: str, traffic=Traffic.FETCHES, purpose=LinkPurpose.BULK
@@ -125,8 +128,12 @@ class Members(dict[str, Caller]):
 async def running(members: Members, name: str, identity: Identity) -> AsyncIterator[None]:
     own = authenticator(identity, members.mesh.copy())
     dialer = Dialer(own)
+    punches = Punches(lambda: name not in members.without_punching)
     relay = Relay(
-        lambda: members.known, dialer, RelayQuotas(lambda: members.limits, lambda: math.inf)
+        lambda: members.known,
+        dialer,
+        RelayQuotas(lambda: members.limits, lambda: math.inf),
+        punches,
     )
     serve_link, served = trio.open_memory_channel[Link](10)
 
@@ -157,8 +164,8 @@ async def running(members: Members, name: str, identity: Identity) -> AsyncItera
         members[name] = Caller(
             identity,
             relay,
-            Connector(own, lambda: members.known, dialer, relay, lambda: members),
-            CallAcceptor(own, lambda: members.known, connect, serve),
+            Connector(own, lambda: members.known, dialer, relay, lambda: members, punches),
+            CallAcceptor(own, lambda: members.known, connect, serve, punches),
             dialer,
             served,
             listener.refused,
@@ -426,7 +433,9 @@ async def test_a_control_link_passes_a_relay_whose_volume_for_images_is_used_up(
     await members.wait_for_calls(EAST)
     members[MIDDLE].relay.quotas.count(Traffic.FETCHES, 1 << 30)
     ends = await members.call(WEST, EAST, Traffic.QUERIES, LinkPurpose.CONTROL)
-    assert {(end.called_through, end.is_relayed) for end in ends} == {(members[MIDDLE].node, True)}
+    assert {(end.called_through, end.connection) for end in ends} == {
+        (members[MIDDLE].node, Connection.RELAYED)
+    }
 
 
 async def test_a_relay_before_0_4_is_not_asked_for_control_links(members: Members):

@@ -129,7 +129,7 @@ async def test_two_members_that_cannot_reach_each_other_use_a_third(clinics, tmp
     peer = await has_verdict(east, "West", Verdict.RELAYED)
     assert "called through North" in peer.finding.what
     async with east.context.connections.copies(west.context.node) as copies:
-        assert (copies.called_through, copies.is_relayed) == (north.context.node, True)
+        assert (copies.called_through, copies.connection) == (north.context.node, "relayed")
     assert (await east.fetch("1.2.826.0.1.1")).partial is False
     view = await east.service.pinger.ping("West")
     assert (view.failed.step, view.route, view.relay) == (Step.HANDSHAKE, Route.RELAYED, "North")

@@ -60,6 +60,7 @@ async def test_an_invite_for_other_machines_contains_no_loopback_addresses(tmp_p
         return await open_stream(host, port, **options)
 
     monkeypatch.setattr(trio, "open_tcp_stream", open_on_loopback)
+    monkeypatch.setattr("meshpacs.mesh.transport.dialer.open_with_shared_port", open_on_loopback)
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
         await mesh.member("Sued", nord)

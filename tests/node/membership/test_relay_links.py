@@ -9,7 +9,7 @@ import trio
 from meshpacs.common.members import Role
 from meshpacs.common.structs import replace
 from meshpacs.mesh.protocol.engine import Engine
-from meshpacs.mesh.protocol.messages import Ask
+from meshpacs.mesh.protocol.messages import Ask, Called
 from meshpacs.mesh.transport import calls, dialer
 from meshpacs.mesh.transport.relay import Relay
 from meshpacs.mesh.transport.relay_quotas import Traffic
@@ -66,10 +66,10 @@ async def test_a_member_whose_firewall_has_just_closed_is_fetched_from(
         links, connect = east.service.status._relay_links, dialer._connect
         await until(lambda: not checked or (links.view().dialled and not links._links))
 
-        async def drop(address, handshake):
+        async def drop(address, handshake, **options):
             if address in east.context.listening:
                 await trio.sleep_forever()
-            return await connect(address, handshake)
+            return await connect(address, handshake, **options)
 
         monkeypatch.setattr(dialer, "_connect", drop)
         with trio.fail_after(60):
@@ -140,7 +140,7 @@ async def test_a_member_accepts_calls_while_the_relay_still_tries_to_dial_it(tmp
     async def call_first(relay, link):
         """The relay answers only when the member has accepted a call."""
         with relay.expect(link.peer, b"token") as call:
-            await relay.notify(link.peer, middle.context.node, b"token")
+            await relay.notify(link.peer, Called(middle.context.node, b"token"))
             await call.accepted.wait()
         return ""
 
