@@ -2,7 +2,7 @@
 
 import os
 from collections.abc import AsyncIterator
-from contextlib import ExitStack, asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager, nullcontext
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -13,6 +13,7 @@ import trio.testing
 from meshpacs.archive.file_import.views import ImportSummary
 from meshpacs.common.fetch_results import FetchDone
 from meshpacs.common.ids import NodeId
+from meshpacs.common.members import Role
 from meshpacs.dataset.attributes import Level
 from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.core.config import Config
@@ -28,9 +29,10 @@ from meshpacs.node.startup import open_node
 from meshpacs.query.merge import QueryResult
 from meshpacs.query.query import Query
 from testbed.nodes import free_ports
-from tests.campaigns.lifecycle.hosts import Host, Simulation, on
+from tests.campaigns.lifecycle.hosts import CLOSED_PORT, Host, Simulation, on
 from tests.mesh.fetching.fetch_nodes import instance
 from tests.one_processor import one_processor
+from tests.waiting import until
 
 ANY_PORT = ("127.0.0.1:0",)
 ALL_STUDIES = Query(Level.STUDY)
@@ -53,6 +55,8 @@ class LocalNode:
     relay_times: RelayTimes | None = None
     only_neighbours: tuple[NodeId, ...] = ()
     kind: type[NodeService] = WholeNode
+    host: Host | None = None
+    """Its own simulated host, if a test cuts its line."""
     running: NodeService | None = None
     closed: trio.Event = field(default_factory=trio.Event)
 
@@ -79,7 +83,8 @@ class LocalNode:
 
     async def start(self) -> NodeService:
         self.closed = trio.Event()
-        node: NodeService = await self.nursery.start(self._run)
+        with on(self.host) if self.host else nullcontext():
+            node: NodeService = await self.nursery.start(self._run)
         self.running = node
         # After a restart it has the same address, as real nodes have.
         self.flags = self.flags | {"mesh_listen": node.context.listening}
@@ -139,13 +144,14 @@ async def local_mesh(folder: Path, *, simulated: bool = False) -> AsyncIterator[
     the event loop, as receiving an addition does, needs `hosts.with_threads`.
     """
     with ExitStack() as stack:
-        if simulated:
-            stack.enter_context(Simulation(int(os.environ.get("SCHEDULE", "0"))).installed())
+        simulation = Simulation(int(os.environ.get("SCHEDULE", "0"))) if simulated else None
+        if simulation:
+            stack.enter_context(simulation.installed())
             stack.enter_context(on(Host()))
         else:
             stack.enter_context(one_processor())
         async with trio.open_nursery() as nursery:
-            yield LocalMesh(folder, nursery)
+            yield LocalMesh(folder, nursery, simulation)
             nursery.cancel_scope.cancel()
 
 
@@ -155,6 +161,7 @@ class LocalMesh:
 
     folder: Path
     nursery: trio.Nursery
+    simulation: Simulation | None = None
 
     def new_node(self, name: str, **flags: Any) -> LocalNode:
         """A node that has neither founded nor joined a mesh, and does not run."""
@@ -162,6 +169,7 @@ class LocalMesh:
         node.copy_intervals = flags.pop("copy_intervals", None)
         node.relay_times = flags.pop("relay_times", None)
         node.kind = flags.pop("kind", WholeNode)
+        node.host = flags.pop("host", None)
         node.flags |= flags
         return node
 
@@ -182,6 +190,36 @@ class LocalMesh:
         while not through.context.roster.members()[node.context.node].addresses:
             await trio.sleep(0.01)
         return node
+
+    async def behind_routers(self, *names: str, **flags: Any) -> list[LocalNode]:
+        """A relay, and clinics that nobody can dial, of which the first is the founder."""
+        founder = await self.founder(names[0], host=Host(), **flags)
+        relay = self.new_node("Relay", host=Host())
+        await relay.join(founder.service.membership.invite(Role.RELAY, local=True).text)
+        await relay.start()
+        await until(lambda: founder.context.roster.members()[relay.context.node].addresses)
+        clinics = [founder, *(self.new_node(name, host=Host(), **flags) for name in names[1:])]
+        for clinic in clinics[1:]:
+            await clinic.join(await founder.invite())
+        await founder.stop()
+        for clinic in clinics:
+            clinic.flags |= {"mesh_listen": own_address(), "advertise": (CLOSED_PORT,)}
+            await clinic.start()
+
+        def knows_all_relays(clinic: LocalNode) -> bool:
+            members = clinic.context.roster.members().values()
+            return len([member for member in members if member.relays]) == len(clinics)
+
+        await until(lambda: all(map(knows_all_relays, clinics)))
+        return [relay, *clinics]
+
+    def cut_off(self, node: LocalNode) -> None:
+        """Cut the line of a node with a simulated host of its own."""
+        node.host.side = id(node)
+        self.simulation.cut_connections()
+
+    def reconnect(self, node: LocalNode) -> None:
+        node.host.side = 0
 
 
 async def wait_for_state(node: LocalNode, name: str, state: PeerState) -> PeerView:

@@ -464,6 +464,11 @@ class StudyStateCache:
         return held
 
 
+def all_origins(con: sqlite3.Connection) -> list[bytes]:
+    """The signers of all stored manifests."""
+    return [origin for (origin,) in con.execute("SELECT DISTINCT origin FROM manifests")]
+
+
 def studies_from(con: sqlite3.Connection, origin: bytes) -> tuple[str, ...]:
     """The studies in the archive that have a manifest signed by `origin`."""
     rows = con.execute(

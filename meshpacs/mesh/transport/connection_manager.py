@@ -148,6 +148,8 @@ class ConnectionManager:
         self.duplicates = DuplicateNodes(precedence.node, meters.wall)
         self.callable_since_s: float | None = None
         """Since when this node waits for calls at a relay, in trio's clock; None if at none."""
+        self.on_callable: Callable[[], None] = lambda: None
+        """Called when this node begins to wait for calls."""
         self.watcher: Watcher | None = None
         self.on_called: Callable[[NodeId, Called], None] = lambda *_: None
         """Gets a neighbour, and the call that it has passed on (PROTOCOL 14.7)."""

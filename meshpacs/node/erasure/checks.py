@@ -146,7 +146,10 @@ UNFINISHED = {
     ReceiptState.OPEN: (
         STOPPABLE_S * SECOND + DAY_US,
         phrase("is not known to have heard that studies were erased or restricted"),
-        phrase("It hides its copies before it answers again. If it does not return, revoke it."),
+        phrase(
+            "It hides its copies once it reaches a clinic that has heard. If it does not return, "
+            "revoke it."
+        ),
     ),
     ReceiptState.POSTPONED: (
         DAY_US,

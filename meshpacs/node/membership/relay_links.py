@@ -212,6 +212,7 @@ class RelayLinks:
             connections.callable_since_s = None
         elif connections.callable_since_s is None:
             connections.callable_since_s = trio.current_time()
+            connections.on_callable()
             self._announce()
 
     def _announce(self) -> None:

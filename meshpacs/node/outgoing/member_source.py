@@ -131,6 +131,7 @@ class MemberSource:
     ) -> OpenStudy | None:
         if study_uid is None:
             return None
+        await self._shared.catch_up()
         to = self._to
         if isinstance(to, OtherMember):
             to = replace(to, upkeep=event is None)
@@ -196,7 +197,6 @@ class MemberSource:
 
     async def metadata(self, study: str, series: str) -> bytes:
         """The compressed metadata of a series; it has no lines if nothing is here."""
-        await self._shared.catch_up()
         if (opened := await self._open(study, Event.SENT)) is None:
             return zlib.compress(b"")
         return (await self._shared.read(partial(opened.series_metadata, series))).compressed

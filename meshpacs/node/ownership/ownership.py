@@ -79,6 +79,10 @@ class Ownership:
         """Whether an origin is this node or one of its predecessors. For any thread."""
         return self._context.node in self._notes.table.notes.line_of(origin)
 
+    def all_owners(self) -> set[NodeId]:
+        """The owners of all studies that have a manifest here."""
+        return {*map(self.owner_of, self._context.archive.all_origins())}
+
     def has_left(self, owner: NodeId) -> bool:
         """Whether an owner is retired or revoked. For any thread."""
         return self._notes.has_left(owner)

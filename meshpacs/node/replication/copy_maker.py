@@ -31,6 +31,7 @@ from meshpacs.mesh.replication.exchange import report_copies
 from meshpacs.mesh.replication.lease_table import StudyHolders
 from meshpacs.mesh.replication.offer_table import AcceptedStudy
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.core.missed_members import MissedMembers
 from meshpacs.node.replication.copy_store import CopyStore
 from meshpacs.node.replication.link_pool import LinkPool
 from meshpacs.node.replication.pending_writes import PendingWrites
@@ -73,6 +74,8 @@ class CopyMaker(Component):
         """By offerer, the studies whose leases are to be reported."""
         self._linked_s: dict[NodeId, float] = {}
         """When the last known control link with each member came up."""
+        self._missed = MissedMembers(self._context)
+        """The holders that could not be reached for a copy."""
         self._is_stopping = False
         # A fault of the store restarts replication, which opens it again.
         self._copier = Worker("copies", self._start_copies, LOOK_S, fatal=(Damaged, Unavailable))
@@ -178,7 +181,9 @@ class CopyMaker(Component):
         await self._store.call(note)
 
     async def _note_returns(self) -> None:
-        """End the pauses of failed copies whose holder has a new control link."""
+        """End the pauses of failed copies whose holder is heard again or has a new control link."""
+        for peer in self._missed.take_heard():
+            await self._store.call(self._store.offers.forget_failures, peer)
         for peer in self._context.other_archives():
             link = self._context.connections.control(peer)
             if link is not None and link.ready_s != self._linked_s.get(peer):
@@ -211,8 +216,16 @@ class CopyMaker(Component):
         except MeshError as fault:
             await self._note_failure(accepted, fault)
         finally:
+            self._note_unreached(accepted.holders)
             del self._running[uid]
             self._wake()
+
+    def _note_unreached(self, holders: Sequence[NodeId]) -> None:
+        for holder in {*holders} - {self._node}:
+            if self._context.connections.unreachable_since(holder) is None:
+                self._missed.discard(holder)
+            else:
+                self._missed.add(holder, trio.current_time())
 
     async def copy_from_disk(
         self, offerer: NodeId, offer: StudyHolders, links: Bulk

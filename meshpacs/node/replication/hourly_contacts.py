@@ -25,6 +25,7 @@ from meshpacs.mesh.replication.exchange import renew_leases
 from meshpacs.mesh.replication.placement import NEARLY_FULL, Candidate
 from meshpacs.mesh.replication.policy import POLICY
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.core.missed_members import MissedMembers
 from meshpacs.node.core.view_json import to_json
 from meshpacs.node.membership.membership import Membership
 from meshpacs.node.replication.copy_store import CopyStore
@@ -107,6 +108,7 @@ class HourlyContacts:
         """Members to contact at once, or again after their current contact."""
         self._unreached: dict[NodeId, object] = {}
         """Members that did not answer, with their `_ways` then."""
+        self._missed = MissedMembers(context)
         self.spaces: dict[NodeId, Space] = {}
         """The space offered by each member that was online at the last contact."""
         self.reach: Reach | None = None
@@ -279,7 +281,7 @@ class HourlyContacts:
                 nursery.start_soon(self.contact, node)
 
     async def _contact_new_members(self) -> None:
-        """Contact members that now take part, have restarted, or can be reached another way.
+        """Contact members that now take part, have restarted, are heard again, or have moved.
 
         Copies of members that do not take part any more are lost.
         """
@@ -294,6 +296,8 @@ class HourlyContacts:
             if node in members and self._ways(members[node]) != tried:
                 del self._unreached[node]
                 self.contact_soon(node)
+        for node in self._missed.take_heard():
+            self.contact_soon(node)
         new = [node for node in members if node not in self.attendance]
         left = [node for node in self.attendance if node not in members]
         for node in left:
@@ -397,8 +401,9 @@ class HourlyContacts:
         self._renewed_s.pop(peer, None)
         self.contact_soon(peer)
 
-    def lost(self, peer: NodeId) -> None:
-        """Record that a member is unreachable: it gets no offers until the next contact."""
+    def lost(self, peer: NodeId, asked_s: float) -> None:
+        """Record that a member has not answered. It gets no offers until it is heard again."""
+        self._missed.add(peer, asked_s)
         self.spaces.pop(peer, None)
 
     async def _contact_returned(self, peer: NodeId) -> None:
@@ -414,12 +419,14 @@ class HourlyContacts:
             return
         self._contacting[peer] = None
         answered, was_online, ways = False, peer in self.spaces, self._ways(member)
+        began_s = trio.current_time()
         try:
             with trio.move_on_after(CONTACT_S):
                 async with self._limiter, self._links.requests(peer) as requests:
                     request = AskSpace(reach=self.reach)
                     space = self.spaces[peer] = await requests.ask_for(Space, request)
                     answered = True
+                    self._missed.discard(peer)
                     self._memory.heard[peer.hex()] = self._context.clock.wall_s()
                     await self._store.call(self._store.note_space, peer, space)
                     if not was_online or self._boots.get(peer) != requests.boot:
@@ -437,7 +444,7 @@ class HourlyContacts:
             if not answered:
                 self._memory.heard.setdefault(peer.hex(), self._context.clock.wall_s())
                 self._unreached[peer] = ways
-                self.lost(peer)
+                self.lost(peer, began_s)
             if peer in self._due:
                 self._on_demand.wake()
 

@@ -139,13 +139,14 @@ class Offers(Component):
         self, holder: NodeId, studies: Sequence[StudyHolders], *, are_moves: bool = False
     ) -> None:
         offers, wall_s = self._store.offers, self._clock.wall_s
+        asked_s = trio.current_time()
         try:
             answers = await self._ask(holder, studies)
             if are_moves:  # other owners fill the member too, faster than hourly contacts show
                 await self._ask_space(holder)
         except (Unavailable, PeerFault) as fault:
             log.info("offer_failed", peer=short(holder), cause=fault.what)
-            self.contacts.lost(holder)
+            self.contacts.lost(holder, asked_s)
             await self._store.do(lambda _: offers.offers_unanswered(holder, wall_s()))
         else:
             answered = [

@@ -4,11 +4,13 @@ A node compares notes hourly, after it has dialled a control link, and when it h
 It uses bulk links, which every release serves; a release that does not support notes says so.
 
 A node that was offline may have missed an erasure, so it waits for a neighbour's notes before it
-answers or serves others again.
+answers or serves others again. A relay's outage cuts off the neighbours, too, so a node with relays
+also asks the owners of its copies (PROTOCOL 11.6).
 """
 
 import math
-from collections.abc import Awaitable, Callable, Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
+from contextlib import contextmanager
 from functools import partial
 
 import trio
@@ -27,6 +29,7 @@ from meshpacs.mesh.signed_notes.note_sync import NoteConversation, ReadNote, ans
 from meshpacs.mesh.signed_notes.study_notes import AUTOMATIC, WITHDRAWALS, Act, SignedNote
 from meshpacs.mesh.transport.link import Link
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.core.missed_members import PAUSES_S, MissedMembers
 from meshpacs.node.signed_notes.store import NoteStore
 
 HOUR_S = 3600.0
@@ -47,11 +50,15 @@ DELIVER_S = 5.0
 """Seconds that an erasure waits for the holders that are online."""
 
 LINK_CHECK_S = 2.0
-"""Poll interval in seconds for new control links."""
+"""Poll interval in seconds for new control links, and for members that are heard again."""
 
 
 class NoteExchange:
-    def __init__(self, context: NodeContext, store: NoteStore) -> None:
+    def __init__(
+        self, context: NodeContext, store: NoteStore, owners: Callable[[], set[NodeId]]
+    ) -> None:
+        """`owners` returns the owners of the studies here, in a worker thread."""
+        self._owners = owners
         self._context = context
         self.store = store
         self._listeners: list[tuple[Collection[Act], Callable[[], Awaitable[None]]]] = []
@@ -62,12 +69,23 @@ class NoteExchange:
         """When each member was last contacted, in trio's clock."""
         self._contacting: dict[NodeId, bool] = {}
         """Members that are being contacted, and whether they must be contacted again."""
+        self._dials: dict[NodeId, trio.CancelScope] = {}
+        """The contacts that have no link yet."""
+        self._missed = MissedMembers(context)
+        self._returned_s = -math.inf
+        """When this node, if it has relays, was last back after a cut-off, in trio's clock."""
+        self._unheard_owners: set[NodeId] = set()
+        """The owners of copies here whose notes this node has not had since its return."""
+        self._owners_asked: trio.Event | None = None
+        """Set when members' requests need no longer wait for the owners' notes."""
+        self._working = 0
+        """The number of tasks that receive or apply notes."""
         self.unsupporting: dict[NodeId, str] = {}
         """Members that do not support notes, and their software versions."""
         self.compared: set[NodeId] = set()
         """The members whose notes this node has had and applied since its start."""
         self._changed = trio.Event()
-        """Set, and replaced, when a contact has ended."""
+        """Set, and replaced, when a contact or other work on notes has ended."""
         self._caught_up_s = -math.inf
         """When this node last had all notes of a member, in trio's clock."""
         self._applied = self._count_decisions()
@@ -76,9 +94,10 @@ class NoteExchange:
         """When `catch_up` last ended without a member's notes, in trio's clock."""
         self._hour_s = -math.inf
         """When the last hourly contacts began, in trio's clock."""
-        self._count, self._signed_s = len(store.table.notes), self._newest_withdrawal_s()
+        self._count, self._signed_s = 0, 0
         """The number of notes and the time of the newest own withdrawal, at the last step."""
         self.worker = Worker("note_exchange", self._contact_when_due, LINK_CHECK_S)
+        context.connections.on_callable = self._notice_return
         self.check_worker = Worker("notes_check", store.check, UNTIL_WOKEN, fatal=(IndexDamaged,))
         """Ends the node if the notes are damaged, as it could show erased studies."""
         self.on_own_note: Callable[[int], None] = lambda _signed_s: None
@@ -99,11 +118,12 @@ class NoteExchange:
         await self._apply_new(acts)
 
     async def _contact_when_due(self) -> None:
+        self._notice_return()
         table, before_s = self.store.table, self._signed_s
         if self._count != len(table.notes):  # after a restore, own ones come from the others
             self._count, self._signed_s = len(table.notes), self._newest_withdrawal_s()
         if self._signed_s != before_s:
-            self.contact(n for n in self.members() if table.compared_s(n) < self._signed_s)
+            self.contact(filter(self._lacks_withdrawal, self.members()))
         if self._hour_s + HOUR_S <= trio.current_time():
             self._hour_s = trio.current_time()
             members = self.members()
@@ -112,9 +132,26 @@ class NoteExchange:
         self.contact(
             link.peer
             for link in self._control_links()
-            if link.outbound or table.compared_s(link.peer) < self._signed_s
+            if link.outbound or self._lacks_withdrawal(link.peer)
             if self._contacted_s.get(link.peer, 0) < link.ready_s
         )
+        self._repeat_missed()
+
+    def _lacks_withdrawal(self, node: NodeId) -> bool:
+        return self.store.table.compared_s(node) < self._signed_s
+
+    def _is_awaited(self, node: NodeId) -> bool:
+        """Whether a contact with this member cannot wait for the next hour."""
+        return node in self._unheard_owners or self._lacks_withdrawal(node)
+
+    def _repeat_missed(self) -> None:
+        """Repeat failed contacts. Members that are probably off leave room for the others."""
+        room = max(0, AT_ONCE // 2 - len(self._contacting))
+        for node in self._missed.take_heard() + self._missed.take_paused(room):
+            if not self._is_awaited(node):
+                self._missed.discard(node)
+            elif node not in self._contacting:
+                self.contact([node])
 
     def _newest_withdrawal_s(self) -> int:
         """When this node stored the newest erasure, restriction or opt-out that it has signed.
@@ -192,8 +229,7 @@ class NoteExchange:
         self._contacted_s[peer] = began_s = trio.current_time()
         known = len(self.store.table.notes)
         try:
-            async with self._context.connections.requests(peer) as link:
-                acts = await self._compare(peer, link)
+            acts = await self._dial_and_compare(peer)
             await self._apply_new(acts)
         except MeshError as fault:
             if isinstance(fault, PeerFault):
@@ -202,12 +238,35 @@ class NoteExchange:
                 log.info("notes_not_compared", peer=short(peer), cause=fault.what)
             if len(self.store.table.notes) != known:  # some came before the link ended
                 await self._apply_new(Act)
+            self._missed.add(peer, began_s)
         else:
-            if peer not in self.unsupporting:
-                await self._note_caught_up(began_s)
-                self.compared.add(peer)
+            self._missed.discard(peer)
+            if peer in self.unsupporting:
+                self._unheard_owners.discard(peer)
+            else:
+                await self._note_caught_up(peer, began_s)
 
-    async def _note_caught_up(self, at_s: float) -> None:
+    async def _dial_and_compare(self, peer: NodeId) -> frozenset[str]:
+        try:
+            with trio.CancelScope() as self._dials[peer]:
+                async with self._context.connections.requests(peer) as link:
+                    del self._dials[peer]
+                    with self._at_work():
+                        return await self._compare(peer, link)
+        finally:
+            self._dials.pop(peer, None)
+        raise Unavailable("A member did not answer about notes in time.")
+
+    @contextmanager
+    def _at_work(self) -> Iterator[None]:
+        self._working += 1
+        try:
+            yield
+        finally:
+            self._working -= 1
+            self._note_change()
+
+    async def _note_caught_up(self, peer: NodeId, at_s: float) -> None:
         """Record that this node had all notes of a member at `at_s`, and release `catch_up`.
 
         Another contact may have stored notes and not applied them yet. After an outage they are
@@ -216,10 +275,14 @@ class NoteExchange:
         count = self._count_decisions()
         if self.store.table.disk.has_batches:  # they are counted before they can be read
             count = await self.store.call(self._count_decisions)
-        if self._caught_up_s < self._missed_s() and count != self._applied:
+        was_cut_off = self._caught_up_s < self._missed_s() or peer in self._unheard_owners
+        if was_cut_off and count != self._applied:
             await self._apply_new(Act)
             self._applied = count
         self._caught_up_s = max(self._caught_up_s, at_s)
+        self.compared.add(peer)
+        if at_s >= self._returned_s:
+            self._unheard_owners.discard(peer)
         self._note_change()
 
     def _count_decisions(self) -> int:
@@ -231,7 +294,8 @@ class NoteExchange:
         try:
             for wanted, apply in self._listeners:
                 if not new.isdisjoint(wanted):
-                    await apply()
+                    with self._at_work():
+                        await apply()
         except trio.Cancelled:  # their link has ended, and stored notes are never new again
             self.worker.start_soon(self._apply_new, new)
             raise
@@ -286,9 +350,66 @@ class NoteExchange:
         reply, added = await store.do(lambda _: answer(store.table, read, message, store.now_s))
         await self._apply_new(signed.note.act for signed in added)
         if isinstance(reply, messages.NoteNames) and not reply.groups:
-            await self._note_caught_up(trio.current_time())
-            self.compared.add(peer)
+            await self._note_caught_up(peer, trio.current_time())
         return reply
+
+    # ------------------------------------------------------------ after a cut-off
+
+    async def catch_up_for_members(self) -> None:
+        """Wait for the notes that this node needs before it answers another member's request."""
+        self._notice_return()
+        await self.catch_up()
+        if self._owners_asked is not None and not self._owners_asked.is_set():
+            await self._owners_asked.wait()
+
+    def _notice_return(self) -> None:
+        """Begin to ask the owners if this node has relays, and is back after a cut-off."""
+        own = self._context.roster.members().get(self._context.node)
+        if own is None or not own.relays or not self.worker.is_running:
+            return
+        if (since_s := self._connected_since_s()) > self._returned_s:
+            self._returned_s = since_s
+            self._owners_asked = trio.Event()
+            self.worker.start_soon(self._ask_owners, self._owners_asked)
+
+    def _connected_since_s(self) -> float:
+        """Since when requests can arrive. They may use this node's own links before its relay's."""
+        connections = self._context.connections
+        if connections.callable_since_s is not None:
+            return connections.callable_since_s
+        purposes = messages.LinkPurpose.CONTROL, messages.LinkPurpose.DIRECT
+        ready_s = (link.ready_s for link in connections.links() if link.purpose in purposes)
+        return min(ready_s, default=-math.inf)
+
+    async def _ask_owners(self, asked: trio.Event) -> None:
+        """Contact the owners of the copies here, and the members that lack an own withdrawal."""
+        try:
+            owners = await self._context.executor.read(self._owners)
+            self._unheard_owners = owners.intersection(self.members())
+            self._missed = MissedMembers(self._context)  # the cut-off has made their pauses long
+            stale = [node for node in self._dials if self._contacted_s[node] < self._returned_s]
+            for node in stale:  # a dial into a dead line lasts until its time-out
+                self._dials[node].cancel()
+            self.contact([*filter(self._is_awaited, self.members()), *stale])
+            await self._wait_for_owners()
+        finally:
+            asked.set()
+
+    async def _wait_for_owners(self) -> None:
+        progress = self._progress()
+        with trio.move_on_at(self._returned_s + CATCH_UP_S):
+            while self._unheard_owners:
+                with trio.move_on_after(PAUSES_S[0]):
+                    await self._changed.wait()
+                self._repeat_missed()
+        while self._unheard_owners and progress != (progress := self._progress()):
+            with trio.move_on_after(CATCH_UP_S):
+                while self._working:
+                    await self._changed.wait()
+
+    def _progress(self) -> tuple[int, int]:
+        """A value that changes while notes arrive or are applied."""
+        return len(self.store.table.notes), self.applied_studies
 
     async def catch_up(self) -> None:
         """Wait for a neighbour's notes, unless this node has had some since it was last cut off.
@@ -302,7 +423,7 @@ class NoteExchange:
             return
         self.contact(link.peer for link in links)
         progress = None
-        while progress != (progress := (len(self.store.table.notes), self.applied_studies)):
+        while progress != (progress := self._progress()):
             with trio.move_on_after(CATCH_UP_S):
                 while self._caught_up_s < missed_s and self._can_tell(links):
                     await self._changed.wait()
@@ -333,8 +454,14 @@ class NoteExchange:
         return [node for node, each in members.items() if not each.takes_many_notes]
 
     def _control_links(self) -> list[Link]:
-        links = self._context.connections.links()
-        return [link for link in links if link.purpose is messages.LinkPurpose.CONTROL]
+        """The control links with clinics. Other members have no notes."""
+        members = self._context.roster.members()
+        return [
+            link
+            for link in self._context.connections.links()
+            if link.purpose is messages.LinkPurpose.CONTROL
+            if link.peer in members and members[link.peer].role is Role.MEMBER
+        ]
 
 
 def _next(

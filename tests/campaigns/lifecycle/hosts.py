@@ -32,6 +32,9 @@ T = TypeVar("T")
 EPOCH_S = 2_083_312_800
 """Monday, 2036-01-07 10:00 UTC. It is after the times that the real clock gives to files."""
 
+CLOSED_PORT = "127.0.0.1:1"
+"""The address of a node behind a router: nothing listens there."""
+
 TURN_S = 2e-5
 
 SHORT_WAIT_S = 0.6
@@ -48,6 +51,8 @@ class Host:
     clock_error_s: int = 0
     side: int = 0
     """Hosts reach each other if they are on the same side of a partition."""
+    is_behind_router: bool = False
+    """Whether it refuses all connections."""
 
 
 _host: ContextVar[Host | None] = ContextVar("host", default=None)
@@ -235,7 +240,7 @@ class Simulation(trio.abc.Instrument):
     async def _connect(self, _address: str, port: int, **_: object) -> trio.SocketStream:
         await trio.lowlevel.checkpoint()
         caller, listener = _host.get(), self._ports.get(port)
-        if listener is None or listener.host.side != caller.side:
+        if listener is None or listener.host.is_behind_router or listener.host.side != caller.side:
             raise OSError(errno.EHOSTUNREACH, os.strerror(errno.EHOSTUNREACH))
         near, far = trio.socket.socketpair()
         near.getpeername = far.getpeername = lambda: ("127.0.0.1", port)

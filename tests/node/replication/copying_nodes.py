@@ -101,6 +101,7 @@ class CopyingNode(FetchNode):
             executor=ArchiveExecutor(self.archive),
             clock=Clock(lambda: int((self.nodes.start_s + trio.current_time()) * 1_000_000)),
             connections=self,
+            engine_driver=SimpleNamespace(heard_s=lambda _: -inf),
             requests=MemberRequests(self.report_fault),
             events=StudyEvents(),
             seen_states=SeenStates(),
