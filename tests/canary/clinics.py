@@ -17,6 +17,7 @@ import pytest
 
 from meshpacs.node.core.home import Home
 from testbed.nodes import NodeProcess, NotHere, ending, free_ports, wait_complete
+from tests.campaigns.lifecycle.hosts import CLOSED_PORT
 from tests.releases import unpack
 from tests.waiting import HANG_S
 
@@ -49,6 +50,7 @@ class Clinic(NodeProcess):
     token: str = ""
     metrics_token: str = ""
     cookie: str = ""
+    is_behind_router: bool = False
 
     def command(self, *arguments):
         if self.release is None:
@@ -77,10 +79,25 @@ class Clinic(NodeProcess):
             f"hl7.send_to=127.0.0.1:{receiver.port}",
             f"sharing.meeting_place=http://127.0.0.1:{self.ports['web']}",
         )  # fmt: skip
+        if self.is_behind_router:
+            self.close_port()
         self.say("user", "add", "doctor", "--role", "administrator", typed=PASSWORD)
         self.say("user", "change", "doctor", "--signs-as", "The doctor")
         self.token = self.say("token", "add", "client", "--role", "staff").strip()
         self.metrics_token = self.say("token", "add", "monitor", "--role", "metrics").strip()
+
+    def close_port(self):
+        """Let nobody dial the stopped node, not even at the address that it had."""
+        listen = f"mesh.listen=127.0.0.1:{free_ports(1)[0]}"
+        self.say("config", "set", listen, f"mesh.advertise={CLOSED_PORT}")
+
+    def peer(self, name):
+        return next(peer for peer in self.get("/v1/peers")["peers"] if peer["name"] == name)
+
+    def is_linked(self):
+        """Whether it has a control link with the other clinic."""
+        peers = self.get("/v1/peers")["peers"]
+        return any(peer["state"] == "linked" and peer["name"] != "Relay" for peer in peers)
 
     def up(self, *options):
         super().up(*options)
@@ -163,18 +180,38 @@ class Receiver:
                     link.sendall(header + b"MSA|AA|" + message.split(b"|")[9] + b"\r\x1c\r")
 
 
+def rent_relay(relay, founder):
+    """Let a relay join, and then put the founder behind a router."""
+    invite = founder.post("/v1/invite", local=True, role="relay")["text"]
+    mesh, admin = (f"127.0.0.1:{port}" for port in free_ports(2))
+    relay.run("join", invite, "--name", relay.name, "--mesh-listen", mesh, "--http-listen", admin)
+    relay.run("config", "set", "mesh.discover=false", "mesh.map_port=false")
+    relay.up()
+    wait_until(lambda: founder.peer(relay.name)["state"] == "linked")
+    founder.end()
+    founder.close_port()
+    founder.up()
+    wait_until(lambda: founder.peer(relay.name)["state"] == "linked")
+
+
 @contextmanager
-def two_clinics(folder, release=None):
+def two_clinics(folder, release=None, *, behind_routers=False):
     """North and South, linked, and the receiver of both."""
     north, south = (
         Clinic(name, folder / name, log_file=folder / f"{name}.log", release=release)
         for name in ("North", "South")
     )
     receiver = Receiver()
-    with ending([north, south]), receiver.server:
+    relay = NodeProcess("Relay", folder / "Relay", log_file=folder / "Relay.log")
+    with ending([north, south, relay]), receiver.server:
         north.create("init", receiver=receiver)
         north.up()
+        if behind_routers:
+            rent_relay(relay, north)
+            south.is_behind_router = True
         south.create("join", north.post("/v1/invite", local=True)["text"], receiver=receiver)
         south.up()
         wait_complete([north, south])
+        if behind_routers:
+            wait_until(lambda: north.peer("South")["relays"] and south.peer("North")["relays"])
         yield north, south, receiver

@@ -85,7 +85,7 @@ class Canary:
     def start(self):
         with ThreadPoolExecutor() as pool:
             list(pool.map(Clinic.up, (each for each in self.clinics if each.process is None)))
-        wait_until(lambda: all("linked" in str(each.get("/v1/peers")) for each in self.clinics))
+        wait_until(lambda: all(map(Clinic.is_linked, self.clinics)))
 
     def stop(self):
         for clinic in self.clinics:
@@ -250,18 +250,20 @@ AFTERMATHS = [name for name in vars(Canary) if name.startswith("after_")]
 
 
 @pytest.mark.parametrize(
-    "aftermaths",
+    ("aftermaths", "behind_routers"),
     [
-        pytest.param(["after_nothing", "after_a_restore"], id="restore"),
-        pytest.param(AFTERMATHS, id="all", marks=pytest.mark.release),
+        pytest.param(["after_nothing", "after_a_restore"], False, id="restore"),
+        pytest.param(AFTERMATHS, False, id="all", marks=pytest.mark.release),
+        pytest.param(AFTERMATHS, True, id="routers", marks=pytest.mark.release),
     ],
 )
-def test_no_copy_of_a_patient_outlasts_a_decision(tmp_path, aftermaths):
+def test_no_copy_of_a_patient_outlasts_a_decision(tmp_path, aftermaths, behind_routers):
     commit = os.environ.get("CANARY_RELEASE")
+    release = commit and unpack_release(commit, tmp_path)
     with (
         storage_scp() as scp,
         webhook() as hook,
-        two_clinics(tmp_path, commit and unpack_release(commit, tmp_path)) as clinics,
+        two_clinics(tmp_path, release, behind_routers=behind_routers) as clinics,
     ):
         canary = Canary(*clinics, None if commit else Destinations(scp, hook))
         if not commit:

@@ -62,7 +62,8 @@ async def reconnect(world: World) -> None:
     for member in world.members.values():
         if member.host.clock_error_s:
             await member.stop()
-        member.host.side = member.host.clock_error_s = 0
+        member.host.clock_error_s = 0
+    world.end_partition()
     for member in world.members.values():
         if member.service is None:
             await member.start(world.nursery)

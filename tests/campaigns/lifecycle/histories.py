@@ -39,6 +39,7 @@ from tests.campaigns.lifecycle.practice.rules import check_practice
 from tests.campaigns.lifecycle.practice.world import PracticeWorld
 from tests.campaigns.lifecycle.questions import check_questions
 from tests.campaigns.lifecycle.reports import check_reports, following_reports
+from tests.campaigns.lifecycle.routers import RoutersWorld
 from tests.campaigns.lifecycle.rules import check_rules
 from tests.campaigns.lifecycle.steps import KINDS, STUDIES, DoesNotFitError, Step, draw, read_steps
 from tests.campaigns.lifecycle.world import FOUNDING_S, Rule, Violation, World
@@ -50,6 +51,9 @@ ALWAYS_DRAWN = ("receive", "reconnect", "switch_on", "back_up")
 
 DRAWS = 50
 """For each step. Few kinds of steps can come to a state that none of them fits."""
+
+OUTAGE_SHARE = 0.1
+"""The share of steps after which the relay fails or returns."""
 
 LONGEST_STEP_S = 32 * DAY_S
 
@@ -93,6 +97,18 @@ def random_steps(seed: int, count: int, only: Collection[str], world: World) -> 
     yield Step("wait_eight_days")
 
 
+def steps_with_outages(
+    seed: int, count: int, only: Collection[str], world: World
+) -> Iterator[Step]:
+    """`random_steps`, some of which are taken while the relay is down."""
+    random = Random(seed)
+    for step in random_steps(seed, count, only, world):
+        before = world.count
+        yield step
+        if before < world.count < count and random.random() < OUTAGE_SHARE:
+            yield Step("toggle_relay")
+
+
 async def _check_images(world: World) -> None:
     await check_rules(world)
     await check_questions(world)
@@ -113,6 +129,8 @@ class Subject(NamedTuple):
     steps: Callable[[int, int, Collection[str], World], Iterable[Step]]
     following: Callable[[World], AbstractContextManager[object]]
     check: Callable[[World], Awaitable[None]]
+    founding: type[World] = World
+    """The world that makes the homes."""
 
 
 SUBJECTS = {
@@ -123,6 +141,9 @@ SUBJECTS = {
     "pairs": Subject(PairsWorld, (2,), pair_steps, lambda _: nullcontext(), check_effects),
     "additions": Subject(World, (3,), addition_steps, lambda _: nullcontext(), check_additions),
     "forwarding": Subject(World, (3,), random_steps, _following_forwarding, check_forwarding),
+    "routers": Subject(
+        RoutersWorld, SIZES, steps_with_outages, following_reports, _check_images, RoutersWorld
+    ),
 }
 
 
@@ -227,7 +248,7 @@ class Runner:
 
         async def main() -> None:
             async with trio.open_nursery() as nursery:
-                await World(folder, simulation, nursery, self._say).found(size)
+                await self._subject.founding(folder, simulation, nursery, self._say).found(size)
 
         if not folder.exists():
             with _logged_errors():
@@ -264,7 +285,8 @@ def add_options(parser: argparse.ArgumentParser) -> None:
         choices=SUBJECTS,
         default="images",
         help="`orders` has practice software; `pairs` has 192 histories of two decisions, and "
-        "`additions` 120 of a result in another clinic's study",
+        "`additions` 120 of a result in another clinic's study; "
+        "in `routers` no clinic can be dialled",
     )
     parser.add_argument("--histories", type=int, default=300, help="each has the next seed")
     parser.add_argument("--steps", type=int, default=40, help="of each history")

@@ -50,6 +50,14 @@ def test_the_rules_hold_in_a_random_history(tmp_path: Path, seed: int) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("seed", sampled([1, 2, 3, 4], every=4))
+def test_the_rules_hold_if_no_clinic_can_be_dialled(tmp_path: Path, seed: int) -> None:
+    history = Runner(tmp_path, subject="routers").random(seed, 40)
+    assert history.violation is None, str(history)
+    assert len(history.steps) > 40
+
+
+@pytest.mark.slow
 def test_forwarding_follows_a_random_history(tmp_path: Path) -> None:
     history = Runner(tmp_path, subject="forwarding").random(1, 25)
     assert history.violation is None, str(history)

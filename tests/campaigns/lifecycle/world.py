@@ -183,6 +183,10 @@ class World:
             )
         ]
 
+    def end_partition(self) -> None:
+        for member in self.members.values():
+            member.host.side = 0
+
     @property
     def is_whole(self) -> bool:
         """Whether all members run and can work with each other."""
