@@ -244,9 +244,16 @@ class Simulation(trio.abc.Instrument):
             raise OSError(errno.EHOSTUNREACH, os.strerror(errno.EHOSTUNREACH))
         near, far = trio.socket.socketpair()
         near.getpeername = far.getpeername = lambda: ("127.0.0.1", port)
-        self._connections.append((caller, listener.host, near))
+        self._track(caller, listener.host, near)
         listener.callers.send_nowait(trio.SocketStream(far))
         return trio.SocketStream(near)
+
+    def _track(self, one: Host, other: Host, end: trio.socket.SocketType) -> trio.socket.SocketType:
+        """Remember an end of a connection, and its duplicates, on which calls go on."""
+        self._connections.append((one, other, end))
+        duplicate = end.dup
+        end.dup = lambda: self._track(one, other, duplicate())
+        return end
 
     def cut_connections(self) -> None:
         """Break the connections between the sides of a partition."""
