@@ -165,6 +165,8 @@ class Simulation(trio.abc.Instrument):
             "meshpacs.archive.s3.threads.S3Threads.submit": lambda pool, job, **_: _submit(
                 pool, job
             ),
+            # Relayed links would be compressed in real processes, for which no clock waits.
+            "meshpacs.mesh.transport.connection_manager.is_loopback": lambda _: True,
             # As trio's own plug-in for Hypothesis does.
             "trio._core._run._ALLOW_DETERMINISTIC_SCHEDULING": True,
             "trio._core._run._r": self._random,
