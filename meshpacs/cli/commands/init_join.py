@@ -184,6 +184,7 @@ def join(
         new_config,
         refuse_changes,
         refuse_other_mesh,
+        uses_own_port,
     )
     from meshpacs.node.core.init_join import join as join_mesh
 
@@ -207,7 +208,7 @@ def join(
     if node.unwritten:
         print_lines(warning(node.unwritten, "yellow"))
     _warn_of_replaced_values(home, prepared)
-    is_tunnelled = node.role is Role.RELAY and _is_tunnelled(home, invite)
+    is_tunnelled = node.role is Role.RELAY and uses_own_port(home, invite)
     _warn_of_addresses(home, is_tunnelled=is_tunnelled)
     through = {"node": node.through.hex(), "name": node.through_name}
     yield Answer(_node_json(home, created=True) | {"members": node.members, "through": through})
@@ -273,17 +274,6 @@ def _warn_of_replaced_values(home: Home, prepared: Mapping[str, object]) -> None
     if keys := [SETTINGS[field].key for field in prepared if written[field] != prepared[field]]:
         told = f"The command's arguments have changed {', '.join(keys)} in {home.config}."
         print_lines(warning(told, "yellow"))
-
-
-def _is_tunnelled(home: Home, invite: str) -> bool:
-    """Whether an invite names the node's own mesh port on this host, as with `ssh -R`."""
-    from meshpacs.mesh.membership.invite import read_invite
-    from meshpacs.node.core.config_file import load_config
-
-    config = load_config(home.config)
-    own_ports = {parse_address(address, any_port=True)[1] for address in config.mesh_listen}
-    invited = map(parse_address, read_invite(invite).addresses)
-    return any(is_loopback(host) and port in own_ports for host, port in invited)
 
 
 def _warn_of_addresses(home: Home, *, is_tunnelled: bool = False) -> None:

@@ -16,7 +16,7 @@ from typing import Any
 import trio
 
 from meshpacs import __version__
-from meshpacs.common.addresses import is_private, parse_address
+from meshpacs.common.addresses import is_loopback, is_private, parse_address
 from meshpacs.common.clock import wall_us
 from meshpacs.common.disk import read_secret, remove_file, write_durably, write_secret
 from meshpacs.common.errors import Damaged, LocalFault, MeshError, Unavailable
@@ -266,6 +266,14 @@ def refuse_changes(home: Home, separate: bool | None, fields: Mapping[str, Any])
             "To update its roster, give only the invite. For a new node, choose another folder "
             "with --home.",
         ).format(folder=home.folder, keys=", ".join(SETTINGS[field].key for field in changed))
+
+
+def uses_own_port(home: Home, invite_text: str) -> bool:
+    """Whether an invite names the node's own mesh port on this host, as with `ssh -R`."""
+    config = load_config(home.config)
+    own_ports = {parse_address(address, any_port=True)[1] for address in config.mesh_listen}
+    invited = map(parse_address, read_invite(invite_text).addresses)
+    return any(is_loopback(host) and port in own_ports for host, port in invited)
 
 
 def needs_health_choice(home: Home) -> bool:

@@ -30,6 +30,7 @@ from meshpacs.mesh.transport.dialer import Dialer
 from meshpacs.mesh.transport.link import Link
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.member_requests import AT_ONCE, NoAnswer, ask_members, request
+from meshpacs.node.core.own_addresses import only_private
 from meshpacs.node.health.outages import Outages
 from meshpacs.node.health.verdicts import ABSENT, Observation, is_due, is_wrong_clock
 from meshpacs.query.query import MemberAnswer, Status
@@ -90,7 +91,7 @@ class _Record(Mutable):
     """When other members last heard the member before an absence."""
     neighbours: tuple[NodeId, ...] | None = None
     was_online: bool = False
-    """Whether the member has answered since this node started, and a stop would be announced."""
+    """Whether the member has been a neighbour, or had a route, since its last absence."""
     was_dialled: bool = False
     witness: NodeId | None = None
     """A neighbour of the member, which is asked if this node has never been able to dial it."""
@@ -189,11 +190,23 @@ class MemberMonitor(Component):
         if is_dialled or self._context.node in member.relays:
             return ()
         relays = tuple(relay for relay in member.relays if relay in seen)
+        is_hidden = only_private(member.addresses)
+        is_silent = seen[member.node].condition is Condition.SILENT
+        if is_hidden and is_silent and not member.relays and member.role is not Role.RELAY:
+            # A new member publishes its relays only some seconds after its start.
+            members = self._context.roster.members()
+            relays = tuple(node for node in seen if members[node].role is Role.RELAY)
         return relays if all(seen[relay].is_unreachable for relay in relays) else ()
 
     def _is_own_relay(self, node: NodeId) -> bool:
         own = self._context.roster.members().get(self._context.node)
         return own is not None and node in own.relays
+
+    def _has_route(self, member: Member) -> bool:
+        """Whether a member's record allows a control link. If not, a failed dial is no dropout."""
+        if any(relay in self._context.roster.members() for relay in member.relays):
+            return not self._has_old_relay(member)
+        return bool(self._dialer.addresses(member)) and self._dialer.last_error(member) is None
 
     def _has_old_relay(self, member: Member) -> bool:
         """Whether a member has a relay before 0.4.0, which carries no control links."""
@@ -213,6 +226,7 @@ class MemberMonitor(Component):
                     self._schedule(member.node, SOON_S)  # a firewall may refuse only this node
             if record.condition in ABSENT and condition not in ABSENT:
                 record.stopped_us = None
+                record.was_online = False
                 if record.fault or is_wrong_clock(record.offset_us):  # a restart may have fixed it
                     self._schedule(member.node, SOON_S)
             if condition is Condition.WRONG_CLOCK:
@@ -233,7 +247,8 @@ class MemberMonitor(Component):
                 is_dropout=has_dropped and condition is Condition.SILENT and _is_monitoring(member),
             )  # fmt: skip
         elif condition is not None:
-            record.was_online |= member.node in engine.peers or not self._has_old_relay(member)
+            if not record.was_online:
+                record.was_online = member.node in engine.peers or self._has_route(member)
             if self.outages.note_present(member.node, wall_us):
                 self.on_dropout(member.node)
         neighbour, absence = engine.peers.get(member.node), self.outages.of(member.node)

@@ -13,7 +13,9 @@ from meshpacs.common.problems import Health
 from meshpacs.mesh.transport.relay_quotas import Traffic
 from meshpacs.node.backup import backup
 from meshpacs.node.health.views import Verdict
+from meshpacs.node.membership.relay_links import RelayTimes
 from tests.node.health.monitored_nodes import cut_power, has_verdict, quick_checks  # noqa: F401
+from tests.node.membership.test_relay_links import HIDDEN
 from tests.node.rented_relay import relayed_mesh, rent_relay
 from tests.node.whole_nodes import local_mesh
 from tests.waiting import until
@@ -78,6 +80,21 @@ async def test_only_a_relays_backup_never_gets_too_old(tmp_path, monkeypatch):
         assert [problem.level for problem in backup.backup_age(north.context)] == [Health.DEGRADED]
 
 
+async def test_a_member_that_has_not_published_its_relay_yet_is_not_blamed(tmp_path):
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        north = await mesh.founder("North", **HIDDEN | {"relay_times": RelayTimes(start_s=3600)})
+        relay = await rent_relay(mesh, north, "Relay", "127.0.0.1:7117")
+        south = mesh.new_node("South", **HIDDEN | {"relay_times": RelayTimes(start_s=3600)})
+        await south.join(await north.invite())
+        await south.start()
+        for _ in range(5):
+            await trio.sleep(5)
+            await north.service.status.overlay()
+        assert north.service.status._monitor.outages.of(south.context.node).dropouts == ()
+        await cut_power(relay)
+        await only_problem(north, "Relay cannot be reached", "cut off from South")
+
+
 async def test_a_replaced_relay_is_named_with_its_remedy(tmp_path):
     async with local_mesh(tmp_path, simulated=True) as mesh:
         relay, north, south = await relayed_mesh(mesh)
@@ -103,6 +120,7 @@ async def test_a_relay_that_is_linked_but_cannot_be_dialled_is_reported_until_it
         _, north, south = await relayed_mesh(mesh)
         with monkeypatch.context() as patch:
             patch.setattr(trio, "open_tcp_stream", fail)
+            patch.setattr("meshpacs.mesh.transport.dialer.open_with_shared_port", fail)
             with pytest.raises(Unavailable):
                 async with south.context.connections.bulk(north.context.node):
                     pass
