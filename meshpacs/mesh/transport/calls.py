@@ -357,24 +357,25 @@ def _unanswered(member: Member, relay: Member) -> MeshError:
 
 def _refusal(refused: CallAnswer, relay: Member, member: Member) -> MeshError:
     """The error for a call that a relay has not connected."""
-    error: MeshError
     if refused.result == CallResult.ABSENT:
-        error = Unavailable("{relay}, through which {name} is reached, has no link with it now.")
-    elif refused.result != CallResult.BUSY:
-        error = Unavailable("{relay}, through which {name} is reached, had no answer from it.")
-    elif refused.setting == VOLUME_SETTING:
-        error = RelayBusy(
+        return Unavailable(
+            "{relay}, through which {name} is reached, has no link with it now."
+        ).format(relay=relay.name, name=member.name)
+    if refused.result != CallResult.BUSY:
+        return Unavailable(
+            "{relay}, through which {name} is reached, had no answer from it."
+        ).format(relay=relay.name, name=member.name)
+    if refused.setting == VOLUME_SETTING:
+        return RelayBusy(
             "{relay}, through which {name} is reached, has used up its daily volume.",
             "Raise relay.day_gib at {relay}.",
-        )
-    elif refused.setting == CONNECTIONS_SETTING:
-        error = RelayBusy(
+        ).format(relay=relay.name, name=member.name)
+    if refused.setting == CONNECTIONS_SETTING:
+        return RelayBusy(
             "{relay}, through which {name} is reached, has no free connection.",
             "If this happens often, raise relay.connections at {relay}.",
-        )
-    else:
-        error = RelayBusy(
-            "{relay}, through which {name} is reached, has reached its limits as a relay.",
-            "Check relay.connections and relay.day_gib at {relay}.",
-        )
-    return error.format(relay=relay.name, name=member.name)
+        ).format(relay=relay.name, name=member.name)
+    return RelayBusy(
+        "{relay}, through which {name} is reached, has reached its limits as a relay.",
+        "Check relay.connections and relay.day_gib at {relay}.",
+    ).format(relay=relay.name, name=member.name)

@@ -150,6 +150,8 @@ class ConnectionManager:
         """Since when this node waits for calls at a relay, in trio's clock; None if at none."""
         self.on_callable: Callable[[], None] = lambda: None
         """Called when this node begins to wait for calls."""
+        self.on_neighbour: Callable[[NodeId], None] = lambda _: None
+        """Called for each new control link."""
         self.watcher: Watcher | None = None
         self.on_called: Callable[[NodeId, Called], None] = lambda *_: None
         """Gets a neighbour, and the call that it has passed on (PROTOCOL 14.7)."""
@@ -530,6 +532,7 @@ class ConnectionManager:
             return effects + engine.linked(peer, now, outbound=managed.link.outbound)
 
         await self._driver.tell(linked)
+        self.on_neighbour(peer)
         self._note_change()
         try:
             await self._read(managed)

@@ -31,7 +31,7 @@ STAGGER_S = 0.25
 Handshake = Callable[[trio.SocketStream, str], Awaitable[Link]]
 """Performs a handshake over a connection to this address."""
 
-Opened = TypeVar("Opened", Link, trio.SocketStream)
+Opened = TypeVar("Opened", bound=Link | trio.SocketStream)
 
 Ways = Sequence[Callable[[], Awaitable[Link]]]
 """Alternative functions that each connect to the same member, best first."""

@@ -111,6 +111,7 @@ class RelayLinks:
         """Whether a member has requested a check that has not run yet."""
         context.engine_driver.on_undialled = self._check_soon
         context.connections.on_called = self._accept
+        context.connections.on_neighbour = self._try_new_relay
         self._lost_s = trio.current_time()
         """When the node has started or has last lost a relay, in trio's clock."""
         delay_s = 0 if self._published_relays() else self._times.start_s
@@ -167,6 +168,12 @@ class RelayLinks:
             self._asked_s = max(trio.current_time(), self._asked_s + self._times.urgent_s)
             self._is_asked = True
             self._worker.wake()
+
+    def _try_new_relay(self, neighbour: NodeId) -> None:
+        """Check soon if a new neighbour has the role relay. Its node record must arrive first."""
+        member = self._context.roster.members().get(neighbour)
+        if member is not None and member.role is Role.RELAY and not (self._dialled or self._links):
+            self._worker.start_soon(self._wake_at, trio.current_time() + self._times.redial_s)
 
     async def _use_mapped(self, address: str) -> None:
         """Publish the router's port."""
