@@ -164,12 +164,17 @@ class Modification(NamedTuple):
     reason: str = "CORRECT"
 
 
-def recorded(new: Elements, old: Elements, modification: Modification) -> Elements:
-    """The `new` elements, and an Original Attributes Sequence with the values they replace."""
+def recorded(
+    new: Elements, old: Elements, modification: Modification, always: Collection[int] = ()
+) -> Elements:
+    """The `new` elements, and an Original Attributes Sequence with the values they replace.
+
+    The elements in `always` are recorded even if their value stays.
+    """
     replaced = {
         tag: old.get(tag, (vr, b""))
         for tag, (vr, value) in new.items()
-        if tag != CHARACTER_SET and old.get(tag, (vr, b""))[1] != value
+        if tag in always or (tag != CHARACTER_SET and old.get(tag, (vr, b""))[1] != value)
     }
     if not replaced:
         return new

@@ -54,6 +54,9 @@ class Label(Frozen, kw_only=True):
     stored: Record
     """The patient as the study has them, with the issuer that its files may only imply."""
     local: Record
+    """The patient as searches show this clinic's own studies."""
+    omits_issuer: bool = False
+    """Whether the files of those studies only imply their issuer."""
     at_s: int
     """When staff have confirmed the match, in Unix time. So each retrieval sends the same bytes."""
 
@@ -81,13 +84,17 @@ def relabelled(data: bytes, syntax: str, header: Record, label: Label, codec: st
         TYPE_OF_PATIENT_ID: (b"CS", b"TEXT"),
     }
     new = _patient_elements(label.local)
+    if label.omits_issuer:
+        new[ISSUER_OF_PATIENT_ID] = b"LO", b""
     new[OTHER_PATIENT_IDS] = (
         b"SQ",
         _value(old, OTHER_PATIENT_IDS) + corrections.write_item(stored_id),
     )
     system = f"{_study_mark(header | label.local)} {_digest(header, SOP_INSTANCE_UID)}"
     modification = Modification(at_s=label.at_s, source=issuer, system=system, reason="COERCE")
-    return _applied(data, syntax, corrections.recorded(new, old, modification), codec)
+    # An upload may add an issuer, which `restored` must replace, too.
+    new = corrections.recorded(new, old, modification, always={ISSUER_OF_PATIENT_ID})
+    return _applied(data, syntax, new, codec)
 
 
 def kinship(window: FileWindow, syntax: str, header: Record) -> Kinship:

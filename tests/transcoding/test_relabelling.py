@@ -27,9 +27,9 @@ def prior(syntax=EXPLICIT_LITTLE, **values):
     return dataset(syntax=syntax, more={0x0008_0005: ("CS", b"ISO_IR 100")}, **usual | values)
 
 
-def sent(data, syntax=EXPLICIT_LITTLE, name="Łoś^Eva"):
+def sent(data, syntax=EXPLICIT_LITTLE, name="Łoś^Eva", **options):
     local = Demographics(name, STORED.birth_date, "7", "NORTH")
-    label = Label(stored=record_of(STORED), local=record_of(local), at_s=0)
+    label = Label(stored=record_of(STORED), local=record_of(local), at_s=0, **options)
     return corrected_data(data, syntax, (), "latin_1", [label])
 
 
@@ -45,6 +45,17 @@ def test_the_original_values_stay_in_both_sequences():
     (original,) = entry.ModifiedAttributesSequence
     assert (other.PatientID, other.IssuerOfPatientID) == ("K-8", "SOUTH")
     assert (original.PatientID, original.PatientName) == ("K-8", "Müller^Eva")
+
+
+@pytest.mark.parametrize("values", [{}, {"IssuerOfPatientID": "SOUTH"}])
+def test_an_instance_that_is_sent_without_an_issuer_records_its_original_one(values):
+    data = sent(prior(**values), omits_issuer=True)
+    found = read_dataset(io.BytesIO(data), is_implicit_VR=False, is_little_endian=True)
+    (entry,) = found.OriginalAttributesSequence
+    (original,) = entry.ModifiedAttributesSequence
+    assert "IssuerOfPatientID" not in found
+    assert original.IssuerOfPatientID == values.get("IssuerOfPatientID", "")
+    assert entry.SourceOfPreviousValues == "SOUTH"
 
 
 @pytest.mark.parametrize("stranger", [{"PatientID": "9"}, {"PatientName": "Müller^Ida"}])
