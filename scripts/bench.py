@@ -12,7 +12,7 @@
     scripts/bench --folder FOLDER   on that disk; default: the system's folder for temporary files
     scripts/bench --by-hand         measures nothing: starts the grown mesh for you to try
 
-Nodes are processes on loopback. For `wan`, `open`, `web` and `dimse` they are in network
+Nodes are processes on loopback. For `wan`, `routers`, `open`, `web` and `dimse` they are in network
 namespaces, which needs Linux and root. docs/performance.md has the method. Exits with 1 if a goal
 is missed or something could not be measured.
 """
@@ -47,6 +47,7 @@ from benchmarks import (
     local_ids,
     query,
     relay,
+    routers,
     s3,
     search,
     simulator,
@@ -73,6 +74,7 @@ BENCHMARKS: dict[str, Callable[[BenchmarkContext], list[Figure]]] = {
     "local-ids": local_ids.bench,
     "wan": wan.bench,
     "relay": relay.bench,
+    "routers": routers.bench,
     "query": query.bench,
     "list": study_list.bench,
     "practices": study_list.bench_practices,
