@@ -1,7 +1,8 @@
 """Clinics behind routers fetch from each other, though only two members can be dialled.
 
 Each member has a network namespace, and a bridge connects them. `nft` drops new connections from
-outside as routers do; one clinic is behind a router that translates addresses and ports.
+outside as routers do; one clinic is behind a router that translates addresses and ports. South
+punches no holes, so that its images pass a relay.
 """
 
 import argparse
@@ -239,6 +240,7 @@ def _create_mesh(nodes: dict[str, Clinic]) -> None:
         if name in OPEN:
             role, options = "relay", ["--mesh-listen", f"{OPEN[name]}:7117", *options]
         node.run("join", north.run("invite", "--role", role)["text"], "--name", name, *options)
+        node.configure("mesh.hole_punching", name != "South")
         node.up()
 
 
