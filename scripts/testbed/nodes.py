@@ -395,7 +395,7 @@ def wait_linked(node: NodeProcess, other: NodeProcess) -> None:
     Raises:
         Broken: it takes too long.
     """
-    _wait_peer(node, lambda peer: peer["name"] == other.name and peer["state"] == "linked")
+    wait_peer(node, lambda peer: peer["name"] == other.name and peer["state"] == "linked")
 
 
 def wait_known(node: NodeProcess, member: str) -> None:
@@ -404,10 +404,15 @@ def wait_known(node: NodeProcess, member: str) -> None:
     Raises:
         Broken: it takes too long.
     """
-    _wait_peer(node, lambda peer: peer["node"] == member)
+    wait_peer(node, lambda peer: peer["node"] == member)
 
 
-def _wait_peer(node: NodeProcess, expected: Callable[[Json], object]) -> None:
+def wait_peer(node: NodeProcess, expected: Callable[[Json], object]) -> None:
+    """Wait until an entry of a node's `peers` is as expected.
+
+    Raises:
+        Broken: it takes too long.
+    """
     until = monotonic() + LINK_S
     while monotonic() < until:
         if any(expected(peer) for peer in node.client().get("/v1/peers")["peers"]):

@@ -84,19 +84,29 @@ def peer_lines(entries: list[Json]) -> Lines:
         words, colour = verdict_words(peer)
         since = f"\nsince {clock(peer['since_us'])}" if peer["since_us"] else ""
         ping, seen = milliseconds(peer["round_trip_us"]), clock(peer["last_seen_us"])
-        is_relayed = peer.get("link_relayed") if is_linked else peer["relays"]
-        address = "by a relay" if is_relayed else peer["address"]
         listing.add_row(
             f"{peer['name']}\n{peer['node'][:8]}, {peer['role']}",
             text(words + since, colour),
             f"{peer['state']}\n" + (f"ping {ping}" if is_linked else f"seen {seen}"),
-            f"{address}\nversion {peer['version'] or 'unknown'}",
+            f"{_way(peer)}\nversion {peer['version'] or 'unknown'}",
             f"{size(peer['bytes_in'])} in\n{size(peer['bytes_out'])} out",
             "–" if offset_us is None else f"{offset_us / 1e6:+z.1f} s",
         )
     yield listing
     yield from _usual_hours(entries)
     yield from _findings(entries)
+
+
+def _way(peer: Json) -> str:
+    """A member's address, or how it is reached if it is not dialled there."""
+    match peer.get("connection"):  # a node before 0.8.0 reports none
+        case "punched":
+            return "through both routers"
+        case "relayed":
+            return "by a relay"
+        case "direct" if peer["relays"]:
+            return "direct"
+    return "–" if peer["relays"] else str(peer["address"])
 
 
 def _usual_hours(entries: list[Json]) -> Lines:
@@ -118,7 +128,8 @@ def _findings(entries: list[Json]) -> Lines:
         if peer["verdict"] not in ("online", "unknown", "closed") and finding not in shown:
             shown.append(finding)
             yield Line(finding["what"], "" if finding["level"] == "fine" else "yellow")
-            yield f"  {finding['mend']}"
+            if finding["mend"]:
+                yield f"  {finding['mend']}"
         if peer["last_error"] and peer["state"] not in ("unreachable", "suspended"):
             yield Line(f"{peer['name']}: {peer['last_error']}", "yellow")
             if peer["mend"]:

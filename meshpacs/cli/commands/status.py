@@ -111,11 +111,10 @@ def _reached(view: Json) -> Iterator[tuple[str, str]]:
         yield "reached", "directly by other members"
     elif reached["relays"]:
         through = " and ".join(reached["relays"])
-        yield "reached", f"through {through}, because others cannot dial this node"
+        yield "reached", f"by calls through {through}, because others cannot dial this node"
         if all(is_loopback(parse_address(address)[0]) for address in view["listening"]):
-            yield "", "It would be faster if it listened on the network: set mesh.listen."
-        else:
-            yield "", "It would be faster with a port that the router forwards to this node."
+            yield "", "It does not listen on the network: see mesh.listen."
+        yield "", "`meshpacs peers` shows which way the images take."
     elif reached["dialled"] is False:
         yield "reached", "only by members that this node is connected with"
     if reached["router"]:

@@ -472,6 +472,7 @@ class ConnectionManager:
         elif link.purpose is LinkPurpose.COPIES:
             link.pace(self.pacer)
         self._count += 1
+        self.meters.of(link.peer).connection = link.connection
         self.boots[link.peer] = link.boot
         self.duplicates.note_start(link.peer, link.boot)
         control = self._control.get(link.peer)

@@ -12,7 +12,7 @@ from meshpacs.common.limits import MAX_MEMBERS
 from meshpacs.common.structs import Frozen, Mutable, replace
 from meshpacs.mesh.protocol.messages import MESSAGES, LinkPurpose
 from meshpacs.mesh.transport.frames import LENGTH_BYTES
-from meshpacs.mesh.transport.link import Link
+from meshpacs.mesh.transport.link import Connection, Link
 
 NAMES: dict[int, str] = {kind.TYPE: kind.__name__ for kind in MESSAGES.values()}
 
@@ -103,6 +103,8 @@ class Meter(Mutable):
     blamed: int = 0
     last_seen_us: Micros = 0
     """When the peer was last heard, in Unix microseconds; 0 for never."""
+    connection: Connection | None = None
+    """The way of the newest link."""
     last_error: str = ""
     last_error_us: Micros = 0
     mend: str = ""

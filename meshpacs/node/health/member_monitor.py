@@ -27,7 +27,7 @@ from meshpacs.mesh.replication.holder_sets import read_holder_sets
 from meshpacs.mesh.signed_notes.erasure_steps import is_clock_right
 from meshpacs.mesh.transport.calls import Connector
 from meshpacs.mesh.transport.dialer import Dialer
-from meshpacs.mesh.transport.link import Link
+from meshpacs.mesh.transport.link import Connection, Link
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.member_requests import AT_ONCE, NoAnswer, ask_members, request
 from meshpacs.node.core.own_addresses import only_private
@@ -260,6 +260,7 @@ class MemberMonitor(Component):
         )
         if record.is_blocked and record.due_s == inf:
             self._schedule(member.node, LOOK_S)
+        control = self._context.connections.control(member.node)
         return Observation(
             condition, unix(record.since_us), unix(heard_us), record.offset_us,
             is_overdue=absence.overdue_us > 0,
@@ -267,6 +268,7 @@ class MemberMonitor(Component):
             unstable_us=absence.unstable_since(wall_us),
             is_unconnected=record.is_blocked or (record.is_unconnected and needs_link),
             dial_error=dial_error,
+            is_punched=control is not None and control.connection is Connection.PUNCHED,
             third=self._connector.through.get(member.node),
         )  # fmt: skip
 

@@ -12,7 +12,8 @@ from meshpacs.common.phrases import joined, phrase
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Component, Frozen, replace
 from meshpacs.mesh.protocol.messages import DialResult
-from meshpacs.mesh.transport.link import Connection
+from meshpacs.mesh.transport.hole_punching import Punches
+from meshpacs.mesh.transport.link import Connection, Link
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.health.member_monitor import MemberMonitor
 from meshpacs.node.health.path_monitor import PathMonitor
@@ -30,6 +31,7 @@ class Pinger(Component):
     _members: MemberMonitor
     _paths: PathMonitor
     _prober: PathProber
+    _punches: Punches
 
     async def ping(self, who: str) -> PingView:
         """Check the path to a member in both directions. The verdict follows the result.
@@ -64,6 +66,12 @@ class Pinger(Component):
         relay = context.name_of(through) if through else ""
         own_name = names.get(context.node, context.config.config.name)
         view = report(replace(member, name=names[node]), own_name, path, offset_us, relay)
+        if view.connection is Connection.RELAYED and self._punches.has_just_failed(node):
+            failure = phrase("Hole punching has failed: a router or firewall does not allow it.")
+            # Without relays, it has an open port already, and the failed step has the remedy.
+            advice = phrase("One forwarded port at either clinic would make the connection direct.")
+            note = joined(failure, advice) if member.relays else failure
+            view = replace(view, notes=(*view.notes, note))
         if had_lost and view.failed is None:
             doubt = phrase(
                 "Large packets were lost minutes ago. Hosts may use smaller ones for ten minutes, "
@@ -103,15 +111,7 @@ def report(member: Member, own: str, path: Path, offset_us: Micros | None, relay
             views.append(PingStepView(step, direction, state, result.detail if result else ""))
             if result and result.problem:
                 failures.append((views[-1], result.problem))
-    route = None
-    if link is not None:
-        route = (
-            Route.RELAYED
-            if link.connection is not Connection.DIRECT
-            else Route.CALLED_BACK
-            if relay
-            else Route.DIRECT
-        )
+    route = _route(link) if link else None
     fine = Problem(Health.FINE, "The path to {name} works.").format(name=name)
     first, finding = failures[0] if failures else (None, fine)
     return PingView(
@@ -121,6 +121,7 @@ def report(member: Member, own: str, path: Path, offset_us: Micros | None, relay
         finding=finding,
         steps=tuple(views),
         route=route,
+        connection=link.connection if link else None,
         relay=relay,
         notes=tuple(_notes(member, path, route, relay)),
         round_trip_us=path.round_trip_us,
@@ -129,6 +130,12 @@ def report(member: Member, own: str, path: Path, offset_us: Micros | None, relay
         bytes_out_per_s=path.out.bytes_per_s,
         bytes_in_per_s=path.back.bytes_per_s,
     )
+
+
+def _route(link: Link) -> Route:
+    if link.connection is not Connection.DIRECT:
+        return Route.RELAYED  # also if punched: scripts know only the three routes
+    return Route.DIRECT if link.called_through is None else Route.CALLED_BACK
 
 
 def _steps(
@@ -231,6 +238,8 @@ def _notes(member: Member, path: Path, route: Route | None, relay: str) -> Itera
         yield phrase("The connection is direct.")
     elif route is Route.CALLED_BACK:
         yield phrase("The connection is direct: {name} has called back.", name=name)
+    elif path.link is not None and path.link.connection is Connection.PUNCHED:
+        yield phrase("The connection goes straight through both routers.")
     elif route is Route.RELAYED:
         yield phrase("The connection is relayed by {relay}.", relay=relay)
     if path.round_trip_us is not None and path.offset_us is None:

@@ -41,7 +41,7 @@ def relay_findings(
         behind = [peer for peer in peers if relay.node in seen[peer.node].lost_relays]
         if relay.role is not Role.RELAY and not behind and not seen[relay.node].is_unconnected:
             continue  # a clinic whose absence cuts nobody off has its usual finding
-        problem = _unreachable(relay, seen[relay.node].dial_error, behind)
+        problem = _unreachable(relay, behind, seen)
         findings |= {peer.node: problem for peer in behind if peer.verdict is Verdict.SILENT}
         if relay.finding.level is not Health.FINE:  # a clinic that relays may be closed as usual
             findings[relay.node] = problem
@@ -49,14 +49,23 @@ def relay_findings(
     return findings
 
 
-def _unreachable(relay: PeerView, error: MeshError | None, behind: Sequence[PeerView]) -> Problem:
+def _unreachable(
+    relay: PeerView, behind: Sequence[PeerView], seen: Mapping[NodeId, Observation]
+) -> Problem:
     """A relay's own finding, extended. It keeps its identity, so that one outage is one alert."""
+    error = seen[relay.node].dial_error
     what = [relay.finding.what]
     if error is not None and error.what not in relay.finding.what:
         what.append(error.what)
-    if behind:
-        names = ", ".join(peer.name for peer in behind)
+    if names := ", ".join(peer.name for peer in behind if not seen[peer.node].is_punched):
         what.append(phrase("Without this relay, this node is cut off from {names}.", names=names))
+    if names := ", ".join(peer.name for peer in behind if seen[peer.node].is_punched):
+        what.append(
+            phrase(
+                "Searches still reach {names}, but new fetches and copies fail without this relay.",
+                names=names,
+            )
+        )
     return Problem(Health.DEGRADED, joined(*what), _remedy(relay, error))
 
 

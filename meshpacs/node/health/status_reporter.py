@@ -22,7 +22,7 @@ from meshpacs.mesh.protocol.effects import Effect
 from meshpacs.mesh.protocol.engine import Engine
 from meshpacs.mesh.protocol.query_traces import QueryTrace
 from meshpacs.mesh.replication.presence import ALWAYS, HOUR_S, WEEK, is_usual, unpack_hours
-from meshpacs.mesh.transport.link import Connection, Link
+from meshpacs.mesh.transport.link import Link
 from meshpacs.mesh.transport.metrics import CounterView
 from meshpacs.node.core.checks import CHECK_S, Report
 from meshpacs.node.core.context import NodeContext
@@ -177,10 +177,11 @@ class StatusReporter(Component):
             last_on_s = seen.since_us // SECOND or wall_s
         published_for_s = min(max(last_on_s, away_until_s), LATEST_S)
         has_hours = bool(member.hours) and wall_s - self._joined_s(node) >= LEARNING_S
+        connection = None if seen.condition in ABSENT else meter.connection
         verdict, finding = judge(
             member, seen, context.clock.wall(), error=(error, remedy), relays=relays or third,
             absent_hours=absent_hours, back_us=back_us, suspended=suspended,
-            is_relayed_here=context.node in member.relays,
+            is_relayed_here=context.node in member.relays, connection=connection,
             is_shut_out=context.node in context.roster.state.revoked,
             blockage=blockage, twice_at=twice.hosts if twice else None,
         )  # fmt: skip
@@ -219,7 +220,7 @@ class StatusReporter(Component):
             usual_hours=hours_in_words(hours, published_for_s // HOUR_S) if has_hours else (),
             expected_back_us=back_us if verdict in (Verdict.CLOSED, Verdict.AWAY) else 0,
             relays_lost=bool(seen.lost_relays),
-            link_relayed=control is not None and control.connection is Connection.RELAYED,
+            connection=connection,
         )
 
     def _joined_s(self, node: NodeId) -> int:

@@ -10,6 +10,7 @@ from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Frozen
 from meshpacs.mesh.protocol.messages import Condition
 from meshpacs.mesh.replication import presence
+from meshpacs.mesh.transport.link import Connection
 from meshpacs.node.core.checks import day_of, time_of
 from meshpacs.node.health.outages import DROPOUTS
 from meshpacs.node.health.views import Verdict
@@ -61,6 +62,8 @@ class Observation(Frozen):
     """Why this node cannot dial the member, if that is a relay."""
     lost_relays: tuple[NodeId, ...] = ()
     """The member's relays, if it needs one and none of them can be reached."""
+    is_punched: bool = False
+    """Whether the control link leads through both routers, so that it outlives the relay."""
 
     @property
     def is_unreachable(self) -> bool:
@@ -98,6 +101,7 @@ def judge(
     error: tuple[str, str] = ("", ""),
     relays: tuple[str, ...] = (),
     is_relayed_here: bool = False,
+    connection: Connection | None = None,
     absent_hours: int = 0,
     back_us: Micros = 0,
     suspended: bool = False,
@@ -140,26 +144,47 @@ def judge(
         return verdict, Problem(Health.DEGRADED, what, "Ask the founder of the mesh.").format(
             name=member.name
         )
-    problem = _finding(verdict, member, seen, now_us, ", ".join(relays), back_us=back_us)
+    if verdict is Verdict.RELAYED:
+        through = ", ".join(relays)
+        return verdict, _called(member, through, connection, is_relayed_here=is_relayed_here)
+    problem = _finding(verdict, member, seen, now_us, back_us=back_us)
     if verdict in (Verdict.SILENT, Verdict.SUSPENDED):
         problem = _extended(problem, *error)
     if verdict in (Verdict.SILENT, Verdict.STOPPED) and absent_hours >= MARGIN_HOURS:
         problem = _extended(problem, *_of_copies(absent_hours))
     if verdict in (Verdict.SILENT, Verdict.STOPPED) and seen.unstable_us:  # one problem, one alert
         problem = _extended(_unstable(member.name, seen, now_us), problem.what, "")
-    if verdict is Verdict.RELAYED and is_relayed_here:
-        problem = Problem(
-            Health.FINE,
-            "{name} cannot be dialled, so this node is its relay.",
-            "Transfers would be faster if its router forwarded the mesh port.",
-        ).format(name=member.name)
-    if verdict is Verdict.RELAYED and not member.relays:
-        problem = Problem(
+    return verdict, problem
+
+
+def _called(
+    member: Member, relays: str, connection: Connection | None, *, is_relayed_here: bool
+) -> Problem:
+    """The finding of a member that is online, but is called instead of dialled."""
+    name = member.name
+    if is_relayed_here:
+        return Problem(Health.FINE, "{name} cannot be dialled, so this node is its relay.").format(
+            name=name
+        )
+    if not member.relays:
+        return Problem(
             Health.FINE,
             "{name} cannot be dialled from here, so it is called through {relays}.",
             "Check the firewalls between both clinics; `meshpacs ping {name!r}` has the details.",
-        ).format(name=member.name, relays=", ".join(relays))
-    return verdict, problem
+        ).format(name=name, relays=relays)
+    if connection is Connection.RELAYED:
+        return Problem(
+            Health.FINE,
+            "{name} is behind a relay: it is reached through {relays}.",
+            "One forwarded port at either clinic would make the connection direct.",
+        ).format(name=name, relays=relays)
+    if connection is Connection.PUNCHED:
+        return Problem(Health.FINE, "{name} is reached straight through both routers.").format(
+            name=name
+        )
+    return Problem(
+        Health.FINE, "{name} cannot be dialled from here, so it is called through {relays}."
+    ).format(name=name, relays=relays)
 
 
 def runs_twice(name: str, hosts: Sequence[str]) -> Problem:
@@ -262,7 +287,6 @@ def _finding(
     member: Member,
     seen: Observation,
     now_us: Micros,
-    relays: str,
     *,
     back_us: Micros,
 ) -> Problem:
@@ -286,11 +310,6 @@ def _finding(
             "{name} is away until {day}.",
             "If it is back early, 'meshpacs away --off' there withdraws this.",
         ).format(name=name, day=day_of(min(member.away_until_s * SECOND, _LATEST_US))),
-        Verdict.RELAYED: lambda: Problem(
-            Health.FINE,
-            "{name} is behind a relay: it is reached through {relays}.",
-            "Transfers would be faster if its router forwarded the mesh port.",
-        ).format(name=name, relays=relays),
         Verdict.TOO_OLD: lambda: Problem(
             Health.FINE,
             "{name} runs version {version}, which is too old for some features.",

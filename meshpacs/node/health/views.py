@@ -9,6 +9,7 @@ from meshpacs.common.members import Role
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Frozen, field
 from meshpacs.common.tally import Tally
+from meshpacs.mesh.transport.link import Connection
 from meshpacs.mesh.transport.metrics import CounterView as CounterView  # noqa: PLC0414
 from meshpacs.node.core.config_file import ConfigView
 from meshpacs.node.core.own_addresses import ListenerView
@@ -117,8 +118,8 @@ class PeerView(VerdictView):
     """When a member that is closed or away should return; 0 for others, or if that is not known."""
     relays_lost: bool = False
     """Whether this node needs one of the member's `relays`, and can reach none of them."""
-    link_relayed: bool = False
-    """Whether the control link passes a relay."""
+    connection: Connection | None = None
+    """The way of the newest link; None if there was none, or if the member is absent."""
 
 
 class OverlayMemberView(Frozen):
@@ -195,6 +196,7 @@ class PingView(Frozen, kw_only=True):
     finding: Problem
     steps: tuple[PingStepView, ...]
     route: Route | None
+    connection: Connection | None
     relay: str
     """The name of the member that has passed the call on; empty for a dialled link."""
     notes: tuple[str, ...]

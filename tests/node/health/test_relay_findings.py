@@ -10,6 +10,7 @@ from meshpacs.common.limits import GIB
 from meshpacs.common.members import Member
 from meshpacs.common.problem_kinds import ProblemKind, ProblemKinds
 from meshpacs.common.problems import Health
+from meshpacs.mesh.transport.link import Connection
 from meshpacs.mesh.transport.relay_quotas import Traffic
 from meshpacs.node.backup import backup
 from meshpacs.node.health.views import Verdict
@@ -67,7 +68,8 @@ async def test_a_relayed_control_link_changes_no_verdict(tmp_path, monkeypatch, 
         for node, other in ((north, "South"), (south, "North")):
             overlay = await node.service.status.overlay()
             (peer,) = (peer for peer in overlay.peers if peer.name == other)
-            assert (peer.verdict, peer.link_relayed) == (Verdict.RELAYED, is_carried)
+            assert (peer.verdict, peer.connection) == (Verdict.RELAYED, Connection.RELAYED)
+            assert (peer.state == "linked") == is_carried
             assert not overlay.split
             assert (await node.service.status.report()).troubles == ()
 

@@ -180,6 +180,8 @@ def other_clinic(
         facts = [(texts("mesh.ping"), f"{texts.number(max(1, peer.round_trip_us // 1000))} ms")]
     else:
         facts = [(texts("mesh.last_seen"), texts.moment(peer.last_seen_us))]
+    if peer.connection is not None:
+        facts.append((texts("mesh.connection"), texts(f"mesh.connection_{peer.connection}")))
     rates = ""
     if history and max(history.bytes_in_per_s, history.bytes_out_per_s) >= BUSY_BYTES_PER_S:
         received, sent = texts.size(history.bytes_in_per_s), texts.size(history.bytes_out_per_s)
