@@ -21,7 +21,7 @@ from testbed.namespaces import (
     namespaces,
     set_kernel,
 )
-from testbed.nodes import Json, NodeProcess, ending, up_all, wait_linked
+from testbed.nodes import Json, NodeProcess, ending, up_all, wait_linked, wait_peer
 
 RELAY = "Relay"
 
@@ -116,7 +116,16 @@ def routed_mesh(
                 public_hosts[name] = address_of(hosts.index(router_of(name)))
         mesh = RoutedMesh(relay, clinics, running)
         _found_and_join(mesh, public_hosts)
+        for clinic in clinics.values():
+            for hidden in clinics.keys() - public_hosts.keys() - {clinic.name}:
+                _wait_for_relays(clinic, hidden)
         yield mesh
+
+
+def _wait_for_relays(clinic: Clinic, other: str) -> None:
+    """Wait until a clinic knows the relays of another, which takes seconds after a first start."""
+    with entered(clinic.name):
+        wait_peer(clinic, lambda peer: peer["name"] == other and peer["relays"])
 
 
 def _connect_to_router(clinic: str) -> None:

@@ -67,8 +67,6 @@ def test_images_pass_the_relay_only_if_a_router_has_random_ports(mesh: RoutedMes
 
 def test_searches_go_on_without_the_relay_and_its_finding_says_so(mesh: RoutedMesh):
     east = mesh.clinics["East"]
-    with entered("East"):
-        wait_peer(east, lambda peer: peer["relays"])
     mesh.relay.down()
     with entered("East"):
         wait_peer(east, lambda peer: "Searches still reach West" in peer["finding"]["what"])

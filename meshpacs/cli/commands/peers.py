@@ -128,8 +128,7 @@ def _findings(entries: list[Json]) -> Lines:
         if peer["verdict"] not in ("online", "unknown", "closed") and finding not in shown:
             shown.append(finding)
             yield Line(finding["what"], "" if finding["level"] == "fine" else "yellow")
-            if finding["mend"]:
-                yield f"  {finding['mend']}"
+            yield f"  {finding['mend']}"
         if peer["last_error"] and peer["state"] not in ("unreachable", "suspended"):
             yield Line(f"{peer['name']}: {peer['last_error']}", "yellow")
             if peer["mend"]:

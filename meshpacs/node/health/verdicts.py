@@ -162,10 +162,11 @@ def _called(
 ) -> Problem:
     """The finding of a member that is online, but is called instead of dialled."""
     name = member.name
+    no_action = phrase("No action is needed.")
     if is_relayed_here:
-        return Problem(Health.FINE, "{name} cannot be dialled, so this node is its relay.").format(
-            name=name
-        )
+        return Problem(
+            Health.FINE, "{name} cannot be dialled, so this node is its relay.", no_action
+        ).format(name=name)
     if not member.relays:
         return Problem(
             Health.FINE,
@@ -179,11 +180,13 @@ def _called(
             "One forwarded port at either clinic would make the connection direct.",
         ).format(name=name, relays=relays)
     if connection is Connection.PUNCHED:
-        return Problem(Health.FINE, "{name} is reached straight through both routers.").format(
-            name=name
-        )
+        return Problem(
+            Health.FINE, "{name} is reached straight through both routers.", no_action
+        ).format(name=name)
     return Problem(
-        Health.FINE, "{name} cannot be dialled from here, so it is called through {relays}."
+        Health.FINE,
+        "{name} cannot be dialled from here, so it is called through {relays}.",
+        no_action,
     ).format(name=name, relays=relays)
 
 
