@@ -317,7 +317,12 @@ class Connector(Component):
         self, relay: Member, member: Member, call: ExpectedCall, request: Call
     ) -> None:
         """Call through another node, and wait until that answers or the member calls back."""
-        link = await self._dialer(relay, LinkPurpose.RELAY)
+        try:
+            link = await self._dialer(relay, LinkPurpose.RELAY)
+        except Unavailable as error:
+            raise Unavailable(
+                "{relay}, through which {name} is reached, does not answer. {cause}", error.mend
+            ).format(relay=relay.name, name=member.name, cause=error.what) from error
 
         async def wait_for_relay() -> None:
             try:

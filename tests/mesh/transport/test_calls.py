@@ -461,3 +461,9 @@ async def test_an_open_link_does_not_keep_further_calls_out(members: Members):
     for _ in range(2):
         _, theirs = await members.call(WEST, EAST)
         assert theirs.peer == members[WEST].node
+
+
+async def test_a_call_through_a_dead_relay_names_that_relay(members: Members):
+    members.change(MIDDLE, addresses=("127.0.0.1:1",))
+    with pytest.raises(Unavailable, match="middle, through which east is reached, does not answer"):
+        await members.call(WEST, EAST)
