@@ -7,6 +7,7 @@ sees it as this clinic's.
 
 from collections.abc import Callable, Collection, Iterable
 from datetime import UTC, datetime, timedelta
+from functools import partial
 
 import trio
 
@@ -18,7 +19,6 @@ from meshpacs.common.acting_user import acting_user
 from meshpacs.common.cache import Cache, unchanging
 from meshpacs.common.errors import Reason, Refused
 from meshpacs.common.ids import NodeId
-from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import MAX_STUDY_INSTANCES
 from meshpacs.common.structs import Component, Frozen, replace
 from meshpacs.common.workers import Worker
@@ -30,7 +30,9 @@ from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.study_changes import LOOK_S, Changed, StudyChanges
 from meshpacs.node.erasure.erased_copies import ErasedCopies
-from meshpacs.node.local_ids.returned import Returned, ReturnedInstances
+from meshpacs.node.incoming.relabelled import Returned, relabelling_of
+from meshpacs.node.local_ids.restored_instances import RESTORER, RestoredInstances
+from meshpacs.node.local_ids.returned import ReturnedInstances
 from meshpacs.node.ownership.attribution import (
     Arrival,
     Attribution,
@@ -85,6 +87,16 @@ class _Study(Frozen, kw_only=True):
     """The moments at which the images of the copy were acquired."""
 
 
+class _Prior(Frozen, kw_only=True):
+    """The facts that all relabelled instances of one study share."""
+
+    own_series: Collection[str]
+    """The series that this clinic owns or has added."""
+    listed: Collection[str]
+    """The instances that other members have signed for."""
+    is_withdrawn: bool
+
+
 class Additions(Component):
     """Synchronous methods are for trio's worker threads."""
 
@@ -107,6 +119,11 @@ class Additions(Component):
         self._studies = Cache[_Study](MAX_STUDY_INSTANCES, CACHED_S, lambda: notes.table.revision)
         self._before_images = Cache[frozenset[str]](MAX_STUDY_INSTANCES, EXAMINATION_S, unchanging)
         """By study and modality, the copies that it has sent. They are own if its images follow."""
+        self._priors = Cache[_Prior](MAX_STUDY_INSTANCES, CACHED_S, lambda: notes.table.revision)
+        self._restored = RestoredInstances(self._context, self._manifests, self._ownership)
+        self._notes_seen = notes.table.revision
+        self._awaited = set[NodeId]()
+        """The members that had no link with this node when they did not answer."""
         self._changes = StudyChanges(self._context.executor, self._note_changed)
         self._sought: dict[str, float] = {}
         """The studies with undecided series, each with the time at which to ask the members."""
@@ -144,27 +161,87 @@ class Additions(Component):
             attribute(self._arrival(written, study, traces)), writer, study, traces
         )
 
+    def commit_file(self, writer: InstanceWriter) -> StoreResult:
+        """Store an uploaded file as this clinic's own, unless it is a relabelled prior."""
+        return self._intercept(writer, writer.finish()) or writer.store()
+
+    def intercept_import(
+        self, token: trio.lowlevel.TrioToken, writer: InstanceWriter, unchanged: StoreResult | None
+    ) -> StoreResult | None:
+        """An importer's `Intercept` with the rule of `commit_file`. Its threads are not trio's."""
+        if unchanged is None and relabelling_of(writer):
+            store = partial(self._context.executor.write, self._intercept, writer, None)
+            return trio.from_thread.run(store, trio_token=token)
+        self._claim(writer)
+        return unchanged
+
+    def _intercept(
+        self, writer: InstanceWriter, unchanged: StoreResult | None
+    ) -> StoreResult | None:
+        assert writer.written is not None, "it is finished"
+        returned = relabelling_of(writer) if unchanged is None else None
+        if returned and (result := self._store_returned(writer, writer.written, returned)):
+            return result
+        self._claim(writer)
+        return unchanged
+
     def _store_returned(
         self, writer: InstanceWriter, written: WrittenInstance, returned: Returned
     ) -> StoreResult | None:
         """Store an instance with its study's patient; None if it is a new acquisition instead."""
         archive, header = self._context.archive, written.header
         traces = archive.traces(header.study_uid, header.sop_uid)
+        if returned.is_original:
+            return self._store_original(writer, written, returned, traces)
         study = self._study(written, written.came_from, traces)
         study = replace(study, sender=Sender.WORKSTATION, is_misfiled=False)
         arrival = self._arrival(written, study, traces)
-        if returned.is_original:
-            # Without a known owner it is not a mere copy, which the cache could drop.
-            arrival = replace(arrival, is_known=arrival.has_other_owner)
-        elif is_new_acquisition(arrival):
+        is_unknown = not (arrival.is_own_study or arrival.has_other_owner)
+        is_result = arrival.is_derived or not is_image(written.entry)
+        if is_unknown and is_result and returned.undo_with_issuer:
+            with writer.rewritten(returned.undo_with_issuer) as undone:
+                return undone.finish() or self._store_undecided(undone, header)
+        if is_new_acquisition(arrival):
             return None
         with writer.rewritten(returned.undo) as undone:
             return undone.finish() or self._store_as(attribute(arrival), undone, study, traces)
 
+    def _store_original(
+        self, writer: InstanceWriter, written: WrittenInstance, returned: Returned, traces: Traces
+    ) -> StoreResult:
+        """Store an instance that a node has relabelled; see `local_ids/restored_instances.py`."""
+        header = written.header
+        prior = self._prior(header.study_uid, returned.issuer, traces)
+        if header.series_uid in prior.own_series and header.sop_uid not in prior.listed:
+            with writer.rewritten(returned.undo) as undone:
+                return undone.commit()
+        if prior.is_withdrawn or self._has_become_copy(header):
+            return StoreResult(StoreOutcome.UNCHANGED, written.entry, header.study_uid)
+        if header.sop_uid in prior.listed:
+            with writer.rewritten(returned.undo) as undone:
+                return undone.finish() or undone.store_as_copy()
+        with writer.rewritten(returned.undo_with_issuer or returned.undo, RESTORER) as undone:
+            return undone.finish() or self._store_undecided(undone, header)
+
+    def _has_become_copy(self, header: Header) -> bool:
+        """Whether an instance has arrived before, and was given to its owner since."""
+        archive = self._context.archive
+        is_given = header.series_uid in archive.marks(header.study_uid).added
+        return is_given and bool(archive.entries_of(header.study_uid, [header.sop_uid]))
+
+    def _store_undecided(self, writer: InstanceWriter, header: Header) -> StoreResult:
+        if not self._is_marked(header):
+            self._manifests.mark(header.study_uid, [AddedSeries(header.series_uid, ())])
+        return writer.store()
+
+    def _is_marked(self, header: Header) -> bool:
+        marks = self._context.archive.marks(header.study_uid)
+        return header.series_uid in marks.added | marks.undecided
+
     def _store_as(
         self, attribution: Attribution, writer: InstanceWriter, study: _Study, traces: Traces
     ) -> StoreResult:
-        written, context = writer.written, self._context
+        written = writer.written
         assert written is not None, "it is finished"
         uid, entry = written.header.study_uid, written.entry
         match attribution:
@@ -193,13 +270,13 @@ class Additions(Component):
                     "If its images were acquired at this clinic, import them.",
                 )
             case Attribution.UNDECIDED:
-                if not any(entry.series_uid in some for some in context.archive.marks(uid)):
-                    self._manifests.mark(uid, [AddedSeries(entry.series_uid, ())])
-                return writer.store()
+                return self._store_undecided(writer, written.header)
 
-    def claim(self, header: Header, _entry: InstanceEntry) -> None:
+    def _claim(self, writer: InstanceWriter) -> None:
         """Make the series of an imported instance this clinic's own, if it is marked."""
-        if any(header.series_uid in some for some in self._context.archive.marks(header.study_uid)):
+        assert writer.written is not None, "it is finished"
+        header = writer.written.header
+        if self._is_marked(header):
             self._manifests.mark(header.study_uid, own=[header.series_uid])
 
     def _store_own(
@@ -221,7 +298,10 @@ class Additions(Component):
         """
         archive, uid = self._context.archive, written.header.study_uid
         marks = archive.marks(uid)
-        own = {written.header.series_uid, *marks.undecided}
+        own = {
+            written.header.series_uid,
+            *marks.undecided.difference(self._restored.undecided(uid)),
+        }
         if marks.added and is_image(written.entry):
             senders, entries = archive.senders(uid), archive.own_entries(uid)
             own |= {e.series_uid for e in entries if senders.get(e.sop_uid) == written.came_from}
@@ -299,6 +379,23 @@ class Additions(Component):
         self._studies.add(key, study, weight, stamp)
         return study
 
+    def _prior(self, study_uid: str, issuer: str, traces: Traces) -> _Prior:
+        key = study_uid, issuer, traces
+        stamp = self._priors.stamp()
+        if (prior := self._priors.get(key)) is not None:
+            return prior
+        received = self._manifests.received(study_uid)
+        ours = self._ownership.origins(study_uid).get(self._context.node, ())
+        undecided = self._restored.undecided(study_uid)
+        prior = _Prior(
+            own_series={e.series_uid for e in (*received, *ours)} - undecided.keys(),
+            listed=self._restored.listed(study_uid, [issuer]),
+            is_withdrawn=bool(self._restored.withdrawn_by(study_uid)),
+        )
+        weight = MAX_STUDY_INSTANCES // CACHED_STUDIES + len(prior.listed)
+        self._priors.add(key, prior, weight, stamp)
+        return prior
+
     def _is_misfiled(self, header: Header) -> bool:
         """Whether an instance has an own patient's ID, which its study here has never had."""
         archive, number = self._context.archive, stripped_text(header.record, PATIENT_ID)
@@ -365,7 +462,11 @@ class Additions(Component):
 
     async def _seek_owners(self) -> None:
         """Get the manifests of one study that has only results here, as no copy may ever come."""
+        await self._follow_notes()
         context, now_s = self._context, trio.current_time()
+        if any(map(context.connections.links_with, self._awaited)):
+            self._awaited.clear()
+            self._sought = dict.fromkeys(self._sought, now_s)
         due = (uid for uid, due_s in reversed(self._sought.items()) if due_s <= now_s)
         if (uid := next(due, None)) is None:
             return
@@ -374,8 +475,20 @@ class Additions(Component):
             located = await self._services.locate(uid)
             asked = await ask_manifests(context, self._manifests, uid, located.holders, own=False)
             silent = {*located.unheard, *located.holders} - asked.keys()
+            self._awaited |= {node for node in silent if not context.connections.links_with(node)}
         if await context.executor.write(self._decide, uid) or not silent:
             self._sought.pop(uid, None)
+
+    async def _follow_notes(self) -> None:
+        """Decide the studies that were erased or restricted, as no manifest will come for them."""
+        revision = self._notes.table.revision
+        if revision == self._notes_seen:
+            return
+        executor = self._context.executor
+        undecided = partial(self._context.archive.undecided_studies, SOUGHT)
+        for uid in await executor.read(lambda: [*filter(self._has_notes, undecided())]):
+            await executor.write(self._decide, uid)
+        self._notes_seen = revision
 
     def _is_sought(self, study_uid: str) -> bool:
         context = self._context
@@ -389,16 +502,21 @@ class Additions(Component):
         archive = self._context.archive
         if not (undecided := archive.marks(study_uid).undecided):
             return True
-        if self._ownership.owns_images(study_uid):
-            self._manifests.mark(study_uid, own=undecided)
-        elif (others := self._ownership.others(study_uid)).modalities:
-            self._manifests.mark(study_uid, [AddedSeries(e, others.versions) for e in undecided])
-            archive.reindex_additions(study_uid)
-        else:
+        is_own = self._ownership.owns_images(study_uid)
+        if not (is_own or archive.traces(study_uid, "").manifests or self._has_notes(study_uid)):
             return False
-        archive.note_changed([study_uid])
-        self._context.revision.advance()
-        return True
+        restored = self._restored.give_to_owners(study_uid)
+        results = archive.marks(study_uid).undecided - restored
+        if is_own:
+            self._manifests.mark(study_uid, own=results)
+        elif results and (others := self._ownership.others(study_uid)).modalities:
+            self._manifests.mark(study_uid, [AddedSeries(e, others.versions) for e in results])
+            archive.reindex_additions(study_uid)
+        remaining = archive.marks(study_uid).undecided
+        if remaining != undecided:
+            archive.note_changed([study_uid])
+            self._context.revision.advance()
+        return not remaining
 
 
 def _is_derived(record: Record) -> bool:

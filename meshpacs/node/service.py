@@ -164,7 +164,7 @@ class NodeService(NodeParts):
             None,
             came_from=came_from,
             study_uid=study_uid,
-            admit=self.additions.claim,
+            commit=self.additions.commit_file,
             is_import=True,
         )
 
@@ -192,8 +192,9 @@ class NodeService(NodeParts):
         """
         async with self._imports:
             archive, old_homes = self.context.archive, self.old_home_import()
+            intercept = partial(self.additions.intercept_import, trio.lowlevel.current_trio_token())
             source = Importer(
-                archive, paths, issuer=issuer, screen=old_homes.screen, admit=self.additions.claim
+                archive, paths, issuer=issuer, screen=old_homes.screen, intercept=intercept
             )
             importing = RunningImport(source, lambda: (old_homes.restricted, old_homes.opted_out))
             try:

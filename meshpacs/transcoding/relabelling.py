@@ -36,6 +36,7 @@ from meshpacs.transcoding.corrections import (
 
 OTHER_PATIENT_IDS = tag_of("OtherPatientIDsSequence")
 TYPE_OF_PATIENT_ID = 0x0010_0022
+SOURCE_OF_PREVIOUS_VALUES = 0x0400_0564
 
 PATIENT_TAGS = PATIENT_NAME, PATIENT_ID, ISSUER_OF_PATIENT_ID, tag_of("PatientBirthDate")
 
@@ -103,21 +104,33 @@ def kinship(window: FileWindow, syntax: str, header: Record) -> Kinship:
     Raises:
         Refused: its Original Attributes Sequence is malformed.
     """
+    if (item := _added_item(window, syntax, header)) is None:
+        return Kinship.NONE
+    is_same = stripped_text(item, MODIFYING_SYSTEM).endswith(_digest(header, SOP_INSTANCE_UID))
+    return Kinship.SAME if is_same else Kinship.DERIVED
+
+
+def original_issuer(window: FileWindow, syntax: str, header: Record) -> str:
+    """The issuer that a relabelled data set had, even if its file only implied it."""
+    return stripped_text(_added_item(window, syntax, header) or {}, SOURCE_OF_PREVIOUS_VALUES)
+
+
+def _added_item(window: FileWindow, syntax: str, header: Record) -> Record | None:
     found = HeaderScanner(window, "latin_1").run(
-        {ORIGINAL_ATTRIBUTES: {MODIFYING_SYSTEM: "LO"}}, syntax
+        {ORIGINAL_ATTRIBUTES: {MODIFYING_SYSTEM: "LO", SOURCE_OF_PREVIOUS_VALUES: "LO"}}, syntax
     )
-    items = (each for each in found.get(ORIGINAL_ATTRIBUTES, ()) if not isinstance(each, str))
+    items = (item for item in found.get(ORIGINAL_ATTRIBUTES, ()) if not isinstance(item, str))
     for item in items:
-        mark, _, instance = stripped_text(item, MODIFYING_SYSTEM).rpartition(" ")
-        if mark == _study_mark(header):
-            return (
-                Kinship.SAME if instance == _digest(header, SOP_INSTANCE_UID) else Kinship.DERIVED
-            )
-    return Kinship.NONE
+        if stripped_text(item, MODIFYING_SYSTEM).rpartition(" ")[0] == _study_mark(header):
+            return item
+    return None
 
 
-def restored(data: bytes, syntax: str, codec: str, *, header: Record) -> bytes:
-    """A relabelled data set with its original values, and without the item that had them."""
+def restored(data: bytes, syntax: str, codec: str, *, header: Record, issuer: str = "") -> bytes:
+    """A relabelled data set with its original values, and without the item that had them.
+
+    If those values have no Issuer of Patient ID, it gets `issuer`.
+    """
     found = corrections.elements_in_utf_8(data, syntax, {ORIGINAL_ATTRIBUTES}, codec)
     new, other_items = {CHARACTER_SET: found[CHARACTER_SET]}, b""
     for item in corrections.read_items(_value(found, ORIGINAL_ATTRIBUTES)):
@@ -127,6 +140,8 @@ def restored(data: bytes, syntax: str, codec: str, *, header: Record) -> bytes:
         else:
             other_items += corrections.write_item(item)
     new[ORIGINAL_ATTRIBUTES] = b"SQ", other_items
+    if issuer and not _value(new, ISSUER_OF_PATIENT_ID).strip():
+        new |= corrections.read_elements(corrections.text_values({ISSUER_OF_PATIENT_ID: issuer}))
     return _applied(data, syntax, new, codec)
 
 

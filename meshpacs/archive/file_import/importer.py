@@ -16,7 +16,7 @@ from meshpacs.archive.archive import Archive
 from meshpacs.archive.file_import.media_reader import Media, MediaFile, UnreadableSource
 from meshpacs.archive.file_import.views import ImportOutcome, ImportStatus, ImportSummary
 from meshpacs.archive.index.writer import StoreResult
-from meshpacs.archive.writers.instance_writer import Admit, InstanceWriter
+from meshpacs.archive.writers.instance_writer import InstanceWriter
 from meshpacs.common.disk import DiskFull
 from meshpacs.common.errors import MeshError, Reason, Refused, Unavailable
 from meshpacs.common.ids import Digest
@@ -61,6 +61,12 @@ class Handling(Frozen):
 
 Screen = Callable[[Path], Handling]
 """Decides by a file's path how it is imported. Raises `Refused` to leave it out."""
+
+Intercept = Callable[[InstanceWriter, StoreResult | None], StoreResult | None]
+"""Gets an own instance with the result of its `finish`, and may store it or raise `Refused`.
+
+It returns None if the import is still to store the instance.
+"""
 
 
 class ImportedFile(Frozen):
@@ -110,11 +116,11 @@ class Importer:
         *,
         issuer: str = "",
         screen: Screen = lambda _: Handling(),
-        admit: Admit | None = None,
+        intercept: Intercept = lambda _writer, unchanged: unchanged,
         workers: int = WORKERS,
     ) -> None:
         """The import starts when it is iterated. `issuer` is for Patient IDs without one."""
-        self._admit = admit
+        self._intercept = intercept
         self._archive = archive
         self._issuer = issuer
         self._screen = screen
@@ -177,7 +183,7 @@ class Importer:
     def _write(
         self, source: MediaFile, how: Handling, writer: InstanceWriter
     ) -> StoreResult | None:
-        """Write a file; returns the result if the archive has it already."""
+        """Write a file; returns the result if nothing is left to commit."""
         chunks = source.chunks()
         if issuer := self._issuer or how.issuer:
             chunks = self._archive.with_issuer(chunks, issuer)
@@ -187,7 +193,7 @@ class Importer:
         if unchanged is None and how.check is not None and writer.written is not None:
             header = writer.written.header
             how.check(header.study_uid, header.sop_uid, writer.written.content.root)
-        return unchanged
+        return self._intercept(writer, unchanged) if how.own else unchanged
 
     def _store(
         self, group: Sequence[MediaFile], handlings: Sequence[Handling | Refused]
@@ -209,7 +215,6 @@ class Importer:
                         came_from="import",
                         is_new=how.own,
                         is_import=how.own,
-                        admit=self._admit if how.own else None,
                     )
                     unchanged = self._write(source, how, writers.enter_context(writer))
                 except (Refused, Unavailable) as fault:

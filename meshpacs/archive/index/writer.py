@@ -15,6 +15,7 @@ series' first instance. The study attributes come from its images (`query/study_
 """
 
 import sqlite3
+from collections.abc import Iterable
 from contextlib import suppress
 from enum import StrEnum
 from functools import lru_cache, partial
@@ -268,6 +269,18 @@ def note_received(tx: IndexTransaction, sop_uid: str, at_us: Micros) -> None:
             " (SELECT study_uid FROM studies JOIN series USING (study) WHERE series = ?)",
             (tx.number, series),
         )
+
+
+def note_copied(tx: IndexTransaction, study_uid: str, sop_uids: Iterable[str]) -> None:
+    """Note that received instances of a study have turned out to be another member's."""
+    rows = [(sop_uid,) for sop_uid in sop_uids]
+    tx.con.executemany("UPDATE instances SET own = 0 WHERE sop_uid = ?", rows)
+    tx.con.execute(
+        "DELETE FROM received_studies WHERE study IN"
+        " (SELECT study FROM studies t WHERE study_uid = ? AND NOT EXISTS"
+        "  (SELECT 1 FROM series JOIN instances USING (series) WHERE study = t.study AND own))",
+        (study_uid,),
+    )
 
 
 def _insert(tx: IndexTransaction, header: Header, content: int, *, own: bool) -> None:

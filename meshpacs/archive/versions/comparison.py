@@ -138,8 +138,10 @@ def differing_elements(storage: Storage, conflict: Conflict) -> frozenset[int] |
     if differing and not differing.isdisjoint({CHARACTER_SET, *CHANGED_TAGS}):
         normalise = partial(_normalised_digests, codec=storage.codec)
         normalised = _differing(*(_with_data(storage, each, normalise) for each in versions))
-        if normalised is not None and PIXEL_DATA not in differing and normalised <= {PIXEL_DATA}:
-            return frozenset()
+        if normalised is not None and PIXEL_DATA not in differing:
+            remaining = normalised - {PIXEL_DATA}
+            if remaining <= {ISSUER_OF_PATIENT_ID}:
+                return remaining
     if differing is None or CHARACTER_SET not in differing:
         return differing
     # The same bytes may be another text, such as a name whose character set was declared wrongly.
@@ -205,14 +207,19 @@ def adds_owners_issuer(storage: Storage, conflict: Conflict) -> bool:
     }
     if (bare := by_issuer.pop("", None)) is None:
         return False
+    return implied_issuer(storage, conflict, bare) in by_issuer
+
+
+def implied_issuer(storage: Storage, conflict: Conflict, version: StoredVersion) -> str:
+    """The issuer of the clinics that have received a version; empty unless they share one."""
     # Searching a manifest for the root saves decoding it again for each instance of its study.
     origins = storage.index.fetch_all(
         "SELECT origin FROM manifests WHERE study_uid = ?1 AND instr(signed, ?2)"
         " UNION SELECT ?3 FROM instances WHERE sop_uid = ?4 AND content = ?5 AND own"
         " UNION SELECT ?3 FROM conflicts WHERE sop_uid = ?4 AND content = ?5 AND own",
-        conflict.study_uid, bare.content.root, storage.node, conflict.sop_uid, bare.number,
+        conflict.study_uid, version.content.root, storage.node, conflict.sop_uid, version.number,
     )  # fmt: skip
-    return storage.issuer_of([origin for (origin,) in origins]) in by_issuer
+    return storage.issuer_of([origin for (origin,) in origins])
 
 
 def redescription(

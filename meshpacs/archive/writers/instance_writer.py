@@ -231,8 +231,10 @@ class InstanceWriter:
         return memory_reader(self._in_memory)
 
     @contextmanager
-    def rewritten(self, change: HeaderChange) -> Iterator["InstanceWriter"]:
+    def rewritten(self, change: HeaderChange, source: str = "") -> Iterator["InstanceWriter"]:
         """A writer with this finished instance after a change of its header, to store instead.
+
+        `source` replaces the sender as the Source AE Title of the file.
 
         Raises:
             Refused: the instance is malformed, or too large.
@@ -242,7 +244,10 @@ class InstanceWriter:
         header, storage = self.written.header, self._storage
         read, size, syntax = self.reader(), self._digests.size, self._transfer_syntax
         announced = self._announced or AnnouncedInstance(header.sop_class, header.sop_uid, syntax)
-        with InstanceWriter(storage, announced, came_from=self._came_from) as writer:
+        announced = replace(announced, calling_ae=source or announced.calling_ae)
+        with InstanceWriter(
+            storage, announced, came_from=self._came_from, is_import=self._is_import
+        ) as writer:
             with disk_faults(storage.blobs.folder):
                 pixels = None if syntax in DEFLATED_SYNTAXES else end_of_header(read, size, syntax)
                 if (end := pixels or size) > MAX_CONVERTED_BYTES:

@@ -246,24 +246,27 @@ class ManifestStore(Component):
         *,
         own: Collection[str] = (),
         hidden: Collection[InstanceEntry] = (),
+        unlisted: Collection[str] = (),
     ) -> None:
         """Mark series in this node's manifest durably, and unmark those that are its `own`.
 
-        `hidden` are additions to list although they are not visible here.
+        `hidden` are additions to list although they are not visible here. `unlisted` are the UIDs
+        of instances that have turned out to be copies.
         """
         with self._lock:
             former = self._archive.manifests(study_uid).get(self._node)
             before = (self._read(former[1])[1].additions if former else None) or ()
             marks = {e.series_uid: e for e in (*before, *added) if e.series_uid not in own}
             after = tuple(marks[series] for series in sorted(marks))
-            if after == before and not hidden:
+            if after == before and not (hidden or unlisted):
                 return
             # A new mark must not bring back what was erased under the former one.
             erased = {e.series_uid for e in {*before} - {*after} if self._is_erased(study_uid, e)}
             valid = self._valid_own(study_uid, former)
             listed = (e for e in (valid.entries if valid else ()) if e.series_uid not in erased)
             entries = {e.sop_uid: e for e in (*listed, *hidden, *self.received(study_uid))}
-            newest = self._next_version(study_uid, former, entries.values(), after)
+            kept = (entry for entry in entries.values() if entry.sop_uid not in unlisted)
+            newest = self._next_version(study_uid, former, kept, after)
             assert newest is not None, "it has or had marks"
             self._archive.keep_manifest(study_uid, self._node, *newest)
 

@@ -471,8 +471,13 @@ class ErasedCopies(Component):
         if not (studies := single.intersection(hidden)):
             return set()
         uids = await self._store.call(table.study_uids, studies)
+
+        def has_additions(uid: str) -> bool:
+            # Holders may know an undecided series whose instances have become copies here.
+            return bool(self._ownership.additions(uid) or self._context.archive.marks(uid).added)
+
         return await self._context.executor.read(
-            lambda: {study for study, uid in uids.items() if self._ownership.additions(uid)}
+            lambda: {study for study, uid in uids.items() if has_additions(uid)}
         )
 
     def _patients_wishes(self, study: Digest) -> list[SignedNote]:

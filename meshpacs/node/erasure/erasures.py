@@ -8,7 +8,7 @@ from functools import partial
 import trio
 
 from meshpacs.common.errors import LocalFault
-from meshpacs.common.ids import SECOND
+from meshpacs.common.ids import SECOND, NodeId
 from meshpacs.common.logger import log
 from meshpacs.common.structs import Component, replace
 from meshpacs.mesh.fetching.competing_manifests import MAX_FORGOTTEN
@@ -186,11 +186,32 @@ class Erasures(Component):
         await self.erased_copies.apply()
         late = await self._exchange.deliver(copies)  # until then, searches find their copies
         view = replace(view, unheard=tuple(sorted({*view.unheard, *late})))
+        if not waiting:
+            view = await self._with_other_versions(view, plan, copies.keys() - {*late})
         await self.decisions.reconcile([study_uid])
         ids = tuple(map(erasure_id, notes))
         withdrawals = (await self.decisions.sent_results([study_uid])).withdrawals
         traces = replace(traces, results_withdrawn=withdrawals > sent.withdrawals)
         return replace(view, erased=not waiting, waiting=waiting, ids=ids, traces=traces)
+
+    async def _with_other_versions(
+        self, view: EraseView, plan: ErasurePlan, holders: Collection[NodeId]
+    ) -> EraseView:
+        """Add the holders' own versions of the erased instances, as from a CD, to a result.
+
+        No manifest lists an inactive version. It appears only once the erased one is hidden.
+        """
+        context = self._context
+        store = self._services.manifest_store
+        await ask_manifests(context, store, plan.study_uid, holders, own=False)
+        parts = await context.executor.read(self._ownership.parts, plan.study_uid)
+        erased = {entry.sop_uid for entry in plan.selected}
+        for owner, entries in parts.items():
+            count = len(erased.intersection(entry.sop_uid for entry in entries))
+            if count and owner not in (context.node, *plan.owners):
+                owners = *view.owners, context.name_of(owner)
+                view = replace(view, others=view.others + count, owners=owners)
+        return view
 
     async def _check_not_kept(self, plan: ErasurePlan, reason: str, *, is_part: bool) -> None:
         """Refuse all but the repair of a study that has a legal hold or must be retained."""

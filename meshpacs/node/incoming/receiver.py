@@ -21,12 +21,12 @@ from meshpacs.archive.index.writer import StoreResult
 from meshpacs.archive.writers.instance_writer import Admit, AnnouncedInstance, InstanceWriter
 from meshpacs.common.disk import DiskFull
 from meshpacs.common.errors import MeshError, Reason, Refused
-from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.sqlite_library import check_sqlite
 from meshpacs.node.core.config import MIB
 from meshpacs.node.core.config_file import load_config
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.init_join import read_identity
+from meshpacs.node.incoming.relabelled import relabelling_of
 from meshpacs.node.incoming.views import InstanceNotStored, InstanceStored, NotStoredReason
 from meshpacs.transcoding.patient_issuer import checked_issuer
 
@@ -280,7 +280,7 @@ class OfflineImport:
 
     def __init__(self, archive: Archive, paths: Sequence[Path], issuer: str, home: Home) -> None:
         self._import = Importer(
-            archive, paths, issuer=issuer, screen=self._screen, admit=self._admit
+            archive, paths, issuer=issuer, screen=self._screen, intercept=self._check
         )
         self._archive = archive
         self._node = cache(lambda: read_identity(home).node)
@@ -292,7 +292,16 @@ class OfflineImport:
         self._files.check_is_new(path, self._fix)
         return Handling()
 
-    def _admit(self, header: Header, _entry: InstanceEntry) -> None:
+    def _check(self, writer: InstanceWriter, unchanged: StoreResult | None) -> StoreResult | None:
+        """Refuse the instances for which a manifest must be signed."""
+        assert writer.written is not None, "it is finished"
+        if unchanged is None and relabelling_of(writer):
+            what = "It is a prior that a workstation has received under another Patient ID."
+            raise Refused(Reason.MISMATCH, what, "Start this node, and repeat the import.")
+        self._check_not_added(writer.written.header)
+        return unchanged
+
+    def _check_not_added(self, header: Header) -> None:
         """An import is this clinic's own, but only a running node can unmark a series."""
         if not self._archive.listed_origins(header.study_uid):  # a new study needs no key
             return

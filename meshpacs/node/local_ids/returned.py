@@ -3,33 +3,20 @@
 Stored as it is, such an instance would be a conflict or a second patient in another clinic's study.
 """
 
-from contextlib import suppress
 from functools import partial
-from typing import NamedTuple
 
 import trio
 
 from meshpacs.archive.archive import Archive
 from meshpacs.archive.index.instance_header import Header
-from meshpacs.archive.writers.instance_writer import HeaderChange, InstanceWriter
-from meshpacs.common.errors import Refused
+from meshpacs.archive.writers.instance_writer import InstanceWriter
 from meshpacs.common.structs import Component
 from meshpacs.dataset.attributes import Record
-from meshpacs.dataset.byte_stream import window_for
+from meshpacs.node.incoming.relabelled import Returned, relabelling_of
 from meshpacs.node.local_ids.local_labels import LocalLabels
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.query.mixed_studies import is_mixed, patient_of
 from meshpacs.transcoding import relabelling
-from meshpacs.transcoding.relabelling import Kinship
-
-
-class Returned(NamedTuple):
-    """An instance that has a local label in place of its study's patient."""
-
-    undo: HeaderChange
-    """Gives the instance its study's patient."""
-    is_original: bool
-    """Whether a node has sent this very instance, so that it cannot be a new acquisition."""
 
 
 class ReturnedInstances(Component):
@@ -42,15 +29,9 @@ class ReturnedInstances(Component):
     def recognise(self, writer: InstanceWriter, *, has_local_ids: bool) -> Returned | None:
         """Check a finished instance. `has_local_ids` is the option of the AE that has sent it."""
         assert writer.written is not None, "it is finished"
-        header, content = writer.written.header, writer.written.content
-        kinship = Kinship.NONE
-        if has_local_ids or header.record.get(relabelling.OTHER_PATIENT_IDS):
-            window = window_for(content.transfer_syntax, writer.reader(), content.size_bytes)
-            with suppress(Refused):  # another program's malformed item does not stop an instance
-                kinship = relabelling.kinship(window, content.transfer_syntax, header.record)
-        if kinship is not Kinship.NONE:
-            undo = partial(relabelling.restored, header=header.record)
-            return Returned(undo, is_original=kinship is Kinship.SAME)
+        if returned := relabelling_of(writer, has_local_ids=has_local_ids):
+            return returned
+        header = writer.written.header
         if has_local_ids and (patient := self._stored_patient(header, writer.written.came_from)):
             return Returned(partial(relabelling.with_patient, patient=patient), is_original=False)
         return None

@@ -179,6 +179,7 @@ class Ownership:
             if manifest.additions and self.is_ours(manifest.origin)
             for share in shares(manifest)
             if share.origin != manifest.origin
+            and (share.entries or self._manifests.received(study_uid))
             and not self._manifests.is_withdrawn(study_uid, share.origin, share.version)
         ]
         return min(origins) if origins and not self.owns(study_uid) else None

@@ -189,33 +189,15 @@ class Person(Frozen):
         alike = max(alike_names(each, other) for each in self.described)
         if has_own_id or is_namesake or alike == 2:
             return Relation.POSSIBLE
-        return Relation.SIMILAR if alike and not self._has_other_sex(match) else Relation.OTHER
+        return (
+            Relation.SIMILAR
+            if alike and not _sexes_differ(self.study.record, match.record)
+            else Relation.OTHER
+        )
 
     def comparison(self, match: Match) -> Comparison:
         """How the patient of a study differs from this person."""
-        own, other = self.patient, patient_in(match.record)
-        parts = compare_parts(own.patient_name, other.patient_name)
-        has_other_name = not are_same_name(own.patient_name, other.patient_name)
-        differs = {
-            Difference.FAMILY_NAME: has_other_name and parts.family is not Nearness.EQUAL,
-            Difference.GIVEN_NAME: has_other_name and parts.given is not Nearness.EQUAL,
-            Difference.NAME_ORDER: parts.are_swapped,
-            Difference.BIRTH_DATE: own.birth_date != other.birth_date,
-            Difference.SEX: self._has_other_sex(match),
-        }
-        is_of_family = parts.family is not Nearness.DIFFERENT and not differs[Difference.BIRTH_DATE]
-        is_identified = is_full_name(own.patient_name) and compare(own, other, Ids.LINKED).is_same
-        has_other_given_name = parts.given is not Nearness.EQUAL and not is_identified
-        return Comparison(
-            differences=tuple(each for each in Difference if differs[each]),
-            may_be_twin=is_of_family and (has_other_given_name or differs[Difference.SEX]),
-        )
-
-    def _has_other_sex(self, match: Match) -> bool:
-        return {stripped_text(each.record, SEX).upper() for each in (self.study, match)} == {
-            "F",
-            "M",
-        }
+        return comparison_of(self.study.record, match.record)
 
     def rejects(self, other: StudyPatient) -> bool:
         """Whether staff say that a patient is not this person."""
@@ -278,3 +260,28 @@ def are_one_person(people: Iterable[Person]) -> bool:
         )
 
     return not different or any(all(is_same(one, each) for each in different) for one in different)
+
+
+def comparison_of(record: Record, other_record: Record) -> Comparison:
+    """How the patients of two records differ."""
+    own, other = patient_in(record), patient_in(other_record)
+    parts = compare_parts(own.patient_name, other.patient_name)
+    has_other_name = not are_same_name(own.patient_name, other.patient_name)
+    differs = {
+        Difference.FAMILY_NAME: has_other_name and parts.family is not Nearness.EQUAL,
+        Difference.GIVEN_NAME: has_other_name and parts.given is not Nearness.EQUAL,
+        Difference.NAME_ORDER: parts.are_swapped,
+        Difference.BIRTH_DATE: own.birth_date != other.birth_date,
+        Difference.SEX: _sexes_differ(record, other_record),
+    }
+    is_of_family = parts.family is not Nearness.DIFFERENT and not differs[Difference.BIRTH_DATE]
+    is_identified = is_full_name(own.patient_name) and compare(own, other, Ids.LINKED).is_same
+    has_other_given_name = parts.given is not Nearness.EQUAL and not is_identified
+    return Comparison(
+        differences=tuple(each for each in Difference if differs[each]),
+        may_be_twin=is_of_family and (has_other_given_name or differs[Difference.SEX]),
+    )
+
+
+def _sexes_differ(one: Record, other: Record) -> bool:
+    return {stripped_text(record, SEX).upper() for record in (one, other)} == {"F", "M"}

@@ -1,6 +1,7 @@
 """The view "Conflicts": duplicate instances with different contents."""
 
 from collections.abc import Sequence
+from functools import partial
 
 from starlette.requests import Request
 from starlette.responses import Response
@@ -12,9 +13,11 @@ from meshpacs.dataset.person_names import readable_names
 from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.corrections.views import VersionsView
 from meshpacs.query.query import Query
+from meshpacs.web.page.study_rows import issuer_name
 from meshpacs.web.page.texts import Texts
 from meshpacs.web.page.view_base import (
     Views,
+    caller_of,
     get,
     is_from_todo,
     post,
@@ -36,19 +39,22 @@ class ConflictViews(Views):
         return self._writer.page(
             request,
             "conflicts.html",
-            titles=await titles_of(self._node, texts_of(request), studies),
+            status=200,
+            **await conflict_details(self._node, texts_of(request), studies),
             waiting=[study for study in studies if study.undecided],
             decided=[study for study in studies if not study.undecided],
         )
 
     @post("/conflicts", UserRole.STAFF)
     async def choose(self, request: Request) -> Response:
-        """Use the newer or the first versions, or remove those that are not used."""
+        """Use the newer or the first versions, link their patients, or remove inactive ones."""
         form = await read_form(request)
         study, choice = form.get("study", ""), form.get("use", "")
         corrections = self._node.corrections
         if choice == "remove":
             await corrections.remove(study)
+        elif choice == "same":
+            await self._node.conflicting_ids.confirm(study, caller_of(request).name)
         elif choice in ("newer", "first"):
             await corrections.use(study, newer=choice == "newer")
         else:
@@ -56,9 +62,19 @@ class ConflictViews(Views):
         return redirect(request, "/todo?done=decided" if is_from_todo(request) else "/conflicts")
 
 
-async def titles_of(
+async def conflict_details(
     node: WholeNode, texts: Texts, studies: Sequence[VersionsView]
-) -> dict[str, str]:
+) -> dict[str, object]:
+    """The values that `conflict_parts.html` needs to show these studies."""
+    waiting = [study.study_uid for study in studies if study.undecided and study.same_image]
+    return {
+        "titles": await _titles(node, texts, studies),
+        "conflicting_patients": {uid: await node.conflicting_ids.patients(uid) for uid in waiting},
+        "issuing_clinic": partial(issuer_name, node, origin=None, names=node.names()),
+    }
+
+
+async def _titles(node: WholeNode, texts: Texts, studies: Sequence[VersionsView]) -> dict[str, str]:
     """The title of each study, by its UID."""
     uids = tuple(study.study_uid for study in studies)[:MAX_VALUES_PER_KEY]
     query = Query(Level.STUDY, ((STUDY_INSTANCE_UID, uids),))

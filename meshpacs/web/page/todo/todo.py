@@ -10,7 +10,7 @@ from meshpacs.dataset.attributes import STUDY_INSTANCE_UID
 from meshpacs.features.practice_software.hl7.departments import departments
 from meshpacs.features.practice_software.studies import studies_with
 from meshpacs.web.page.study_rows import StudyRow, study_row
-from meshpacs.web.page.todo.conflicts import titles_of
+from meshpacs.web.page.todo.conflicts import conflict_details
 from meshpacs.web.page.todo.items import Items, items_for
 from meshpacs.web.page.view_base import (
     HEADERS,
@@ -54,7 +54,7 @@ class ToDoViews(Views):
             shown=SHOWN,
             rows=await self._study_rows(items),
             conflicts=conflicts,
-            titles=await titles_of(node, texts_of(request), conflicts),
+            **await conflict_details(node, texts_of(request), conflicts),
             departments=[each for each in await departments(node.practice_store) if each.waiting],
             done=request.query_params.get("done"),
             to_todo="?todo",

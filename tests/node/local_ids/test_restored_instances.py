@@ -1,0 +1,147 @@
+"""A prior that is passed on under another Patient ID stays its owner's."""
+
+import io
+
+import pytest
+from pydicom.filereader import read_dataset
+
+from meshpacs.dataset.attributes import PATIENT_ID, SOP_INSTANCE_UID, STUDY_INSTANCE_UID
+from meshpacs.dataset.part10 import file_meta_of
+from meshpacs.dataset.uids import EXPLICIT_LITTLE
+from meshpacs.node.incoming.receiver import import_offline
+from meshpacs.node.patients.person import record_of
+from meshpacs.node.patients.views import StudyPatient
+from meshpacs.transcoding.relabelling import Label, relabelled
+from tests.dicom.scp.test_c_get_move import GET_PAIRS, connected, get
+from tests.mesh.fetching.fetch_nodes import STUDY, instance
+from tests.node.erasure.test_erasures import held
+from tests.node.test_additions import (
+    IMAGES,
+    changed,
+    erase,
+    owned,
+    short_pauses,  # noqa: F401 - a fixture
+    shown,
+    store,
+    two_clinics,
+)
+from tests.node.whole_nodes import local_mesh
+from tests.waiting import until
+
+pytestmark = pytest.mark.expensive
+
+
+def exported(file, issuer="N"):
+    """A file as the workstation of a clinic has it that knows its patient as 4711."""
+    data = file[file_meta_of(file).offset :]
+    original = read_dataset(io.BytesIO(data), is_implicit_VR=False, is_little_endian=True)
+    name = str(original.PatientName)
+    label = Label(
+        stored=record_of(StudyPatient(original.PatientID, issuer, name, "")),
+        local=record_of(StudyPatient("4711", "", name, "19700214")),
+        at_s=0,
+    )
+    header = {tag: (original[tag].value,) for tag in (STUDY_INSTANCE_UID, SOP_INSTANCE_UID)}
+    return file.removesuffix(data) + relabelled(data, EXPLICIT_LITTLE, header, label, "latin_1")
+
+
+async def receive(node, way, file):
+    if way == "C-STORE":
+        await store(node, "VIEWER", file)
+    elif way == "import":
+        path = node.home.folder.parent / "exported.dcm"
+        path.write_bytes(file)
+        async with node.service.import_paths([path], issuer="CD") as importing:
+            async for _ in importing:
+                assert importing.summary.refused == 0
+    else:
+        ways = {"upload": node.service.receive_file, "STOW-RS": node.service.receive_from_client}
+        async with ways[way](way) as receiver:
+            await receiver.write(memoryview(file))
+            await receiver.commit()
+
+
+@pytest.mark.parametrize(
+    ("way", "with_copy"),
+    [("C-STORE", False), ("STOW-RS", True), ("import", False), ("upload", True)],
+)
+async def test_a_prior_gets_its_patient_and_owner_back_on_every_way_in(tmp_path, way, with_copy):
+    async with local_mesh(tmp_path) as mesh:
+        north, south = await two_clinics(mesh, with_copy=with_copy)
+        for _ in range(2):
+            for node in (north, south):
+                for file in IMAGES:
+                    await receive(node, way, exported(file))
+                assert (shown(node, PATIENT_ID), shown(node)) == ({"7"}, {"N"})
+            await until(lambda: owned(south) == {"North": 2})
+            assert not south.service.ownership.looks_after(STUDY)
+        for node in (north, south):
+            await node.fetch(STUDY)
+            assert (owned(node), await node.service.corrections.undecided()) == ({"North": 2}, [])
+        await erase(north)
+        await until(lambda: not held(south))
+        await receive(south, way, exported(IMAGES[0]))
+        assert not held(south)
+
+
+async def test_an_instance_that_no_owner_lists_is_kept_until_the_study_is_erased(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        north, south = await two_clinics(mesh)
+        await store(south, "VIEWER", exported(instance(1, series="5")))
+        south.service.additions._decide(STUDY)
+        assert (owned(south), shown(south)) == ({"North": 2, "South": 1}, {"N"})
+        await erase(north)
+        await until(lambda: not held(south))
+
+
+async def test_two_clinics_with_one_cd_do_not_rely_on_each_other(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        north = await mesh.founder("North", issuer="N")
+        south = await mesh.member("South", north, issuer="S")
+        for node in (north, south):
+            await store(node, "VIEWER", exported(IMAGES[0], "HOSPITAL"))
+        for node in (north, south):
+            await node.fetch(STUDY)
+            node.service.additions._decide(STUDY)
+            assert node.service.ownership.owns(STUDY)
+            assert shown(node) == {"HOSPITAL"}
+
+
+async def test_a_prior_and_its_reformat_wait_for_an_owner_that_is_off(tmp_path):
+    reformat = changed(
+        exported(IMAGES[0]), SOPInstanceUID="1.9.1", SeriesInstanceUID="1.9", ImageType="DERIVED"
+    )
+    async with local_mesh(tmp_path) as mesh:
+        north, south = await two_clinics(mesh, with_copy=False)
+        await north.stop()
+        for file in (reformat, exported(IMAGES[0])):
+            await receive(south, "import", file)
+        await until(lambda: south.service.additions._awaited)
+        assert (owned(south), shown(south, PATIENT_ID), shown(south)) == (
+            {"South": 2},
+            {"7"},
+            {"N"},
+        )
+        await north.start()
+        await until(lambda: owned(south) == {"North": 3})
+
+
+async def test_a_prior_that_has_become_a_copy_is_retrieved_while_its_owner_is_off(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        north, south = await two_clinics(mesh, with_copy=False)
+        await store(south, "VIEWER", *map(exported, IMAGES))
+        await until(lambda: owned(south) == {"North": 2})
+        await north.stop()
+        async with connected(south.service, pairs=GET_PAIRS) as requestor:
+            result = await get(requestor, [(STUDY_INSTANCE_UID, (STUDY,))])
+        assert len(result.instances) == 2
+
+
+async def test_an_import_without_a_node_does_not_store_a_prior_as_own(tmp_path):
+    path = tmp_path / "exported.dcm"
+    path.write_bytes(exported(IMAGES[0]))
+    async with local_mesh(tmp_path) as mesh:
+        south = await mesh.founder("South", issuer="S")
+    with import_offline(south.home, [path]) as importing:
+        (outcome,) = importing
+    assert "Start this node" in outcome.reason
