@@ -282,7 +282,10 @@ class Fetch:
             uid = self.selection.study_uid
             self._services.manifest_store.recover_own(uid, answers)
             manifests = self._services.manifest_store.kept_with(uid, answers)
-            listing = list_study(self._services, self.selection, manifests)
+            held = {entry for _, verified in answers for entry in verified.held}
+            listing = list_study(
+                self._services, self.selection, manifests, lambda e: self.is_copy or e in held
+            )
             entries, others, missing = listing.entries, listing.others, listing.missing
             size = sum(entry.size_bytes for entry in entries)
             if not missing:

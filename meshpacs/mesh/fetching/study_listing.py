@@ -1,6 +1,6 @@
 """`StudyListing`: a study's instances according to its manifests, compared with the archive."""
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 
 from meshpacs.common.instances import Content, InstanceEntry
 from meshpacs.common.structs import Frozen
@@ -24,11 +24,15 @@ class StudyListing(Frozen):
 
 
 def list_study(
-    services: FetchServices, selection: Selection, manifests: Collection[Manifest]
+    services: FetchServices,
+    selection: Selection,
+    manifests: Collection[Manifest],
+    can_fetch: Callable[[InstanceEntry], bool] = lambda _entry: False,
 ) -> StudyListing:
     """Merge a study's manifests, and apply its owners' corrections. For worker threads.
 
-    Stored instances that no manifest lists are included, since they can be served.
+    Stored instances that no manifest lists are included, since they can be served. A prior that was
+    passed on stands in for its owner's version, unless the caller `can_fetch` that.
     """
     archive, uid = services.archive, selection.study_uid
     study = union(manifests)
@@ -37,9 +41,21 @@ def list_study(
     listed = {entry.sop_uid for entry in study.entries}
     unlisted = [entry for entry in stored if entry.sop_uid not in listed]
     entries = selection.of((*study.entries, *unlisted))
+    if passed_on := _passed_on_series(manifests):
+        here = {entry.sop_uid: entry for entry in stored if entry.series_uid in passed_on}
+        entries = tuple(e if can_fetch(e) else here.get(e.sop_uid, e) for e in entries)
     others = selection.of(entry for conflict in study.conflicts for entry in conflict.others)
     missing = contents_of({*entries, *others}.difference(stored))
     if missing:
         missing -= contents_of(stored)
         missing -= archive.inactive_versions(sop_uid for sop_uid, _ in missing)
     return StudyListing(entries, others, missing, stored, has_unlisted=bool(unlisted))
+
+
+def _passed_on_series(manifests: Collection[Manifest]) -> set[str]:
+    """The series whose receivers have given them to their owners: marks without entries."""
+    found: set[str] = set()
+    for manifest in manifests:
+        if marked := {mark.series_uid for mark in manifest.additions or () if mark.owners}:
+            found |= marked - {entry.series_uid for entry in manifest.entries}
+    return found

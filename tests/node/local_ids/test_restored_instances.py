@@ -126,15 +126,16 @@ async def test_a_prior_and_its_reformat_wait_for_an_owner_that_is_off(tmp_path):
         await until(lambda: owned(south) == {"North": 3})
 
 
-async def test_a_prior_that_has_become_a_copy_is_retrieved_while_its_owner_is_off(tmp_path):
+@pytest.mark.parametrize("count", [1, 2])
+async def test_a_prior_that_has_become_a_copy_is_retrieved_while_its_owner_is_off(tmp_path, count):
     async with local_mesh(tmp_path) as mesh:
         north, south = await two_clinics(mesh, with_copy=False)
-        await store(south, "VIEWER", *map(exported, IMAGES))
+        await store(south, "VIEWER", *map(exported, IMAGES[:count]))
         await until(lambda: owned(south) == {"North": 2})
         await north.stop()
         async with connected(south.service, pairs=GET_PAIRS) as requestor:
             result = await get(requestor, [(STUDY_INSTANCE_UID, (STUDY,))])
-        assert len(result.instances) == 2
+        assert len(result.instances) == count
 
 
 async def test_an_import_without_a_node_does_not_store_a_prior_as_own(tmp_path):
