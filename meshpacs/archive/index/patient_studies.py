@@ -6,6 +6,7 @@ A node uses this to keep the studies of restricted patients from other members.
 import json
 import sqlite3
 from collections.abc import Collection, Iterable, Iterator
+from contextlib import suppress
 from functools import lru_cache
 
 from meshpacs.archive.index.added_series import INSTANCES, IS_RECEIVED, listed_origins
@@ -15,12 +16,14 @@ from meshpacs.archive.index.search import was_received_first
 from meshpacs.archive.index.stored_corrections import unpack_correction
 from meshpacs.archive.index.study_values import ReadHeader
 from meshpacs.archive.index.writer import NOT_COMPARABLE
+from meshpacs.common.disk import BucketUnavailable
 from meshpacs.common.ids import Digest, NodeId
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset import attributes
 from meshpacs.dataset.attributes import Record, first_text
 from meshpacs.dataset.person_names import fold_name
+from meshpacs.query.reported_images import NOT_READ
 
 AT_ONCE = 500
 """Patient IDs in one statement: SQLite allows at least 999 parameters."""
@@ -106,6 +109,35 @@ def patients_of_instances(
         else:
             groups.append((unpack(packed), uids))
     return groups
+
+
+class FirstImage(Frozen):
+    """A study's first image, or its first instance if it has no images."""
+
+    states_issuer: bool
+    """Whether its corrected file has an Issuer of Patient ID. The index may have a report's."""
+    received: bool
+    """Whether this archive has received it directly, and not as an addition."""
+
+
+def first_image(
+    con: sqlite3.Connection, study_uid: str, node: NodeId, read_header: ReadHeader
+) -> FirstImage | None:
+    """None if the study is not here. The index stands in for a file that is unavailable."""
+    row = con.execute(
+        f"SELECT sop_uid, {IS_RECEIVED}, studies.record FROM {INSTANCES}"  # noqa: S608
+        " WHERE study_uid = ?1"
+        " ORDER BY modality IN (SELECT value FROM json_each(?3)), series LIMIT 1",
+        (study_uid, node, json.dumps([*NOT_READ])),
+    ).fetchone()
+    if row is None:
+        return None
+    sop_uid, received, packed = row
+    record = unpack(packed)
+    with suppress(BucketUnavailable):
+        if _patient_id(record).issuer and (header := read_header(con, sop_uid)):
+            record = header.record
+    return FirstImage(bool(_patient_id(record).issuer), bool(received))
 
 
 def _owners(con: sqlite3.Connection, uid: str, node: NodeId) -> tuple[bool, tuple[NodeId, ...]]:

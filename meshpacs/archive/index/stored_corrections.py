@@ -214,7 +214,7 @@ def in_order(rules: Iterable[Rule], *, at_us: Micros, source: str) -> Correction
 def find_rule(correction: Correction, record: Record) -> Rule | None:
     """The rule that applies to an instance with this header.
 
-    Attachments and annotations that meshpacs creates state the Issuer of Patient ID, which the
+    Attachments and annotations that meshpacs creates may state the Issuer of Patient ID, which the
     other instances of their study only imply. So a rule for instances without an issuer applies to
     them too.
     """

@@ -25,6 +25,7 @@ from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.incoming.receiver import InstanceReceiver, TemporaryFile
 from meshpacs.node.incoming.views import InstanceStored
+from meshpacs.node.local_ids.local_patients import LocalPatients
 from meshpacs.node.outgoing.gate import Gate, LinkVisitor
 from meshpacs.node.ownership.holder_manifests import ask_manifests
 from meshpacs.node.ownership.ownership import Ownership
@@ -68,6 +69,7 @@ class Attachments(Component):
     _transcoder: Transcoder
     _audit: AuditLog
     _unreleased: Container[str]
+    _local_patients: LocalPatients
 
     def __post_init__(self) -> None:
         self._executor = self._finder.context.executor
@@ -112,7 +114,15 @@ class Attachments(Component):
                 "of this clinic's.",
                 "The clinic that owns the study can attach the file, or set `dicom.issuer`.",
             )
-        return {tag: study[tag] for tag in COPIED if study.get(tag, {}).get("Value")}
+        copied = {tag: study[tag] for tag in COPIED if study.get(tag, {}).get("Value")}
+        return await self._like_images_of(study_uid, copied)
+
+    async def _like_images_of(self, study_uid: str, study: Json) -> Json:
+        """Attributes without their issuer, if this clinic's images in a study only imply it."""
+        shown = text_in(study, "IssuerOfPatientID")
+        if await self._local_patients.issuer_to_write(study_uid, shown):
+            return study
+        return {tag: value for tag, value in study.items() if tag != tag_of("IssuerOfPatientID")}
 
     async def attach(
         self,
@@ -177,7 +187,8 @@ class Attachments(Component):
             raise LocalFault("The entry has no Patient ID.", "Add one to the entry first.")
         found = await self._finder.find_quickly(query, local_only=True)
         self._check_released(map(study_uid_of, filter(person.has, found.matches)))
-        entry = dicom_json(scheduled.record)
+        newest = await self._local_patients.newest_study(person)
+        entry = await self._like_images_of(newest, dicom_json(scheduled.record))
         accession = attributes(AccessionNumber=text_in(entry, "AccessionNumber"))
         return {**instances.new_study(entry, title, now), **accession}
 

@@ -16,6 +16,7 @@ from meshpacs.common.workers import RETRY, UNTIL_WOKEN, Worker, logged
 from meshpacs.dataset import attributes
 from meshpacs.node.audit.access_changes import AccessChanges
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.corrections.changed_ids import ChangedIds
 from meshpacs.node.corrections.corrections import Corrections
 from meshpacs.node.corrections.moves import describe_patients
 from meshpacs.node.corrections.patient_corrections import PatientCorrections
@@ -64,6 +65,7 @@ class LinkedPatients(Component):
     _corrections: Corrections
     _patient_corrections: PatientCorrections
     _removals: AccessChanges
+    _changed_ids: ChangedIds
 
     def __post_init__(self) -> None:
         self._links = self._patients.decisions
@@ -156,7 +158,7 @@ class LinkedPatients(Component):
     # ------------------------------------------------------------ following decisions
 
     async def reconcile(self, resolver: Resolver) -> None:
-        """Follow undone corrections, restores and erasures. Other stores rely on the result."""
+        """Follow corrections, undos, restores and erasures. Other stores rely on the result."""
         links, notes, run = self._links, self._notes, trio.to_thread.run_sync
         if notes.changes():
             await self._removals.sign_pending()  # the node may have stopped just after an unlink
@@ -175,6 +177,8 @@ class LinkedPatients(Component):
         if erased := await resolver.resolve(rows):
             await self._patients.remove_names(erased)
         await notes.sign_rejections(links.rejected())
+        present = await self._context.executor.read(self._changed_ids.present_decisions)
+        await self._patients.follow(present)
         if new := {*self._lost(notes.rejections())} - self._sought:
             self._sought |= new
             self.worker.wake()

@@ -8,7 +8,7 @@ import hmac
 from collections.abc import Collection
 
 from meshpacs.archive.index.stored_corrections import read_rule
-from meshpacs.common.ids import Digest, Micros
+from meshpacs.common.ids import Digest, Micros, NodeId
 from meshpacs.common.limits import MAX_SIGNED_REJECTIONS
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Component, Frozen, replace
@@ -61,6 +61,8 @@ class NotedCorrection(Frozen, kw_only=True):
     received: StudyPatient
     corrected: StudyPatient
     is_ended: bool
+    signer: NodeId | None
+    """None if a founder's key has signed it."""
 
 
 def is_described_by(patient: StudyPatient, described: StudyPatient) -> bool:
@@ -156,6 +158,7 @@ class IdentityNotes(Component):
                         received=patient_in(rule.old_values),
                         corrected=patient_in({**rule.old_values, **rule.values}),
                         is_ended=bool(ends),
+                        signer=None if each.by_founder else NodeId(each.note.by),
                     )
                 )
         return found
@@ -205,5 +208,8 @@ class IdentityNotes(Component):
         for each in unsigned[: max(0, MAX_SIGNED_REJECTIONS - len(signed))]:
             if each.patients and self._store.can_sign(Act.REMOVE):
                 one, other = map(self.masked, each.patients)
-                await self._rejections.sign(replace(each, patients=(one, other)))
+                masked = replace(
+                    each, patients=(one, other), study_uids=each.study_uids[:2], judged=None
+                )
+                await self._rejections.sign(masked)
                 self._exchange.contact()

@@ -8,6 +8,7 @@ from meshpacs.common.structs import Component, replace
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
     PATIENT_ID,
+    PATIENT_NAME,
     Level,
     Record,
     stripped_text,
@@ -15,7 +16,7 @@ from meshpacs.dataset.attributes import (
 from meshpacs.node.local_ids.local_labels import LocalLabels
 from meshpacs.node.local_ids.local_patients import with_person_tags
 from meshpacs.node.patients.patients import Patients
-from meshpacs.node.patients.person import patient_id_in, study_uid_of
+from meshpacs.node.patients.person import BIRTH_DATE, patient_id_in, study_uid_of
 from meshpacs.query.matching import matches, universal
 from meshpacs.query.merge import Match
 from meshpacs.query.naming import exact_values
@@ -32,11 +33,14 @@ class LabelledSearch(Component):
     def __post_init__(self) -> None:
         self._asked: Query | None = None
         """The keys that `widened` has replaced. Matches must have them once they are relabelled."""
+        self._numbers: tuple[str, ...] = ()
+        """The Patient IDs that the AE has asked for."""
         self._of_studies: dict[str, list[Label]] = {}
 
     async def widened(self, query: Query) -> Query:
         """A query that also finds the confirmed IDs of the local patients whom it asks for."""
-        query, numbers = with_person_tags(query), exact_values(query, PATIENT_ID)
+        query = with_person_tags(query)
+        numbers = self._numbers = exact_values(query, PATIENT_ID)
         found = [*filter(None, [await self._labels.confirmed_ids(each) for each in numbers])]
         if not found:
             return query
@@ -44,7 +48,11 @@ class LabelledSearch(Component):
         issuers = keys.get(ISSUER_OF_PATIENT_ID, ())
         if query.level is Level.PATIENT and universal(issuers):
             issuers = self._patients.own_issuer, *(each.ids[0].issuer for each in found)
-        self._asked = Query(Level.PATIENT, ((PATIENT_ID, numbers), (ISSUER_OF_PATIENT_ID, issuers)))
+        asked = {PATIENT_ID: numbers, ISSUER_OF_PATIENT_ID: issuers}
+        for tag in keys.keys() & {PATIENT_NAME, BIRTH_DATE}:
+            asked[tag] = keys[tag]
+            keys[tag] = ()
+        self._asked = Query(Level.PATIENT, tuple(sorted(asked.items())), rules=query.rules)
         keys[PATIENT_ID] = _key(*numbers, *(each.number for each in ids))
         if not universal(issuers):
             keys[ISSUER_OF_PATIENT_ID] = _key(*map(str, issuers), *(each.issuer for each in ids))
@@ -56,10 +64,21 @@ class LabelledSearch(Component):
         kept = []
         for match in found:
             label = await self._label_of(match, level)
+            if label and await self._is_asked_as_stored(label):
+                label = None
             shown = replace(match, record=match.record | label.local) if label else match
             if self._asked is None or matches(self._asked, shown.record, self._asked.rules):
                 kept.append(shown)
         return self._one_for_each(kept) if level is Level.PATIENT and self._asked else kept
+
+    async def _is_asked_as_stored(self, label: Label) -> bool:
+        """Whether the AE asks by a patient's other local ID, which still lists its own studies."""
+        stored = patient_id_in(label.stored)
+        return (
+            stored.number in self._numbers
+            and patient_id_in(label.local).number not in self._numbers
+            and await self._labels.is_local(stored)
+        )
 
     async def _label_of(self, match: Match, level: Level) -> Label | None:
         if level in (Level.PATIENT, Level.STUDY):

@@ -1,11 +1,12 @@
 """`LocalLabels`: decides which studies an AE with `local_ids` gets under which local Patient ID.
 
-A study gets a label if staff have confirmed that its patient is one of this clinic's, and that
-patient has one local ID. Labels are worked out for each request from the present links and
-studies. Nothing is stored, so they follow each undo, correction, merge and erasure.
+A study gets a label if staff have confirmed that its patient is one of this clinic's, and it lacks
+the local ID that the patient has last used. Labels are worked out for each request from the present
+links and studies. Nothing is stored, so they follow each undo, correction, merge and erasure.
 """
 
 from collections.abc import Collection
+from math import inf
 from typing import NamedTuple
 
 from meshpacs.common.ids import SECOND, NodeId
@@ -17,11 +18,13 @@ from meshpacs.node.patients.patients import Patients
 from meshpacs.node.patients.person import Person, record_of
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.readers.patient_naming import PatientNaming
+from meshpacs.node.worklist.ordered_studies import OrderedStudies
 from meshpacs.node.worklist.practice_store import PracticeStore
 from meshpacs.query.merge import Match
 from meshpacs.query.mixed_studies import is_mixed, patient_of
+from meshpacs.query.order import moment_of
 from meshpacs.query.query import NamedPatient
-from meshpacs.query.same_person import Demographics
+from meshpacs.query.same_person import Demographics, Ids, Reason, compare
 from meshpacs.transcoding.relabelling import Label
 
 
@@ -34,11 +37,31 @@ class ConfirmedIds(NamedTuple):
     """The spellings by which separate practices are asked."""
 
 
+class _LastUse(NamedTuple):
+    """When a patient has last used one of their local IDs."""
+
+    patient: StudyPatient
+    ordered_s: float
+    """The time of the newest order or performed step, or minus infinity."""
+    examined: str
+    """The date and time of the newest study."""
+
+
+def _is_somebody_else(patient: StudyPatient, person: Person) -> bool:
+    """Whether a patient with a person's local ID is another person. A placeholder is nobody."""
+    patient = replace(patient, issuer=person.patient.issuer)
+    if person.has(Match(record_of(patient), ())):
+        return False
+    reason = compare(patient, person.patient, Ids.LINKED)
+    return person.rejects(patient) or reason not in (Reason.PLACEHOLDER, Reason.UNCONFIRMED)
+
+
 class LocalLabels(Component):
     _patients: Patients
     _local_patients: LocalPatients
     _naming: PatientNaming
     _practice: PracticeStore
+    _orders: OrderedStudies
 
     async def confirmed_ids(self, number: str) -> ConfirmedIds | None:
         """The IDs of the local patient with this one; None if no priors are to be sought.
@@ -63,9 +86,9 @@ class LocalLabels(Component):
             or self._patients.is_mixed(match.patients)
         ):
             return None
-        if await self._is_local(person.patient.patient_id):
-            return None
         if (local := await self._local_patient(person)) is None:
+            return None
+        if local.number == person.patient.number and await self.is_local(person.patient.patient_id):
             return None
         linked_us = max(
             (link.at_us for link, _ in self._patients.decisions.links_of(local)), default=0
@@ -81,7 +104,12 @@ class LocalLabels(Component):
             return []
         people = await self._patients.people_in(study_uid)
         labels = [await self.of_match(each.study) for each in people]
-        return [each for each in labels if each is not None]
+        return [await self._for_files(label) for label in labels if label is not None]
+
+    async def _for_files(self, label: Label) -> Label:
+        """A label that omits the issuer if the patient's own files do. Searches always show it."""
+        person = self._patients.person(Match(label.local, ()))
+        return replace(label, omits_issuer=not await self._local_patients.states_issuer(person))
 
     async def at_owners(self, local: Demographics, owners: Collection[NodeId]) -> Record | None:
         """A local patient as these clinics know them, if exactly one confirmed match says so.
@@ -99,18 +127,36 @@ class LocalLabels(Component):
         return record_of(found.pop()) if len(found) == 1 else None
 
     async def _local_patient(self, person: Person) -> StudyPatient | None:
-        """Another clinic's patient as this clinic knows them, if they have exactly one local ID."""
+        """A person under the local ID of their newest order or step, or else their newest study."""
         surviving = set[str]()
-        for each in person.numbers[1:]:
-            if await self._is_local(each):
-                *_, last = each, *self._patients.decisions.survivors(each)
+        for patient_id in person.numbers:
+            if await self.is_local(patient_id):
+                *_, last = patient_id, *self._patients.decisions.survivors(patient_id)
                 surviving.add(last.number)
-        if len(surviving) != 1:
-            return None
-        people = await self._local_patients.with_id(*surviving)
-        return next((each.patient for each in people if each.has(person.study)), None)
+        if surviving == {person.patient.number} and await self.is_local(person.numbers[0]):
+            return person.patient
+        uses = [await self._last_use(number, person) for number in sorted(surviving)]
+        newest = max(
+            filter(None, uses), key=lambda use: (use.ordered_s, use.examined), default=None
+        )
+        return newest.patient if newest else None
 
-    async def _is_local(self, patient_id: PatientId) -> bool:
+    async def _last_use(self, number: str, person: Person) -> _LastUse | None:
+        """None if a person does not have this local ID, or somebody else has it, too."""
+        people = await self._local_patients.with_id(number)
+        local = next((known for known in people if known.has(person.study)), None)
+        if local is None:
+            return None
+        orders = await self._orders.ordered_for(number)
+        issuers = local.patient.issuer, self._patients.own_issuer
+        users = [known.patient for known in people if known.patient.issuer in issuers]
+        users += (patient for _, patient in orders)
+        if any(_is_somebody_else(patient, local) for patient in users):
+            return None
+        ordered_s = max((at_s for at_s, _ in orders), default=-inf)
+        return _LastUse(local.patient, ordered_s, moment_of(local.study.record))
+
+    async def is_local(self, patient_id: PatientId) -> bool:
         """Whether an ID has this clinic's issuer, or is in an order of its practice software."""
         if patient_id.issuer == self._patients.own_issuer:
             return True

@@ -7,6 +7,7 @@ have given the same number to a stranger.
 from collections.abc import Collection
 from contextlib import suppress
 
+from meshpacs.archive.index.patient_studies import FirstImage
 from meshpacs.common.errors import MeshError
 from meshpacs.common.structs import Component, replace
 from meshpacs.dataset.attributes import (
@@ -16,6 +17,7 @@ from meshpacs.dataset.attributes import (
     UNIQUE_KEYS,
     Level,
     Record,
+    tag_of,
 )
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.init_join import is_default_issuer
@@ -29,6 +31,7 @@ from meshpacs.node.patients.person import (
     record_of,
     study_uid_of,
 )
+from meshpacs.node.patients.timeline import has_only_attachments
 from meshpacs.node.worklist.ordered_studies import OrderedStudies
 from meshpacs.query.matching import Predicate, matches
 from meshpacs.query.merge import Match
@@ -51,11 +54,7 @@ class LocalPatients(Component):
 
         No other clinic is asked.
         """
-        returns = tuple(sorted({*PERSON_TAGS, STUDY_DATE, STUDY_TIME}))
-        query = Query(Level.STUDY, ((PATIENT_ID, (number,)),), returns)
-        found = (await self._patients.search(query, local_only=True)).matches
-        studies = [each for each in found if await self._has_local_id(each)]
-        studies.sort(key=lambda each: moment_of(each.record), reverse=True)
+        studies = await self._studies_with(number)
         if not studies:
             for each in await self._orders.patients_with(number):
                 patient = replace(each, issuer=each.issuer or self._patients.own_issuer)
@@ -64,6 +63,36 @@ class LocalPatients(Component):
         for study in studies:
             newest.setdefault(patient_in(study.record), study)
         return [*map(self._patients.person, newest.values())]
+
+    async def newest_study(self, person: Person) -> str:
+        """The UID of a local patient's newest study, if possible with images; empty without one."""
+        studies = [*filter(person.has, await self._studies_with(person.patient.number))]
+        return study_uid_of(min(studies, key=has_only_attachments)) if studies else ""
+
+    async def states_issuer(self, person: Person) -> bool:
+        """Whether the files of a local patient's newest study have an Issuer of Patient ID."""
+        image = await self._first_image(await self.newest_study(person))
+        return image is not None and image.states_issuer
+
+    async def issuer_to_write(self, study_uid: str, shown: str) -> str:
+        """The issuer for an instance that this node makes for a study, whose issuer is `shown`.
+
+        It is empty only if this node has received the images without one. Anywhere else, that would
+        make another clinic's Patient ID one of this clinic's.
+        """
+        image = await self._first_image(study_uid) if shown == self._patients.own_issuer else None
+        return "" if image and image.received and not image.states_issuer else shown
+
+    async def _first_image(self, study_uid: str) -> FirstImage | None:
+        return await self._context.executor.read(self._context.archive.first_image, study_uid)
+
+    async def _studies_with(self, number: str) -> list[Match]:
+        """The studies here that have this local ID, the newest first."""
+        tags = {*PERSON_TAGS, STUDY_DATE, STUDY_TIME, tag_of("ModalitiesInStudy")}
+        query = Query(Level.STUDY, ((PATIENT_ID, (number,)),), tuple(sorted(tags)))
+        found = (await self._patients.search(query, local_only=True)).matches
+        studies = [study for study in found if await self._has_local_id(study)]
+        return sorted(studies, key=lambda study: moment_of(study.record), reverse=True)
 
     async def _has_local_id(self, study: Match) -> bool:
         """Whether this clinic has issued a study's Patient ID.

@@ -1,6 +1,6 @@
 """The file with staff decisions on which patients are the same person, and which are not."""
 
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from itertools import product
 from pathlib import Path
 from typing import NamedTuple
@@ -111,6 +111,13 @@ class _Graph:
             if isinstance(patient, PatientId) or is_meant(patient, ours, theirs)
         ]
 
+    def under_all_ids(self, decisions: Iterable[PatientLink]) -> set[PatientLink]:
+        """These decisions, under each ID to which they have followed their patients."""
+        if not (made := {decision.as_made for decision in decisions}):
+            return set()
+        stored = *self.links.all, *self.rejections.all
+        return {decision for decision in stored if decision.as_made in made}
+
     def between(self, one: StudyPatient, other: StudyPatient) -> bool | None:
         ids, pair = {one.patient_id, other.patient_id}, {one, other}
         for same, decisions in ((True, self.links), (False, self.rejections)):
@@ -131,6 +138,7 @@ class _Graph:
         *,
         same: bool | None,
         is_merge: bool = False,
+        study_uids: tuple[str, ...] = (),
     ) -> None:
         """Like `PatientLinks.decide`, in memory. It changes nothing if it raises."""
         both = self.links, self.rejections
@@ -141,6 +149,7 @@ class _Graph:
                 return
             former -= {*merges}
         former |= {each for each, *pair in self.rejections_of(one) if is_meant(other, *pair[::-1])}
+        former = self.under_all_ids(former)
         count = sum(len(each.all) for each in both) - len(former)
         if same is not None and count >= MAX_PATIENT_LINKS:
             raise LocalFault("There are {limit} links.", "Unlink old ones.").format(
@@ -155,7 +164,9 @@ class _Graph:
             last_us = max((next(reversed(e.all)).at_us for e in both if e.all), default=0)
             at_us = max(wall_us(), last_us + 1)
             new = PatientLink(one.patient_id, other.patient_id, by, at_us, (one, other), is_merge)
-            new = replace(new, is_temporary=is_merge and is_unidentified(one))
+            new = replace(
+                new, is_temporary=is_merge and is_unidentified(one), study_uids=study_uids
+            )
             (self.links if same else self.rejections).add(new)
 
     def _check_size(self, one: StudyPatient, other: StudyPatient, former: set[PatientLink]) -> None:
@@ -326,6 +337,7 @@ class PatientLinks:
         *,
         same: bool | None,
         is_merge: bool = False,
+        study_uids: tuple[str, ...] = (),
     ) -> None:
         """Link two patients or reject their match. With `same=None`, withdraw the decision.
 
@@ -333,7 +345,7 @@ class PatientLinks:
             LocalFault: there would be too many decisions.
         """
         graph = _Graph(self._file.now)
-        graph.decide(one, other, by, same=same, is_merge=is_merge)
+        graph.decide(one, other, by, same=same, is_merge=is_merge, study_uids=study_uids)
         self._write(graph.changed(), only_adds=bool(same) and not is_merge)
 
     def add_new(self, decisions: Iterable[NewDecision]) -> list[bool | LocalFault]:
@@ -372,6 +384,17 @@ class PatientLinks:
         record_change(self._file.path.parent, "", overruled)
         self._write(graph.changed())
 
+    def follow(self, present: Mapping[PatientLink, Iterable[PatientLink]]) -> None:
+        """Replace decisions by their `present` forms, whose key is `PatientLink.as_made`."""
+
+        def followed(decisions: Iterable[PatientLink]) -> tuple[PatientLink, ...]:
+            forms = (new for old in decisions for new in present.get(old.as_made, [old]))
+            return tuple(dict.fromkeys(forms))
+
+        document = _Document(followed(self.all()), followed(self.rejected()))
+        if document != self._file.now:
+            self._write(document)
+
     def adopt(self, file: Path, is_removed: Callable[[str], bool], erased: Collection[str]) -> None:
         """Add the decisions in another file, except about Patient IDs that were judged here.
 
@@ -407,6 +430,7 @@ class PatientLinks:
 
     def remove_names(self, decisions: Collection[PatientLink]) -> None:
         """Remove these rejections, and the names in these links. Restrictions need the IDs."""
+        decisions = self._read().under_all_ids(decisions)
         links = tuple(_without_names(each) if each in decisions else each for each in self.all())
         rejected = tuple(each for each in self.rejected() if each not in decisions)
         self._write(_Document(links, rejected))
@@ -416,4 +440,4 @@ def _without_names(link: PatientLink) -> PatientLink:
     if link.patients is None:
         return link
     one, other = (replace(each, patient_name="", birth_date="") for each in link.patients)
-    return replace(link, patients=(one, other))
+    return replace(link, patients=(one, other), study_uids=(), judged=None)

@@ -33,6 +33,7 @@ from meshpacs.node.patients.person import (
     are_identical,
     are_one_person,
     describe_person,
+    is_meant,
     patient_id_in,
     patient_in,
     study_uid_of,
@@ -361,14 +362,13 @@ class Patients(Component):
         Raises:
             LocalFault: no study has it, or it has no issuer.
         """
+        return _patients(await self._with_exact_id(patient_id), self.decisions)
+
+    async def _with_exact_id(self, patient_id: PatientId) -> list[Match]:
         patient_id = self._with_issuer(patient_id)
         found = await self.search(_query((PATIENT_ID, (patient_id.number,))))
-        views = tuple(
-            view
-            for view in _patients(found.matches, self.decisions)
-            if view.patient_id == patient_id
-        )
-        if not views:
+        studies = [match for match in found.matches if patient_id_in(match.record) == patient_id]
+        if not (studies and patient_id.number):
             if patient_id.issuer != self._issuer():
                 _check_not_withheld(found)
             silent = _silent(found)
@@ -382,7 +382,7 @@ class Patients(Component):
                     else "",
                 ),
             ).format(id=patient_id)
-        return views
+        return studies
 
     async def person_with(
         self,
@@ -492,7 +492,9 @@ class Patients(Component):
         """
         if self._with_issuer(first) == self._with_issuer(second):
             raise LocalFault("These are the same Patient IDs.", "Name two different ones.")
-        pairs = list(product(await self.patients_with(first), await self.patients_with(second)))
+        ours = await self._with_exact_id(first)
+        theirs = await self._with_exact_id(second)
+        pairs = list(product(_patients(ours, self.decisions), _patients(theirs, self.decisions)))
         if len(pairs) > 1:
             pairs = [
                 (one, other)
@@ -505,8 +507,9 @@ class Patients(Component):
                 "Name a study of each: `meshpacs patient confirm STUDY_UID OTHER_UID`.",
             )
         if confirmed:
+            uids = study_uid_of(ours[0]), study_uid_of(theirs[0])
             await self.keep_decision(
-                _described(pairs[0][0]), _described(pairs[0][1]), by, same=True
+                _described(pairs[0][0]), _described(pairs[0][1]), by, same=True, study_uids=uids
             )
         return LinkView(pairs[0], linked=confirmed)
 
@@ -545,7 +548,7 @@ class Patients(Component):
                 "If one is another person's, correct its patient.",
             )
         was_linked = self.decisions.between(one, other) is True
-        await self.keep_decision(one, other, by, same=same)
+        await self.keep_decision(one, other, by, same=same, study_uids=(study_uid, other_uid))
         return replace(await self.match(study_uid, other_uid), was_linked=was_linked)
 
     async def decide_scheduled(
@@ -554,10 +557,23 @@ class Patients(Component):
         """Like `decide`, for the patient of a worklist entry, who need not have a study yet."""
         own_id = self._with_issuer(parse_patient_id(patient_id_in(scheduled.record).number))
         patient, other = patient_in(scheduled.record), (await self.person_of(other_uid)).patient
-        await self.keep_decision(patient, other, by, same=same)
+        keep = partial(self.keep_decision, other=other, by=by, same=same, study_uids=(other_uid,))
+        await keep(patient)
         if patient.issuer not in (own_id.issuer, *self.issuers().values()):
             # The modality may drop the practice software's issuer; see `scheduled_person`.
-            await self.keep_decision(replace(patient, issuer=own_id.issuer), other, by, same=same)
+            await keep(replace(patient, issuer=own_id.issuer))
+
+    async def undo_rejection(self, scheduled: Match, other_uid: str, by: str) -> None:
+        """Take back what says that a study is not a scheduled patient's, under any linked ID."""
+        person = self.scheduled_person(scheduled)
+        other = (await self.person_of(other_uid)).patient
+        times = {
+            rejection.at_us
+            for patient in (person.patient, *person.linked)
+            for rejection, ours, theirs in self.decisions.rejections_of(patient)
+            if is_meant(other, theirs, ours)
+        }
+        await self.take_back(lambda decision: decision.at_us in times, by)
 
     async def keep_decision(
         self,
@@ -567,8 +583,17 @@ class Patients(Component):
         *,
         same: bool | None,
         is_merge: bool = False,
+        study_uids: tuple[str, ...] = (),
     ) -> None:
-        decide = partial(self.decisions.decide, one, other, by, same=same, is_merge=is_merge)
+        decide = partial(
+            self.decisions.decide,
+            one,
+            other,
+            by,
+            same=same,
+            is_merge=is_merge,
+            study_uids=study_uids,
+        )
         async with self._changing:
             await trio.to_thread.run_sync(decide)
         self._note(one.patient_id, other.patient_id, DECISIONS[same])
@@ -601,6 +626,12 @@ class Patients(Component):
         if decisions:
             async with self._changing:
                 await trio.to_thread.run_sync(partial(self.decisions.restore, decisions, same=same))
+
+    async def follow(self, present: Mapping[PatientLink, Iterable[PatientLink]]) -> None:
+        """Move decisions to their patients' present IDs; see `PatientLinks.follow`."""
+        if present:
+            async with self._changing:
+                await trio.to_thread.run_sync(self.decisions.follow, present)
 
     async def take_back(self, is_wanted: Callable[[PatientLink], bool], by: str) -> int:
         """Remove some links and rejections, and return their number."""

@@ -4,7 +4,7 @@ from enum import StrEnum
 
 from meshpacs.common.ids import Micros, NodeId
 from meshpacs.common.patient_id import PatientId
-from meshpacs.common.structs import Frozen
+from meshpacs.common.structs import Frozen, replace
 
 
 class StudyPatient(Frozen):
@@ -88,6 +88,26 @@ class PatientLink(Frozen):
     is_temporary: bool = False
     """Whether that first patient was unidentified. The next one may get the same ID and name, so
     the link leads only from the second patient to the first."""
+    study_uids: tuple[str, ...] = ()
+    """Studies of the two patients. The note of a correction can only be read with such a UID."""
+    judged: tuple[StudyPatient, StudyPatient] | None = None
+    """The patients as staff have judged them, if the decision has followed one to a new ID."""
+
+    @property
+    def as_made(self) -> "PatientLink":
+        """The decision before it followed its patients."""
+        return self.about(*self.judged) if self.judged else self
+
+    def about(self, one: StudyPatient, other: StudyPatient) -> "PatientLink":
+        """The same decision, with its patients under other IDs."""
+        judged = self.judged or self.patients
+        return replace(
+            self,
+            first=one.patient_id,
+            second=other.patient_id,
+            patients=(one, other),
+            judged=None if judged == (one, other) else judged,
+        )
 
     def leads_from(self, end: StudyPatient | PatientId) -> bool:
         """Whether the patient at one end of the link is taken for the one at the other."""

@@ -56,6 +56,26 @@ class OrderedStudies(Component):
         patients = [each.patient for each in entries] + [each.patient for each in others]
         return [each for each in patients if each.number == number]
 
+    async def ordered_for(self, number: str) -> list[tuple[float, StudyPatient]]:
+        """The last change and the patient of each order, entry and step with this Patient ID.
+
+        The worklist files of other programs have the time 0.
+        """
+        others = await self.in_worklist_folder() if self.in_worklist_folder else ()
+        orders = await self._practice.orders_of(number)
+        entries = await trio.to_thread.run_sync(entry_files, self._home)
+        steps = await self._performed.with_patient_id(number)
+        return [
+            *((order.received_s, order.patient) for order in orders if not order.cancelled),
+            *(
+                (entry.changed_s, entry.patient)
+                for entry in entries
+                if entry.patient.number == number
+            ),
+            *((step.changed_s, step.patient) for step in steps if not step.wrong_entry),
+            *((0, other.patient) for other in others if other.patient.number == number),
+        ]
+
     async def includes(self, instance: Record) -> bool:
         """Whether an order has the instance's study, or its accession number and its patient.
 

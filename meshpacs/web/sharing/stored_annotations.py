@@ -29,7 +29,12 @@ async def store_annotations(node: WholeNode, share: Share, study: QueryResult, b
             "Annotations cannot be saved with this link.",
             "Ask the clinic for a link made with `meshpacs share --marks`.",
         )
-    wanted, issuers = read_marks(body), _issuers(node, study)
+    wanted = read_marks(body)
+    shown = _issuers(node, study)
+    written = {
+        issuer: await node.local_patients.issuer_to_write(share.study_uid, issuer)
+        for issuer in {*shown.values()}
+    }
     opened = await node.gate.open(LinkVisitor(), share.study_uid, Event.OPENED)
     images = {each.image for each in wanted.marks}
 
@@ -46,7 +51,7 @@ async def store_annotations(node: WholeNode, share: Share, study: QueryResult, b
         share.study_uid,
         await node.context.executor.read(documents),
         wanted.marks,
-        issuers=issuers,
+        issuers={uid: written[issuer] for uid, issuer in shown.items()},
         author=Author(wanted.name, share.id, sha256(body).hexdigest()),
         came_from=f"link {share.id}",
     )

@@ -16,6 +16,7 @@ from meshpacs.dataset.uids import (
     STUDY_ROOT_GET,
 )
 from meshpacs.dicom.ae_registry import RemoteAe, add_ae
+from meshpacs.dicom.scp.worklist_entries import Entry, save_entry
 from meshpacs.node.patients.person import patient_in
 from meshpacs.query.parser import parse_query
 from tests.dicom.running_server import PLAIN, FakeAeRegistry
@@ -87,7 +88,7 @@ async def clinics(tmp_path):
         nord = await mesh.founder(issuer="NORD")
         sued = await mesh.member("Sued", nord, issuer="SUED")
         stranger = {"PatientName": "Fremd^Karl", "PatientBirthDate": "19400101"}
-        await send(nord, image(OWN))
+        await send(nord, image(OWN, StudyDate=today()))
         await send(nord, image("1.3", PatientID="K-8", **stranger))
         await send(sued, image(PRIOR, **THERE))
         await send(sued, image("1.4", **stranger))
@@ -134,12 +135,50 @@ async def test_a_mixed_study_is_not_relabelled(clinics):
 
 async def test_of_two_local_ids_only_the_survivor_of_a_merge_is_used(clinics):
     patients = clinics.nord.service.patients
-    await send(clinics.nord, image("1.5", PatientID="9"))
+    await send(clinics.nord, image("1.5", PatientID="9", StudyDate="20010101"))
     await patients.link(PatientId("7", ""), PatientId("9", ""), "dora", confirmed=True)
-    assert await clinics.ids_in_prior() == {"K-8"}
+    assert await clinics.ids_in_prior() == {"7"}
     former, survivor = (await patients.match(OWN, "1.5")).patients
     await patients.keep_decision(former, survivor, "dora", same=True, is_merge=True)
     assert await clinics.ids_in_prior() == {"9"}
+
+
+async def test_all_studies_get_the_id_of_the_newest_order_unless_a_stranger_has_it(clinics):
+    patients = clinics.nord.service.patients
+    await send(clinics.nord, image("1.5", PatientID="9", StudyDate="20010101"))
+    eva, _ = (await patients.decide(OWN, "1.5", "dora", same=True)).patients
+    sent = await clinics.get("PatientID=7", level=Level.PATIENT)
+    assert [data.PatientID for data in sent] == ["7"] * 3
+    assert [await clinics.store(data) for data in sent] == ["unchanged"] * 3
+    assert [patient_in(row).number for row in await clinics.find("PatientID=9")] == ["9"]
+
+    entry = Entry(eva.patient_name, "9", eva.birth_date, modality="CT", description="Knee")
+    save_entry(clinics.nord.home, entry, "")
+    assert [patient_in(row).number for row in await clinics.find("PatientID=9")] == ["9"] * 3
+    stranger = image("1.6", PatientID="9", PatientName="Klee^Kurt", PatientBirthDate="19620708")
+    await send(clinics.nord, stranger)
+    assert await clinics.ids_in_prior() == {"7"}
+
+
+async def test_a_name_and_a_birth_date_beside_the_id_match_the_local_values(clinics):
+    expected = {"PatientName=M*": 2, "PatientName=Roth*": 0, "PatientBirthDate=19010203": 0}
+    assert {key: len(await clinics.find("PatientID=7", key)) for key in expected} == expected
+
+
+async def test_priors_and_attachments_have_an_issuer_only_if_the_own_images_do(clinics):
+    async def issuers(study):
+        found = await clinics.get(f"StudyInstanceUID={study}", root=STUDY_ROOT_GET)
+        return {data.get("IssuerOfPatientID") for data in found}
+
+    async def states_issuer(study):
+        return "00100021" in await clinics.nord.service.attachments.check(study)
+
+    report = image(OWN, 2, Modality="SR", SeriesInstanceUID="1.9", IssuerOfPatientID="NORD")
+    await send(clinics.nord, report)
+    assert await issuers(PRIOR) == {None}
+    await send(clinics.nord, image("1.5", StudyDate="20990101", IssuerOfPatientID="NORD"))
+    assert await issuers(PRIOR) == {"NORD"}
+    assert [await states_issuer(study) for study in (OWN, PRIOR, "1.5")] == [False, True, True]
 
 
 async def test_the_confirmed_ids_of_a_restricted_patient_are_not_asked_for(clinics):

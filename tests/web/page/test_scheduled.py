@@ -241,7 +241,11 @@ async def test_reception_confirms_a_prior_before_the_examination_and_prefetch_fo
         assert "Muster, Ana" not in await text_of(person, day)
         await until(lambda: nord.context.archive.study_uids() == ("1.2",))
         await person.post(address, {"other": "1.3", "same": "no"})
-        assert "similar patient" not in await text_of(person, day)
+        shown, _, folded = (await text_of(person, day)).partition("1 marked as a different patient")
+        assert "similar patient" not in shown
+        await person.post(address, {"undo": re.search(r'name="undo" value="(.*?)"', folded)[1]})
+        assert "1 similar patient" in await text_of(person, day)
+        assert not nord.service.patient_links.rejected()
 
 
 @pytest.mark.parametrize("accession", ["A1", "A2"], ids=["the examination", "a prior"])

@@ -88,6 +88,7 @@ class _Row(Frozen, kw_only=True):
     certain: list[StudyRow]
     possible: list[Candidate]
     similar: list[Candidate]
+    rejected: list[Candidate]
     further: int
     """The number of certain priors that are not listed."""
     state: State
@@ -180,6 +181,7 @@ class ScheduledViews(Views):
             certain=[study_row(self._node, match, names) for match in certain[:shown]],
             possible=candidates(self._node, timeline, Relation.POSSIBLE),
             similar=candidates(self._node, timeline, Relation.SIMILAR),
+            rejected=candidates(self._node, timeline, Relation.REJECTED),
             further=len(certain[shown:]),
             state=progress.state,
             performed=[await self._node.performed_steps.view(each) for each in progress.steps],
@@ -193,13 +195,17 @@ class ScheduledViews(Views):
 
     @post("/scheduled/{entry}/match", UserRole.STAFF)
     async def decide(self, request: Request) -> Response:
-        """Confirm or reject a scheduled patient's possible prior, and return to the entry's row."""
+        """Confirm or reject a possible prior, or undo a rejection; return to the entry's row."""
         key, asked = request.path_params["entry"], request.query_params
-        other, same = decision_in(await read_form(request))
+        form = await read_form(request)
         step = await find_scheduled(self._node, key)
-        await self._node.patients.decide_scheduled(
-            as_study(step, self._node), other, caller_of(request).name, same=same
-        )
+        study = as_study(step, self._node)
+        by = caller_of(request).name
+        if "undo" in form:
+            await self._node.patients.undo_rejection(study, form["undo"], by)
+        else:
+            other, same = decision_in(form)
+            await self._node.patients.decide_scheduled(study, other, by, same=same)
         day = day_in(asked.get("day", ""))
         return redirect(request, f"/scheduled?day={day}&start={_start_in(asked)}#{key_of(step)}")
 

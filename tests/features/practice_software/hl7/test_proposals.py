@@ -334,6 +334,22 @@ async def test_an_erasure_leaves_neither_of_her_names(clinic, event):
     assert not [(e, n) for e in files for n in (b"Muster", b"Quastel") if n in e.read_bytes()]
 
 
+@pytest.mark.parametrize("event", ["A40", "A47"])
+@pytest.mark.parametrize(("same", "relation"), [(True, "same"), (False, "rejected")])
+async def test_a_decision_follows_a_new_id_and_name_until_the_undo(clinic, event, same, relation):
+    patients = clinic.node.patients
+    await clinic.accept(order("NW", "P1", "ZDS|1.1"))
+    await clinic.add_study()
+    await clinic.add_study("1.2", "K-8", BELA | {"IssuerOfPatientID": "CD"}, "B1")
+    await patients.decide("1.1", "1.2", "Eva", same=same)
+    before = patients.decisions.all(), patients.decisions.rejected()
+    await clinic.accept(change(event))
+    await confirm(clinic)
+    assert (await patients.match("1.2", "1.1")).relation == relation
+    await clinic.node.patient_corrections.correct("1.1", "", None, confirmed=True)
+    assert (patients.decisions.all(), patients.decisions.rejected()) == before
+
+
 async def test_a_merge_of_0_5_0_changes_no_study_and_its_survivor_can_be_merged(clinic):
     await clinic.add_study()
     old = await patient(clinic)

@@ -1,0 +1,156 @@
+"""`ChangedIds`: lets a confirmed or rejected match follow its patients to their new Patient IDs.
+
+A decision keeps the patients that staff have judged. Whom it is about today is worked out from
+those and from the notes, so the undo of a change takes the decision back to the former ID.
+"""
+
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from itertools import product
+from typing import NamedTuple
+
+from meshpacs.common.patient_id import PatientId
+from meshpacs.common.structs import Component, replace
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.decisions.identity_notes import IdentityNotes, is_described_by
+from meshpacs.node.ownership.ownership import Ownership
+from meshpacs.node.patients.patient_links import PatientLinks
+from meshpacs.node.patients.person import patient_in
+from meshpacs.node.patients.views import PatientLink, StudyPatient
+from meshpacs.query.name_likeness import is_full_name
+from meshpacs.query.same_person import Ids, Reason, compare
+
+
+class _CorrectedId(NamedTuple):
+    """A study that has another Patient ID than it once had, but the same person."""
+
+    study_uid: str
+    former: StudyPatient
+    present: StudyPatient
+    was_received: bool
+    """Whether the files have `former`. If not, it was a correction, and perhaps a wrong one."""
+
+
+class ChangedIds(Component):
+    """Call it in the archive's threads. No other clinic is asked."""
+
+    _context: NodeContext
+    _links: PatientLinks
+    _notes: IdentityNotes
+    _ownership: Ownership
+
+    def present_decisions(self) -> dict[PatientLink, list[PatientLink]]:
+        """Each decision as it was made, with one like it for each pair that it is about today."""
+        links = {link.as_made for link in self._links.all() if not link.is_merge}
+        decisions = links | {rejection.as_made for rejection in self._links.rejected()}
+        if not decisions:
+            return {}
+        study_uids = {uid for decision in decisions for uid in decision.study_uids}
+        corrected = self._by_former_id(study_uids | self._context.archive.corrected_studies())
+        return {
+            decision: self._followed(decision, corrected, is_link=decision in links)
+            for decision in decisions
+            if any(end.patient_name or end.birth_date for end in decision.patients or ())
+        }
+
+    def _followed(
+        self,
+        decision: PatientLink,
+        corrected: Mapping[PatientId, list[_CorrectedId]],
+        *,
+        is_link: bool,
+    ) -> list[PatientLink]:
+        ends = []
+        study_uids = {*decision.study_uids}
+        for patient in decision.patients or ():
+            later = self._announced(patient, decision)
+            for change in corrected.get(patient.patient_id, ()):
+                was_judged = change.was_received or change.study_uid in decision.study_uids
+                if was_judged and is_described_by(patient, change.former):
+                    later.append(change.present)
+                    study_uids.add(change.study_uid)  # its copy may leave this archive
+            ends.append(self._present(patient, later, is_link=is_link))
+        pairs = [(one, other) for one, other in product(*ends) if one != other]
+        extended = replace(decision, study_uids=tuple(sorted(study_uids)))
+        return [extended.about(*pair) for pair in pairs] or [decision]
+
+    def _announced(self, patient: StudyPatient, decision: PatientLink) -> list[StudyPatient]:
+        """A patient under the ID that the practice software has given them since a decision."""
+        latest = self._notes.latest(patient, after_us=decision.at_us)
+        if latest.patient_id == patient.patient_id:
+            return []
+        former_ids = {former.patient_id for former in self._notes.former(latest)}
+        return [latest] if patient.patient_id in former_ids else []
+
+    def _present(
+        self, patient: StudyPatient, later: Collection[StudyPatient], *, is_link: bool
+    ) -> list[StudyPatient]:
+        """The patients who replace one in a decision. A link reaches a merge's survivor anyway."""
+        reached = self._links.survivors(patient.patient_id) if later and is_link else []
+        by_id = {
+            new.patient_id: new
+            for new in later
+            if new.patient_id not in reached and self._links.between(patient, new) is not False
+        }
+        if by_id and not reached and self._has_left_id(patient):
+            return [*by_id.values()]
+        return [patient, *by_id.values()]
+
+    def _has_left_id(self, patient: StudyPatient) -> bool:
+        """Whether no study has a patient under this ID any more, so it may be somebody else's.
+
+        Of another member's studies, this archive may have only some.
+        """
+        context = self._context
+        found = context.archive.patient_studies([patient.number])
+        is_received = any(study.received and study.patient == patient.patient_id for study in found)
+        if patient.issuer != context.config.config.issuer and not is_received:
+            return False
+        studies = context.archive.study_patients({study.study_uid for study in found}).values()
+        stored = (patient_in(record) for study in studies for record in study.records)
+        return not any(is_described_by(patient, other) for other in stored)
+
+    def _by_former_id(self, study_uids: Iterable[str]) -> dict[PatientId, list[_CorrectedId]]:
+        """The corrected IDs of these studies, except what is left of a change that was undone."""
+        undone = {
+            (change.study_uid, change.new.patient_id) for change in self._notes.changes(ended=True)
+        }
+        found: dict[PatientId, list[_CorrectedId]] = {}
+        for uid in sorted(study_uids):
+            for change in self._corrected_ids(uid):
+                if (uid, change.present.patient_id) not in undone:
+                    found.setdefault(change.former.patient_id, []).append(change)
+        return found
+
+    def _corrected_ids(self, study_uid: str) -> Iterator[_CorrectedId]:
+        notes = self._notes.corrections(study_uid)
+        if all(note.received.number == note.corrected.number for note in notes):
+            return
+        signers = {note.signer for note in notes if note.signer}
+        origins = self._ownership.known_origins(study_uid) or signers
+        owners = {*origins, *map(self._ownership.owner_of, origins)}
+        notes = [note for note in notes if note.signer is None or note.signer in owners]
+        issuers = {self._context.issuers().get(node, "") for node in origins & signers or origins}
+        implied = issuers.pop() if len(issuers) == 1 else ""
+
+        def shown(patient: StudyPatient) -> StudyPatient:
+            return replace(patient, issuer=patient.issuer or implied)
+
+        for received in dict.fromkeys(note.received for note in notes):
+            own = [note for note in notes if note.received == received]
+            history = [shown(received), *(shown(note.corrected) for note in own)]
+            present = shown(next((note.corrected for note in own if not note.is_ended), received))
+            spellings = [patient for patient in history if is_described_by(patient, present)]
+            for former in history:
+                if any(_has_only_new_id(former, spelling) for spelling in spellings):
+                    yield _CorrectedId(study_uid, former, present, former == history[0])
+
+
+def _has_only_new_id(former: StudyPatient, later: StudyPatient) -> bool:
+    """Whether the ID differs, while the issuer, a full name and a real birth date stay."""
+    return (
+        all((former.number, later.number, former.issuer))
+        and former.number != later.number
+        and former.issuer == later.issuer
+        and is_full_name(former.patient_name)
+        and compare(former, later, Ids.LINKED) is Reason.EQUAL
+    )
