@@ -143,6 +143,9 @@ def begin_session(tx: IndexTransaction) -> None:
         "INSERT OR IGNORE INTO facts VALUES ('uncompared', coalesce("
         " (SELECT (SELECT max(instance) FROM instances) FROM facts WHERE name = 'made'), 0))"
     )
+    tx.con.execute(  # whether `SplitStudies.split_mixed_rows` has yet to look at this index
+        "INSERT OR IGNORE INTO facts SELECT 'mixed_rows', count(*) FROM facts WHERE name = 'made'"
+    )
     tx.con.execute("INSERT OR REPLACE INTO facts VALUES ('made', x'')")
 
 

@@ -7,6 +7,7 @@ would stop ordinary work, and trusting the UID would show two people as one. The
 
 - Under one Patient ID, two patients are strangers unless they are probably one person
   (`same_person.py`). Placeholders and missing values, including a missing ID, do not count.
+  Nor does a variant of the given name, so this rule is not for the patients of two studies.
 - Two Patient IDs count as one if they are linked, or if a full name and the birth date agree.
 - A decision of the asking clinic's staff overrules both.
 
@@ -27,7 +28,7 @@ from meshpacs.dataset.attributes import PATIENT_ID, PATIENT_NAME, Record, stripp
 from meshpacs.query.name_likeness import is_full_name
 from meshpacs.query.naming import BIRTH_DATE
 from meshpacs.query.query import PatientValues, Row
-from meshpacs.query.same_person import Demographics, Ids, compare, contradicts
+from meshpacs.query.same_person import Demographics, Ids, compare, contradicts_within_study
 
 COMPARED_TAGS = frozenset({PATIENT_ID, PATIENT_NAME, BIRTH_DATE})
 
@@ -67,7 +68,7 @@ def find_strangers(
             continue
         ids = {one.number, other.number} - {""}
         has_two_ids = len(ids) == 2 and ids not in joined_ids
-        if decision is Decision.REJECTED or has_two_ids or contradicts(one, other):
+        if decision is Decision.REJECTED or has_two_ids or contradicts_within_study(one, other):
             strangers[one].add(other)
             strangers[other].add(one)
     return strangers

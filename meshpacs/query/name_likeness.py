@@ -17,6 +17,12 @@ MOST_CHARACTERS = 256
 NEARLY = 0.75
 """The share of letters that a mistyped word keeps: three of four, as in Mohammed and Muhammad."""
 
+LEAST_LETTERS = 3
+"""A shorter given name has no variants."""
+
+_EAST_ASIAN = frozenset({"BOP", "CJK", "HAN", "HIR", "KAT"})
+"""Bopomofo, ideographs, Hangul and kana, in which siblings' names often differ in one character."""
+
 _TITLES = frozenset({"dr", "prof", "med", "mr", "mrs", "herr", "frau"})
 
 
@@ -47,10 +53,11 @@ class _Group:
     """The words of one folded component group. Transliterated umlauts are reduced: `ue` is `u`."""
 
     def __init__(self, group: str) -> None:
-        plain = TRANSLITERATED.sub("", group.replace("'", "").replace("\ufffd", "?"))
+        plain = group.replace("'", "").replace("\ufffd", "?")
         family, *further = plain.split("^" if "^" in plain else ",")[:3]
-        self.family = _words(family)
-        self.given = _words(" ".join(further))
+        self.family = _words(TRANSLITERATED.sub("", family))
+        self.given = _words(TRANSLITERATED.sub("", " ".join(further)))
+        self.unreduced_given = _words(" ".join(further))
         self.words = {*self.family, *self.given}
         self.letters = "".join((*self.family, *self.given))
         self.scripts = {unicodedata.name(c, "")[:3] for c in self.letters if c.isalpha()}
@@ -77,8 +84,40 @@ def likeness(one: str, other: str) -> Likeness:
         return Likeness.SAME_PLACEHOLDER if is_same else Likeness.TWO_PLACEHOLDERS
     if _names_nobody(one) or _names_nobody(other):
         return Likeness.PLACEHOLDER
-    comparable = (pair for pair in product(ours, theirs) if pair[0].scripts & pair[1].scripts)
+    comparable = _in_same_script(ours, theirs)
     return min((_of_groups(*pair) for pair in comparable), default=Likeness.INCOMPARABLE)
+
+
+def _in_same_script(ours: list[_Group], theirs: list[_Group]) -> list[tuple[_Group, _Group]]:
+    return [(one, other) for one, other in product(ours, theirs) if one.scripts & other.scripts]
+
+
+@lru_cache(maxsize=1024)
+def are_variants(one: str, other: str) -> bool:
+    """Whether two PN values differ only by a variant of a given name, in all common scripts.
+
+    A variant has one other letter, as in Eva and Ewa, or is cut short, as in Max and Maximilian.
+    """
+    comparable = _in_same_script(_groups(one), _groups(other))
+    return bool(comparable) and all(_are_variant_groups(*pair) for pair in comparable)
+
+
+def _are_variant_groups(one: _Group, other: _Group) -> bool:
+    if one.is_newborn or other.is_newborn or (one.scripts | other.scripts) & _EAST_ASIAN:
+        return False
+    pairs = zip(one.unreduced_given, other.unreduced_given, strict=False)
+    differing = [(ours, theirs) for ours, theirs in pairs if ours != theirs]
+    return one.family == other.family and len(differing) == 1 and _are_variant_words(*differing[0])
+
+
+def _are_variant_words(one: str, other: str) -> bool:
+    short, long = sorted((one, other), key=len)
+    if len(short) < LEAST_LETTERS or any(map(str.isdigit, one + other)):
+        return False
+    if long.startswith(short):
+        return True
+    at = next(at for at, letter in enumerate(short) if letter != long[at])
+    return long[at + 1 :] in (short[at + 1 :], short[at:])  # a letter was replaced, or added
 
 
 class Nearness(IntEnum):

@@ -18,7 +18,7 @@ from meshpacs.dataset.attributes import (
     Record,
     stripped_text,
 )
-from meshpacs.query.name_likeness import Likeness, compare_parts, likeness
+from meshpacs.query.name_likeness import Likeness, are_variants, compare_parts, likeness
 from meshpacs.query.naming import BIRTH_DATE, birth_day
 
 
@@ -235,6 +235,18 @@ def contradicts(one: Patient, other: Patient) -> bool:
     return not _under_one_id(
         names, _Births.DIFFERENT if has_two_dates else _Births.EQUAL
     ).is_probable
+
+
+def contradicts_within_study(one: Patient, other: Patient) -> bool:
+    """Like `contradicts`, but a variant of the given name counts as a correction at the modality.
+
+    Never use it for the patients of two studies, where Tim and Tom may be twins.
+    """
+    has_ids = bool(one.number and other.number)
+    has_one_date = _births(one.birth_date, other.birth_date) is _Births.EQUAL
+    if has_ids and has_one_date and are_variants(one.patient_name, other.patient_name):
+        return False
+    return contradicts(one, other)
 
 
 def _demographics(record: Record) -> Demographics:

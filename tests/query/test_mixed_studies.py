@@ -10,7 +10,7 @@ from meshpacs.query.mixed_studies import (
     to_values,
 )
 from meshpacs.query.query import Row
-from meshpacs.query.same_person import Demographics
+from meshpacs.query.same_person import Demographics, contradicts
 from tests.patient_pairs import each_pair
 
 
@@ -27,6 +27,38 @@ def test_staff_overrule_the_verdict_on_each_pair_of_the_manual(pair):
     assert is_mixed(both) == pair.are_strangers
     assert not is_mixed(both, lambda *_: Decision.LINKED)
     assert is_mixed(both, lambda *_: Decision.REJECTED) == (pair.one != pair.other)
+
+
+@pytest.mark.parametrize(
+    "given",
+    [
+        "Eva/Ewa", "Kai/Kay", "Zoe/Joe", "Max/Maximilian", "Eva Maria/Ewa", "Наталья/Наталия",
+        "Ана/Анна", "Νίκος/Νίκας",
+    ],
+)  # fmt: skip
+def test_a_variant_of_the_given_name_is_one_person_only_within_a_study(given):
+    one, other = (patient(f"Nowak^{name}") for name in given.split("/"))
+    assert not is_mixed([one, other])
+    assert not is_mixed([other, one])
+    assert contradicts(one, other)
+    assert is_mixed([one, other], lambda *_: Decision.REJECTED)
+    for number in ("8", ""):
+        assert is_mixed([one, other._replace(number=number)])
+    for born in ("19700215", ""):
+        assert is_mixed([one, other._replace(birth_date=born)])
+
+
+@pytest.mark.parametrize(
+    "names",
+    [
+        "Lang^Eva/Roth^Ewa", "Lang^Jo/Lang^Johanna", "Lang^Eva/Lang^Ida", "Lang^Joel/Lang^Jon",
+        "Lang^Kai Tim/Lang^Kay Tom", "Lang^Baby Tim/Lang^Baby Tom", "Lang^Gem1/Lang^Gem2",
+        "山田^健一郎/山田^健二郎", "やまだ^はるか/やまだ^はるな", "ﾔﾏﾀﾞ^ﾊﾙｶ/ﾔﾏﾀﾞ^ﾊﾙﾅ",
+        "김^민준/김^민중", "Yamada^Ken=山田^健/Yamada^Ren=山田^蓮",
+    ],
+)  # fmt: skip
+def test_other_near_names_are_two_people(names):
+    assert is_mixed(map(patient, names.split("/")))
 
 
 def test_a_missing_value_or_a_placeholder_neither_joins_twins_nor_makes_any():

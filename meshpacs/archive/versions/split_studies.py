@@ -46,6 +46,13 @@ _UNCOMPARED = (
 )
 """SQL: the files to read. Downloads cost money, so in a bucket only the first of each series."""
 
+_WITH_SEVERAL_PATIENTS = (
+    "SELECT study, study_uid FROM studies t WHERE instance_count > 1"
+    " AND (SELECT count(DISTINCT coalesce(v.patient, t.record))"
+    "  FROM series LEFT JOIN study_values v USING (series) WHERE study = t.study) > 1"
+)
+"""SQL: the rows of studies whose instances differ in some patient attribute."""
+
 
 class SplitStudies:
     """The studies of one archive that have, or need, several rows. Call it in worker threads."""
@@ -76,10 +83,11 @@ class SplitStudies:
         with self._index.reader() as con:
             return sum(uid not in withheld for uid in study_values.assumed_joint_studies(con))
 
-    def separate_parts(self, study_uid: str) -> None:
-        """Index one of the `assumed_joint_studies` anew, so that each owner has its own values.
+    def separate_parts(self, study_uid: str) -> bool:
+        """Index a study anew, so that each owner has its own values, and each person a row.
 
-        This also removes the patient of a part that an earlier release has erased.
+        This also removes the patient of a part that an earlier release has erased. Returns False if
+        a file is unavailable.
 
         Raises:
             MeshError: the archive or its bucket is away.
@@ -88,6 +96,26 @@ class SplitStudies:
             reindex_study(self._storage, study_uid, lambda _tx, _headers: None)
         except ObjectUnavailable as fault:  # the next pass tries again
             log.warning("patient_not_compared", cause=fault.what)
+            return False
+        return True
+
+    def split_mixed_rows(self) -> int:
+        """Split the rows whose recorded patients are two people; returns the number of studies.
+
+        It reads only the files of these studies, and does nothing once it has split them all.
+
+        Raises:
+            MeshError: the archive or its bucket is away.
+        """
+        if not self._index.fetch_one("SELECT 1 FROM facts WHERE name = 'mixed_rows' AND value"):
+            return 0
+        with self._index.reading() as con:
+            rows = con.execute(_WITH_SEVERAL_PATIENTS).fetchall()
+            mixed = {uid for study, uid in rows if is_mixed(patients_in_row(con, study))}
+        split = {uid for uid in sorted(mixed) if self.separate_parts(uid)}
+        if split == mixed:
+            self._index.execute("UPDATE facts SET value = 0 WHERE name = 'mixed_rows'")
+        return len(split)
 
     def split_next(self) -> bool:
         """Compare some instances that an earlier release has indexed with their studies' patients.

@@ -21,10 +21,10 @@ from meshpacs.node.readers.patient_naming import PatientNaming
 from meshpacs.node.worklist.ordered_studies import OrderedStudies
 from meshpacs.node.worklist.practice_store import PracticeStore
 from meshpacs.query.merge import Match
-from meshpacs.query.mixed_studies import is_mixed, patient_of
+from meshpacs.query.mixed_studies import patient_of
 from meshpacs.query.order import moment_of
 from meshpacs.query.query import NamedPatient
-from meshpacs.query.same_person import Demographics, Ids, Reason, compare
+from meshpacs.query.same_person import Demographics, Ids, Reason, compare, contradicts
 from meshpacs.transcoding.relabelling import Label
 
 
@@ -120,7 +120,7 @@ class LocalLabels(Component):
         found = {
             replace(each, issuer="")
             for person in await self._local_patients.with_id(local.number)
-            if not is_mixed((patient_of(person.study.record), local))
+            if not contradicts(patient_of(person.study.record), local)
             for each in person.described[1:]
             if each.issuer in issuers and each.issuer != self._patients.own_issuer
         }

@@ -15,7 +15,8 @@ from meshpacs.dataset.attributes import Record
 from meshpacs.node.incoming.relabelled import Returned, relabelling_of
 from meshpacs.node.local_ids.local_labels import LocalLabels
 from meshpacs.node.ownership.ownership import Ownership
-from meshpacs.query.mixed_studies import is_mixed, patient_of
+from meshpacs.query.mixed_studies import patient_of
+from meshpacs.query.same_person import contradicts
 from meshpacs.transcoding import relabelling
 
 
@@ -48,7 +49,7 @@ class ReturnedInstances(Component):
             return None
         for label in trio.from_thread.run(self._labels.of_study, uid):
             local = patient_of(label.local)
-            if local.number == sent.number and not is_mixed((local, sent)):
+            if local.number == sent.number and not contradicts(local, sent):
                 return stored.get(patient_of(label.stored).number)
         # A workstation keeps the label after an undo. Its resend must not count as a correction.
         if len(stored) == 1 and self._archive.senders(uid).get(header.sop_uid) == sender:

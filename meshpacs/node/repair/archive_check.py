@@ -72,9 +72,11 @@ async def _fill_index(context: NodeContext) -> None:
     while True:
         began_s = trio.current_time()
         if not await context.executor.write(context.archive.split_studies.split_next):
-            return
+            break
         await trio.sleep(PAUSE * (trio.current_time() - began_s))
         await context.wait_for_others(BUSY_S)
+    if await context.executor.write(context.archive.split_studies.split_mixed_rows):
+        context.revision.advance()
 
 
 async def _index_terms(context: NodeContext) -> None:

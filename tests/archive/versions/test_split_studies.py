@@ -10,7 +10,7 @@ import pytest
 from meshpacs.archive.archive import Archive
 from meshpacs.archive.index import writer as index_writer
 from meshpacs.archive.versions import split_studies
-from meshpacs.common.disk import BucketUnavailable
+from meshpacs.common.disk import BucketUnavailable, ObjectUnavailable
 from meshpacs.dataset.attributes import Level
 from meshpacs.query.query import Query
 from tests.dataset.small_files import instance, tag_of, take
@@ -56,10 +56,10 @@ def counts(archive):
     return sorted(int(row.record[COUNT][0]) for row in archive.search(Query(Level.STUDY)).rows)
 
 
-def as_of_earlier_release(folder):
+def as_of_earlier_release(folder, fact="uncompared"):
     (index,) = folder.rglob("index.sqlite")
     with closing(sqlite3.connect(index)) as con, con:
-        con.execute("DELETE FROM facts WHERE name = 'uncompared'")
+        con.execute("DELETE FROM facts WHERE name = ?", (fact,))
 
 
 def never_split(*_):
@@ -92,6 +92,37 @@ def test_only_another_person_or_id_splits_a_new_or_stored_study(tmp_path, pair, 
 
 
 RELATIVES = next(each for each in PAIRS if each.verdict == "other")
+
+
+def named(*given_names):
+    return [RELATIVES.one._replace(patient_name=f"Nowak^{name}") for name in given_names]
+
+
+def test_a_study_that_was_split_for_one_letter_is_joined(tmp_path):
+    with Archive.open(tmp_path / "a") as archive:
+        with mock.patch.object(index_writer, "is_another_persons", split_by_name):
+            add(archive, *named("Eva", "Ewa"))
+        assert archive.split_studies.join() == 1
+        assert counts(archive) == [2]
+
+
+def test_mixed_rows_are_sought_until_all_are_split(tmp_path, monkeypatch):
+    with (
+        Archive.open(tmp_path / "a") as archive,
+        mock.patch.object(index_writer, "is_another_persons", never_split),
+    ):
+        add(archive, *named("William", "Bill"))
+        add(archive, *named("Eva", "Ewa"), study="2.2")
+    as_of_earlier_release(tmp_path, "mixed_rows")
+    with Archive.open(tmp_path / "a") as archive:
+        with mock.patch.object(split_studies, "reindex_study", side_effect=ObjectUnavailable("")):
+            assert archive.split_studies.split_mixed_rows() == 0
+        assert archive.split_studies.split_mixed_rows() == 1
+        assert archive.split_studies.with_two_patients() == ["2.1"]
+        assert counts(archive) == [1, 1, 2]
+    monkeypatch.delattr(split_studies, "patients_in_row")
+    with Archive.open(tmp_path / "a") as archive:
+        assert archive.split_studies.split_mixed_rows() == 0
 
 
 def test_an_instance_joins_the_same_person_before_a_doubtful_one(tmp_path):

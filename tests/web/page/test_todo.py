@@ -45,6 +45,12 @@ async def test_a_decision_ends_the_doubt_about_a_given_name(nord, tmp_path, same
     assert await listed(staff) == ([], 0)
 
 
+async def test_a_variant_of_a_given_name_in_another_study_may_be_a_twins(nord, tmp_path):
+    await nord.take_in(tmp_path / "n", todays(ANNA | {"PatientName": "Muster^Annabelle"}))
+    staff = await browser(nord.service, tmp_path)
+    assert await listed(staff) == (["Two names under one Patient ID"], 1)
+
+
 async def test_a_marriage_a_foreign_id_and_an_old_study_are_no_work(nord, tmp_path):
     foreign = file("1.3", "4711", BELA | {"IssuerOfPatientID": "CD"}, strftime("%Y%m%d"))
     old = {"4": file("1.4", "5", ANNA), "5": file("1.5", "5", BELA)}

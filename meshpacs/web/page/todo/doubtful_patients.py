@@ -7,8 +7,8 @@ from itertools import combinations
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID, STUDY_INSTANCE_UID, stripped_text
 from meshpacs.node.service import NodeService
-from meshpacs.query.mixed_studies import Decision, is_mixed, patient_of
-from meshpacs.query.same_person import Demographics, Ids, compare
+from meshpacs.query.mixed_studies import Decision, patient_of
+from meshpacs.query.same_person import Demographics, Ids, compare, contradicts
 
 RECENT = timedelta(days=30)
 """Older doubts are not listed, or a migrated archive would bring those of many years."""
@@ -34,6 +34,6 @@ def doubtful_patients(node: NodeService) -> Iterator[Doubt]:
     for newest in by_id.values():
         for one, other in combinations(newest, 2):
             is_undecided = node.patients.decisions.decision(one, other) is Decision.NONE
-            if is_undecided and newest[one] != newest[other] and is_mixed((one, other)):
+            if is_undecided and newest[one] != newest[other] and contradicts(one, other):
                 may_be_same = not compare(one, other, Ids.ONE_ISSUER).is_other
                 yield Doubt((newest[one], newest[other]), may_be_same)
