@@ -244,6 +244,7 @@ class HomeLayout:
     rejections_file = HomeFile(
         "rejections.json", "decisions on rejection notes", KEPT, STOPS, NONE, imported=True
     )
+    compaction = HomeFile("compaction.json", "databases to compact after erasures", YES, ANEW, NONE)
     moves_file = HomeFile(
         "moves.json", "series that were moved to other studies", KEPT, FAILS, NONE, imported=True
     )

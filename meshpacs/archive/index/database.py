@@ -21,6 +21,7 @@ from importlib import resources
 from pathlib import Path
 from typing import Any, Generic, TypeVar
 
+from meshpacs.archive import vacuum
 from meshpacs.archive.index import interruption
 from meshpacs.archive.index.added_series import index_earlier_marks, index_marks, listed_origins
 from meshpacs.archive.index.reports import REPORT_INDEX
@@ -331,7 +332,7 @@ class IndexDatabase:
                 raise LocalFault("The archive is closed.")
             queue = self._queues[repeatable]
             queue.append(write)  # type: ignore[arg-type]  # the queue ignores the result
-        with self._write_lock:
+        with vacuum.writing(self.path), self._write_lock:
             while not write.done:
                 with self._queue_lock:
                     batch = queue[:BATCH_WRITES]

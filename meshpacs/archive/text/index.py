@@ -22,6 +22,7 @@ from hashlib import sha256
 from itertools import groupby, islice
 from operator import itemgetter
 
+from meshpacs.archive import vacuum
 from meshpacs.archive.context import Storage
 from meshpacs.archive.index.readable_parts import SeriesPart
 from meshpacs.archive.metadata import Metadata
@@ -274,7 +275,7 @@ class TextIndex:
 
     def remove(self) -> None:
         """Delete the file. If the index is on, all studies are then pending."""
-        with self._lock, disk_faults(self.path):
+        with self._lock, vacuum.writing(self.path), disk_faults(self.path):
             self._position, self._pending = None, {}
             for ending in ("", "-wal", "-shm"):
                 remove_file(self.path.with_name(FILE + ending), missing_ok=True)
@@ -363,8 +364,9 @@ class TextIndex:
         if not self._writing.acquire(timeout=wait_s):
             return False
         try:
-            removed = self._remove_outdated()
-            return self._index_pending(until, slowly=slowly) or removed
+            with vacuum.writing(self.path):
+                removed = self._remove_outdated()
+                return self._index_pending(until, slowly=slowly) or removed
         finally:
             self._writing.release()
 
@@ -449,7 +451,7 @@ class TextIndex:
 
     def scrub(self) -> bool:
         """Overwrite the words of removed studies in the file; False if there are none."""
-        with self._writing, self._open() as (con, _):
+        with self._writing, vacuum.writing(self.path), self._open() as (con, _):
             if not self._is_scrubbed and _needs_rebuild(con):  # as 0.5.0 may have left the file
                 con.execute("INSERT OR IGNORE INTO unscrubbed VALUES (1)")
             if not con.execute("SELECT 1 FROM unscrubbed").fetchone():

@@ -14,6 +14,7 @@ from typing import Any, ParamSpec, TypeVar
 
 import trio
 
+from meshpacs.archive import vacuum
 from meshpacs.common.clock import wall_us
 from meshpacs.common.disk import FULL_FLUSH, IndexDamaged, disk_fault, replace_file, sync_folder
 from meshpacs.common.errors import Unavailable
@@ -125,7 +126,7 @@ class SqliteStore:
     async def compact(self) -> None:
         """Rewrite the file and empty its log, so that neither has a trace of removed rows.
 
-        `secure_delete` alone misses the copies that a row has left in pages that were split.
+        Unlike `vacuum.rewrite`, it makes writers wait, so it is only for a small file.
 
         Raises:
             MeshError: the disk is full or failing.
@@ -148,6 +149,7 @@ class SqliteStore:
                 transaction remains.
         """
 
+        @vacuum.writing(self._path)
         def transaction() -> T:
             if self._closed:
                 raise Unavailable("{name} is closed.", "Try again later.").format(

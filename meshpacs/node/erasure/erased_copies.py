@@ -40,6 +40,7 @@ from meshpacs.node.audit.audit_log import patient_of
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.study_changes import LOOK_S, Changed, StudyChanges
 from meshpacs.node.core.study_events import RemovedStudy
+from meshpacs.node.erasure.compaction import Compaction
 from meshpacs.node.erasure.restricted_copies import RestrictedCopies
 from meshpacs.node.erasure.undecided_copies import (
     WithdrawnResults,
@@ -84,7 +85,9 @@ class ErasedCopies(Component):
             "erasures", self._apply_after_pause, UNTIL_WOKEN, delay_s=UNTIL_WOKEN
         )
         self._arrivals = Worker("erased_arrivals", self._changes.poll, LOOK_S)
+        self.compaction = Compaction(self._context)
         self.workers = (
+            self.compaction.worker,
             self._applier,
             self._arrivals,
             Worker("erasure_hours", self._count_hour, HOUR_S, delay_s=HOUR_S),
@@ -166,6 +169,8 @@ class ErasedCopies(Component):
                         await self._finish(study, uids.get(study, ""))
                 await self._context.executor.write(self._delete_damaged_databases)
                 await self._sign_receipts(erased, postponed)
+                if hidden:  # only now, so that one compaction covers all deletions of this pass
+                    self.compaction.worker.wake()
         except trio.Cancelled:  # the link that brought the notes has closed
             self._applier.wake()
             raise
@@ -380,8 +385,10 @@ class ErasedCopies(Component):
                     return self._delete(study, study_uid, spared | new | presumed)
 
             is_held = self._store.table.notes.holds(study)  # a legal hold may have arrived
-            if not is_held and (count := await self._context.executor.write(delete)):
-                log.info("study_erased", erasure=name[:8], instances=count)
+            with trio.CancelScope(shield=True):  # so that a compaction follows each deletion
+                if not is_held and (count := await self._context.executor.write(delete)):
+                    log.info("study_erased", erasure=name[:8], instances=count)
+                    await self.compaction.request()
 
     async def _has_waited(self, study: Digest) -> bool:
         """Whether the week before a deletion has really passed.
