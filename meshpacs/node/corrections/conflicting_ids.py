@@ -48,7 +48,11 @@ class ConflictingIds(Component):
                 "Somebody else may have decided already. Reload the page.",
             )
         await self._patients.keep_decision(
-            patient_in(found.inactive), patient_in(found.active), by, same=True
+            patient_in(found.inactive),
+            patient_in(found.active),
+            by,
+            same=True,
+            study_uids=(study_uid,),
         )
         await self._context.executor.write(self._context.archive.settle_two_ids, study_uid, found)
 
