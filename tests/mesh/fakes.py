@@ -11,7 +11,7 @@ from meshpacs.common.instances import InstanceEntry
 from meshpacs.compression.speed import Speed
 from meshpacs.mesh.protocol.effects import Effect
 from meshpacs.mesh.protocol.messages import LinkPurpose, Message, Ping, Pong
-from meshpacs.mesh.transport.link import Count, LinkMeter
+from meshpacs.mesh.transport.link import Connection, Count, LinkMeter
 from meshpacs.mesh.transport.pacer import CopyPacer
 from meshpacs.query.query import Query, Scope
 
@@ -144,6 +144,8 @@ async def no_holdings(
 
 class FakeLink:
     """A link; the test is its other end."""
+
+    connection = Connection.DIRECT
 
     def __init__(
         self,
