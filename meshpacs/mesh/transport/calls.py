@@ -321,8 +321,15 @@ class Connector(Component):
             link = await self._dialer(relay, LinkPurpose.RELAY)
         except Unavailable as error:
             raise Unavailable(
-                "{relay}, through which {name} is reached, does not answer. {cause}", error.mend
-            ).format(relay=relay.name, name=member.name, cause=error.what) from error
+                "{relay}, through which {name} is reached, does not answer. {cause}",
+                "Check that the relay's node is running, and that this clinic's internet "
+                "connection and firewall allow outgoing connections to {addresses}.",
+            ).format(
+                relay=relay.name,
+                name=member.name,
+                cause=error.what,
+                addresses=", ".join(relay.addresses) or relay.name,
+            ) from error
 
         async def wait_for_relay() -> None:
             try:

@@ -80,6 +80,8 @@ class RelayQuotas:
         self._day_bytes: Counter[Traffic] = Counter()
         self._full_s = -math.inf
         """When a fetch was last refused for lack of a connection, in trio's clock."""
+        self._full_limit = 0
+        """The limit of connections at that time."""
 
     @property
     def connections(self) -> int:
@@ -98,6 +100,7 @@ class RelayQuotas:
             return None
         if traffic is Traffic.FETCHES:
             self._full_s = trio.current_time()
+            self._full_limit = self._limits().connections
         return CONNECTIONS_SETTING
 
     def _free_connections(self, traffic: Traffic) -> int:
@@ -160,6 +163,6 @@ class RelayQuotas:
             return ()
         spent = [traffic for traffic in Traffic if not self.has_volume(traffic)]
         reached = [ReachedLimit(traffic, VOLUME_SETTING) for traffic in spent]
-        if trio.current_time() < self._full_s + FULL_S:
+        if trio.current_time() < self._full_s + FULL_S and limits.connections <= self._full_limit:
             reached.append(ReachedLimit(Traffic.FETCHES, CONNECTIONS_SETTING))
         return tuple(reached)

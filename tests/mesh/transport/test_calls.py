@@ -465,5 +465,8 @@ async def test_an_open_link_does_not_keep_further_calls_out(members: Members):
 
 async def test_a_call_through_a_dead_relay_names_that_relay(members: Members):
     members.change(MIDDLE, addresses=("127.0.0.1:1",))
-    with pytest.raises(Unavailable, match="middle, through which east is reached, does not answer"):
+    with pytest.raises(
+        Unavailable, match="middle, through which east is reached, does not answer"
+    ) as failed:
         await members.call(WEST, EAST)
+    assert "outgoing connections to 127.0.0.1:1" in failed.value.mend

@@ -52,6 +52,16 @@ async def test_refused_fetches_are_reported_for_a_while_and_keep_no_query_out(
     assert quotas.reached() == ()
 
 
+async def test_a_raised_limit_of_connections_is_no_longer_reported():
+    limits = RelayLimits(connections=2, day_bytes=1000)
+    quotas = RelayQuotas(lambda: limits, lambda: SPEED)
+    with ExitStack() as stack:
+        fill(stack, quotas, Traffic.FETCHES)
+    assert quotas.reached()
+    limits = RelayLimits(connections=128, day_bytes=1000)
+    assert quotas.reached() == ()
+
+
 async def test_the_last_fifth_of_the_daily_volume_is_for_fetches(quotas, autojump_clock):
     quotas.count(Traffic.FETCHES, 300)
     quotas.count(Traffic.COPIES, 499)
