@@ -9,6 +9,7 @@ from testbed.internet import Quality
 from testbed.namespaces import entered
 from testbed.nodes import NotHere, wait_peer
 from testbed.routers import RoutedMesh, Router, routed_mesh, set_router
+from tests.canary.clinics import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.live, pytest.mark.no_fork, pytest.mark.timeout(180)]
 
@@ -72,3 +73,15 @@ def test_searches_go_on_without_the_relay_and_its_finding_says_so(mesh: RoutedMe
         wait_peer(east, lambda peer: "Searches still reach West" in peer["finding"]["what"])
         assert east.ask("/v1/find", {"keys": ["StudyInstanceUID=2.25.0"]})["complete"]
     assert "cut off" not in str(east.run("health", codes=(1,)))
+
+
+def test_an_erasure_reaches_a_punched_holder_without_the_relay(mesh: RoutedMesh, tmp_path):
+    west = mesh.clinics["West"]
+    study = Study(1)
+    relayed_share(mesh, study, tmp_path)
+    mesh.relay.down()
+    # East counts as unheard, because the request for its manifests needs a new link.
+    west.run("erase", study.uid, "--reason", "wrong-patient", "--yes", codes=(1,))
+    query = {"keys": [f"StudyInstanceUID={study.uid}"]}
+    with entered("East"):
+        wait_until(lambda: not mesh.clinics["East"].ask("/v1/find", query)["matches"])

@@ -28,12 +28,16 @@ from meshpacs.mesh.protocol.engine import Engine
 from meshpacs.mesh.protocol.messages import (
     Called,
     Closed,
+    CompareNotes,
     Confirmations,
     ConfirmCopies,
+    ExchangeNotes,
     Goodbye,
     Hints,
     LinkPurpose,
     Message,
+    MissingNotes,
+    NoteNames,
     Part,
     Ping,
     Pong,
@@ -158,6 +162,8 @@ class ConnectionManager:
         self.on_confirmation: Callable[[Link, ConfirmCopies | Confirmations], None]
         """Gets requests for confirmations, and their answers, on control links (PROTOCOL 10.13)."""
         self.on_confirmation = lambda *_: None
+        self.on_notes: Callable[[Link, Message], None] = lambda *_: None
+        """Gets requests about notes, and their answers, on control links (PROTOCOL 11.5)."""
         self._driver: Driver
         self._nursery: trio.Nursery
         self._links: dict[NodeId, list[ManagedLink]] = {}
@@ -628,16 +634,21 @@ class ConnectionManager:
                 self.meters.of(peer).set_error(error.what, error.mend, self.meters.wall())
 
     def _receive_here(self, managed: ManagedLink, message: Message) -> bool:
-        """Handle monitoring, calls and confirmations. Return False for the engine's messages."""
+        """Handle monitoring, calls, confirmations and notes. Return False for other messages."""
         if isinstance(message, Goodbye):
             managed.goodbye = message
-        elif isinstance(message, Hints) and self.watcher is not None:
-            self.watcher.receive_hints(managed.peer, message)
+        elif isinstance(message, Hints):
+            if self.watcher is not None:
+                self.watcher.receive_hints(managed.peer, message)
         elif isinstance(message, Called):
             self.on_called(managed.peer, message)
         elif isinstance(message, ConfirmCopies | Confirmations):
             self.on_confirmation(managed.link, message)
-        return isinstance(message, Goodbye | Hints | Called | ConfirmCopies | Confirmations)
+        elif isinstance(message, CompareNotes | NoteNames | ExchangeNotes | MissingNotes):
+            self.on_notes(managed.link, message)
+        else:
+            return False
+        return True
 
 
 def _say_goodbye(managed: ManagedLink, *, stops: bool) -> None:

@@ -2,6 +2,7 @@
 
 A node compares notes hourly, after it has dialled a control link, and when it has written a note.
 It uses bulk links, which every release serves; a release that does not support notes says so.
+If no bulk link can be dialled, a punched control link takes its place.
 
 A node that was offline may have missed an erasure, so it waits for a neighbour's notes before it
 answers or serves others again. A relay's outage cuts off the neighbours, too, so a node with relays
@@ -27,9 +28,10 @@ from meshpacs.mesh.protocol.messages import Message
 from meshpacs.mesh.signed_notes.erasure_steps import notes_needed_since
 from meshpacs.mesh.signed_notes.note_sync import NoteConversation, ReadNote, answer, compare_notes
 from meshpacs.mesh.signed_notes.study_notes import AUTOMATIC, WITHDRAWALS, Act, SignedNote
-from meshpacs.mesh.transport.link import Link
+from meshpacs.mesh.transport.link import Connection, Link
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.missed_members import PAUSES_S, MissedMembers
+from meshpacs.node.signed_notes.punched_links import PunchedLinks
 from meshpacs.node.signed_notes.store import NoteStore
 
 HOUR_S = 3600.0
@@ -70,7 +72,7 @@ class NoteExchange:
         self._contacting: dict[NodeId, bool] = {}
         """Members that are being contacted, and whether they must be contacted again."""
         self._dials: dict[NodeId, trio.CancelScope] = {}
-        """The contacts that have no link yet."""
+        """The contacts that have no link of their own."""
         self._missed = MissedMembers(context)
         self._returned_s = -math.inf
         """When this node, if it has relays, was last back after a cut-off, in trio's clock."""
@@ -98,6 +100,8 @@ class NoteExchange:
         """The number of notes and the time of the newest own withdrawal, at the last step."""
         self.worker = Worker("note_exchange", self._contact_when_due, LINK_CHECK_S)
         context.connections.on_callable = self._notice_return
+        self._punched = PunchedLinks(self.worker, self.answer, context.connections.report_fault)
+        context.connections.on_notes = self._receive_from_neighbour
         self.check_worker = Worker("notes_check", store.check, UNTIL_WOKEN, fatal=(IndexDamaged,))
         """Ends the node if the notes are damaged, as it could show erased studies."""
         self.on_own_note: Callable[[int], None] = lambda _signed_s: None
@@ -249,10 +253,17 @@ class NoteExchange:
     async def _dial_and_compare(self, peer: NodeId) -> frozenset[str]:
         try:
             with trio.CancelScope() as self._dials[peer]:
-                async with self._context.connections.requests(peer) as link:
-                    del self._dials[peer]
-                    with self._at_work():
-                        return await self._compare(peer, link)
+                try:
+                    async with self._context.connections.requests(peer) as link:
+                        del self._dials[peer]
+                        with self._at_work():
+                            return await self._compare(peer, partial(_ask, link))
+                except Unavailable:
+                    control = self._context.connections.control(peer)
+                    had_link = peer not in self._dials
+                    if had_link or control is None or control.connection is not Connection.PUNCHED:
+                        raise
+                    return await self._compare(peer, partial(self._punched.ask, control))
         finally:
             self._dials.pop(peer, None)
         raise Unavailable("A member did not answer about notes in time.")
@@ -314,14 +325,15 @@ class NoteExchange:
 
         return read
 
-    async def _compare(self, peer: NodeId, link: Link) -> frozenset[str]:
+    async def _compare(
+        self, peer: NodeId, ask: Callable[[Message], Awaitable[Message]]
+    ) -> frozenset[str]:
         store, now_s, withdrawals = self.store, self.store.now_s, self.store.withdrawals
         steps = compare_notes(store.table, self._reader(), now_s)
         request, added = await store.do(partial(_next, steps, None))
         while request is not None:
             with trio.move_on_after(ANSWER_S) as scope:
-                await link.send(request)
-                reply = await link.receive()
+                reply = await ask(request)
             if scope.cancelled_caught:
                 raise Unavailable("A member did not answer about notes in time.")
             if isinstance(reply, messages.Unsupported):
@@ -339,6 +351,10 @@ class NoteExchange:
         return added
 
     # ------------------------------------------------------------ other members
+
+    def _receive_from_neighbour(self, link: Link, message: Message) -> None:
+        if link.peer in self.members() and self._context.requests.started.is_set():
+            self._punched.receive(link, message)
 
     async def answer(self, peer: NodeId, message: Message) -> Message:
         """Answer a request about notes.
@@ -462,6 +478,11 @@ class NoteExchange:
             if link.purpose is messages.LinkPurpose.CONTROL
             if link.peer in members and members[link.peer].role is Role.MEMBER
         ]
+
+
+async def _ask(link: Link, request: Message) -> Message:
+    await link.send(request)
+    return await link.receive()
 
 
 def _next(
