@@ -48,6 +48,9 @@ class FakeAeRegistry(AeRegistry):
     def __init__(self, *entries: RemoteAe) -> None:
         self._entries = entries
 
+    async def refresh(self) -> None:
+        await trio.lowlevel.checkpoint()
+
 
 @dataclass
 class RunningServer:

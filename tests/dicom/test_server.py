@@ -11,7 +11,7 @@ import trio.testing
 from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.dataset.uids import VERIFICATION
 from meshpacs.dicom import server as server_module
-from meshpacs.dicom.ae_registry import RemoteAe
+from meshpacs.dicom.ae_registry import AeRegistry, RemoteAe, write_ae_registry
 from meshpacs.dicom.protocol.messages import (
     ActionRequest,
     CancelRequest,
@@ -565,6 +565,16 @@ async def test_a_service_that_was_refused_is_logged_with_the_command_that_allows
     (line,) = [line for line in logged if line["event"] == "dicom_association_ended"]
     assert line["refused_services"] == ("find",)
     assert line["mend"] == "meshpacs dicom ae add TEST '*' --service find"
+
+
+@pytest.mark.usefixtures("elsewhere")
+async def test_an_ae_that_was_added_a_moment_ago_is_known_at_its_next_association(tmp_path):
+    registry = AeRegistry(tmp_path / "aes.toml")
+    await registry.load()
+    async with running_server(FakeNodeService(), ae_registry=registry) as server:
+        write_ae_registry(tmp_path / "aes.toml", (RemoteAe("TEST", "*"),))
+        async with server.associate() as requestor:
+            assert requestor.agreement.contexts
 
 
 def test_a_missing_dcmtk_program_skips_its_test() -> None:

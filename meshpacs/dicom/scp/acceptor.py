@@ -91,6 +91,7 @@ async def serve_association(
         log.info("dicom_no_association", host=host, why=why, mend=fault.mend if fault else "")
         await connection.wait_for_close()
         return
+    await scp.access_control.ae_registry.refresh()  # the AE may have been added a moment ago
     reason = scp.access_control.rejection_of(request, host, certificate_fits, account)
     if reason is None and not admit():
         reason = LOCAL_LIMIT_EXCEEDED
