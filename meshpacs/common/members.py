@@ -69,6 +69,8 @@ class Member:
     """Whether a founder has announced that the member will leave (1.2)."""
     meeting_place: str = ""
     """The web address at which the member connects browsers with clinics (15.2)."""
+    limits_readers: bool = False
+    """Whether the member keeps any other from browsing its studies (5.12)."""
 
     @property
     def outdated(self) -> bool:

@@ -135,6 +135,7 @@ class Network:
             connections=connections,
             engine_driver=EngineDriver(engine, clock, connections, executor, roster_store),
         )
+        engine.answer_cache.follow(self.context.revision.now)
         self.membership = Membership(self.context, gossip)
         self.acceptor = CallAcceptor(
             authenticator, roster.members, connections.relay, connections.serve, self.punches

@@ -259,6 +259,7 @@ class RosterEvaluation:
             record.relaying,
             retired,
             record.meeting_place,
+            limits_readers=bool(record.browsers or record.blocked),
         )
 
 

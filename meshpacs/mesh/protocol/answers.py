@@ -90,6 +90,8 @@ class AskBody(Frozen):
     """Whether the rows of answers may be compressed."""
     tree_of: OmittedIfNone[NodeId] = None
     """Another origin whose broadcast tree this query's origin takes over (PROTOCOL 4.8)."""
+    repeated: OmittedIfNone[bool] = None
+    """Whether the origin has earlier answers, and wants receipts with digests (PROTOCOL 5.14)."""
 
 
 class Done(Frozen):
@@ -175,6 +177,11 @@ def seal_answer(
     return tuple(crypto.seal(reply_key, plain) for plain in cut(responder, answer))
 
 
+def rows_digest(rows: tuple[Row, ...]) -> Digest:
+    """Return the digest that `Done` has for these rows."""
+    return Digest(hashlib.sha256(pack(Rows(rows))).digest())
+
+
 def cut(responder: NodeId, answer: bytes) -> list[bytes]:
     """Return the padded parts of an answer of at most `ANSWER_BYTES`."""
     count = max(1, -(-len(answer) // PIECE_BYTES))
@@ -205,6 +212,14 @@ def read(plain: bytes) -> Piece:
     return piece
 
 
+def packed_rows(answer: Answer) -> bytes:
+    """Return the packed `Rows` of an answer, decompressed if necessary."""
+    if answer.compression is None:
+        return answer.rows
+    codec, size = answer.compression
+    return bytes(decompress(codec, answer.rows, min(size, LEAF_BYTES)))
+
+
 HOLDER_STATUSES = frozenset(Status) - {Status.HUNG, Status.UNREACHABLE, Status.OUTSIDE}
 """Statuses that a holder can report of itself."""
 
@@ -215,6 +230,8 @@ class VerifiedAnswer(Frozen):
     done: Done
     status: Status
     rows: tuple[Row, ...]
+    encoded: Answer
+    """The answer in which the rows arrived."""
 
 
 class _IncompleteAnswer(Mutable):
@@ -298,13 +315,10 @@ class AnswerReader:
             raise PeerFault("An answer belongs to another member or another query.")
         if not self._crypto.verify(responder, DONE_CONTEXT, answer.done, answer.signature):
             raise PeerFault("The signature of an answer is wrong.")
-        packed = answer.rows
-        if answer.compression is not None:
-            codec, size = answer.compression
-            packed = bytes(decompress(codec, packed, min(size, LEAF_BYTES)))
+        packed = packed_rows(answer)
         rows = unpack(Rows, packed).rows
         if hashlib.sha256(packed).digest() != done.rows or len(rows) != done.row_count:
             raise PeerFault("The rows of an answer are not those that were signed.")
         if done.status not in HOLDER_STATUSES:
             raise PeerFault("The status of an answer is not one that a holder can report.")
-        return VerifiedAnswer(done, Status(done.status), rows)
+        return VerifiedAnswer(done, Status(done.status), rows, answer)

@@ -6,7 +6,8 @@ that one crashed or uncooperative forwarder does not hide the clinics behind it.
 with a report that names every member. Members that were silent before are not waited for.
 
 A pruned flood brings back receipts, and holders are recalled at once. If that fails, or the flood
-did, the query is flooded again over all links, which then carry the rows too.
+did, the query is flooded again over all links, which then carry the rows too. A holder is not
+recalled if its receipt confirms the rows in `answer_cache.py`.
 """
 
 import hashlib
@@ -21,6 +22,7 @@ from meshpacs.common.members import Member, MemberList
 from meshpacs.common.structs import Mutable, field, replace
 from meshpacs.dataset.attributes import Level
 from meshpacs.mesh.protocol.admission_control import NOT_FORWARDED, RateLimiter, query_interval_us
+from meshpacs.mesh.protocol.answer_cache import AnswerCache, CachedAnswers
 from meshpacs.mesh.protocol.answers import (
     AGAIN_CONTEXT,
     ASK_CONTEXT,
@@ -95,6 +97,8 @@ class OwnQuery(Mutable):
     """Members that were silent when the query began."""
     pruned: bool
     has_text: bool
+    cached: CachedAnswers | None
+    """The holders' last answers; None unless the query is sorted and its flood is pruned."""
     answers: dict[NodeId, MemberAnswer] = field(default_factory=dict)
     recalling: bool = False
     """Whether the second phase has begun, in which members without an answer are recalled."""
@@ -150,6 +154,7 @@ class OwnQueries:
         self._new_token = new_token
         self._settings = settings
         self._newest_members = newest_members
+        self.answer_cache = AnswerCache()
         self._counter = 0
         self._rate_limiter = RateLimiter()
         self._open: dict[QueryId, OwnQuery] = {}
@@ -209,6 +214,7 @@ class OwnQueries:
             raise LocalFault("A query cannot take {n:g} s.", "Allow it up to {m} s.").format(
                 n=budget_us / SECOND, m=most_us // SECOND
             )
+        cached = self.answer_cache.get(query, now) if pruned and query.order else None
         keys = self._crypto.reply_keys()
         body = pack(
             AskBody(
@@ -224,8 +230,9 @@ class OwnQueries:
                 guarded(query),
                 keys[0],
                 pruned,
-                compressed=query.level is Level.IMAGE or None,  # these rows repeat each other
+                compressed=self._wants_compression(query) or None,
                 tree_of=tree_of,
+                repeated=True if cached and cached.by_holder else None,
             )
         )
         if len(body) > MAX_QUERY_BYTES:
@@ -248,11 +255,24 @@ class OwnQueries:
             self._failure_detector.all_silent(),
             pruned,
             query.text is not None,
+            cached,
         )
         self.deadlines.set(query_id, deadline)
         for_recalls = min(self._settings.recall_us, budget_us // 3)
         self.flood_timeouts.set(query_id, deadline - for_recalls)
         return own
+
+    def _wants_compression(self, query: Query) -> bool:
+        """Whether holders are to compress their rows: those of instances and of sorted lists.
+
+        A list has many patients. A member that may not browse them could add a study to it, and
+        test guesses about the others by the compressed size.
+        """
+        if query.level is Level.IMAGE:
+            return True
+        if query.order is None:
+            return False
+        return not any(member.limits_readers for member in self._newest_members().values())
 
     def _count_query(self, now: Micros) -> None:
         if len(self._open) >= MAX_OWN_QUERIES:
@@ -295,7 +315,7 @@ class OwnQueries:
             lost=lost,
             unindexed=unindexed,
         )
-        return self._account(query, answer, rows)
+        return self._account(query, answer, rows) + self._finish_if_over(query, now)
 
     def add_remote(self, query: OwnQuery, verified: VerifiedAnswer, now: Micros) -> list[Effect]:
         """Add another member's answer. If it arrives by both flood and recall, the first counts."""
@@ -303,6 +323,12 @@ class OwnQueries:
         self._failure_detector.heard(done.responder, now)
         if not self._member_list.answers(done.responder) or done.responder in query.answers:
             return []
+        return self._add_verified(query, verified, now) + self._finish_if_over(query, now)
+
+    def _add_verified(self, query: OwnQuery, verified: VerifiedAnswer, now: Micros) -> list[Effect]:
+        done = verified.done
+        if query.cached:
+            query.cached.by_holder[done.responder] = verified.encoded
         answer = MemberAnswer(
             done.responder,
             verified.status,
@@ -321,7 +347,7 @@ class OwnQueries:
     def add_receipts(
         self, query: OwnQuery, peer: NodeId, receipts: Iterable[bytes], now: Micros
     ) -> list[Effect]:
-        """Add the receipts that came from a peer, and recall the members that have rows."""
+        """Add the receipts that came from a peer, and recall the members that have new rows."""
         effects: list[Effect] = []
         fault = ""
         for sealed in receipts:
@@ -340,6 +366,8 @@ class OwnQueries:
                     skew_us=receipt.skew_us, lost=receipt.lost,
                 )  # fmt: skip
                 effects += _deliver(query, answer, ())
+            elif query.cached and (unchanged := query.cached.confirmed_by(receipt, query.query_id)):
+                effects += self._add_verified(query, unchanged, now)
             elif node not in query.holders:
                 query.holders[node] = None
                 if node not in query.recalls.values() and node not in query.waiting:
@@ -353,8 +381,7 @@ class OwnQueries:
     ) -> list[Effect]:
         query.answers[answer.node] = answer
         query.holders.pop(answer.node, None)
-        effects = _deliver(query, answer, rows)
-        return effects + self._finish_if_over(query, query.asked_us + answer.took_us)
+        return _deliver(query, answer, rows)
 
     def _without_answer(self, query: OwnQuery) -> list[NodeId]:
         return [
@@ -550,6 +577,7 @@ class OwnQueries:
         self.deadlines.clear(query_id)
         self.flood_timeouts.clear(query_id)
         self.finished.append(query_id)
+        self._cache_answers(query, now, cancelled=cancelled)
         if query.again:
             self._sought = set(self._without_answer(query))
         self._sought.difference_update(query.answers)
@@ -571,6 +599,21 @@ class OwnQueries:
             query_id, members, took_us, cancelled, doubtful, no_path=no_path
         )
         return [DeliverFinal(query_id, report)]
+
+    def _cache_answers(self, query: OwnQuery, now: Micros, *, cancelled: bool) -> None:
+        """Cache the answers that needed more than a receipt.
+
+        The earlier answer of a member that has not answered stays only if nobody waited for it.
+        """
+        if query.cached is None:
+            return
+        holders = {
+            node for node, answer in query.answers.items() if answer.rows or answer.unindexed
+        }
+        if cancelled:
+            holders.update(self._without_answer(query))
+        query.cached.retain(holders)
+        self.answer_cache.put(query.cached, now)
 
     def _result(self, query: OwnQuery, node: NodeId) -> MemberAnswer:
         answer = query.answers.get(node) or self._absent(query, node)

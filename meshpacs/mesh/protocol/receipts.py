@@ -3,10 +3,11 @@
 All have one size, so the nodes that forward them cannot tell who has found something.
 """
 
+import hashlib
 import struct
 
 from meshpacs.common.errors import PeerFault
-from meshpacs.common.ids import Micros, NodeId, QueryId
+from meshpacs.common.ids import Digest, Micros, NodeId, QueryId
 from meshpacs.common.structs import Frozen
 from meshpacs.mesh.protocol.answers import MessageCrypto
 from meshpacs.query.query import Status
@@ -34,7 +35,26 @@ class Receipt(Frozen):
     hops: int
     as_of_us: Micros
     skew_us: Micros = 0
+    """As in `Done`, except in a receipt with rows, which has its `digest` here."""
     lost: int = 0
+
+    @property
+    def digest(self) -> int:
+        """The `answer_digest` if the query is repeated and the holder knows that flag, else 0.
+
+        It has no field of its own, because released nodes forward no receipts of another size.
+        """
+        return self.skew_us
+
+
+def answer_digest(query_id: QueryId, rows: Digest, unindexed: int) -> int:
+    """Return a digest of all that an answer has and its receipt lacks; never 0 (PROTOCOL 5.14).
+
+    It has only 63 bits. Since they depend on the query's id, nobody can prepare a collision, and
+    an accidental one does not recur.
+    """
+    digest = hashlib.sha256(query_id + rows + unindexed.to_bytes(8, "big")).digest()
+    return int.from_bytes(digest[:8], "big", signed=True) | 1
 
 
 def seal_receipt(

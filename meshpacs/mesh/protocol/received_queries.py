@@ -11,7 +11,8 @@ Every Ask is acknowledged. Then
 To *evaluate* a query is to search the archive for it. The sealed answer is kept until the query's
 deadline. A Recall gets the kept answer; it starts a search only if the query never arrived by the
 flood, and it is never forwarded. In a pruned flood, rows go only to those who ask for them: the
-origin itself, or its second flood. All others get a receipt.
+origin itself, or its second flood. All others get a receipt. So does the origin of a repeated
+query, which recalls the rows only if they have changed.
 """
 
 from collections import OrderedDict
@@ -27,7 +28,13 @@ from meshpacs.common.limits import (
 from meshpacs.common.members import MemberList
 from meshpacs.common.structs import Frozen, Mutable, field
 from meshpacs.mesh.protocol.admission_control import AdmissionControl, Decision
-from meshpacs.mesh.protocol.answers import AGAIN_CONTEXT, AskBody, MessageCrypto, seal_answer
+from meshpacs.mesh.protocol.answers import (
+    AGAIN_CONTEXT,
+    AskBody,
+    MessageCrypto,
+    rows_digest,
+    seal_answer,
+)
 from meshpacs.mesh.protocol.deduplication import SeenQueries
 from meshpacs.mesh.protocol.effects import Effect, KeepBoot, Send, SendDirect
 from meshpacs.mesh.protocol.flood import Flood
@@ -35,7 +42,7 @@ from meshpacs.mesh.protocol.local_searches import LocalSearches
 from meshpacs.mesh.protocol.messages import Ask, Closed, Got, Message, Part, Recall
 from meshpacs.mesh.protocol.neighbours import Neighbours
 from meshpacs.mesh.protocol.own_queries import ask_body_of, query_id_of
-from meshpacs.mesh.protocol.receipts import Receipt, seal_receipt
+from meshpacs.mesh.protocol.receipts import Receipt, answer_digest, seal_receipt
 from meshpacs.mesh.protocol.settings import Settings
 from meshpacs.mesh.protocol.timers import Timers, WallClock
 from meshpacs.query.query import Row, Status, unguarded
@@ -229,7 +236,8 @@ class ReceivedQueries:
         if not answering:
             # If the query is not forwarded, no answer of this node will tell the origin so.
             return effects if decision.forward else [*effects, not_reached]
-        gets_rows = not body.pruned or peer == body.origin or bool(ask.again)
+        origin_wants_rows = peer == body.origin and not body.repeated
+        gets_rows = not body.pruned or origin_wants_rows or bool(ask.again)
         receiver = Receiver(peer, ask.token, wave, gets_rows=gets_rows)
         # The signed budget counts here, so that a sender that claims too little remaining time
         # does not cost the origin this answer.
@@ -385,7 +393,10 @@ class ReceivedQueries:
                 compressed=bool(body.compressed),
             )  # fmt: skip
         if body.pruned and not (parts and all(each.gets_rows for each in evaluation.receivers)):
-            receipt = Receipt(node, status, has_more, hops, as_of_us, skew_us, lost)
+            skew_or_digest = skew_us
+            if body.repeated and has_more:
+                skew_or_digest = answer_digest(query_id, rows_digest(rows), unindexed)
+            receipt = Receipt(node, status, has_more, hops, as_of_us, skew_or_digest, lost)
             receipts = (seal_receipt(self._crypto, query_id, body.reply_key, receipt),)
         answer = SealedAnswer(parts, receipts)
         if status is not Status.SKEWED:
