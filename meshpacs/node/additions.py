@@ -30,8 +30,8 @@ from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.study_changes import LOOK_S, Changed, StudyChanges
 from meshpacs.node.erasure.erased_copies import ErasedCopies
-from meshpacs.node.incoming.relabelled import Returned, relabelling_of
-from meshpacs.node.local_ids.restored_instances import RESTORER, RestoredInstances
+from meshpacs.node.incoming.relabelled import RESTORER, Returned, relabelling_of
+from meshpacs.node.local_ids.restored_instances import RestoredInstances
 from meshpacs.node.local_ids.returned import ReturnedInstances
 from meshpacs.node.ownership.attribution import (
     Arrival,
@@ -39,6 +39,7 @@ from meshpacs.node.ownership.attribution import (
     Sender,
     SenderSigns,
     attribute,
+    is_derived,
     is_image,
     is_new_acquisition,
     sender_of,
@@ -69,10 +70,6 @@ SOUGHT_US = 3 * DAY_US
 SEEK_S, SEEK_AGAIN_S = 5.0, 600.0
 """Seconds until members are asked about a study, and until silent ones are asked again."""
 
-REFORMATS = frozenset({"MIP", "MINIP", "MPR", "REFORMATTED", "VRT"})
-"""Values that workstations add to an Image Type, even if they leave it ORIGINAL."""
-
-IMAGE_TYPE = tag_of("ImageType")
 DATE_TIME, DATE, TIME = map(tag_of, ("AcquisitionDateTime", "AcquisitionDate", "AcquisitionTime"))
 
 
@@ -349,7 +346,7 @@ class Additions(Component):
             is_withdrawn=self._is_hidden(written.header.study_uid, others.versions),
             modalities=others.modalities,
             is_known=is_known,
-            is_derived=_is_derived(record),
+            is_derived=is_derived(record),
             is_recent=moment >= f"{oldest:%Y%m%d}",
             repeats_acquisition=len(moment) > len("YYYYMMDD") and moment in study.acquisitions,
         )
@@ -428,7 +425,7 @@ class Additions(Component):
             is_restricted=is_restricted,
             is_erased=self._is_hidden(uid, others.versions) and not is_restricted,
             sends_image=is_image(written.entry),
-            sends_derived=_is_derived(header.record),
+            sends_derived=is_derived(header.record),
             sends_new=header.sop_uid not in others.sop_uids,
         )
         return sender_of(signs)
@@ -517,11 +514,6 @@ class Additions(Component):
             archive.note_changed([study_uid])
             self._context.revision.advance()
         return not remaining
-
-
-def _is_derived(record: Record) -> bool:
-    values = {each.strip(" \0") for each in record.get(IMAGE_TYPE, ()) if isinstance(each, str)}
-    return "DERIVED" in values or not values.isdisjoint(REFORMATS)
 
 
 def _acquired(record: Record) -> str:

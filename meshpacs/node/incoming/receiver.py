@@ -4,6 +4,7 @@ from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, closing, contextmanager
 from functools import cache
 from pathlib import Path
+from threading import Lock
 from typing import BinaryIO, Self
 
 import trio
@@ -26,6 +27,7 @@ from meshpacs.node.core.config import MIB
 from meshpacs.node.core.config_file import load_config
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.init_join import read_identity
+from meshpacs.node.incoming.offline_priors import OfflinePriors
 from meshpacs.node.incoming.relabelled import relabelling_of
 from meshpacs.node.incoming.views import InstanceNotStored, InstanceStored, NotStoredReason
 from meshpacs.transcoding.patient_issuer import checked_issuer
@@ -280,10 +282,12 @@ class OfflineImport:
 
     def __init__(self, archive: Archive, paths: Sequence[Path], issuer: str, home: Home) -> None:
         self._import = Importer(
-            archive, paths, issuer=issuer, screen=self._screen, intercept=self._check
+            archive, paths, issuer=issuer, screen=self._screen, intercept=self._intercept
         )
         self._archive = archive
         self._node = cache(lambda: read_identity(home).node)
+        self._priors = cache(lambda: OfflinePriors(archive, home))
+        self._priors_lock = Lock()
         self._files = ArchiveFiles(home.folder)
         self._fix = f"Start this node, and repeat the import: `{home.start_command}`."
         self._finished = False
@@ -292,12 +296,15 @@ class OfflineImport:
         self._files.check_is_new(path, self._fix)
         return Handling()
 
-    def _check(self, writer: InstanceWriter, unchanged: StoreResult | None) -> StoreResult | None:
-        """Refuse the instances for which a manifest must be signed."""
+    def _intercept(
+        self, writer: InstanceWriter, unchanged: StoreResult | None
+    ) -> StoreResult | None:
+        """Store a relabelled prior, and leave other instances to the importer."""
         assert writer.written is not None, "it is finished"
-        if unchanged is None and relabelling_of(writer):
-            what = "It is a prior that a workstation has received under another Patient ID."
-            raise Refused(Reason.MISMATCH, what, "Start this node, and repeat the import.")
+        if unchanged is None and (returned := relabelling_of(writer)):
+            with self._priors_lock:
+                if result := self._priors().store(writer, returned):
+                    return result
         self._check_not_added(writer.written.header)
         return unchanged
 

@@ -9,6 +9,9 @@ from meshpacs.dataset.byte_stream import window_for
 from meshpacs.transcoding import relabelling
 from meshpacs.transcoding.relabelling import Kinship
 
+RESTORER = "MESHPACS RESTORE"
+"""The Source AE Title in the file of an instance whose owner is sought. It outlasts the index."""
+
 UNKNOWN_ISSUER = "UNKNOWN"
 """Stands in for the issuer of a clinic that has none, so that its IDs are not taken for ours."""
 

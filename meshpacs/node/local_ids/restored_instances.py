@@ -14,10 +14,8 @@ from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID, stripped_text
 from meshpacs.mesh.fetching.manifest import MAX_OWNERS, AddedSeries, Owners, shares
 from meshpacs.mesh.fetching.manifest_store import ManifestStore
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.incoming.relabelled import RESTORER
 from meshpacs.node.ownership.ownership import Ownership
-
-RESTORER = "MESHPACS RESTORE"
-"""The Source AE Title in the file of such an instance, which outlasts a lost index."""
 
 
 class RestoredInstances(Component):

@@ -8,7 +8,12 @@ from enum import Enum, auto
 
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.structs import Frozen
+from meshpacs.dataset.attributes import Record, tag_of
 from meshpacs.query.study_attributes import Source, source_of
+
+IMAGE_TYPE = tag_of("ImageType")
+REFORMATS = frozenset({"MIP", "MINIP", "MPR", "REFORMATTED", "VRT"})
+"""Values that workstations add to an Image Type, even if they leave it ORIGINAL."""
 
 TREATMENTS = frozenset({"RTDOSE", "RTIMAGE", "RTPLAN", "RTRECORD"})
 """Modalities of radiotherapy. Like an examination, a treatment belongs to its clinic."""
@@ -134,6 +139,12 @@ def attribute(arrival: Arrival) -> Attribution:
     if is_image(arrival.entry) and _is_acquired(arrival):
         return Attribution.OWN
     return Attribution.ADDITION if arrival.has_other_owner else Attribution.UNDECIDED
+
+
+def is_derived(record: Record) -> bool:
+    """Whether an image was computed from other images."""
+    values = {value.strip(" \0") for value in record.get(IMAGE_TYPE, ()) if isinstance(value, str)}
+    return "DERIVED" in values or not values.isdisjoint(REFORMATS)
 
 
 def is_new_acquisition(arrival: Arrival) -> bool:

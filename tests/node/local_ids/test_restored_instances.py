@@ -45,6 +45,12 @@ def exported(file, issuer="N"):
     return file.removesuffix(data) + relabelled(data, EXPLICIT_LITTLE, header, label, "latin_1")
 
 
+def reformat():
+    return changed(
+        exported(IMAGES[0]), SOPInstanceUID="1.9.1", SeriesInstanceUID="1.9", ImageType="DERIVED"
+    )
+
+
 async def receive(node, way, file):
     if way == "C-STORE":
         await store(node, "VIEWER", file)
@@ -108,13 +114,10 @@ async def test_two_clinics_with_one_cd_do_not_rely_on_each_other(tmp_path):
 
 
 async def test_a_prior_and_its_reformat_wait_for_an_owner_that_is_off(tmp_path):
-    reformat = changed(
-        exported(IMAGES[0]), SOPInstanceUID="1.9.1", SeriesInstanceUID="1.9", ImageType="DERIVED"
-    )
     async with local_mesh(tmp_path) as mesh:
         north, south = await two_clinics(mesh, with_copy=False)
         await north.stop()
-        for file in (reformat, exported(IMAGES[0])):
+        for file in (reformat(), exported(IMAGES[0])):
             await receive(south, "import", file)
         await until(lambda: south.service.additions._awaited)
         assert (owned(south), shown(south, PATIENT_ID), shown(south)) == (
@@ -138,11 +141,47 @@ async def test_a_prior_that_has_become_a_copy_is_retrieved_while_its_owner_is_of
         assert len(result.instances) == count
 
 
-async def test_an_import_without_a_node_does_not_store_a_prior_as_own(tmp_path):
-    path = tmp_path / "exported.dcm"
-    path.write_bytes(exported(IMAGES[0]))
+async def import_while_stopped(node, *files):
+    """Import files twice while a node is stopped, start it, and return the reasons of faults."""
+    paths = [node.home.folder.parent / f"{number}.dcm" for number in range(len(files))]
+    for path, file in zip(paths, files, strict=True):
+        path.write_bytes(file)
+    await node.stop()
+    reasons = set()
+    for _ in range(2):
+        with import_offline(node.home, paths, "CD") as importing:
+            reasons |= {outcome.reason for outcome in importing if outcome.reason}
+    await node.start()
+    return reasons
+
+
+@pytest.mark.parametrize("with_copy", [False, True])
+async def test_a_prior_that_is_imported_without_a_node_stays_its_owners(tmp_path, with_copy):
     async with local_mesh(tmp_path) as mesh:
-        south = await mesh.founder("South", issuer="S")
-    with import_offline(south.home, [path]) as importing:
-        (outcome,) = importing
-    assert "Start this node" in outcome.reason
+        north, south = await two_clinics(mesh, with_copy=with_copy)
+        assert not await import_while_stopped(south, reformat(), *map(exported, IMAGES))
+        await until(lambda: owned(south) == {"North": 3})
+        assert (shown(south, PATIENT_ID), shown(south)) == ({"7"}, {"N"})
+        assert await south.service.corrections.undecided() == []
+        await erase(north)
+        await until(lambda: not held(south))
+
+
+async def test_an_import_without_a_node_does_not_bring_back_an_erased_prior(tmp_path):
+    files = [*map(exported, IMAGES)]
+    async with local_mesh(tmp_path) as mesh:
+        north, south = await two_clinics(mesh)
+        await erase(north)
+        await until(lambda: not held(south))
+        assert not await import_while_stopped(south, *files)
+        await until(lambda: not held(south))
+        (reason,) = await import_while_stopped(north, *files)
+        assert "erased or lost" in reason
+        assert not held(north)
+
+
+async def test_an_owner_imports_its_own_prior_without_a_node(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        north, _ = await two_clinics(mesh, with_copy=False)
+        assert not await import_while_stopped(north, *map(exported, IMAGES))
+        assert (owned(north), shown(north, PATIENT_ID)) == ({"North": 2}, {"7"})
