@@ -12,9 +12,9 @@
     scripts/bench --folder FOLDER   on that disk; default: the system's folder for temporary files
     scripts/bench --by-hand         measures nothing: starts the grown mesh for you to try
 
-Nodes are processes on loopback. For `wan`, `routers`, `open`, `web` and `dimse` they are in network
-namespaces, which needs Linux and root. docs/performance.md has the method. Exits with 1 if a goal
-is missed or something could not be measured.
+Nodes are processes on loopback. For `wan`, `routers`, `traffic`, `open`, `web` and `dimse` they are
+in network namespaces, which needs Linux and root. docs/performance.md has the method. Exits with 1
+if a goal is missed or something could not be measured.
 """
 
 import argparse
@@ -54,6 +54,7 @@ from benchmarks import (
     startup_memory,
     study_list,
     text,
+    traffic,
     wan,
     web,
 )
@@ -78,6 +79,7 @@ BENCHMARKS: dict[str, Callable[[BenchmarkContext], list[Figure]]] = {
     "query": query.bench,
     "list": study_list.bench,
     "practices": study_list.bench_practices,
+    "traffic": traffic.bench,
     "text": text.bench,
     "deidentify": deidentify.bench,
     "collection": collection.bench,

@@ -139,10 +139,15 @@ def bench_practices(context: BenchmarkContext) -> list[Figure]:
     return figures
 
 
+def add_bench_user(node: NodeProcess) -> None:
+    """Add the account with which `User` signs in."""
+    add_user(Home(node.home).users_file, "bench", UserRole.STAFF, PASSWORD)
+    change_user(Home(node.home).users_file, "bench", signs_as="Bench")
+
+
 def _prepare(archives: Sequence[Path], nodes: Sequence[NodeProcess]) -> None:
     use_archives(archives, nodes)
-    add_user(Home(nodes[0].home).users_file, "bench", UserRole.STAFF, PASSWORD)
-    change_user(Home(nodes[0].home).users_file, "bench", signs_as="Bench")
+    add_bench_user(nodes[0])
     for node in nodes:
         node.configure("copies.least", 0)
 
@@ -181,24 +186,29 @@ class User:
     def mark_all(self, form: dict[str, str]) -> None:
         """Mark all own studies of a search as needing no report."""
         page = self.read("/studies", form)
-        marks = {"mark": "not_needed", "all": "on", "seen": _value(page, 'name="seen" value="')}
-        self.read(_value(page, 'id="marks" [^>]*action="'), marks, MARKING_S)
+        marks = {
+            "mark": "not_needed",
+            "all": "on",
+            "seen": value_after(page, 'name="seen" value="'),
+        }
+        self.read(value_after(page, 'id="marks" [^>]*action="'), marks, MARKING_S)
 
     def ask(self, path: str, form: dict[str, str]) -> _Listed:
         """Send a form, and wait for the studies of all clinics."""
         with Stopwatch() as first:
             page = self.read(path, form)
         with Stopwatch() as rest:
-            last = json.loads(self.read(_value(page, 'data-more="')).splitlines()[-1])
+            last = json.loads(self.read(value_after(page, 'data-more="')).splitlines()[-1])
         if last["event"] != "found" or '<div class="notice">' in last["state"]:
             raise Unmeasurable(f"The answer to {form} is not complete.")
-        after = {"after": _value(last["pager"], 'name="after" value="')}
-        following = _value(page, 'id="pager" method="post" action="'), after
+        after = {"after": value_after(last["pager"], 'name="after" value="')}
+        following = value_after(page, 'id="pager" method="post" action="'), after
         return _Listed(
             first.s * 1000, (first.s + rest.s) * 1000, last["rows"].count("<tr>"), following
         )
 
 
-def _value(markup: str, beginning: str) -> str:
+def value_after(markup: str, beginning: str) -> str:
+    """The value of the first attribute that follows this pattern; empty if there is none."""
     found = re.search(f'{beginning}([^"]*)', markup)
     return html.unescape(found[1]) if found else ""

@@ -72,6 +72,11 @@ class Study:
         return f"P{self.number}"
 
     @property
+    def birth_date(self) -> str:
+        """The Patient's Birth Date."""
+        return f"19{self.number % 100:02}0704"
+
+    @property
     def name(self) -> str:
         """The Patient's Name, one of 48,000."""
         draw = random.Random(self.number)
@@ -189,7 +194,7 @@ def _head(study: Study, number: int, side: int, texts: Mapping[int, str]) -> Ite
         (0x0008_103E, "LO", "Axial 1.0 mm"),
         (0x0010_0010, "PN", study.name),
         (0x0010_0020, "LO", study.patient_id),
-        (0x0010_0030, "DA", f"19{study.number % 100:02}0704"),
+        (0x0010_0030, "DA", study.birth_date),
         (0x0010_0040, "CS", "O"),
         (0x0018_0015, "CS", "CHEST"),
         (0x0018_0050, "DS", "1.0"),
