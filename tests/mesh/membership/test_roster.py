@@ -991,5 +991,7 @@ def test_the_reader_lists_follow_the_newest_record_of_their_owner() -> None:
     blocking = NodeRecord(mesh.anna.node, 2, mesh.anna.chain, "anna", (), "1.0", blocked=(bert,))
     mesh.take(mesh.roster.merge(records=[sign_record(mesh.anna, mesh.mesh, blocking)]))
     assert mesh.roster.reader_lists == {mesh.anna.node: ((), (bert,))}
+    assert mesh.roster.members()[mesh.anna.node].limits_readers
     mesh.record(mesh.anna, "anna", number=3)
     assert mesh.roster.reader_lists == {}
+    assert not mesh.roster.members()[mesh.anna.node].limits_readers
