@@ -60,6 +60,8 @@ class Label(Frozen, kw_only=True):
     """Whether the files of those studies only imply their issuer."""
     at_s: int
     """When staff have confirmed the match, in Unix time. So each retrieval sends the same bytes."""
+    is_matching: bool = False
+    """Whether nobody has confirmed the match. `at_s` is then the day's start."""
 
 
 class Kinship(Enum):

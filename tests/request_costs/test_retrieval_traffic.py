@@ -2,14 +2,20 @@
 
 from collections import Counter
 from functools import partial
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
 
+from meshpacs.dataset.attributes import Level
 from meshpacs.node.outgoing.holder_checks import SHARED_S
 from meshpacs.node.patients.timeline import find_timeline
+from tests.features.practice_software.results.practice import image
+from tests.node.local_ids.test_local_labels import Clinics
 from tests.node.outgoing.two_holders import SERIES, with_two_holders
 from tests.node.readers.practices import receive
+from tests.node.rejections.test_rejections import send
+from tests.node.whole_nodes import local_mesh
 from tests.request_costs.test_counts import TABLE
 from tests.web.page.test_patients import ANNA, file
 
@@ -70,3 +76,24 @@ async def measure_searches(north, _south):
 
 def test_searches_for_a_patient_take_the_messages_of_the_table(tmp_path):
     assert with_two_holders(tmp_path, measure_searches) == TABLE["search_messages"]
+
+
+async def test_matching_adds_one_query_to_a_c_find_and_none_to_a_timeline(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        nord = await mesh.founder(issuer="NORD")
+        clinics = Clinics(nord, await mesh.member("Sued", nord))
+        await send(nord, image("1.1"))
+        await send(clinics.sued, image("1.2", PatientID="K-8"))
+        driver = clinics.sued.context.engine_driver
+        answered = driver._search_archive = AsyncMock(wraps=driver._search_archive)
+
+        async def queries(request):
+            answered.reset_mock()
+            await request
+            return answered.await_count
+
+        for is_on, of_c_find in ((False, 1), (True, 2)):
+            await nord.service.change_settings({"priors.matching": is_on})
+            assert await queries(find_timeline(nord.service.patients, "1.1")) == 2
+            for level in (Level.STUDY, Level.IMAGE):
+                assert await queries(clinics.find("PatientID=7", level=level)) == of_c_find

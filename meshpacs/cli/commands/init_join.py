@@ -40,8 +40,8 @@ name_option = click.option(
 
 issuer_option = click.option(
     "--issuer",
-    help="This clinic's Issuer of Patient ID, if its RIS has one or it joins again. Default: from "
-    "the name and the node's id.",
+    help="This clinic's Issuer of Patient ID, if its RIS has one, it shares its Patient IDs with "
+    "another clinic, or it joins again. Default: from the name and the node's id.",
 )
 
 separate_option = click.option(

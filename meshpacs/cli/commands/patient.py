@@ -52,7 +52,7 @@ def priors(study_uid: str, home: Home) -> Output:
     table = Table("Match", "Date", "Study", "Patient", "Held by", "UID")
     for each in sorted(others, key=lambda each: list(RELATIONS).index(each["relation"])):
         table.add_row(
-            "certain" if each["relation"] == "same" else each["relation"],
+            _certainty(each),
             iso_day(each["date"]),
             f"{each['description']} ({', '.join(each['modalities'])})".strip(),
             _patient(each["patient"]),
@@ -70,6 +70,12 @@ def priors(study_uid: str, home: Home) -> Output:
             yield f"{name} is off; its studies were searched at other clinics."
     if why := UNSOUGHT.get(found.get("unsought") or ""):
         yield why
+
+
+def _certainty(prior: dict[str, Any]) -> str:
+    if prior.get("matching"):  # a node of 0.7.0 lacks the key
+        return "same name and birth date"
+    return "certain" if prior["relation"] == "same" else str(prior["relation"])
 
 
 @node_command(patient)
@@ -114,6 +120,8 @@ def _decide(home: Home, study_uid: str, other_uid: str, decision: str) -> Output
     yield "\n".join([*map(_patient, match["patients"]), RELATIONS[match["relation"]]])
     if match.get("was_linked") and match["relation"] != "same":
         yield from _relabelled_images(home)
+    elif titles := ", ".join(match.get("workstations", ())):
+        yield f"The prior was sent to {titles} under this clinic's Patient ID. Delete it there."
 
 
 @node_command(patient)

@@ -33,6 +33,7 @@ from meshpacs.dicom.scp.sub_operations import (
     not_found_yet,
     not_named,
 )
+from meshpacs.node.local_ids.local_matches import Matched
 from meshpacs.node.patients.patients import may_be
 from meshpacs.node.patients.person import (
     PERSON_TAGS,
@@ -83,7 +84,7 @@ async def find_studies(
     A Patient ID without issuer is taken to be from the configured issuer, or from this archive if
     none is configured, because another clinic may have given it to another person. If the request
     has Study Instance UIDs, any issuer is accepted, as C-FIND returns it. `with_priors` lets a
-    local Patient ID also select its patient's confirmed priors.
+    local Patient ID also select its patient's confirmed and matching priors.
 
     Raises:
         RetrievalFailed: they cannot be determined.
@@ -177,7 +178,7 @@ async def _studies_of_patient(
         answer = await _find_patient(association, survivor)
         found = [each for each in answer.matches if patient_id_in(each.record) == survivor]
     patients = _one_person(association, found, outside)
-    if with_priors and (priors := await _confirmed_priors(association, patient_id, asked_issuer)):
+    if with_priors and (priors := await _relabelled_priors(association, patient_id, asked_issuer)):
         patients = _selected(association, priors.matches) | patients
         found, answer = [*found, *priors.matches], priors
     doubt = ""
@@ -194,26 +195,29 @@ async def _studies_of_patient(
     return FoundStudies(tuple(patients), patients, doubt, _incomplete(association, answer, found))
 
 
-async def _confirmed_priors(
+async def _relabelled_priors(
     association: AcceptedAssociation, patient_id: str, issuer: str
 ) -> _Answer | None:
-    """The studies that are relabelled with a local Patient ID; None if it has no confirmed IDs."""
+    """The studies that are relabelled with a local Patient ID; None if it has no other IDs."""
     with as_status(association.calling_title):
-        confirmed = await association.node_service.local_labels.confirmed_ids(patient_id)
-    if confirmed is None:
+        matched = await association.node_service.local_matches.of_ids([patient_id])
+        sought = await association.node_service.local_labels.prior_ids(patient_id, matched)
+    if sought is None:
         return None
-    key = PATIENT_ID, tuple(sorted({each.number for each in confirmed.ids}))
-    answer = await _find_matches(association, key, named=confirmed.named, local_only=False)
-    priors = [e for e in answer.matches if await _is_prior(association, e, patient_id, issuer)]
+    key = PATIENT_ID, tuple(sorted({each.number for each in sought.ids}))
+    answer = await _find_matches(association, key, named=sought.named, local_only=False)
+    priors = [
+        e for e in answer.matches if await _is_prior(association, e, patient_id, issuer, matched)
+    ]
     return replace(answer, matches=priors)
 
 
 async def _is_prior(
-    association: AcceptedAssociation, study: Match, patient_id: str, issuer: str
+    association: AcceptedAssociation, study: Match, patient_id: str, issuer: str, matched: Matched
 ) -> bool:
     """Whether a study is relabelled with this Patient ID, and with this issuer if one is named."""
     with as_status(association.calling_title):
-        label = await association.node_service.local_labels.of_match(study)
+        label = await association.node_service.local_labels.of_match(study, matched)
     return label is not None and may_be(patient_id_in(label.local), PatientId(patient_id, issuer))
 
 
@@ -382,13 +386,15 @@ async def _studies_with_patient(
     key = STUDY_INSTANCE_UID, tuple(studies)
     found, doubt = await _find_for_issuer(association, key, issuer, local_only=local_only)
     survivors = _survivors(association, patient_id, issuer)
+    with as_status(association.calling_title):
+        matched = await association.node_service.local_matches.among(found) if with_priors else {}
     matches: dict[str, set[bool]] = {}
     for study in found:
         record = study.record
         match = stripped_text(record, PATIENT_ID) == patient_id and issuer in ("", _issuer(record))
         match |= patient_id_in(record) in survivors
         if with_priors and not match:
-            match = await _is_prior(association, study, patient_id, issuer)
+            match = await _is_prior(association, study, patient_id, issuer, matched)
         matches.setdefault(stripped_text(record, STUDY_INSTANCE_UID), set()).add(match)
     if any(association.node_service.patients.is_mixed(each.patients) for each in found):
         raise _two_patients()  # a study can only be retrieved as a whole

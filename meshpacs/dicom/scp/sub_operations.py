@@ -45,6 +45,7 @@ from meshpacs.dicom.scu.requestor import AeEndpoint, endpoint_of, open_associati
 from meshpacs.dicom.tls_key_store import TlsCredentials
 from meshpacs.node.outgoing.gate import Withheld
 from meshpacs.node.outgoing.instance_stream import InstanceStream
+from meshpacs.node.patients.person import patient_id_in
 from meshpacs.node.service import NodeService
 from meshpacs.query.delivery import DeliveryOrder, DeliveryResult, SubOperationCounts
 from meshpacs.query.mixed_studies import SelectedPatient, from_values
@@ -136,7 +137,7 @@ class SubOperations(Component):
     _limit: float = math.inf
     """The maximum number of instances."""
     has_local_ids: bool = False
-    """Whether the destination gets confirmed priors under this clinic's Patient IDs."""
+    """Whether the destination gets priors under this clinic's Patient IDs."""
 
     def __post_init__(self) -> None:
         self._series = self._instances = frozenset[str]()
@@ -299,10 +300,16 @@ class SubOperations(Component):
     async def _send_parts(self, parts: Iterable[_Part], destination: Destination) -> None:
         for part in parts:
             if part.entries:
+                self._note_matches(part.source)
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(part.source.read_ahead)
                     await self._send_study(part.source, part.entries, destination)
                     nursery.cancel_scope.cancel()
+
+    def _note_matches(self, source: InstanceStream) -> None:
+        for label in source.study.labels if self.has_local_ids else ():
+            if label.is_matching:
+                self._node_service.gate.note_match(source.study.uid, patient_id_in(label.stored))
 
     def _add_to_total(self, parts: Iterable[_Part]) -> None:
         total = self._tally.total + sum(len(part.entries) for part in parts)

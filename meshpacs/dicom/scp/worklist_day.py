@@ -16,7 +16,7 @@ from meshpacs.dicom.scp.modality_worklist import Worklist, with_timeout
 from meshpacs.dicom.scp.worklist_entries import Entry, Identifiers, entry_of, json_entry
 from meshpacs.node.patients.person import PERSON_TAGS, Person, study_uid_of
 from meshpacs.node.patients.timeline import Timeline, find_timelines, has_only_attachments
-from meshpacs.node.patients.views import NotAsked, Relation, Unsought
+from meshpacs.node.patients.views import NotAsked, Unsought
 from meshpacs.node.service import NodeService
 from meshpacs.node.worklist.mpps_status import PerformedStep, Progress
 from meshpacs.node.worklist.performed_steps import PerformedSteps
@@ -45,17 +45,19 @@ class Examination(Frozen):
         """Sort the patient's studies by their relation to this examination.
 
         Returns the UIDs of the examination's own studies, normally one once it has images; the
-        studies with its attachments; and the priors that are certainly this patient's.
+        studies with its attachments; and the priors that are certain or matching.
         """
         performed = (each.orders[0].study_uid for each in self.progress.steps)
         uids = {first_text(self.step.record, worklist_files.STUDY_UID), *performed}
         entry = entry_of(self.step)
         own, attached, priors = list[str](), list[Match](), list[Match]()
-        for match in timeline.of(Relation.SAME):
+        for match in timeline.for_reading():
             # Some modalities keep only the accession number.
             accession = stripped_text(match.record, worklist_files.ACCESSION_NUMBER)
             is_ordered = node.node in match.holders and entry.accession == accession != ""
-            if study_uid_of(match) in uids:
+            if study_uid_of(match) in timeline.matching:
+                priors.append(match)
+            elif study_uid_of(match) in uids:
                 own.append(study_uid_of(match))
             elif is_ordered and has_only_attachments(match):
                 attached.append(match)

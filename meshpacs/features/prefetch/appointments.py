@@ -13,7 +13,6 @@ from meshpacs.mesh.replication.priors import Prior, choose_priors, regions_in
 from meshpacs.node.patients.patients import Patients
 from meshpacs.node.patients.person import PERSON_TAGS, Person, study_uid_of
 from meshpacs.node.patients.timeline import find_timelines, has_only_attachments
-from meshpacs.node.patients.views import Relation
 from meshpacs.query.merge import Match
 from meshpacs.query.order import ACCESSION, STUDY_DATE, moment_of
 from meshpacs.query.query import Query
@@ -95,7 +94,7 @@ async def select_priors(
     candidates = [
         {
             study_uid_of(match): match
-            for match in timeline.of(Relation.SAME)
+            for match in timeline.for_reading()
             if not plan.appointment.is_own(match) and not is_excluded(study_uid_of(match))
         }
         for plan, timeline in zip(plans, timelines, strict=True)

@@ -109,6 +109,8 @@ class Prefetcher(Component):
         """The plan of each appointment, in the order of the appointments."""
         self._count = 0
         """The number of priors for which the plans were made."""
+        self._with_matching = False
+        """Whether the plans were made with `priors.matching`."""
         self._running: dict[str, trio.CancelScope] = {}
         self._failed: set[str] = set()
         """The priors that wait for the next search before they are tried again."""
@@ -185,7 +187,10 @@ class Prefetcher(Component):
         if (is_on or self.kept_searches.plans()) and not await self._decisions.settled():
             return SOON_S
         appointments = await self._appointments(self._read_worklist) if is_on else []
-        await self._plan(appointments, self._plans if count == self._count else {})
+        with_matching = self._patients.is_matching_on()
+        are_current = count == self._count and with_matching == self._with_matching
+        await self._plan(appointments, self._plans if are_current else {})
+        self._with_matching = with_matching
         self._count, due = count, [*filter(self._is_due, self._all_plans())]
         due.sort(key=lambda plan: plan.is_searched)
         try:

@@ -44,8 +44,10 @@ from meshpacs.node.audit.browsing import AuditFilter, Position
 from meshpacs.node.audit.messages import Entry, Event, access_view, audit_message, listing_of
 from meshpacs.node.audit.views import AccessCheckView, AccessView
 from meshpacs.node.core.study_events import RemovedStudy
+from meshpacs.node.patients.matching_priors import are_namesakes
 from meshpacs.node.patients.patients import may_be, parse_patient_id
 from meshpacs.node.patients.person import patient_id_in
+from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.signed_notes.store import NoteStore
 from meshpacs.query.query import Query
 
@@ -74,6 +76,9 @@ RECENT = 20_000
 
 SENT_TO = "sent to the AE {title}"
 """The detail of an entry about a study that this node has sent by C-STORE."""
+
+MATCHED = "relabelled by a match of name and birth date, and "
+"""Precedes `SENT_TO` in a further entry, if nobody had confirmed the prior."""
 
 BLOCK_BYTES = 256 * 1024
 """Bytes that are read at once from the end of a file."""
@@ -309,6 +314,20 @@ class AuditLog:
             users={user for event, user, _ in entries if event == Event.OPENED.meaning},
             aes={e.removeprefix(sent_to) for _, _, e in entries if e.startswith(sent_to)},
         )
+
+    async def recipients_of_match(self, one: StudyPatient, other: StudyPatient) -> tuple[str, ...]:
+        """The AEs that have got a study of one of two namesakes as a matching prior."""
+        if not are_namesakes(one, other):
+            return ()
+        prefix = MATCHED + SENT_TO.format(title="")
+        ids = one.patient_id, other.patient_id
+        await self.write()
+        titles = (
+            view.detail.removeprefix(prefix)
+            for view in self._views([prefix])
+            if view.detail.startswith(prefix) and PatientId(view.patient_id, view.issuer) in ids
+        )
+        return await trio.to_thread.run_sync(lambda: tuple(sorted({*titles})))
 
     async def listings(self, owner: NodeId) -> tuple[AccessView, ...]:
         """The newest entries about members that have listed an owner's studies here."""

@@ -185,8 +185,9 @@ class Config(Frozen):
     )] = WORKLIST
     issuer: Annotated[str, Setting(
         "dicom.issuer", '"CLINIC-NORTH"',
-        "This clinic's Issuer of Patient ID, a name that no other clinic uses. It applies to "
-        "received instances and to queries that name no issuer.", restart=True,
+        "This clinic's Issuer of Patient ID, which only clinics that share their Patient IDs "
+        "may have in common. It applies to received instances and to queries that name no issuer. "
+        "Do not change it later.", restart=True,
     )] = ""
     shared_for: Annotated[tuple[str, ...], Setting(
         "dicom.shared_for", '["Clinic South"]',
@@ -376,6 +377,11 @@ class Config(Frozen):
         "Bandwidth limits for replication in each direction, by local time, of at least 0.1 "
         "Mbit/s. The first that matches applies.", kind="bandwidth",
     )] = ()
+    priors_matching: Annotated[bool, Setting(
+        "priors.matching", "true",
+        "Use another clinic's prior for reading without a confirmation if the full name and birth "
+        "date are equal. In rare cases, such a prior belongs to a namesake.",
+    )] = False
     prefetch_enabled: Annotated[bool, Setting(
         "prefetch.enabled", "true",
         "Fetch the priors of scheduled and newly examined patients from other clinics into the "

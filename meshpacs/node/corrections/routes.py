@@ -2,6 +2,8 @@
 
 from typing import Literal
 
+from meshpacs.common.structs import replace
+from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.core.routes import Routes
 from meshpacs.node.corrections.corrections import Corrections
 from meshpacs.node.corrections.linked_patients import LinkedPatients
@@ -11,7 +13,7 @@ from meshpacs.node.corrections.patient_corrections import (
     StudyPart,
     typed_values,
 )
-from meshpacs.node.patients.patients import parse_patient_id
+from meshpacs.node.patients.patients import Patients, parse_patient_id
 
 ROUTES = Routes()
 
@@ -68,6 +70,25 @@ async def _move(
 ) -> object:
     work = moves.undo if undo else moves.move
     return await work(study_uid, StudyPart(series, instances), to_study, confirmed=confirmed)
+
+
+@ROUTES.add("POST /v1/patients/match")
+async def _match(
+    patients: Patients,
+    audit: AuditLog,
+    *,
+    study_uids: tuple[str, str],
+    by: str = "",
+    decision: Literal["confirm", "reject", "undo"] | None = None,
+) -> object:
+    """Without `decision`, a dry run."""
+    if decision is None:
+        return await patients.match(*study_uids)
+    same = {"confirm": True, "reject": False}.get(decision)
+    view = await patients.decide(*study_uids, by, same=same)
+    if decision == "reject":
+        return replace(view, workstations=await audit.recipients_of_match(*view.patients))
+    return view
 
 
 @ROUTES.add("POST /v1/patients/unlink")

@@ -1,6 +1,6 @@
-"""`LabelledSearch`: lets a local Patient ID find its patient's confirmed priors, under that ID."""
+"""`LabelledSearch`: lets a local Patient ID find its patient's priors, under that ID."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from meshpacs.archive.index.search import PATIENT_COUNTS
 from meshpacs.common.limits import MAX_VALUES_PER_KEY
@@ -14,6 +14,7 @@ from meshpacs.dataset.attributes import (
     stripped_text,
 )
 from meshpacs.node.local_ids.local_labels import LocalLabels
+from meshpacs.node.local_ids.local_matches import LocalMatches, Matched
 from meshpacs.node.local_ids.local_patients import with_person_tags
 from meshpacs.node.patients.patients import Patients
 from meshpacs.node.patients.person import BIRTH_DATE, patient_id_in, study_uid_of
@@ -28,6 +29,7 @@ class LabelledSearch(Component):
     """One C-FIND of an AE with `local_ids`. Call `widened` first."""
 
     _labels: LocalLabels
+    _matches: LocalMatches
     _patients: Patients
 
     def __post_init__(self) -> None:
@@ -35,13 +37,16 @@ class LabelledSearch(Component):
         """The keys that `widened` has replaced. Matches must have them once they are relabelled."""
         self._numbers: tuple[str, ...] = ()
         """The Patient IDs that the AE has asked for."""
+        self._matched: Matched = {}
         self._of_studies: dict[str, list[Label]] = {}
 
     async def widened(self, query: Query) -> Query:
-        """A query that also finds the confirmed IDs of the local patients whom it asks for."""
+        """A query that also finds the priors of the local patients whom it asks for."""
         query = with_person_tags(query)
         numbers = self._numbers = exact_values(query, PATIENT_ID)
-        found = [*filter(None, [await self._labels.confirmed_ids(each) for each in numbers])]
+        self._matched = await self._matches.of_ids(numbers)
+        prior_ids = [await self._labels.prior_ids(number, self._matched) for number in numbers]
+        found = [*filter(None, prior_ids)]
         if not found:
             return query
         ids, keys = [each for patient in found for each in patient.ids], dict(query.keys)
@@ -59,8 +64,10 @@ class LabelledSearch(Component):
         named = (*(query.named or ()), *(each for patient in found for each in patient.named))
         return replace(query, keys=tuple(sorted(keys.items())), named=named or None)
 
-    async def relabelled(self, found: Iterable[Match], level: Level) -> list[Match]:
+    async def relabelled(self, found: Sequence[Match], level: Level) -> list[Match]:
         """The matches with their local values, without those that the AE has not asked for."""
+        if not self._numbers:
+            self._matched = await self._matches.among(found)
         kept = []
         for match in found:
             label = await self._label_of(match, level)
@@ -82,11 +89,16 @@ class LabelledSearch(Component):
 
     async def _label_of(self, match: Match, level: Level) -> Label | None:
         if level in (Level.PATIENT, Level.STUDY):
-            return await self._labels.of_match(match)
-        if not self._patients.person(match).linked:
+            return await self._labels.of_match(match, self._matched)
+        person = self._patients.person(match)
+        uid = study_uid_of(match)
+        if (person.patient, uid) in self._matched:
+            if uid not in self._of_studies:
+                label = await self._labels.of_match(match, self._matched)
+                self._of_studies[uid] = [label] if label else []
+        elif not person.linked:
             return None
-        # Only the whole study shows whether it is mixed.
-        if (uid := study_uid_of(match)) not in self._of_studies:
+        elif uid not in self._of_studies:  # only the whole study shows whether it is mixed
             self._of_studies[uid] = await self._labels.of_study(uid)
         own = patient_id_in(match.record)
         return next((e for e in self._of_studies[uid] if patient_id_in(e.stored) == own), None)

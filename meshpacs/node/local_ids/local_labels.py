@@ -3,19 +3,23 @@
 A study gets a label if staff have confirmed that its patient is one of this clinic's, and it lacks
 the local ID that the patient has last used. Labels are worked out for each request from the present
 links and studies. Nothing is stored, so they follow each undo, correction, merge and erasure.
+With `priors.matching`, a matching prior gets a label, too.
 """
 
 from collections.abc import Collection
 from math import inf
 from typing import NamedTuple
 
+from meshpacs.common.clock import wall_us
 from meshpacs.common.ids import SECOND, NodeId
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Component, replace
 from meshpacs.dataset.attributes import Record
+from meshpacs.dataset.dates import DAY_US
+from meshpacs.node.local_ids.local_matches import LocalMatches, Matched
 from meshpacs.node.local_ids.local_patients import LocalPatients
 from meshpacs.node.patients.patients import Patients
-from meshpacs.node.patients.person import Person, record_of
+from meshpacs.node.patients.person import Person, record_of, study_uid_of
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.readers.patient_naming import PatientNaming
 from meshpacs.node.worklist.ordered_studies import OrderedStudies
@@ -28,11 +32,11 @@ from meshpacs.query.same_person import Demographics, Ids, Reason, compare, contr
 from meshpacs.transcoding.relabelling import Label
 
 
-class ConfirmedIds(NamedTuple):
-    """What a query needs to find a local patient's confirmed priors."""
+class PriorIds(NamedTuple):
+    """What a query needs to find a local patient's confirmed and matching priors."""
 
     ids: tuple[PatientId, ...]
-    """The local ID, and those that are linked with it."""
+    """The local ID, and those that are linked with it or match it."""
     named: tuple[NamedPatient, ...]
     """The spellings by which separate practices are asked."""
 
@@ -59,32 +63,39 @@ def _is_somebody_else(patient: StudyPatient, person: Person) -> bool:
 class LocalLabels(Component):
     _patients: Patients
     _local_patients: LocalPatients
+    _matches: LocalMatches
     _naming: PatientNaming
     _practice: PracticeStore
     _orders: OrderedStudies
 
-    async def confirmed_ids(self, number: str) -> ConfirmedIds | None:
+    async def prior_ids(self, number: str, matched: Matched) -> PriorIds | None:
         """The IDs of the local patient with this one; None if no priors are to be sought.
 
         As for the timeline, other clinics are not asked about a patient who is restricted, or
         lacks a required consent.
         """
         people = [each for each in await self._local_patients.with_id(number) if each.linked]
+        matches = {
+            prior.patient_id: person
+            for (prior, _), person in matched.items()
+            if person.patient.number == number
+        }
+        people += matches.values()
         ids = tuple(dict.fromkeys(each for person in people for each in person.numbers))
         if not ids or await self._naming.kept_inside(ids):
             return None
         people = await self._patients.with_all_names(people)
         named = await self._patients.name([each for person in people for each in person.described])
-        return ConfirmedIds(ids, named)
+        return PriorIds((*ids, *matches), named)
 
-    async def of_match(self, match: Match) -> Label | None:
+    async def of_match(self, match: Match, matched: Matched) -> Label | None:
         """The label for a patient or study with `PERSON_TAGS`; None if it keeps its own values."""
         person = self._patients.person(match)
-        if (
-            not person.linked
-            or not person.patient.number
-            or self._patients.is_mixed(match.patients)
-        ):
+        if not person.patient.number or self._patients.is_mixed(match.patients):
+            return None
+        if namesake := matched.get((person.patient, study_uid_of(match))):
+            return await self._of_matching(person.patient, namesake)
+        if not person.linked:
             return None
         if (local := await self._local_patient(person)) is None:
             return None
@@ -98,12 +109,24 @@ class LocalLabels(Component):
             stored=record_of(person.patient), local=record_of(local), at_s=linked_us // SECOND
         )
 
-    async def of_study(self, study_uid: str) -> list[Label]:
+    async def _of_matching(self, prior: StudyPatient, person: Person) -> Label | None:
+        """The label for a local patient's matching prior, unless somebody else has their ID."""
+        local = await self._local_patient(person)
+        if local is None or await self._last_use(local.number, person) is None:
+            return None
+        today_s = wall_us() // DAY_US * DAY_US // SECOND
+        return Label(
+            stored=record_of(prior), local=record_of(local), at_s=today_s, is_matching=True
+        )
+
+    async def of_study(self, study_uid: str, *, local_only: bool = False) -> list[Label]:
         """The labels for a study: at most one, unless it has several clinics' IDs of one person."""
-        if not self._patients.decisions.all():
+        if not (self._patients.decisions.all() or self._patients.is_matching_on()):
             return []
-        people = await self._patients.people_in(study_uid)
-        labels = [await self.of_match(each.study) for each in people]
+        people_in = self._patients.people_here_in if local_only else self._patients.people_in
+        studies = [person.study for person in await people_in(study_uid)]
+        matched = await self._matches.among(studies, local_only=local_only)
+        labels = [await self.of_match(study, matched) for study in studies]
         return [await self._for_files(label) for label in labels if label is not None]
 
     async def _for_files(self, label: Label) -> Label:

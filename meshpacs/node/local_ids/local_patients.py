@@ -26,13 +26,14 @@ from meshpacs.node.patients.patients import Patients
 from meshpacs.node.patients.person import (
     BIRTH_DATE,
     PERSON_TAGS,
+    SEX,
     Person,
     patient_in,
     record_of,
     study_uid_of,
 )
 from meshpacs.node.patients.timeline import has_only_attachments
-from meshpacs.node.worklist.ordered_studies import OrderedStudies
+from meshpacs.node.worklist.ordered_studies import OrderedStudies, OrderedStudy
 from meshpacs.query.matching import Predicate, matches
 from meshpacs.query.merge import Match
 from meshpacs.query.naming import exact_values
@@ -56,13 +57,20 @@ class LocalPatients(Component):
         """
         studies = await self._studies_with(number)
         if not studies:
-            for each in await self._orders.patients_with(number):
-                patient = replace(each, issuer=each.issuer or self._patients.own_issuer)
-                studies.append(Match(record_of(patient), ()))
+            entries = await self._orders.in_worklist()
+            studies = [self._as_match(entry) for entry in entries if entry.patient.number == number]
         newest: dict[object, Match] = {}
         for study in studies:
             newest.setdefault(patient_in(study.record), study)
         return [*map(self._patients.person, newest.values())]
+
+    async def scheduled(self) -> list[Match]:
+        """The patients of the worklist, with their sex."""
+        return [*map(self._as_match, await self._orders.in_worklist())]
+
+    def _as_match(self, entry: OrderedStudy) -> Match:
+        patient = replace(entry.patient, issuer=entry.patient.issuer or self._patients.own_issuer)
+        return Match(record_of(patient) | {SEX: (entry.sex,)}, ())
 
     async def newest_study(self, person: Person) -> str:
         """The UID of a local patient's newest study, if possible with images; empty without one."""

@@ -47,7 +47,7 @@ class ReturnedInstances(Component):
         stored = {patient_of(each).number: each for each in study.records}
         if not stored.keys() - {sent.number}:
             return None
-        for label in trio.from_thread.run(self._labels.of_study, uid):
+        for label in trio.from_thread.run(partial(self._labels.of_study, uid, local_only=True)):
             local = patient_of(label.local)
             if local.number == sent.number and not contradicts(local, sent):
                 return stored.get(patient_of(label.stored).number)

@@ -37,9 +37,10 @@ from meshpacs.common.fetch_results import NoHolderFound
 from meshpacs.common.ids import Digest, NodeId, short
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import MAX_NAME_CHARACTERS
+from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset.byte_stream import Read
-from meshpacs.node.audit.audit_log import SENT_TO, AuditLog
+from meshpacs.node.audit.audit_log import MATCHED, SENT_TO, AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.outgoing.data_set import DataSet, Leaf, data_set_of, in_memory, needs_padding
 from meshpacs.node.outgoing.frames import InstanceFrames, open_frames
@@ -276,6 +277,10 @@ class Gate:
         elif event is not None:
             self._audit.note(event, study_uid, detail=_detail.get())
         return OpenStudy(study_uid, self._executor, self._transcoder, part)
+
+    def note_match(self, study_uid: str, patient: PatientId) -> None:
+        """Audit that the AE of `sending_to` gets an unconfirmed prior under a local Patient ID."""
+        self._audit.note(Event.OPENED, study_uid, patient=patient, detail=MATCHED + _detail.get())
 
     async def read_for_owner(self, name: str, root: Digest, offset: int, count: int) -> bytes:
         """Read part of a file of a restricted study, for its owner only; empty if there is no file.

@@ -130,10 +130,14 @@ class Patients(Component):
     """Returns the names with which queries get these patients' studies from separate practices."""
     granted: Callable[[Collection[StudyPatient]], tuple[NamedPatient, ...]] = lambda _patients: ()
     """Like `name`, but only for the patients whom this clinic has named already."""
+    is_matching_on: Callable[[], bool] = lambda: False
+    """Returns the setting `priors.matching`."""
 
     def __post_init__(self) -> None:
         self.not_asked_about: Callable[[str], Awaitable[NotAsked | None]]
         """A guard without a default: says if the node must not seek a study's priors by itself."""
+        self.scheduled: Callable[[], Awaitable[Sequence[Match]]]
+        """Returns the patients of this clinic's worklist."""
         self._changing = trio.Lock()
         self._known = Cache[Match](MAX_KNOWN_PATIENTS, KNOWN_S, self._revision, trio.current_time)
         """The match of each study whose patient was asked for."""
@@ -165,6 +169,11 @@ class Patients(Component):
         query = replace(_query((STUDY_INSTANCE_UID, (study_uid,))), named=())
         found = await self.search(query, local_only=not everywhere)
         return [*map(self.person, found.matches or (await self.search(query)).matches)]
+
+    async def people_here_in(self, study_uid: str) -> list[Person]:
+        """The patients of a study in this archive. No other clinic is asked."""
+        query = replace(_query((STUDY_INSTANCE_UID, (study_uid,))), named=())
+        return [*map(self.person, (await self.search(query, local_only=True)).matches)]
 
     async def all_study_uids(self, person: Person) -> list[str] | None:
         """The studies with a patient's ID that may be theirs; None unless all members answered."""

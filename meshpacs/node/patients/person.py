@@ -191,7 +191,7 @@ class Person(Frozen):
             return Relation.POSSIBLE
         return (
             Relation.SIMILAR
-            if alike and not _sexes_differ(self.study.record, match.record)
+            if alike and not sexes_differ(self.study.record, match.record)
             else Relation.OTHER
         )
 
@@ -272,7 +272,7 @@ def comparison_of(record: Record, other_record: Record) -> Comparison:
         Difference.GIVEN_NAME: has_other_name and parts.given is not Nearness.EQUAL,
         Difference.NAME_ORDER: parts.are_swapped,
         Difference.BIRTH_DATE: own.birth_date != other.birth_date,
-        Difference.SEX: _sexes_differ(record, other_record),
+        Difference.SEX: sexes_differ(record, other_record),
     }
     is_of_family = parts.family is not Nearness.DIFFERENT and not differs[Difference.BIRTH_DATE]
     is_identified = is_full_name(own.patient_name) and compare(own, other, Ids.LINKED).is_same
@@ -283,5 +283,5 @@ def comparison_of(record: Record, other_record: Record) -> Comparison:
     )
 
 
-def _sexes_differ(one: Record, other: Record) -> bool:
+def sexes_differ(one: Record, other: Record) -> bool:
     return {stripped_text(record, SEX).upper() for record in (one, other)} == {"F", "M"}

@@ -1,7 +1,5 @@
 """Routes of the admin API for priors, and for the decisions of staff about matches."""
 
-from typing import Literal
-
 from meshpacs.common.ids import short
 from meshpacs.node.core.routes import Routes
 from meshpacs.node.core.view_json import Names
@@ -43,21 +41,6 @@ async def _priors(patients: Patients, names: Names, *, study_uid: str) -> object
         "uncovered": [known.get(member) or short(member) for member in members if member in gaps],
         "unsought": unsought,
     }
-
-
-@ROUTES.add("POST /v1/patients/match")
-async def _match(
-    patients: Patients,
-    *,
-    study_uids: tuple[str, str],
-    by: str = "",
-    decision: Literal["confirm", "reject", "undo"] | None = None,
-) -> object:
-    """Without `decision`, a dry run."""
-    if decision is None:
-        return await patients.match(*study_uids)
-    same = {"confirm": True, "reject": False}.get(decision)
-    return await patients.decide(*study_uids, by, same=same)
 
 
 @ROUTES.add("GET /v1/patients/links")

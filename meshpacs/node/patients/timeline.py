@@ -13,8 +13,16 @@ from meshpacs.common.limits import MAX_NAMED_PATIENTS, MAX_VALUE_CHARACTERS, MAX
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset import attributes
 from meshpacs.dataset.attributes import Level, stripped_text, tag_of
+from meshpacs.node.patients.matching_priors import matching_priors
 from meshpacs.node.patients.patients import Patients
-from meshpacs.node.patients.person import BIRTH_DATE, Person, patient_in, study_uid_of
+from meshpacs.node.patients.person import (
+    BIRTH_DATE,
+    PERSON_TAGS,
+    SEX,
+    Person,
+    patient_in,
+    study_uid_of,
+)
 from meshpacs.node.patients.views import NotAsked, PriorView, Relation, StudyPatient, Unsought
 from meshpacs.query.merge import Match, QueryResult
 from meshpacs.query.naming import is_distinct
@@ -36,6 +44,8 @@ class Timeline(Frozen):
     """Why the patient was not named, or no query was sent. It matters only with `withholding`."""
     absences: Mapping[NodeId, Absence] = field(default_factory=dict)
     """What the absence of members in `missing` hides, as far as that is known."""
+    matching: frozenset[str] = frozenset()
+    """The UIDs of the possible priors that are used for reading without a confirmation."""
 
     @property
     def uncovered(self) -> list[NodeId]:
@@ -45,11 +55,23 @@ class Timeline(Frozen):
     def of(self, relation: Relation) -> list[Match]:
         return [match for match, each in self.studies if each is relation]
 
+    def is_matching(self, study: Match, relation: Relation) -> bool:
+        return relation is Relation.POSSIBLE and study_uid_of(study) in self.matching
+
+    def for_reading(self) -> list[Match]:
+        """The certain and the matching studies."""
+        return [
+            study
+            for study, relation in self.studies
+            if relation is Relation.SAME or self.is_matching(study, relation)
+        ]
+
     def by_patient(self, relation: Relation) -> list[list[Match]]:
-        """The studies with this relation, in a list for each patient."""
+        """The studies with this relation, in a list for each patient; no matching ones."""
         groups: dict[StudyPatient, list[Match]] = {}
         for match in self.of(relation):
-            groups.setdefault(patient_in(match.record), []).append(match)
+            if not self.is_matching(match, relation):
+                groups.setdefault(patient_in(match.record), []).append(match)
         return list(groups.values())
 
     def views(self, names: Mapping[NodeId, str]) -> Iterator[PriorView]:
@@ -58,6 +80,7 @@ class Timeline(Frozen):
             yield PriorView(
                 study_uid=study_uid_of(match),
                 relation=relation,
+                matching=self.is_matching(match, relation),
                 comparison=self.person.comparison(match),
                 patient=patient_in(record),
                 date=stripped_text(record, tag_of("StudyDate")),
@@ -125,13 +148,7 @@ async def _find_timelines(
     results: list[QueryResult] = []
 
     async def search(query: Query) -> None:
-        here = await patients.search(query, local_only=True)
-        found = here if local_only else await patients.search(query)
-        if found.truncated and BIRTH_DATE in dict(query.keys):
-            # Thousands can have a birth date that stands for "unknown".
-            named = await patients.search(_with_names(query, people), local_only=local_only)
-            found = replace(named, matches=found.matches + named.matches)
-        results.append(_with_issuers_of(here, found))
+        results.append(await _search(patients, query, people, local_only=local_only))
 
     try:
         async with trio.open_nursery() as nursery:
@@ -150,6 +167,8 @@ async def _find_timelines(
     answers = [m for each in reports for m in each.asked if m.status is not Status.ANSWERED]
     missing = {m.node: m.absence for m in sorted(answers, key=lambda m: not m.is_covered)}
     absences = {node: each for node, each in missing.items() if each is not None}
+    may_match = patients.is_matching_on() and not local_only
+    scheduled = await patients.scheduled() if may_match else ()
     timelines = []
     for person in people:
         candidates = {id(m): m for key in _keys_of(person) for m in by_value.get(key, ())}.values()
@@ -159,10 +178,38 @@ async def _find_timelines(
         judged = ((match, person.relation(match)) for match in newest_first)
         studies = tuple(each for each in judged if each[1] is not Relation.OTHER)
         why = not_asked.why if not_asked else _placeholder(person)
-        timelines.append(
-            Timeline(person, studies, tuple(sorted(missing)), withholding, why, absences)
-        )
+        timeline = Timeline(person, studies, tuple(sorted(missing)), withholding, why, absences)
+        if may_match:
+            priors = matching_priors(patients, person, found=candidates, scheduled=scheduled)
+            certain = map(study_uid_of, timeline.of(Relation.SAME))
+            matching = frozenset(map(study_uid_of, priors)).difference(certain)
+            timeline = replace(timeline, matching=matching)
+        timelines.append(timeline)
     return timelines
+
+
+async def with_birth_dates_of(
+    patients: Patients, people: Sequence[Person], *, local_only: bool
+) -> tuple[Match, ...]:
+    """The studies with these people's birth dates. Only names that have a grant are sent."""
+    sought = [person.patient for person in people]
+    dates = tuple(sorted({patient.birth_date for patient in sought}))
+    returns = tuple(sorted({*PERSON_TAGS, SEX, attributes.STUDY_INSTANCE_UID}))
+    named = () if local_only else patients.granted(sought)
+    query = Query(Level.STUDY, ((BIRTH_DATE, dates),), returns, named=named)
+    return (await _search(patients, query, people, local_only=local_only)).matches
+
+
+async def _search(
+    patients: Patients, query: Query, people: Sequence[Person], *, local_only: bool
+) -> QueryResult:
+    here = await patients.search(query, local_only=True)
+    found = here if local_only else await patients.search(query)
+    if found.truncated and BIRTH_DATE in dict(query.keys):
+        # Thousands can have a birth date that stands for "unknown".
+        named = await patients.search(_with_names(query, people), local_only=local_only)
+        found = replace(named, matches=found.matches + named.matches)
+    return _with_issuers_of(here, found)
 
 
 def _placeholder(person: Person) -> Unsought | None:

@@ -150,6 +150,8 @@ class MatchView(Frozen):
     comparison: Comparison
     was_linked: bool = False
     """After a decision: whether staff had confirmed the match before."""
+    workstations: tuple[str, ...] = ()
+    """After a rejection: the AEs that have got the prior under the local ID, because it matched."""
 
 
 class PriorView(Frozen, kw_only=True):
@@ -157,6 +159,8 @@ class PriorView(Frozen, kw_only=True):
 
     study_uid: str
     relation: Relation
+    matching: bool = False
+    """Whether a possible prior is used for reading without a confirmation."""
     comparison: Comparison
     patient: StudyPatient
     date: str

@@ -45,6 +45,7 @@ class EntryFile(Frozen):
     study_uid: str
     date: str
     changed_s: float
+    sex: str
 
 
 def entry_files(home: Home) -> list[EntryFile]:
@@ -74,7 +75,7 @@ def _read(path: str, version: tuple[int, int, int]) -> EntryFile:
     else:  # before release 0.5.0; an entry is hardly changed after its day
         changed_s = min(version[1] / 1e9, time.mktime(time.strptime(date, "%Y%m%d")) + 24 * 3600)
     order = at["AccessionNumber"], at["StudyInstanceUID"]
-    return EntryFile(Path(path), patient, *order, date, changed_s)
+    return EntryFile(Path(path), patient, *order, date, changed_s, at.get("PatientSex", ""))
 
 
 @contextmanager

@@ -8,7 +8,7 @@ import trio
 from meshpacs.common.structs import Component
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Record, stripped_text
 from meshpacs.node.core.home import Home
-from meshpacs.node.patients.person import patient_in
+from meshpacs.node.patients.person import SEX, patient_in
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.worklist.entry_files import entry_files
 from meshpacs.node.worklist.performed_steps import PerformedSteps
@@ -22,11 +22,12 @@ class OrderedStudy(NamedTuple):
     study_uid: str
     accession: str
     patient: StudyPatient
+    sex: str = ""
 
     @classmethod
     def of(cls, record: Record) -> "OrderedStudy":
         uid, accession = stripped_text(record, STUDY_INSTANCE_UID), stripped_text(record, ACCESSION)
-        return cls(uid, accession, patient_in(record))
+        return cls(uid, accession, patient_in(record), stripped_text(record, SEX))
 
 
 class OrderedStudies(Component):
@@ -49,12 +50,12 @@ class OrderedStudies(Component):
             *((e.study_uid, e.accession, e.patient.number) for e in others),
         ]
 
-    async def patients_with(self, number: str) -> list[StudyPatient]:
-        """The patients of the worklist entries with this Patient ID."""
+    async def in_worklist(self) -> list[OrderedStudy]:
+        """The studies of all worklist entries."""
         entries = await trio.to_thread.run_sync(entry_files, self._home)
         others = await self.in_worklist_folder() if self.in_worklist_folder else ()
-        patients = [each.patient for each in entries] + [each.patient for each in others]
-        return [each for each in patients if each.number == number]
+        own = (OrderedStudy(e.study_uid, e.accession, e.patient, e.sex) for e in entries)
+        return [*own, *others]
 
     async def ordered_for(self, number: str) -> list[tuple[float, StudyPatient]]:
         """The last change and the patient of each order, entry and step with this Patient ID.
@@ -82,16 +83,14 @@ class OrderedStudies(Component):
         Accession numbers and Patient IDs alone say nothing, as other clinics use the same ones.
         Nor does the step in which a workstation has made a report or a measurement.
         """
-        uid, accession, patient = OrderedStudy.of(instance)
+        uid, accession, patient, _ = OrderedStudy.of(instance)
         steps = await self._performed.of_studies([uid])
         if any(step.modality not in NO_IMAGES for step in steps):
             return True
         placed = await self._practice.orders_for(uid, accession)
-        entries = await trio.to_thread.run_sync(entry_files, self._home)
         orders = [
             *(OrderedStudy(e.study_uid, e.accession, e.patient) for e in placed if not e.cancelled),
-            *(OrderedStudy(e.study_uid, e.accession, e.patient) for e in entries),
-            *(await self.in_worklist_folder() if self.in_worklist_folder else ()),
+            *await self.in_worklist(),
         ]
         return any(
             order.study_uid == uid

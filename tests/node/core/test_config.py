@@ -188,6 +188,7 @@ def test_every_key_of_the_file_takes_effect():
         prefetch_enabled=True,
         prefetch_priors=5,
         prefetch_days=1,
+        priors_matching=True,
         access_syslog="syslog.example.org:6514",
         access_syslog_ca="ca.pem",
         hl7_send_to="ris.example.org:2576",

@@ -144,6 +144,14 @@ async def test_an_invite_is_pasted_also_with_its_command(home, tmp_path):
     assert config.issuer
 
 
+async def test_a_joining_clinic_can_share_the_issuer_of_its_patient_ids(home, tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        invite = await (await mesh.founder(issuer="NORD")).invite()
+        form = {"mesh": "join", "invite": invite, "shared_issuer": " NORD "}
+        await (await opened(home)).post("/setup", CLINIC | form)
+    assert load_config(home.config).issuer == "NORD"
+
+
 @pytest.mark.parametrize("role", UserRole)
 async def test_no_role_replaces_the_key_of_the_setup(home, tmp_path, role):
     async with local_mesh(tmp_path) as mesh:

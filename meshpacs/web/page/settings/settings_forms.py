@@ -117,7 +117,10 @@ def _text(value: Value | bool) -> str:
 
 class ClinicForm(Form):
     name = "clinic"
-    keys = ("name", "dicom.issuer", "reports.letterhead", "retention.years", "retention.birthday")
+    keys = (
+        *("name", "dicom.issuer", "reports.letterhead", "priors.matching"),
+        *("retention.years", "retention.birthday"),
+    )
 
     def facts(self) -> Mapping[str, object]:
         config = self.node.context.config.config

@@ -51,8 +51,10 @@ class ClinicForm(Frozen):
         return COPIES_LEAST if is_ticked else 0
 
     def settings(self, answers: Mapping[str, str]) -> dict[str, Value]:
-        """The addresses and prefetch, by field. Only ticked servers listen beyond this host."""
+        """The answers' settings, by field. Only ticked servers listen beyond this host."""
         values: dict[str, Value] = {"prefetch_enabled": "prefetch" in answers}
+        if answers.get("mesh") == "join" and (issuer := answers.get("shared_issuer", "").strip()):
+            values["issuer"] = issuer
         if "http_listen" not in self.prepared:
             values["http_listen"] = write_address(THIS_HOST, self.port("http"))
         for server in OPENABLE:

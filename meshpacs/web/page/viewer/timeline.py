@@ -12,6 +12,7 @@ from meshpacs.features.reports.report_states import ReportStates
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.patients.timeline import Timeline, find_timeline
 from meshpacs.node.patients.views import Relation, StudyPatient
+from meshpacs.web.page.rejected_match import after_rejection
 from meshpacs.web.page.study_rows import candidates, study_row
 from meshpacs.web.page.view_base import (
     HEADERS,
@@ -47,7 +48,7 @@ class TimelineViews(Views):
                 "day": texts.day(r.day),
             }
             for r in values["certain"]
-            if r.uid != study
+            if r.uid != study and r.uid not in timeline.matching
         ]
         missing = [*dict.fromkeys(values["missing"] + values["withholding"])]
         return JSONResponse({"studies": listed, "missing": missing}, headers=HEADERS)
@@ -59,6 +60,8 @@ class TimelineViews(Views):
         timeline = await find_timeline(self._node.patients, study)
         relations = set()
         for prior in priors:  # two studies are of two people unless the timeline says otherwise
+            if prior in timeline.matching:  # its card says so
+                continue
             found = {each for match, each in timeline.studies if study_uid_of(match) == prior}
             if found == {Relation.SAME}:
                 await self._node.patients.person_of(prior)  # refuses a study of two patients
@@ -77,14 +80,18 @@ class TimelineViews(Views):
         """Confirm or reject a match, and return to the view with the form."""
         form, study = await read_form(request), request.path_params["study"]
         other, same = decision_in(form)
-        await self._node.patients.decide(study, other, caller_of(request).name, same=same)
+        view = await self._node.patients.decide(study, other, caller_of(request).name, same=same)
         if is_from_todo(request):
-            return redirect(request, "/todo?done=decided")
-        if form.get("view") == "patient":
-            return redirect(request, f"/patients/{quote(study)}")
-        beside = form.get("with", "")
-        query = f"?with={quote(beside)}" if beside and (same or beside != other) else ""
-        return redirect(request, f"/images/{quote(study)}{query}")
+            back = "/todo?done=decided"
+        elif form.get("view") == "patient":
+            back = f"/patients/{quote(study)}"
+        else:
+            beside = form.get("with", "")
+            query = f"?with={quote(beside)}" if beside and (same or beside != other) else ""
+            back = f"/images/{quote(study)}{query}"
+        if same:
+            return redirect(request, back)
+        return await after_rejection(self._writer, request, view.patients, back)
 
 
 async def timeline_values(
@@ -96,7 +103,8 @@ async def timeline_values(
     states = await ReportStates.read(node, node.reports)
     return {
         "states": await states.of(match for match, _ in timeline.studies),
-        "certain": [study_row(node, match, names) for match in timeline.of(Relation.SAME)],
+        "certain": [study_row(node, match, names) for match in timeline.for_reading()],
+        "matching": timeline.matching,
         "possible": candidates(node, timeline, Relation.POSSIBLE),
         "similar": candidates(node, timeline, Relation.SIMILAR),
         "missing": [names.get(member) or short(member) for member in timeline.uncovered],

@@ -41,13 +41,14 @@ from meshpacs.features.prefetch.worklist import prefetched_priors
 from meshpacs.features.reports.report_states import ReportStates
 from meshpacs.features.reports.views import ReportState
 from meshpacs.node.patients.patients import InUse
-from meshpacs.node.patients.person import study_uid_of
+from meshpacs.node.patients.person import patient_in, study_uid_of
 from meshpacs.node.patients.timeline import Timeline
 from meshpacs.node.patients.views import Relation, Unsought
 from meshpacs.node.restrictions.views import ConsentView
 from meshpacs.node.worklist.mpps_status import State
 from meshpacs.node.worklist.performed_steps import PerformedView
 from meshpacs.typed.modalities import MODALITIES, codes_of, unusual_modality
+from meshpacs.web.page.rejected_match import after_rejection
 from meshpacs.web.page.study_rows import Candidate, StudyRow, candidates, study_row
 from meshpacs.web.page.texts import Texts
 from meshpacs.web.page.view_base import (
@@ -86,6 +87,8 @@ class _Row(Frozen, kw_only=True):
     """Identifies the examination when a file is attached to it."""
     attached: list[StudyRow]
     certain: list[StudyRow]
+    matching: frozenset[str]
+    """The UIDs of the priors that are listed as `certain` without a confirmation."""
     possible: list[Candidate]
     similar: list[Candidate]
     rejected: list[Candidate]
@@ -179,6 +182,7 @@ class ScheduledViews(Views):
             key=key_of(step),
             attached=[study_row(self._node, match, names) for match in attached],
             certain=[study_row(self._node, match, names) for match in certain[:shown]],
+            matching=timeline.matching,
             possible=candidates(self._node, timeline, Relation.POSSIBLE),
             similar=candidates(self._node, timeline, Relation.SIMILAR),
             rejected=candidates(self._node, timeline, Relation.REJECTED),
@@ -201,13 +205,18 @@ class ScheduledViews(Views):
         step = await find_scheduled(self._node, key)
         study = as_study(step, self._node)
         by = caller_of(request).name
+        day = day_in(asked.get("day", ""))
+        back = f"/scheduled?day={day}&start={_start_in(asked)}#{key_of(step)}"
         if "undo" in form:
             await self._node.patients.undo_rejection(study, form["undo"], by)
         else:
             other, same = decision_in(form)
             await self._node.patients.decide_scheduled(study, other, by, same=same)
-        day = day_in(asked.get("day", ""))
-        return redirect(request, f"/scheduled?day={day}&start={_start_in(asked)}#{key_of(step)}")
+            if not same:
+                rejected = await self._node.patients.person_of(other)
+                patients = patient_in(study.record), rejected.patient
+                return await after_rejection(self._writer, request, patients, back)
+        return redirect(request, back)
 
     # ------------------------------------------------------------ the form
 
