@@ -57,6 +57,8 @@ class _StudyNow(Frozen):
     day: int | None
     """The study's date, in days since 1970."""
     added_to: NodeId | None
+    passed_on: bool
+    """Whether what this clinic has received of the study has turned out to be another's."""
 
 
 class ArchiveWatcher:
@@ -237,9 +239,18 @@ class ArchiveWatcher:
             lacks = uid in lost or self._ownership.is_incomplete(uid)
             given_up = self._rules.is_given_up(uid, archive)
             added_to = self._ownership.added_to(uid) if own else None
+            passed_on = not (own or erased) and bool(archive.marks(uid).added)
             studies.append(
                 _StudyNow(
-                    study, own, lacks, uid in restricted, erased, given_up, days[uid], added_to
+                    study,
+                    own,
+                    lacks,
+                    uid in restricted,
+                    erased,
+                    given_up,
+                    days[uid],
+                    added_to,
+                    passed_on,
                 )
             )
         return studies
@@ -263,6 +274,8 @@ class ArchiveWatcher:
             if now.own and study.instances and not store.is_held_elsewhere(uid):
                 store.table.hold_own(study, now_s)
                 store.keep_fact(INCOMPLETE, sorted({*store.fact(INCOMPLETE, []), uid}))
+        elif now.passed_on and is_coordinated and not now.restricted:
+            store.forget_study(uid)
         elif now.own and (copy is None or copy.root != study.root or not is_coordinated):
             store.table.hold_own(study, now_s, erased=now.erased)
             if copy is not None and not is_coordinated:

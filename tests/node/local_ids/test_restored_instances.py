@@ -15,6 +15,7 @@ from meshpacs.transcoding.relabelling import Label, relabelled
 from tests.dicom.scp.test_c_get_move import GET_PAIRS, connected, get
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.erasure.test_erasures import held
+from tests.node.replication.test_replicator import kept
 from tests.node.test_additions import (
     IMAGES,
     changed,
@@ -185,3 +186,17 @@ async def test_an_owner_imports_its_own_prior_without_a_node(tmp_path):
         north, _ = await two_clinics(mesh, with_copy=False)
         assert not await import_while_stopped(north, *map(exported, IMAGES))
         assert (owned(north), shown(north, PATIENT_ID)) == ({"North": 2}, {"7"})
+
+
+async def test_an_importer_stops_coordinating_a_prior_once_its_owner_is_known(tmp_path):
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        north = await mesh.founder("North", issuer="N")
+        south = await mesh.member("South", north, issuer="S", copies_least=2)
+        await store(north, "CT1", IMAGES[0])
+        await north.stop()
+        await store(south, "VIEWER", exported(IMAGES[0]))
+        await until(lambda: STUDY in kept(south))
+        await north.start()
+        await until(lambda: STUDY not in kept(south))
+        assert owned(south) == {"North": 1}
+        assert held(south)
