@@ -446,7 +446,9 @@ class FakeNodeService:
         )  # fmt: skip
         self.delivery.sharers = lambda title: self.sharing.get(title, ())
         self.audit = canned(
-            AuditLog, lambda *_: None, {"who": (ACCESS,), "check": CHECKED, "note": None}
+            AuditLog,
+            lambda *_: None,
+            {"who": (ACCESS,), "check": CHECKED, "note": None, "recipients_of_match": ("VIEWER",)},
         )
         self.performed_steps = canned(PerformedSteps, lambda *_: None, {"of_studies": []})
         self.audit_requests = part(AuditRequests, ask=ACCESSES)

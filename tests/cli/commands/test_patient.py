@@ -79,6 +79,8 @@ def test_a_possible_prior_is_listed_confirmed_and_rejected(node):
     assert relation() == "possible"
     assert "belong to one person" in node.run("patient", "confirm", "1.4", "1.3", "--yes").stdout
     assert relation() == "same"
-    assert "different persons" in node.run("patient", "reject", "1.3", "1.4").stdout
+    rejection = node.run("patient", "reject", "1.3", "1.4").stdout
+    assert "different persons" in rejection
+    assert "was sent to VIEWER" in rejection
     assert "K-8^^^SUED is not 4711^^^NORD" in node.run("patient", "links").stdout
     assert "may belong" in node.run("patient", "reject", "1.4", "1.3", "--undo").stdout
