@@ -120,7 +120,7 @@ def _decide(home: Home, study_uid: str, other_uid: str, decision: str) -> Output
     yield "\n".join([*map(_patient, match["patients"]), RELATIONS[match["relation"]]])
     if match.get("was_linked") and match["relation"] != "same":
         yield from _relabelled_images(home)
-    elif titles := ", ".join(match.get("workstations", ())):
+    if titles := ", ".join(match.get("workstations", ())):
         yield f"The prior was sent to {titles} under this clinic's Patient ID. Delete it there."
 
 
