@@ -13,7 +13,7 @@ from msgspec import Meta
 
 from meshpacs.common.ids import SECOND, Micros
 from meshpacs.mesh.protocol.prng import draw, word
-from meshpacs_sim.churn.schedule import FOREVER, Churn, Span, read_record
+from meshpacs_sim.churn.schedule import FOREVER, Churn, Recorded, Span, read_record
 from meshpacs_sim.simulation.distributions import Durations, Kind
 from meshpacs_sim.simulation.world import EPOCH_US
 from meshpacs_sim.units import Percent
@@ -291,7 +291,7 @@ class Record:
     silent_percent: Percent = 0
     """Percentage of stops without closing links, as in a power cut. With the engine only."""
 
-    def model(self, size: int) -> Churn:
+    def model(self, size: int) -> Recorded:
         record = read_record(Path(self.file))
         if len(record.schedules) < size:
             raise ValueError(f"{self.file} has {len(record.schedules)} nodes, not {size}")

@@ -243,12 +243,15 @@ def read_record(path: Path) -> Recorded:
     return Recorded(reader.schedules())
 
 
-def write_record(path: Path, schedules: Sequence[Schedule]) -> None:
-    """Write a CSV file. Its horizon is the latest of all schedules."""
+def write_record(path: Path, schedules: Sequence[Schedule], numbers: Sequence[int] = ()) -> None:
+    """Write a CSV file, with the nodes' `numbers` if given, and the latest of all horizons."""
+    numbers = numbers or range(len(schedules))
     with path.open("w", encoding="ascii", newline="\n") as file:
         horizon_us = max((each.horizon_us for each in schedules), default=0)
-        file.write(f"# nodes: {len(schedules)}\n# horizon_us: {horizon_us}\n{HEADER}\n")
-        for node, each in enumerate(schedules):
+        file.write(
+            f"# nodes: {max(numbers, default=-1) + 1}\n# horizon_us: {horizon_us}\n{HEADER}\n"
+        )
+        for node, each in zip(numbers, schedules, strict=True):
             file.writelines(f"{node},{span.up_us},{span.down_us}\n" for span in each.spans)
 
 

@@ -143,7 +143,7 @@ def sweep(
 ) -> int:
     """Run a scenario with all values and seeds of its table [sweep] and of --set.
 
-    It prints the hit rates and messages of each point, and draws the main plots.
+    It prints the hit rates, messages and bytes of each point, and draws the main plots.
 
     Each run is written when it ends. After Ctrl-C repeat the command to continue. Runs of the
     same scenario and program version that the folder has are not repeated. With [copies], it also

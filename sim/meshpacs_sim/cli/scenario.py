@@ -96,8 +96,9 @@ def graph(scenario: Path, overrides: Overrides, *, degrees: bool, edges: Path | 
     """
     inputs = RunInputs(scenario_with(scenario, overrides))
     if edges is not None:
+        _warn_of_numbers(inputs)
         with writing(edges, "Name another file."):
-            write_snap(edges, inputs.overlay)
+            write_snap(edges, inputs.overlay, inputs.node_numbers)
     traits = traits_of(inputs.overlay, inputs.seed("traits"))
     if degrees:
         click.echo("degree,nodes")
@@ -107,6 +108,11 @@ def graph(scenario: Path, overrides: Overrides, *, degrees: bool, edges: Path | 
     click.echo(traits.name)
     for name, value in _graph_rows(traits):
         click.echo(f"  {name:<14}{value}")
+
+
+def _warn_of_numbers(inputs: RunInputs) -> None:
+    for warning in inputs.numbering_warnings():
+        click.echo(f"warning: {warning}", err=True)
 
 
 def _graph_rows(traits: GraphMetrics) -> Iterator[tuple[str, str]]:
@@ -160,13 +166,14 @@ def churn(scenario: Path, overrides: Overrides, *, hours: int, record: Path | No
     if inputs.churn is None:
         click.echo("All nodes are always online.")
         return
+    _warn_of_numbers(inputs)
     seed = inputs.seed("world")
     schedules = [schedule(inputs.churn, seed, node, hours * HOUR) for node in range(inputs.size)]
     for name, value in _churn_rows(schedules):
         click.echo(f"  {name:<14}{value}" if value else name)
     if record is not None:
         with writing(record, "Name another file."):
-            write_record(record, schedules)
+            write_record(record, schedules, inputs.node_numbers)
 
 
 def _churn_rows(schedules: Sequence[Schedule]) -> Iterator[tuple[str, str]]:

@@ -1,10 +1,10 @@
 """Line plots of values with intervals: over a swept parameter, the number of copies, or time."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from itertools import pairwise
 from math import isclose
-from statistics import fmean
+from textwrap import fill
 from typing import TYPE_CHECKING
 
 import numpy as np
@@ -46,8 +46,11 @@ ABOVE_FIRST = ((0, 1), (-1, 0), (1, 0), (0, -1))
 SAME_X = 0.05
 """Relative distance in x up to which points with the same label share it."""
 
-SPREAD, WIDEST_BAND = 0.017, 0.11
-"""Distance between the points that share a label, and the limit for all; in widths of the data."""
+MAX_CATEGORIES = 8
+"""Maximum categories whose labels fit below an axis."""
+
+CATEGORY_WIDTH = 0.7
+"""The part of the distance between two categories that the points of one take."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,6 +69,8 @@ class Curve:
     """A text for each point, such as its TTL, which `curve_grid` writes beside it."""
     bold: bool = False
     """Whether the curve stands out by a thick, solid line, below the others."""
+    joined: bool = True
+    """Whether a line joins the points."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,72 +132,87 @@ def curve_grid(
     numbers = _numbers([curve for panel, _ in panels for curve in panel.series])
     titles = [each.title for each, _ in panels]
     row_in = GRID_ROW_HEIGHT if 1 < columns < len(panels) else 0
-    spread = [_spread(panel) for panel, _ in panels]
-    with titled_panels(titles, [*numbers], columns, row_in) as (figure, axes):
-        for each, (panel, y), (drawn, bands) in zip(axes, panels, spread, strict=True):
-            _panel(each, drawn, numbers, y)
-            note = "; the points in a grey band belong at its centre" if drawn != panel else ""
-            each.set_xlabel(x.label + note)
-            if bands:
-                each.margins(x=0.05)
-            _scales(each, panel.series, x, y)
-            if bands:
-                each.set_ylim(top=1.12 * each.get_ylim()[1])
-    for each, (_, y), (drawn, bands) in zip(axes, panels, spread, strict=True):
-        if bands:
-            _label(each, drawn, bands, y)  # now that the panels have their final positions
+    labelled = []
+    with titled_panels(titles, [*numbers], columns, row_in) as (figure, all_axes):
+        for axes, (panel, y) in zip(all_axes, panels, strict=True):
+            stacks = _stacks(panel)
+            if len(stacks) <= MAX_CATEGORIES and any(len(stack.points) > 1 for stack in stacks):
+                _categories(axes, stacks, numbers, x, y)
+                continue
+            _panel(axes, panel, numbers, y)
+            axes.set_xlabel(x.label)
+            if stacks:
+                axes.margins(x=0.05)
+            _scales(axes, panel.series, x, y)
+            if stacks:
+                axes.set_ylim(top=1.12 * axes.get_ylim()[1])
+                labelled.append((axes, panel, stacks, y))
+    for axes, panel, stacks, y in labelled:
+        _label(axes, panel, stacks, y)  # now that the panels have their final positions
     return Plot(name, title, " ".join(_description(each, x, y) for each, y in panels), figure)
 
 
 @dataclass(frozen=True, slots=True)
-class _Band:
-    """Points with the same label and x, which are drawn side by side."""
+class _Stack:
+    """Points with the same label and nearly the same x."""
 
     label: str
     x: float
-    reach: float
-    """The factor from the centre to an edge; 1 for a single point."""
-    top: float
-    """The value above which the label stands."""
+    points: dict[str, Estimate]
+    """The value of each curve, by its name."""
+
+    @property
+    def top(self) -> float:
+        """The upper end of the highest error bar."""
+        return max(bar_of(value)[-1] for value in self.points.values())
 
 
-def _spread(panel: Panel) -> tuple[Panel, list[_Band]]:
-    """Move points with the same label and x apart, on a logarithmic axis, so that none is hidden.
-
-    The highest curve goes left. Rising curves would be moved onto each other in the other order.
-    """
-    stacks: dict[tuple[str, float], list[tuple[Curve, int]]] = {}
-    labelled = [curve for curve in panel.series if any(curve.labels)]
-    for curve in sorted(labelled, key=lambda curve: -fmean(each.value for each in curve.y)):
-        for index, (label, x) in enumerate(zip(curve.labels, curve.x, strict=True)):
+def _stacks(panel: Panel) -> list[_Stack]:
+    """The labelled points of a panel, in the order of x."""
+    stacks: dict[tuple[str, float], _Stack] = {}
+    for curve in panel.series:
+        for label, x, value in zip(curve.labels, curve.x, curve.y, strict=False):
             near = (at for text, at in stacks if text == label and isclose(at, x, rel_tol=SAME_X))
-            stacks.setdefault((label, next(near, x)), []).append((curve, index))
-    if not stacks:
-        return panel, []
-    centres = [x for _, x in stacks]
-    width = max(centres) / min(centres) if min(centres) > 0 else 1.0
-    places, bands = {curve.name: list(curve.x) for curve in panel.series}, []
-    for (label, x), points in stacks.items():
-        count = len(points)
-        step = width ** min(SPREAD, WIDEST_BAND / count) if count > 1 else 1.0
-        for rank, (curve, index) in enumerate(points):
-            places[curve.name][index] = x * step ** (rank - (count - 1) / 2)
-        top = max(bar_of(curve.y[index])[-1] for curve, index in points)
-        bands.append(_Band(label, x, step ** (count / 2), top))
-    return Panel(panel.title, [replace(each, x=places[each.name]) for each in panel.series]), bands
+            stack = stacks.setdefault((label, next(near, x)), _Stack(label, x, {}))
+            stack.points[curve.name] = value
+    return sorted(stacks.values(), key=lambda stack: stack.x)
 
 
-def _label(axes: "Axes", panel: Panel, bands: Sequence[_Band], y: Axis) -> None:
-    """Shade each band, and label it once."""
+def _categories(
+    axes: "Axes", stacks: Sequence[_Stack], numbers: dict[str, int], x: Axis, y: Axis
+) -> None:
+    """Draw each stack as a category, with its points side by side in the order of the legend.
+
+    On a numeric axis, the points would either hide each other or seem to differ in x.
+    """
+    series = []
+    for rank, (name, number) in enumerate(numbers.items()):
+        shift = CATEGORY_WIDTH * ((rank + 0.5) / len(numbers) - 0.5)
+        places = [place for place, stack in enumerate(stacks) if name in stack.points]
+        if places:
+            values = [stacks[place].points[name] for place in places]
+            curve = Curve(name, [place + shift for place in places], values, joined=False)
+            _curve(axes, curve, number, y, marker_pt=MARKER_PT + 1, is_filled=True)
+            series.append(curve)
+    _scales(axes, series, Axis(x.label), y)
+    reach = CATEGORY_WIDTH / 2
+    for place in range(len(stacks)):
+        axes.axvspan(place - reach, place + reach, facecolor="#F4F4F4", zorder=0)
+    labels = [f"{fill(stack.label, 12)}\n({plain(stack.x)})" for stack in stacks]
+    axes.set_xticks(range(len(stacks)), labels)
+    axes.xaxis.grid(visible=False)
+    axes.set_xlabel(f"in brackets: {x.label}")
+
+
+def _label(axes: "Axes", panel: Panel, stacks: Sequence[_Stack], y: Axis) -> None:
+    """Write the label of each stack beside it."""
     from matplotlib import rc_context
 
     scale = 100 if y.share else 1
     axes.autoscale(enable=False)
-    for band in bands:
-        axes.axvspan(band.x / band.reach, band.x * band.reach, facecolor="#EFEFEF", zorder=0)
     covered = [box for curve in panel.series for box in _boxes_along(axes, curve, scale)]
     gap = 0.025 * axes.get_ylim()[1]  # clears the markers beside the centre
-    points = [LabelledPoint(each.x, scale * each.top + gap, each.label, FAINT) for each in bands]
+    points = [LabelledPoint(each.x, scale * each.top + gap, each.label, FAINT) for each in stacks]
     with rc_context(STYLE):
         label_points(axes, points, covered, ABOVE_FIRST)
 
@@ -219,8 +239,6 @@ def _panel(axes: "Axes", panel: Panel, numbers: dict[str, int], y: Axis) -> None
     """Draw the series of a panel."""
     count = max(numbers.values()) + 1
     sizes = np.linspace(min(LARGEST_MARKER_PT, MARKER_PT + 1.5 * count), MARKER_PT, count)
-    if any(curve.labels for curve in panel.series):
-        sizes[:] = MARKER_PT + 1  # `_spread` keeps these apart
     has_hollow = any(curve.hollow for curve in panel.series)
     for curve in panel.series:
         if len(curve.x):
@@ -266,7 +284,7 @@ def _curve(
         values,
         yerr=[values - lows, highs - values],
         color=ink,
-        linestyle=line if len(values) > 1 else "none",
+        linestyle=line if curve.joined and len(values) > 1 else "none",
         marker=marker(number),
         markerfacecolor=face,
         markersize=marker_pt,

@@ -84,10 +84,9 @@ def largest(csr: Csr) -> Csr:
     Among components of equal size, the one with the smallest node wins. A connected graph is
     returned unchanged.
     """
-    component = components(csr)
-    if not component.any():
+    inside = in_largest(csr)
+    if inside.all():
         return csr
-    inside = component == np.argmax(np.bincount(component))
     number = np.cumsum(inside) - 1
     sources = np.repeat(np.arange(csr.size), csr.degrees)
     once = inside[sources] & (sources < csr.ends)
@@ -97,6 +96,13 @@ def largest(csr: Csr) -> Csr:
         number[sources[once]],
         number[csr.ends[once]],
     )
+
+
+def in_largest(csr: Csr) -> Bools:
+    """A mask that marks the nodes of the largest connected component."""
+    component = components(csr)
+    inside: Bools = component == np.argmax(np.bincount(component, minlength=1))
+    return inside
 
 
 def is_connected(csr: Csr) -> bool:

@@ -6,6 +6,7 @@ are left out, and nodes are renumbered.
 """
 
 from array import array
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -84,13 +85,16 @@ def read_snap(path: Path, edges_most: int = EDGES_MOST) -> Imported:
     return _numbered_anew(path.name, *ends)
 
 
-def write_snap(path: Path, csr: Csr) -> None:
-    """Write each edge once. Nodes without an edge do not appear."""
+def write_snap(path: Path, csr: Csr, numbers: Sequence[int] = ()) -> None:
+    """Write each edge once, with the nodes' `numbers` if given. Isolated nodes do not appear."""
+    numbers = numbers or range(csr.size)
     with path.open("w", encoding="utf-8") as file:
         file.write(f"# Nodes: {csr.size} Edges: {csr.edge_count}\n")
         for node in range(csr.size):
             others = csr.neighbours(node).tolist()
-            file.writelines(f"{node} {other}\n" for other in others if node < other)
+            file.writelines(
+                f"{numbers[node]} {numbers[other]}\n" for other in others if node < other
+            )
 
 
 def _node(cell: str) -> int:

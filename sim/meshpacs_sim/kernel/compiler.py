@@ -11,6 +11,7 @@ import re
 import shutil
 import sys
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import cache
 from pathlib import Path
 from time import time
@@ -49,6 +50,8 @@ def compiled(function: Callable[P, R]) -> Callable[P, R]:
         # numba reads this while it wraps a function, and at no other time.
         config.CACHE_DIR = str(_cache_folder(Path(function.__code__.co_filename)))
         return numba.njit(cache=True, nogil=True)(function)
+    except RuntimeError:  # numba has found no folder that it can write
+        return numba.njit(nogil=True)(function)
     finally:
         config.CACHE_DIR = before
 
@@ -57,7 +60,7 @@ def compiled(function: Callable[P, R]) -> Callable[P, R]:
 def _cache_folder(source: Path) -> Path:
     """The folder for the machine code of this file."""
     folder = _cache_root() / source_digest(source)[:16]
-    if folder.exists():
+    with suppress(OSError):  # it is new, or read-only
         os.utime(folder)
     return folder
 

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from dataclasses import fields, is_dataclass
 from functools import cache
-from typing import Any, get_type_hints
+from typing import Annotated, Any, get_type_hints
 
 from meshpacs.common.errors import LocalFault
 from meshpacs_sim.choices import OneOf
@@ -21,6 +21,18 @@ def plain(value: Any) -> Any:
         return {key: plain(each) for key, each in value.items()}
     if isinstance(value, list | tuple | range):
         return [plain(each) for each in value]
+    return value
+
+
+def as_tables(kind: type, value: Any, path: str = "") -> Any:
+    """Like `plain`, for values of the dataclass `kind`; objects among them become their tables."""
+    if is_dataclass(value) and not isinstance(value, type):
+        value = toml_tables.dump(value, Annotated[Any, choices(kind).get(path)])
+    value = plain(value)
+    if isinstance(value, dict):
+        return {key: as_tables(kind, value[key], toml_tables.join(path, key)) for key in value}
+    if isinstance(value, list):
+        return [as_tables(kind, item, path) for item in value]
     return value
 
 

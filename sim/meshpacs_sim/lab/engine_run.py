@@ -14,6 +14,7 @@ from meshpacs.query.query import Ball, CompletenessReport, Everyone, Query, Row
 from meshpacs_sim.churn.schedule import follow
 from meshpacs_sim.graphs.graph import Graph
 from meshpacs_sim.lab.engine_metrics import EngineMetrics, QueryKey, QueryMetrics
+from meshpacs_sim.lab.message_trace import MessageTrace
 from meshpacs_sim.lab.results import QueryRow, Recording, is_precise
 from meshpacs_sim.lab.run_inputs import PlannedQuery, RunInputs, to_micros
 from meshpacs_sim.lab.timed_faults import schedule_faults
@@ -27,6 +28,7 @@ from meshpacs_sim.simulation.fake_archive import (
     StudyArchive,
     study_record,
 )
+from meshpacs_sim.simulation.hosts import SimulatedQuery
 from meshpacs_sim.simulation.network import OwnMessage, OwnQuery
 from meshpacs_sim.simulation.observers import Observer
 from meshpacs_sim.simulation.progress import ProgressLimit
@@ -78,7 +80,11 @@ class EngineRun(Observer):
         graph = inputs.overlay.graph() if frozen else Graph("own overlay", inputs.size, ())
         self._inputs, self._recording = inputs, recording
         self._budget_us = to_micros(scenario.search.budget_s)
-        self._metrics = EngineMetrics(graph.size)
+        if scenario.measure.trace:
+            recording.trace = MessageTrace()
+        self._metrics = EngineMetrics(graph.size, recording.trace)
+        self._sending: int | None = None
+        """The number of the search that is just being passed to its origin's engine."""
         self._suspect_counts: list[int] = []
         """For each settled query, how many nodes can know that a member behind them answered."""
         self._unanswered: dict[QueryKey, RunningQuery] = {}
@@ -97,7 +103,7 @@ class EngineRun(Observer):
             inputs.seed("world"),
             graph,
             latency=scenario.roads,
-            conditions=scenario.links if scenario.links != Conditions() else None,
+            conditions=inputs.links if scenario.links != Conditions() else None,
             settings=Settings(
                 frozen_overlay=frozen,
                 neighbours=overlay.neighbours,
@@ -190,6 +196,7 @@ class EngineRun(Observer):
         if self._world.hosts[row.origin].engine is None:
             row.ended = "lost"
             return
+        self._sending = row.query
         try:
             sent = self._world.ask(
                 row.origin,
@@ -200,11 +207,17 @@ class EngineRun(Observer):
         except Unavailable:
             row.ended = "refused"
             return
+        finally:
+            self._sending = None
         self._unanswered[sent.query_id] = self._unsettled[sent.query_id] = query
         until = self._world.now + self._budget_us + SETTLE_US
         self._world.at(until, lambda: self._settle(sent.query_id))
         if sent.report is not None:  # a hung node without neighbours waits for nothing
             self.finished(self._world.now, row.origin, sent.query_id, sent.report)
+
+    def asked(self, now: Micros, query: SimulatedQuery) -> None:  # noqa: ARG002
+        """Label a query before its first message is counted."""
+        self._metrics.queries[query.query_id].number = self._sending
 
     def finished(
         self,
@@ -275,6 +288,7 @@ class ProtocolRun(EngineRun):
         self._world = world
         self._protocol: SearchProtocol = self._inputs.scenario.search
         self._nodes: dict[int, Node] = {}
+        self._first_kinds: set[str] = set()
         self.limit = ProgressLimit(
             self._protocol.max_events_per_s * max(MIN_LIMITED_NODES, len(world.hosts))
             + EVENTS_PER_COPY * len(self._inputs.copies.holders),
@@ -295,7 +309,7 @@ class ProtocolRun(EngineRun):
         row, node = query.row, self._nodes[query.row.origin]
         own = OwnQuery(row.query, row.origin, query.key)
         self._unanswered[own] = self._unsettled[own] = query
-        self._metrics.queries[own] = metrics = QueryMetrics(row.origin)
+        self._metrics.queries[own] = metrics = QueryMetrics(row.origin, row.query)
         row.complete, row.took_us, query.node = None, self._budget_us, node
 
         def end(_: Node) -> None:
@@ -304,6 +318,10 @@ class ProtocolRun(EngineRun):
         node.after(self._protocol.budget_s, end)
         self._world.at(row.asked_us + self._budget_us + SETTLE_US, lambda: self._settle(own))
         call(self._protocol.search, node, own)
+
+    def _settle(self, query_id: QueryKey) -> None:
+        self._first_kinds.add(self._metrics.queries[query_id].first_kind)
+        super()._settle(query_id)
 
     def holds(self, node: int, content: int) -> bool:
         return node in self._holders_of(content)
@@ -342,6 +360,9 @@ class ProtocolRun(EngineRun):
 
     def close(self) -> None:
         super().close()
+        self._recording.totals["query_messages"] = sum(
+            self._metrics.messages["search", kind] for kind in self._first_kinds
+        )
         del self._recording.totals["could_tell"]  # depends on the data, which are not examined
 
 

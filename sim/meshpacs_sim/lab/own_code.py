@@ -74,6 +74,14 @@ def code_digests(table: Any) -> dict[str, str]:
     return digests
 
 
+def has_notebook_class(table: Any) -> bool:
+    """Whether a dataclass has a class of a notebook, which no other process can import."""
+    file = _loaded_file("__main__")
+    if file is not None and file.is_file():
+        return False
+    return any(kind.__module__ in SCRIPT for kind in _own_classes(table))
+
+
 def _own_classes(table: Any) -> Iterator[type]:
     if type(table).__module__.partition(".")[0] not in OUR_PACKAGES:
         yield type(table)

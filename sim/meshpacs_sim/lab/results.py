@@ -1,4 +1,4 @@
-"""The results of a run: six tables, the same for both fidelities, and their files.
+"""The results of a run: six tables for both fidelities, the engine's trace, and their files.
 
 `Recording` collects them during the run. All columns come from integers or from one exact division,
 so the same seed gives the same bytes on every host with the same versions of meshpacs and
@@ -20,6 +20,7 @@ import pyarrow.parquet
 
 from meshpacs.common.errors import Damaged
 from meshpacs.common.ids import Micros
+from meshpacs_sim.lab.message_trace import TRACE, MessageTrace
 from meshpacs_sim.lab.own_measures import PREFIX, OwnMeasures
 from meshpacs_sim.lab.scenario import Measure
 from meshpacs_sim.statistics.batch_means import run_mean, run_proportion
@@ -79,6 +80,9 @@ LOADS = pa.schema(
 )
 """One row for each node: messages of searches. The kernel only counts `received`."""
 
+FILE_NODE = pa.field("file_node", pa.int64())
+"""A further column of `loads` if an edge list was renumbered: the node's number in that file."""
+
 MESSAGES = pa.schema(
     [
         ("purpose", pa.string()),
@@ -121,6 +125,7 @@ SCHEMAS: Mapping[str, Any] = {
     "availability": AVAILABILITY,
     "totals": TOTALS,
     "traffic": TRAFFIC,
+    "trace": TRACE,
 }
 
 
@@ -135,12 +140,13 @@ class Results:
     totals: Any
     traffic: Any = field(default_factory=TRAFFIC.empty_table)
     """The table `traffic`; empty in results from before 0.3.0."""
+    trace: Any = None
+    """The table `trace`; None without `measure.trace`."""
 
     def files(self, form: Format = "parquet") -> dict[str, bytes]:
         """The content of each table's file, by file name."""
-        return {
-            f"{each.name}.{form}": encoded(getattr(self, each.name), form) for each in fields(self)
-        }
+        tables = {f"{name}.{form}": getattr(self, name) for name in SCHEMAS}
+        return {file: encoded(rows, form) for file, rows in tables.items() if rows is not None}
 
 
 def table(name: str, columns: Mapping[str, Any]) -> Any:
@@ -166,11 +172,11 @@ def read(folder: Path, files: Collection[str]) -> Results:
         parquet, csv = folder / f"{name}.parquet", folder / f"{name}.csv"
         try:
             if parquet.name in files:
-                whole = _with_own_columns(schema, pyarrow.parquet.read_schema(parquet).names)
+                whole = _with_further_columns(schema, pyarrow.parquet.read_schema(parquet).names)
                 tables[name] = pyarrow.parquet.read_table(parquet, schema=whole)
-            elif csv.name in files or name != "traffic":
+            elif csv.name in files or name not in ("traffic", "trace"):
                 with pyarrow.csv.open_csv(csv) as reader:
-                    whole = _with_own_columns(schema, reader.schema.names)
+                    whole = _with_further_columns(schema, reader.schema.names)
                 types = pyarrow.csv.ConvertOptions(column_types=whole)
                 tables[name] = pyarrow.csv.read_csv(csv, convert_options=types)
         except (OSError, pa.ArrowInvalid) as error:
@@ -180,7 +186,9 @@ def read(folder: Path, files: Collection[str]) -> Results:
     return Results(**tables)
 
 
-def _with_own_columns(schema: Any, names: Sequence[str]) -> Any:
+def _with_further_columns(schema: Any, names: Sequence[str]) -> Any:
+    if FILE_NODE.name in names:
+        schema = schema.append(FILE_NODE)
     return pa.schema(
         [*schema, *((name, pa.float64()) for name in names if name.startswith(PREFIX))]
     )
@@ -213,6 +221,7 @@ class Recording:
         self.messages: list[tuple[str, str, int, int | None]] = []
         """Purpose, type, number of messages, bytes."""
         self.totals: dict[str, float] = {"contents": int((copies.counts > 0).sum())}
+        self.trace: MessageTrace | None = None
         self.own = OwnMeasures()
         self.samples: list[tuple[int, ...]] = []
         """Rows of `availability`."""
@@ -274,6 +283,7 @@ class Recording:
             availability=_of_rows("availability", self.samples),
             totals=_of_rows("totals", (self.totals | self.own.totals()).items()),
             traffic=self._traffic_table(),
+            trace=self.trace.table() if self.trace else None,
         )
 
 

@@ -18,11 +18,12 @@ import numpy as np
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import MILLISECOND, SECOND, Micros
 from meshpacs.mesh.protocol.prng import Draws, draw, word
-from meshpacs_sim.churn.models import DAY, HOUR
+from meshpacs_sim.churn.models import DAY, HOUR, Record
 from meshpacs_sim.churn.schedule import Churn, Recorded
 from meshpacs_sim.graphs.csr import Csr
 from meshpacs_sim.lab.activity import Activity
 from meshpacs_sim.lab.copy_history import CopyHistory
+from meshpacs_sim.lab.node_numbers import FileNumbers, NumberedDiary
 from meshpacs_sim.lab.results import QueryRow
 from meshpacs_sim.lab.scenario import ENGINE_NODES, Content, Scenario
 from meshpacs_sim.lab.timed_faults import PlannedFault, plan_faults, with_crashes
@@ -33,11 +34,18 @@ from meshpacs_sim.replication.clinic_mesh import ClinicMesh
 from meshpacs_sim.replication.studies import Progress
 from meshpacs_sim.replication.workloads import PatientWorkload, StudyWorkload
 from meshpacs_sim.replication.years import CopySimulation
+from meshpacs_sim.simulation.conditions import Conditions
 from meshpacs_sim.simulation.latency import King, read_round_trips
 from meshpacs_sim.strategies.placement import GivenCounts, NoReplication, after_searches
 from meshpacs_sim.strategies.strategy import Bools, Copies
 from meshpacs_sim.workload.clinics import Clinics
-from meshpacs_sim.workload.models import HORIZON_US, PatientQueries, Workload, arrivals_of
+from meshpacs_sim.workload.models import (
+    HORIZON_US,
+    PatientQueries,
+    Workload,
+    WorkloadFile,
+    arrivals_of,
+)
 
 ORIGIN_TRIES = 64
 """Random draws of a query's origin before all nodes are examined."""
@@ -90,7 +98,10 @@ class RunInputs:
         mesh = self.scenario.mesh
         topology = mesh.own_topology if mesh.repaired else mesh.topology
         try:
-            overlay = topology.built(mesh.size, self.seed("topology"))
+            if self._edge_list:
+                overlay, _ = self._edge_list
+            else:
+                overlay = topology.built(mesh.size, self.seed("topology"))
         except ValueError as error:
             raise LocalFault(
                 f"mesh.topology cannot be built: {error}.", "Change it, or mesh.size."
@@ -109,6 +120,41 @@ class RunInputs:
                 ) from error
         return overlay
 
+    @cached_property
+    def _edge_list(self) -> tuple[Csr, list[int]] | None:
+        """The graph of the scenario's edge list and its node numbers, if one is used."""
+        mesh = self.scenario.mesh
+        if isinstance(mesh.topology, Snap) and not mesh.repaired:
+            return mesh.topology.read()
+        return None
+
+    @property
+    def numbers_in_file(self) -> Sequence[int]:
+        """The number of each node in the edge list; empty unless they differ from the indexes."""
+        if self._edge_list is None:
+            return ()
+        graph, numbers = self._edge_list
+        return numbers if numbers[-1] >= graph.size else ()
+
+    @cached_property
+    def file_numbers(self) -> FileNumbers | None:
+        """The translation of the scenario's node numbers; None if they are the indexes."""
+        topology = self.scenario.mesh.topology
+        if isinstance(topology, Snap) and topology.numbers == "file" and self.numbers_in_file:
+            return FileNumbers(self.numbers_in_file)
+        return None
+
+    @property
+    def node_numbers(self) -> Sequence[int]:
+        """The number by which the scenario and its results name each node."""
+        return self.file_numbers.numbers if self.file_numbers else range(self.size)
+
+    @property
+    def links(self) -> Conditions:
+        """The table `[links]`, with the indexes of the nodes that it names."""
+        links = self.scenario.links
+        return self.file_numbers.links(links) if self.file_numbers else links
+
     @property
     def size(self) -> int:
         """Number of nodes; less than `mesh.size` where only the largest component is used."""
@@ -123,7 +169,14 @@ class RunInputs:
     @cached_property
     def faults(self) -> list[PlannedFault]:
         """The timed faults, each with the nodes that it affects."""
-        return plan_faults(self.scenario.faults, self.seed("faults"), self.size)
+        faults = self.scenario.faults
+        if self.file_numbers:
+            faults = tuple(map(self.file_numbers.fault, faults))
+        try:
+            return plan_faults(faults, self.seed("faults"), self.size)
+        except LocalFault as error:
+            remedy = " ".join([error.mend, *self.numbering_warnings()])
+            raise LocalFault(error.what, remedy) from None
 
     @cached_property
     def _churn_model(self) -> Churn | None:
@@ -133,6 +186,8 @@ class RunInputs:
             LocalFault: the values of `[churn]` are impossible.
         """
         try:
+            if self.file_numbers and isinstance(self.scenario.churn, Record):
+                return self.file_numbers.churn(self.scenario.churn)
             return self.scenario.churn.model(self.size)
         except ValueError as error:
             raise LocalFault(f"churn: {error}.", "Change that table.") from error
@@ -231,6 +286,8 @@ class RunInputs:
         workload = self.scenario.workload
         if isinstance(workload, Workload):
             return None
+        if self.file_numbers and isinstance(workload, WorkloadFile):
+            workload = NumberedDiary(workload, self.file_numbers)
         # Only `arrivals` is used, which user-defined classes also have.
         work, seed, measure = (
             cast("Clinics", workload),
@@ -290,9 +347,29 @@ class RunInputs:
             when = activity.time_of(start=start, elapsed=elapsed) if activity else start + elapsed
             yield PlannedQuery(number, when, bisect_right(sums, draws.below("content", sums[-1])))
 
+    def numbering_warnings(self) -> Iterator[str]:
+        """Warnings about files whose node numbers are not those of the simulation."""
+        if self.numbers_in_file and not self.file_numbers:
+            numbers = self.numbers_in_file
+            index = next(index for index, number in enumerate(numbers) if index != number)
+            yield (
+                f"The nodes of the edge list are renumbered from 0: its node {numbers[index]} is "
+                f"node {index} in faults, recorded churn and results. To use the file's numbers, "
+                'set mesh.topology.numbers = "file".'
+            )
+        elif isinstance(self._churn_model, Recorded):
+            schedules = self._churn_model.schedules
+            absent = [node for node in range(self.size) if not schedules[node].spans]
+            if absent and any(schedule.spans for schedule in schedules[self.size :]):
+                yield (
+                    f"The churn record has no line for node {absent[0]}, which stays offline, and "
+                    f"its nodes from {self.size} on are ignored. Number them from 0, without gaps."
+                )
+
     def warnings(self, until: Micros) -> list[str]:
         """Warnings about the scenario's files for a run that ended at this time."""
-        found, model = [], self.scenario.roads
+        found = list(self.numbering_warnings())
+        model = self.scenario.roads
         if self.faults and self.faults[-1].from_us > until:
             found.append(
                 f"The run ended before the fault at {self.faults[-1].fault.at_s:,g} s: raise "

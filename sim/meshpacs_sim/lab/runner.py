@@ -12,7 +12,7 @@ import subprocess
 import time
 from collections import Counter
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from functools import cache
 from importlib.metadata import PackageNotFoundError, version
@@ -99,6 +99,8 @@ def run(
             interrupted = True
         simulation.close()
     warnings = inputs.warnings(int(recording.totals["simulated_us"]))
+    if recording.trace:
+        warnings += recording.trace.warnings()
     warnings += misspelt_methods(scenario)
     place = getattr(type(scenario.copies.policy), "place_copy", Policy.place_copy)
     if recording.totals.get("copies_made") == 0 and place is not Policy.place_copy:
@@ -126,7 +128,16 @@ def run(
         "inputs": files,
         "scenario": scenario.text,
     }
-    return Run(scenario, recording.results(), manifest)
+    return Run(scenario, _with_file_numbers(recording.results(), inputs), manifest)
+
+
+def _with_file_numbers(tables: Results, inputs: RunInputs) -> Results:
+    """Put an edge list's node numbers into the results: in place of the indexes, or beside them."""
+    if inputs.file_numbers:
+        return inputs.file_numbers.results(tables)
+    if numbers := inputs.numbers_in_file:
+        return replace(tables, loads=tables.loads.append_column(results.FILE_NODE, [numbers]))
+    return tables
 
 
 def _source_digest() -> str:

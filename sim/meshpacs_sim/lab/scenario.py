@@ -183,6 +183,8 @@ class Measure:
     """Confidence level of all intervals."""
     sample_s: Annotated[float, Meta(ge=0.0001, le=31_536_000)] = 60.0
     """Simulated time between two rows of the tables `availability` and `traffic`."""
+    trace: bool = False
+    """Engine only: also write the table `trace`, with a row for each message."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -269,6 +271,7 @@ class Scenario:
     def _check_kernel(self) -> None:
         engine_only = {
             "a custom protocol as search.strategy": isinstance(self.search, SearchProtocol),
+            "measure.trace": self.measure.trace,
             "the table links": self.links != Conditions(),
             "the table adversaries": self.adversaries != NoAdversaries(),
             "a faults.kind other than crash": any(each.kind != "crash" for each in self.faults),
@@ -324,7 +327,7 @@ class Scenario:
         Raises:
             LocalFault: a key or a value is wrong.
         """
-        return toml_tables.read(cls, dotted_keys.plain(tree), file, text)
+        return toml_tables.read(cls, dotted_keys.as_tables(cls, tree), file, text)
 
     @property
     def tree(self) -> dict[str, Any]:
@@ -379,7 +382,7 @@ class Scenario:
             for each in fields(self.search):
                 if getattr(self.search, each.name) == each.default:
                     tree["search"].pop(each.name, None)
-        dotted_keys.set_values(Scenario, tree, values)
+        dotted_keys.set_values(Scenario, tree, dotted_keys.as_tables(Scenario, values))
         return tree
 
 

@@ -28,8 +28,9 @@ import pyarrow as pa
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs_sim.lab import runner, toml_tables
 from meshpacs_sim.lab.copy_history import CopyHistory, history_groups
-from meshpacs_sim.lab.dotted_keys import Values, choices, plain, resolved, value_at
+from meshpacs_sim.lab.dotted_keys import Values, as_tables, choices, plain, resolved, value_at
 from meshpacs_sim.lab.grid import Grid, SweepTable, brief, in_short
+from meshpacs_sim.lab.own_code import has_notebook_class
 from meshpacs_sim.lab.results import Format
 from meshpacs_sim.lab.results import read as read_tables
 from meshpacs_sim.lab.run_folders import (
@@ -142,7 +143,7 @@ class Sweep:
         """One table of all finished runs, with a column for each swept key and for the seed.
 
         Raises:
-            LocalFault: no run is finished.
+            LocalFault: no run is finished, or a run lacks this table.
             Damaged: a table cannot be read.
         """
         done = list(self.done())
@@ -150,7 +151,12 @@ class Sweep:
             raise LocalFault(f"{self.folder} has no finished run.", "Run the sweep again.")
         labels = [{**each.values, "seed": each.seed} for each in done]
         results = (read_tables(each.folder, checked_files(each.folder)) for each in done)
-        return joined(labels, [getattr(each, name) for each in results])
+        tables = [getattr(result, name) for result in results]
+        if any(table is None for table in tables):
+            raise LocalFault(
+                f"A run in {self.folder} has no {name}.", "Run it with --set measure.trace=true."
+            )
+        return joined(labels, tables)
 
     @property
     def warnings(self) -> list[str]:
@@ -230,7 +236,8 @@ def sweep(
         out: the folder of the sweep.
         points: tables of values that belong together; each is run with the whole grid.
         seeds: a number of seeds, counted from the scenario's own, or a list; default: one.
-        jobs: number of processes; default: one for each core.
+        jobs: number of processes; default: one for each core. A notebook's classes always run in
+            its own process.
         dask: the address of a Dask scheduler that does the runs instead.
         form: the format of the tables.
         progress: is called after each run.
@@ -242,14 +249,14 @@ def sweep(
     """
     table: dict[str, Any] = {}
     if len(points):
-        table["points"] = plain(points)
+        table["points"] = as_tables(Scenario, points)
     if seeds is not None:
         table["seeds"] = plain(seeds)
     if isinstance(scenario, Scenario):
-        table["grid"] = plain(grid or {})
+        table["grid"] = as_tables(Scenario, grid or {})
         runs = Grid.of(scenario, toml_tables.read(SweepTable, table, "sweep", ""))
     else:
-        runs = Grid.load(scenario, plain(grid), table)
+        runs = Grid.load(scenario, as_tables(Scenario, grid), table)
     return run_grid(runs, out=out, jobs=jobs, dask=dask, form=form, progress=progress)
 
 
@@ -309,6 +316,8 @@ def run_here(
     Raises:
         KeyboardInterrupt: after all processes were ended.
     """
+    if any(map(has_notebook_class, scenarios)):
+        jobs = 1
     jobs = min(jobs or _cores(), len(scenarios))
     groups = _groups(scenarios, jobs)
     if jobs <= 1:

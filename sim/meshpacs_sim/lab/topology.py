@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from fractions import Fraction
 from pathlib import Path
-from typing import Annotated, Protocol
+from typing import Annotated, Literal, Protocol
 
 import numpy as np
 from msgspec import Meta
@@ -12,7 +12,7 @@ from msgspec import Meta
 from meshpacs.common.ids import SECOND, Micros
 from meshpacs.mesh.protocol.settings import Settings
 from meshpacs_sim.graphs import lattices, power_laws, random_graphs
-from meshpacs_sim.graphs.csr import Csr, from_graph, largest
+from meshpacs_sim.graphs.csr import Csr, from_graph, in_largest, largest
 from meshpacs_sim.graphs.graph import Graph, graph
 from meshpacs_sim.graphs.snap import read_snap
 from meshpacs_sim.kernel.overlay import OwnOverlay
@@ -189,10 +189,19 @@ class Snap:
     file: str
     """Text file, also gzip, with two node numbers in each line and comments after #. A relative
     path starts at the scenario's folder."""
+    numbers: Literal["consecutive", "file"] = "consecutive"
+    """The node numbers in faults, links, recorded churn, diaries and results. `file`: those of the
+    edge list. `consecutive`: from 0 without gaps, in the same order; a run warns if they differ."""
 
     def built(self, size: int, seed: int) -> Csr:  # noqa: ARG002
         """The graph of the file."""
-        return largest(read_snap(Path(self.file)).csr)
+        graph, _ = self.read()
+        return graph
+
+    def read(self) -> tuple[Csr, list[int]]:
+        """The graph of the file, and the number that each of its nodes has there."""
+        imported = read_snap(Path(self.file))
+        return largest(imported.csr), imported.numbers[in_largest(imported.csr)].tolist()
 
 
 TOPOLOGIES: Mapping[str, type] = {

@@ -79,7 +79,10 @@ def _unused(scenario: Scenario) -> Iterator[tuple[str, str]]:
         yield _REQUESTS, "copies.requests_a_day is 0"
     if scenario.viewers.count:
         ends = "measure.queries measure.duration_s measure.half_width measure.of measure.batch"
-        yield f"{ends} measure.warm_up_* fidelity", "viewers.count replaces the searches"
+        yield (
+            f"{ends} measure.warm_up_* measure.trace fidelity",
+            "viewers.count replaces the searches",
+        )
     if search in _DIRECT and values["content.replication.rule"] == "none":
         degrees = "mesh.topology.degree mesh.topology.neighbours"
         yield f"mesh.overlay {degrees}", f"{search} does not use the overlay"

@@ -28,6 +28,7 @@ COSTS = {
     "messages": "messages/query",
     "query_messages": QUERIES,
     "duplicates": "duplicates/query",
+    "bytes": "bytes/query",
     "clinic_sent": "times sent by the clinic",
     "last_complete_s": "seconds until complete",
 }

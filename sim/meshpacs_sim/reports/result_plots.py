@@ -179,7 +179,10 @@ def _rare_and_popular(summaries: Sequence[Summary]) -> Iterator[Plot]:
     ]
     upkeep = [each for summary, _, _ in measured if (each := summary.estimate("upkeep"))]
     if len(upkeep) == len(measured):
-        columns.append(Column("upkeep: messages per\nnode and hour", [Marks("", upkeep)]))
+        title = "upkeep: messages per\nnode and hour"
+        if any(summary.group.scenario.fidelity == "kernel" for summary in summaries):
+            title += "\n(kernel: without pings)"
+        columns.append(Column(title, [Marks("", upkeep)]))
     names = [summary.group.search for summary, _, _ in measured]
     yield dot_plot("rare-and-popular", "Rare and popular content", names, columns)
 

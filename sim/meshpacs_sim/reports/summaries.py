@@ -160,11 +160,12 @@ def _queries(runs: Runs) -> Measures:
 
 
 def _query_messages(run: Observations) -> float | None:
-    """The Asks per query, which the kernel calls `ask`; None if the protocol has sent none."""
+    """The Asks per query, or else the messages of an own protocol's first kind; None if none."""
     for purpose, name, messages, _ in run.kinds:
         if purpose == "search" and name.lower() == "ask" and run.sent:
             return messages / run.sent
-    return None
+    of_first_kind = run.totals.get("query_messages")
+    return of_first_kind / run.sent if of_first_kind and run.sent else None
 
 
 def _retrievable_or_local(run: Observations) -> Floats | None:

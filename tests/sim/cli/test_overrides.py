@@ -80,7 +80,7 @@ def test_a_sweep_prints_a_row_for_each_point_and_names_its_files(capsys):
     head, *rows = output.splitlines()[:5]
     assert " ".join(head.split()) == (
         "search.ttl copies.strategy requests served rare found popular found messages/query"
-        " of these, queries duplicates/query"
+        " of these, queries duplicates/query bytes/query"
     )
     points = [[ttl, policy] for ttl in "12" for policy in ("none", "meshpacs")]
     assert [row.split()[:2] for row in rows] == points

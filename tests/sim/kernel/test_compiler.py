@@ -3,6 +3,7 @@
 import os
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 
 import numpy as np
@@ -93,3 +94,14 @@ def test_compiled_latencies_are_those_of_the_simulated_network() -> None:
     table = network.Latency(700, 90_000, 5_000).table(3, 4, 5)
     found = [compiler.latency_us(3, 4, 5, turn, 700, 90_000, 5_000) for turn in range(16)]
     assert found == [*table, *table]
+
+
+def test_functions_are_compiled_on_a_read_only_file_system(monkeypatch) -> None:
+    def refuse(*_, **__):
+        raise PermissionError
+
+    with monkeypatch.context() as read_only:
+        read_only.setattr(os, "utime", refuse)
+        read_only.setattr(tempfile, "TemporaryFile", refuse)
+        double = compiler.compiled(lambda number: 2 * number)
+    assert double(21) == 42

@@ -24,7 +24,7 @@ def test_the_model_is_named_and_queries_stand_beside_all_messages(fidelity, ask)
     assert "10.0 [10.0, 10.0]  3.0 [3.0, 3.0]" in text
 
 
-def test_a_protocol_with_its_own_messages_has_no_column_of_queries():
+def test_a_run_without_asks_or_a_first_kind_has_no_column_of_queries():
     assert "of these" not in printed({}, kinds=[("search", "rumour", 80, 1)])
 
 

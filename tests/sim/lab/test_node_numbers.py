@@ -1,0 +1,91 @@
+"""A node number in a scenario means the node of the edge list, or the run warns."""
+
+from pathlib import Path
+
+import pytest
+
+from meshpacs.common.errors import LocalFault
+from meshpacs_sim.cli import main
+from meshpacs_sim.lab import Scenario, load, run
+from meshpacs_sim.lab.run_folders import write_files
+from meshpacs_sim.lab.run_inputs import RunInputs
+
+pytestmark = pytest.mark.expensive
+
+STAR = "2 4\n2 5\n2 9\n"
+
+
+@pytest.fixture(autouse=True)
+def _in_empty_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def star(numbers="file", edges=STAR + "0 3\n", **tables) -> Scenario:
+    Path("edges.txt").write_text(edges)
+    mesh = {"topology": {"kind": "snap", "file": "edges.txt", "numbers": numbers}}
+    return Scenario.of({"mesh": mesh, "measure": {"queries": 8, "trace": True}, **tables})
+
+
+def crash(node):
+    return [{"kind": "crash", "nodes": [node], "at_s": 1}]
+
+
+def record(*nodes):
+    lines = "".join(f"{node},0,999000000\n" for node in nodes)
+    Path("churn.csv").write_text(f"node,up_us,down_us\n{lines}")
+    return {"model": "recorded", "file": "churn.csv"}
+
+
+@pytest.mark.parametrize("form", ["csv", "parquet"])
+def test_renumbered_nodes_get_a_warning_and_a_column(form):
+    write_files(run(star("consecutive")).files(form), Path("out"))
+    finished = load("out")
+    assert "its node 2 is node 0" in finished.manifest["warnings"][0]
+    assert finished.results.loads["file_node"].to_pylist() == [2, 4, 5, 9]
+
+
+def test_numbers_from_0_without_gaps_get_no_warning():
+    assert not run(star("consecutive", "0 1\n1 2\n7 8\n")).manifest["warnings"]
+
+
+def test_faults_and_results_can_use_the_numbers_of_the_file():
+    finished = run(star(faults=crash(2)))
+    assert not finished.manifest["warnings"]
+    assert finished.results.loads["node"].to_pylist() == [2, 4, 5, 9]
+    assert set(finished.results.queries["origin"].to_pylist()) == {4, 5, 9}
+    assert set(finished.results.trace["sender"].to_pylist()) - {2} == {4, 5, 9}
+
+
+def test_churn_links_and_diaries_can_use_the_numbers_of_the_file():
+    head = "when_us,clinic,kind,content,study,modality,instances,bytes"
+    Path("diary.csv").write_text(f"{head}\n-1,9,new,1,1,CT,1,1\n9000000,4,exact,1,,,,\n")
+    scenario = star(
+        churn=record(2, 4, 9),
+        links={"roads": [{"src": 9, "dst": 2, "bps": 10**6}]},
+        workload={"kind": "diary", "file": "diary.csv"},
+    )
+    (link,) = RunInputs(scenario).links.roads
+    assert (link.src, link.dst) == (3, 0)
+    results = run(scenario).results
+    assert results.queries["origin"].to_pylist() == [4]
+    assert [row["node"] for row in results.loads.to_pylist() if row["sent"]] == [2, 4, 9]
+
+
+@pytest.mark.parametrize("node", [1, 3, 10])
+def test_a_fault_of_a_node_that_is_not_simulated_is_refused(node):
+    with pytest.raises(LocalFault, match=f"has node {node}, which is not in"):
+        run(star(faults=crash(node)))
+
+
+def test_written_edges_and_records_keep_the_numbers_of_the_file():
+    Path("star.toml").write_text(star(churn=record(9)).text)
+    assert main.run(["graph", "star.toml", "--edges", "written.txt"]) == 0
+    assert main.run(["churn", "star.toml", "--record", "written.csv"]) == 0
+    assert Path("written.txt").read_text().endswith(STAR)
+    assert Path("written.csv").read_text().endswith("\n9,0,999000000\n")
+
+
+@pytest.mark.parametrize(("nodes", "warnings"), [((1, 2, 3), 1), ((0, 1, 2, 3), 0), ((1, 2), 0)])
+def test_a_record_of_churn_that_counts_from_1_gets_a_warning(nodes, warnings):
+    scenario = Scenario.of({"mesh": {"size": 3}, "churn": record(*nodes)})
+    assert len(RunInputs(scenario).warnings(0)) == warnings
