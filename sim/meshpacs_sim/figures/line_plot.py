@@ -68,7 +68,7 @@ class Curve:
     labels: Sequence[str] = ()
     """A text for each point, such as its TTL, which `curve_grid` writes beside it."""
     bold: bool = False
-    """Whether the curve stands out by a thick, solid line, below the others."""
+    """Whether the curve stands out: by a thick, solid line, or in categories by filled markers."""
     joined: bool = True
     """Whether a line joins the points."""
 
@@ -137,7 +137,7 @@ def curve_grid(
         for axes, (panel, y) in zip(all_axes, panels, strict=True):
             stacks = _stacks(panel)
             if len(stacks) <= MAX_CATEGORIES and any(len(stack.points) > 1 for stack in stacks):
-                _categories(axes, stacks, numbers, x, y)
+                _categories(axes, panel, numbers, x, y)
                 continue
             _panel(axes, panel, numbers, y)
             axes.set_xlabel(x.label)
@@ -178,13 +178,13 @@ def _stacks(panel: Panel) -> list[_Stack]:
     return sorted(stacks.values(), key=lambda stack: stack.x)
 
 
-def _categories(
-    axes: "Axes", stacks: Sequence[_Stack], numbers: dict[str, int], x: Axis, y: Axis
-) -> None:
+def _categories(axes: "Axes", panel: Panel, numbers: dict[str, int], x: Axis, y: Axis) -> None:
     """Draw each stack as a category, with its points side by side in the order of the legend.
 
     On a numeric axis, the points would either hide each other or seem to differ in x.
     """
+    stacks = _stacks(panel)
+    bold = {curve.name for curve in panel.series if curve.bold}
     series = []
     for rank, (name, number) in enumerate(numbers.items()):
         shift = CATEGORY_WIDTH * ((rank + 0.5) / len(numbers) - 0.5)
@@ -192,7 +192,7 @@ def _categories(
         if places:
             values = [stacks[place].points[name] for place in places]
             curve = Curve(name, [place + shift for place in places], values, joined=False)
-            _curve(axes, curve, number, y, marker_pt=MARKER_PT + 1, is_filled=True)
+            _curve(axes, curve, number, y, marker_pt=MARKER_PT + 1, is_filled=name in bold)
             series.append(curve)
     _scales(axes, series, Axis(x.label), y)
     reach = CATEGORY_WIDTH / 2

@@ -73,6 +73,8 @@ def _paragraphs(scenario: Scenario) -> Iterator[str]:
     elif isinstance(scenario.workload, Workload):
         yield _content(scenario.content)
     yield f"Workload: {_in_words(scenario.workload)}"
+    if scenario.lists.clinics:
+        yield f"Lists: {_in_words(scenario.lists)}"
     yield f"Churn: {_in_words(scenario.churn)}"
     yield f"Latency: {_in_words(scenario.roads)}"
     if scenario.links != Conditions():

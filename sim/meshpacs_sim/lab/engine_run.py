@@ -14,6 +14,7 @@ from meshpacs.query.query import Ball, CompletenessReport, Everyone, Query, Row
 from meshpacs_sim.churn.schedule import follow
 from meshpacs_sim.graphs.graph import Graph
 from meshpacs_sim.lab.engine_metrics import EngineMetrics, QueryKey, QueryMetrics
+from meshpacs_sim.lab.list_refreshes import ListRefreshes
 from meshpacs_sim.lab.message_trace import MessageTrace
 from meshpacs_sim.lab.results import QueryRow, Recording, is_precise
 from meshpacs_sim.lab.run_inputs import PlannedQuery, RunInputs, to_micros
@@ -124,6 +125,9 @@ class EngineRun(Observer):
             follow(self._world, inputs.churn, silent_percent=scenario.churn.silent_percent)
         if self._clinics:
             self._clinics.follow(self._world, self._metrics.sent_about_copies)
+        self._lists = ListRefreshes(inputs, self._metrics)
+        if scenario.lists.clinics:
+            self._lists.attach(self._world)
 
     def run(self, progress: Progress) -> None:
         """Send all queries of the scenario, or fewer if their result is precise enough."""
@@ -135,6 +139,8 @@ class EngineRun(Observer):
             progress(query.number + 1, measure.queries)
             if (query.number + 1) % measure.batch == 0 and is_precise(self._settled(), measure):
                 break
+        if self._inputs.scenario.lists.clinics:
+            world.run(to_micros(measure.warm_up_s + measure.duration_s))
         while self._unanswered:
             world.run(world.now + SECOND)
         world.run(world.now + self._budget_us + SETTLE_US)
@@ -167,6 +173,7 @@ class EngineRun(Observer):
             "events": self._world.events,
             "simulated_us": self._world.now,
         }
+        recording.totals |= self._lists.totals
         if self._clinics:
             recording.totals |= self._clinics.totals
         if self._inputs.scenario.links.reachable_percent < 100:

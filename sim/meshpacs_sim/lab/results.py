@@ -91,7 +91,7 @@ MESSAGES = pa.schema(
         ("bytes", pa.int64()),
     ]
 )
-"""One row for each message type; the purpose is `search`, `upkeep`, `copies` or `attack`."""
+"""One row for each message type and purpose: `search`, `lists`, `upkeep`, `copies` or `attack`."""
 
 AVAILABILITY = pa.schema(
     [

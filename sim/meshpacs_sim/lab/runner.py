@@ -208,7 +208,7 @@ def summary(finished: Run) -> list[str]:
         wanted = finished.scenario.measure.queries
         limits.insert(0, f"interrupted: {count:,} of {wanted:,} queries were sent")
     if not count:
-        return [*limits, "no query was sent"]
+        return [*limits, *_lists_summary(finished), "no query was sent"]
     copies = _copies_summary(finished)
     found = sum(table["discovered"].to_pylist())
     latencies = sorted(each for each in table["latency_us"].to_pylist() if each >= 0)
@@ -231,7 +231,18 @@ def summary(finished: Run) -> list[str]:
     if failed:
         numbers = ", ".join(f"{number} {reason}" for reason, number in sorted(failed.items()))
         lines.append(f"queries without an answer: {numbers}")
-    return [*limits, *copies, *lines, *_own_summary(finished.results)]
+    return [*limits, *copies, *lines, *_lists_summary(finished), *_own_summary(finished.results)]
+
+
+def _lists_summary(finished: Run) -> list[str]:
+    """The number and the cost of the refreshes of `[lists]`."""
+    totals = {row["what"]: row["value"] for row in finished.results.totals.to_pylist()}
+    refreshes = totals.get("refreshes")
+    if not refreshes:
+        return []
+    messages = finished.results.messages.to_pylist()
+    size = sum(row["bytes"] for row in messages if row["purpose"] == "lists")
+    return [f"open lists: {refreshes:,.0f} refreshes, on average {size / refreshes / 1000:,.1f} kB"]
 
 
 def _own_summary(tables: Results) -> list[str]:

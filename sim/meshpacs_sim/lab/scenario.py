@@ -42,6 +42,7 @@ from meshpacs_sim.strategies.protocol import SearchProtocol
 from meshpacs_sim.strategies.replication import Replication
 from meshpacs_sim.strategies.shared_study import Viewers
 from meshpacs_sim.workload.models import WORKLOADS, Workload, WorkloadTable
+from meshpacs_sim.workload.open_lists import OpenLists
 
 Fidelity = Literal["engine", "kernel"]
 
@@ -228,6 +229,7 @@ class Scenario:
     measure: Measure = field(default_factory=Measure)
     faults: tuple[Fault, ...] = ()
     """Partitions, slow links and mass failures at given times."""
+    lists: OpenLists = field(default_factory=OpenLists)
 
     def __post_init__(self) -> None:
         """Check values that depend on each other.
@@ -271,6 +273,7 @@ class Scenario:
     def _check_kernel(self) -> None:
         engine_only = {
             "a custom protocol as search.strategy": isinstance(self.search, SearchProtocol),
+            "lists.clinics": self.lists.clinics > 0,
             "measure.trace": self.measure.trace,
             "the table links": self.links != Conditions(),
             "the table adversaries": self.adversaries != NoAdversaries(),
@@ -305,7 +308,7 @@ class Scenario:
         if self.mesh == former:  # the default of release 0.2.0, which its results spell out
             usual = type(self)(fidelity=self.fidelity, mesh=former)
         tables = "mesh", "search", "content", "copies", "workload", "churn", "links", "adversaries"
-        for name in (*tables, "faults"):
+        for name in (*tables, "faults", "lists"):
             if getattr(self, name) != getattr(usual, name):
                 raise ValueError(f"has viewers.count and a table {name}; use only one of them")
 

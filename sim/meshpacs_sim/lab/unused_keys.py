@@ -34,6 +34,7 @@ RULES: tuple[tuple[str, tuple[Any, ...], str], ...] = (
     ("copies.vacation_days", (0,), "copies.announced_percent"),
     ("copies.outages", (0,), "copies.outage_hours"),
     ("copies.lost_disks_percent", (0,), "copies.replaced_days"),
+    ("lists.clinics", (0,), "lists.*"),
     ("viewers.count", (0,), "viewers.*"),
     ("viewers.strategy", ("alone",), "viewers.up_mbit viewers.connected_s"),
     ("workload.circle", (1,), "workload.elsewhere_percent"),

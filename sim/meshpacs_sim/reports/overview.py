@@ -29,6 +29,7 @@ COSTS = {
     "query_messages": QUERIES,
     "duplicates": "duplicates/query",
     "bytes": "bytes/query",
+    "list_bytes": "lists: bytes/node/hour",
     "clinic_sent": "times sent by the clinic",
     "last_complete_s": "seconds until complete",
 }

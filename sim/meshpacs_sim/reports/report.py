@@ -246,7 +246,13 @@ def _by_copies(summaries: Sequence[Summary]) -> str:
 def _kinds(summaries: Sequence[Summary]) -> str:
     tables = []
     hourly = "per node and hour"
-    rates = {"search": "per query", "upkeep": hourly, "copies": hourly, "attack": hourly}
+    rates = {
+        "search": "per query",
+        "lists": hourly,
+        "upkeep": hourly,
+        "copies": hourly,
+        "attack": hourly,
+    }
     for purpose, rate in rates.items():
         rows = [
             [each.group.name, kind.type, _text(kind.messages), _text(kind.bytes)]

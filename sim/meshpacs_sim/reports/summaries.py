@@ -193,13 +193,32 @@ def _loads(runs: Runs) -> Measures:
     for key, label, measure in measures:
         loads = [run.load(key.rpartition("_")[0]) for run in runs]
         yield key, label, mean_of_runs, [float(measure(load)) for load in loads if load is not None]
-    for key, unit, column in (("upkeep", "messages", 2), ("upkeep_bytes", "bytes", 3)):
-        rates = []
-        for run in runs:
-            counts = [kind[column] for kind in run.kinds if kind[0] == "upkeep"]
-            if run.hours and None not in counts:
-                rates.append(sum(int(count or 0) for count in counts) / run.hours / run.size)
-        yield key, f"{unit} of upkeep per node and hour", mean_of_runs, rates
+    yield (
+        "upkeep",
+        "messages of upkeep per node and hour",
+        mean_of_runs,
+        _hourly(runs, "upkeep", "messages"),
+    )
+    yield (
+        "upkeep_bytes",
+        "bytes of upkeep per node and hour",
+        mean_of_runs,
+        _hourly(runs, "upkeep", "bytes"),
+    )
+    with_lists = [run for run in runs if run.scenario.lists.clinics]
+    label = "bytes of open lists per node and hour, including their first answers"
+    yield "list_bytes", label, mean_of_runs, _hourly(with_lists, "lists", "bytes")
+
+
+def _hourly(runs: Runs, purpose: str, column: str) -> list[float]:
+    """The messages or bytes of one purpose per node and hour, for each run that counts them."""
+    rates = []
+    for run in runs:
+        rows = run.results.messages.to_pylist()
+        counts = [row[column] for row in rows if row["purpose"] == purpose]
+        if run.hours and None not in counts:
+            rates.append(sum(counts) / run.hours / run.size)
+    return rates
 
 
 def _availability(runs: Runs) -> Measures:

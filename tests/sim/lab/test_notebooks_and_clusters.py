@@ -30,7 +30,7 @@ class Probe(SearchProtocol):
 def test_objects_of_a_notebook_are_swept_and_printed_with_their_bytes(tmp_path, monkeypatch):
     notebook = ModuleType("__main__")
     monkeypatch.setitem(sys.modules, "__main__", notebook)
-    exec(CELL, vars(notebook))  # noqa: S102
+    exec(CELL, vars(notebook))
     probes = [notebook.Probe(size=size) for size in (300, 900)]
     assert BASE.vary({"search": probes[0]}).search == probes[0]
     done = sweep(BASE, {"search": probes}, out=tmp_path, jobs=2)

@@ -107,12 +107,15 @@ def test_a_sweep_over_the_ttl_with_copies_draws_the_hit_rates_of_rare_studies(tm
     assert "no replication, hit rate of rare studies by messages" in by_messages.description
     assert "no replication, hit rate of rare studies by TTL (hops)" in drawn.description
     for axes in by_messages.figure.axes:
-        assert {each.get_text() for each in axes.texts} == {"TTL 1", "TTL 2", "everyone"}
-        lines = [each.lines[0] for each in axes.containers]
-        assert {each.get_markerfacecolor() for each in lines} == {"none"}
+        assert {tick.get_text().splitlines()[0] for tick in axes.get_xticklabels()} == {
+            "TTL 1",
+            "TTL 2",
+            "everyone",
+        }
         none, real = (it for it in axes.containers if "default search" not in it.get_label())
         assert real.get_label().startswith("as real nodes")
-        assert real.lines[0].get_linewidth() > none.lines[0].get_linewidth()
+        assert none.lines[0].get_markerfacecolor() == "none"
+        assert real.lines[0].get_markerfacecolor() != "none"
     for axes in drawn.figure.axes:
         assert len(axes.get_legend_handles_labels()[1]) == 2
         assert all(tick == round(tick) for tick in axes.get_xticks())
