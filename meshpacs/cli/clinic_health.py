@@ -4,9 +4,9 @@ import re
 import time
 from collections.abc import Iterator
 
+from meshpacs.admin_client.wording import size
 from meshpacs.cli.output import LEVEL_COLOURS, Json, Line, Lines, text
 from meshpacs.cli.tables import Table
-from meshpacs.cli.wording import size
 from meshpacs.node.core.home import typable
 
 COLUMNS = 100

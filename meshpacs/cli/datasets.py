@@ -5,11 +5,11 @@ from pathlib import Path
 
 import click
 
-from meshpacs.cli.client import Client
+from meshpacs.admin_client.transport import Client
+from meshpacs.admin_client.wording import count_studies, plural
 from meshpacs.cli.node_command import Answer, Output, caller_command
 from meshpacs.cli.options import FOLDER
 from meshpacs.cli.output import Json, Lines, listed, progress_text
-from meshpacs.cli.wording import count_studies, plural
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.node.core.home import Home
 

@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 from functools import cached_property
 from pathlib import Path
 
-from meshpacs.cli.client import Client, NodeNotRunning
+from meshpacs.admin_client.transport import Client, NodeNotRunning
 from meshpacs.cli.output import Json, Lines, listed, progress_text, tally_lines, warning
 from meshpacs.common import decision_rows, quoting
 from meshpacs.common.decision_rows import (

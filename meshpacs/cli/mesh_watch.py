@@ -9,11 +9,11 @@ import click
 from rich.live import Live
 from rich.text import Text
 
-from meshpacs.cli.client import Client
+from meshpacs.admin_client.transport import Client
+from meshpacs.admin_client.wording import clock, count_studies, size, verdict_words
 from meshpacs.cli.clinic_health import clinics_table, other_problem_lines, own_problem_lines
 from meshpacs.cli.output import Json, console, is_for_script, text
 from meshpacs.cli.tables import Table
-from meshpacs.cli.wording import clock, count_studies, size, verdict_words
 from meshpacs.node.core.home import typable
 from meshpacs.web.page.texts import texts_in
 

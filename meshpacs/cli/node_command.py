@@ -20,9 +20,9 @@ from typing import Any, NamedTuple
 
 import click
 
+from meshpacs.admin_client.run_as_service import act_for_caller
 from meshpacs.cli.options import home_option, home_option_of_caller
 from meshpacs.cli.output import Json, Line, Printable, print_json, print_lines
-from meshpacs.cli.run_as_service import act_for_caller
 from meshpacs.cli.typed_options import say_readings
 from meshpacs.node.core.home import Home
 

@@ -7,8 +7,8 @@ from typing import Any, TypeVar
 
 import click
 
+from meshpacs.admin_client.run_as_service import continue_as, other_owner
 from meshpacs.cli.main import HOME_HELP
-from meshpacs.cli.run_as_service import continue_as, other_owner
 from meshpacs.cli.typed_options import LIST, WORDS
 from meshpacs.node.core.home import Home, locate, select
 

@@ -212,6 +212,20 @@ def progress_text(description: str) -> Iterator[Callable[[str], None]]:
 
 
 @contextmanager
+def progress_events(
+    first: str, describe: Callable[[Json], str]
+) -> Iterator[Callable[[Json], None]]:
+    """Show the text `first`, and yield a function that shows each progress event of a stream."""
+    with progress_text(first) as show:
+
+        def report(event: Json) -> None:
+            if event["event"] == "progress":
+                show(describe(event) or first)
+
+        yield report
+
+
+@contextmanager
 def if_interrupted(advice: Callable[[], str]) -> Iterator[None]:
     """If Ctrl-C interrupts the block, add `advice` about the work done and how to continue."""
     try:

@@ -15,12 +15,13 @@ from pathlib import Path
 from tempfile import mkstemp
 from typing import IO, TYPE_CHECKING
 
+from meshpacs.admin_client.studies import study_files
 from meshpacs.cli.output import Json
 from meshpacs.common.disk import disk_fault, remove_file, remove_folder, replace_file, sync_file
 from meshpacs.common.errors import LocalFault, Unavailable
 
 if TYPE_CHECKING:
-    from meshpacs.cli.client import Client
+    from meshpacs.admin_client.transport import Client
 
 COPY_BYTES = 1024 * 1024
 
@@ -43,23 +44,13 @@ def receive_study(client: "Client", study_uid: str, folder: Path) -> int:
     different: list[Path] = []
     try:
         folder.mkdir(parents=True, exist_ok=True)
-        with (
-            client.file("/v1/export", {"study_uid": study_uid}) as packed,
-            tarfile.open(fileobj=packed, mode="r|") as files,
-        ):
-            for member in files:
-                content = files.extractfile(member)
-                assert content is not None, "the node sends only files"
-                target = folder / member.name
+        with study_files(client, study_uid) as files:
+            for name, content in files:
+                target = folder / name
                 if _write_new(content, target):
                     present += 1
                 else:
                     different.append(target)
-    except (tarfile.TarError, ConnectionError) as error:
-        raise Unavailable(
-            f"The node stopped before all files were in {folder}.",
-            "`meshpacs status` may say why. Then repeat the command.",
-        ) from error
     except OSError as error:
         raise disk_fault(error, folder) from error
     if different:

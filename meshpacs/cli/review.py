@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from meshpacs.admin_client.wording import labels, plural
 from meshpacs.cli.options import FOLDER
 from meshpacs.cli.output import (
     Json,
@@ -20,11 +21,10 @@ from meshpacs.cli.output import (
     progress_text,
     warning,
 )
-from meshpacs.cli.wording import labels, plural
 from meshpacs.common.errors import LocalFault, Unavailable
 
 if TYPE_CHECKING:
-    from meshpacs.cli.client import Client
+    from meshpacs.admin_client.transport import Client
     from meshpacs.deidentification.pseudonym_table import PseudonymRow
 
 POLL_S = 0.2

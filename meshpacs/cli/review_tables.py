@@ -15,8 +15,8 @@ from contextlib import contextmanager, suppress
 from html import escape
 from pathlib import Path
 
+from meshpacs.admin_client.wording import labels
 from meshpacs.cli.output import Json
-from meshpacs.cli.wording import labels
 from meshpacs.common.disk import disk_faults, write_durably
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.table_files import at_line, read_table, set_aside

@@ -14,7 +14,7 @@ from pathlib import Path
 from threading import Event, Lock, Thread
 from typing import IO
 
-from meshpacs.cli.client import Client
+from meshpacs.admin_client.transport import Client
 from meshpacs.common.disk import replace_file
 from meshpacs.common.errors import MeshError
 from meshpacs.common.limits import MAX_LOG_FILE_BYTES, MAX_LOG_LINE_BYTES, OLD_LOG_FILES

@@ -12,9 +12,9 @@ from pathlib import Path
 from threading import Event
 from typing import Any
 
-from meshpacs.cli.client import Client
+from meshpacs.admin_client.run_as_service import AS_ADMINISTRATOR
+from meshpacs.admin_client.transport import Client
 from meshpacs.cli.output import Json, print_lines
-from meshpacs.cli.run_as_service import AS_ADMINISTRATOR
 from meshpacs.cli.supervisor import supervise
 from meshpacs.common import quoting
 from meshpacs.common.disk import disk_faults

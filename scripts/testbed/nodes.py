@@ -26,7 +26,7 @@ from pathlib import Path
 from time import monotonic, sleep
 from typing import Any
 
-from meshpacs.cli.client import Client
+from meshpacs.admin_client.transport import Client
 from meshpacs.node.core.home import Home
 
 Json = dict[str, Any]

@@ -75,7 +75,7 @@ async def test_the_node_reads_a_table_of_40_000_rows_and_a_larger_one_is_refused
     (table := tmp_path / "t").write_text("series_uid,finding,ER+\n# checked\n" + "".join(rows))
     told = (await found.run("label", "lungs", "--from", table)).err
     assert all(each in told for each in ("(+39990)", "Read ER+ as er_plus.", "line 2"))
-    monkeypatch.setattr("meshpacs.cli.client.MAX_ADMIN_BODY_BYTES", 1_000_000)
+    monkeypatch.setattr("meshpacs.admin_client.transport.MAX_ADMIN_BODY_BYTES", 1_000_000)
     assert "Split the table" in (await found.run("label", "lungs", "--from", table)).err
 
 

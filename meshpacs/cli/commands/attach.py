@@ -5,7 +5,7 @@ from urllib.parse import urlencode
 
 import click
 
-from meshpacs.cli.client import Client
+from meshpacs.admin_client.transport import Client
 from meshpacs.cli.main import FAILED
 from meshpacs.cli.node_command import Answer, Output, caller_command
 from meshpacs.cli.output import Json, warning

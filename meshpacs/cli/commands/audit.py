@@ -4,10 +4,10 @@ from urllib.parse import urlencode
 
 import click
 
-from meshpacs.cli.client import Client
+from meshpacs.admin_client.transport import Client
+from meshpacs.admin_client.wording import clock, plural
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.tables import Table
-from meshpacs.cli.wording import clock, plural
 from meshpacs.node.core.home import Home
 
 COMMANDS = {"Privacy and retention": {"audit": "Read the audit log: who has opened which studies."}}

@@ -4,10 +4,10 @@ from datetime import datetime
 
 import click
 
-from meshpacs.cli.client import Client
+from meshpacs.admin_client.transport import Client
+from meshpacs.admin_client.wording import day, plural
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.typed_options import DAY_AHEAD
-from meshpacs.cli.wording import day, plural
 from meshpacs.node.core.home import Home
 
 COMMANDS = {"Mesh": {"away": "Announce that this node will be off for some days."}}

@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING
 
 import click
 
-from meshpacs.cli.client import Client
+from meshpacs.admin_client.transport import Client
+from meshpacs.admin_client.wording import clock, count_studies, plural, size
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import FOLDER, home_option
 from meshpacs.cli.output import (
@@ -18,11 +19,11 @@ from meshpacs.cli.output import (
     if_interrupted,
     listed,
     print_lines,
+    progress_events,
     progress_text,
     tally_lines,
     warning,
 )
-from meshpacs.cli.wording import clock, count_studies, plural, size
 from meshpacs.common import quoting
 from meshpacs.common.errors import Damaged, LocalFault, MeshError
 from meshpacs.node.core.home import Home
@@ -352,8 +353,11 @@ def _decrypt(folder: Path, home: Home, target: Path, file: str | None) -> Output
 def restore_images(home: Home, folder: Path, study_uid: str) -> Json:
     """Have the running node restore one study or all its lost images, and return the result."""
     body = {"folder": str(folder.absolute()), "study_uid": study_uid}
-    with if_interrupted(lambda: CONTINUES):
-        return Client(home).watch("/v1/restore", body, "reading the backup's lists", _studies_done)
+    with (
+        if_interrupted(lambda: CONTINUES),
+        progress_events("reading the backup's lists", _studies_done) as report,
+    ):
+        return Client(home).follow("/v1/restore", body, report)
 
 
 def _studies_done(progress: Json) -> str:

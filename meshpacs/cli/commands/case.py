@@ -4,14 +4,14 @@ from typing import Any
 
 import click
 
-from meshpacs.cli.client import Client
+from meshpacs.admin_client.transport import Client
+from meshpacs.admin_client.wording import plural
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import yes_option
 from meshpacs.cli.output import ask
 from meshpacs.cli.review import ReviewOptions, review_options, run_review
 from meshpacs.cli.tables import Table
 from meshpacs.cli.typed_options import LIST, read_query
-from meshpacs.cli.wording import plural
 from meshpacs.node.core.home import Home
 
 COMMANDS = {"Research and teaching": {"case": "Publish and find teaching cases."}}

@@ -5,7 +5,8 @@ from pathlib import Path
 
 import click
 
-from meshpacs.cli.client import FIND_S, Client
+from meshpacs.admin_client.transport import FIND_S, Client
+from meshpacs.admin_client.wording import count_studies, plural
 from meshpacs.cli.datasets import export, verify
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import yes_option
@@ -20,7 +21,6 @@ from meshpacs.cli.review import (
 )
 from meshpacs.cli.tables import Table
 from meshpacs.cli.typed_options import DAY_AHEAD, read_query
-from meshpacs.cli.wording import count_studies, plural
 from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.home import Home
 

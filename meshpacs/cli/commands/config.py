@@ -72,7 +72,7 @@ def set_(settings: tuple[str, ...], *, restart: bool, home: Home) -> Output:
     opened to other hosts, the node gets a certificate for TLS. `meshpacs help settings` has all
     keys.
     """
-    from meshpacs.cli.client import Client, NodeNotRunning
+    from meshpacs.admin_client.transport import Client, NodeNotRunning
     from meshpacs.cli.commands.up_down import restart_node
     from meshpacs.node.core.config_change import change_settings
     from meshpacs.web.listeners import prepare_listeners
@@ -119,7 +119,7 @@ def _values(settings: tuple[str, ...], home: Home) -> dict[str, "Value"]:
 
 
 def _member_names(home: Home) -> list[str]:
-    from meshpacs.cli.client import Client, NodeNotRunning
+    from meshpacs.admin_client.transport import Client, NodeNotRunning
     from meshpacs.node.core.init_join import read_stored_identity
 
     try:

@@ -4,11 +4,11 @@ from typing import TYPE_CHECKING
 
 import click
 
-from meshpacs.cli.client import Client
+from meshpacs.admin_client.transport import Client
+from meshpacs.admin_client.wording import clock, plural
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.output import Json, Line, Lines, indented, listed
 from meshpacs.cli.tables import Table
-from meshpacs.cli.wording import clock, plural
 from meshpacs.node.core.home import Home, typable
 
 if TYPE_CHECKING:

@@ -4,13 +4,13 @@ from urllib.parse import quote
 
 import click
 
-from meshpacs.cli.client import Client
+from meshpacs.admin_client.transport import Client
+from meshpacs.admin_client.wording import clock, count_studies, day, duration, labels, plural, size
 from meshpacs.cli.commands.copies_disk import export_copies, import_copies
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import CommandWithOthers, yes_option
-from meshpacs.cli.output import Json, Line, Lines, ask, listed, text
+from meshpacs.cli.output import Json, Line, Lines, ask, listed, progress_events, text
 from meshpacs.cli.tables import Table
-from meshpacs.cli.wording import clock, count_studies, day, duration, labels, plural, size
 from meshpacs.node.core.home import Home
 
 COMMANDS = {"Studies": {"copies": "Show the replication: which clinics hold which studies."}}
@@ -50,7 +50,8 @@ def remove_copies(*, yes: bool, home: Home) -> Output:
     def describe(progress: Json) -> str:
         return f"{progress['done']} of {count_studies(progress['studies'])}"
 
-    done = client.watch("/v1/copies/remove", {"confirmed": True}, "asking the holders", describe)
+    with progress_events("asking the holders", describe) as report:
+        done = client.follow("/v1/copies/remove", {"confirmed": True}, report)
     yield Answer(done, incomplete=done["kept"])
     yield f"{count_studies(done['removed'])} of other clinics deleted ({size(done['bytes'])})."
     if done["kept"]:

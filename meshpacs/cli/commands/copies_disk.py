@@ -4,11 +4,11 @@ from pathlib import Path
 
 import click
 
-from meshpacs.cli.client import Client
+from meshpacs.admin_client.transport import Client
+from meshpacs.admin_client.wording import count_studies, size
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import FOLDER
-from meshpacs.cli.output import Json, Line, Lines, tally_lines, warning
-from meshpacs.cli.wording import count_studies, size
+from meshpacs.cli.output import Json, Line, Lines, progress_events, tally_lines, warning
 from meshpacs.node.core.home import Home
 
 
@@ -76,7 +76,8 @@ def _run(home: Home, path: str, body: Json, verb: str) -> Json:
         amount = f"{size(progress['bytes'])} of {size(progress['bytes_total'])}"
         return f"{verb} {studies}, {amount}" if progress["studies_total"] else ""
 
-    return Client(home).watch(path, body, "choosing studies", describe)
+    with progress_events("choosing studies", describe) as report:
+        return Client(home).follow(path, body, report)
 
 
 def export_lines(done: Json) -> Lines:

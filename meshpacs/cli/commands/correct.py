@@ -2,12 +2,12 @@
 
 import click
 
-from meshpacs.cli.client import Client
+from meshpacs.admin_client.transport import Client
+from meshpacs.admin_client.wording import count_studies, iso_day, plural
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import yes_option
 from meshpacs.cli.output import Json, Lines, ask, listed, print_lines
 from meshpacs.cli.typed_options import BIRTH_DATE, LIST
-from meshpacs.cli.wording import count_studies, iso_day, plural
 from meshpacs.node.core.home import Home
 
 COMMANDS = {

@@ -6,11 +6,11 @@ from pathlib import Path
 
 import click
 
+from meshpacs.admin_client.wording import labels, plural
 from meshpacs.cli.node_command import Answer, Output, json_command
 from meshpacs.cli.options import FOLDER
 from meshpacs.cli.output import Json, Lines, ask, listed, print_lines, progress_text, warning
 from meshpacs.cli.review import POLL_S, aside_lines, remark_lines, review_lines, word_options
-from meshpacs.cli.wording import labels, plural
 from meshpacs.common.errors import LocalFault, ungrouped
 
 COMMANDS = {"Research and teaching": {"deidentify": "Write de-identified copies of DICOM files."}}

@@ -2,12 +2,12 @@
 
 import click
 
-from meshpacs.cli.client import FIND_S, Client
+from meshpacs.admin_client.transport import FIND_S, Client
+from meshpacs.admin_client.wording import count_studies, plural, size
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import yes_option
 from meshpacs.cli.output import Json, ask
 from meshpacs.cli.restore_warning import restore_warning
-from meshpacs.cli.wording import count_studies, plural, size
 from meshpacs.node.core.home import Home
 
 COMMANDS = {

@@ -4,13 +4,13 @@ from urllib.parse import quote
 
 import click
 
-from meshpacs.cli.client import FIND_S, Client
+from meshpacs.admin_client.transport import FIND_S, Client
+from meshpacs.admin_client.wording import clock, day, labels, plural, size
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import yes_option
 from meshpacs.cli.output import Json, Lines, ask, indented
 from meshpacs.cli.restore_warning import restore_warning
 from meshpacs.cli.typed_options import LIST
-from meshpacs.cli.wording import clock, day, labels, plural, size
 from meshpacs.dataset.person_names import person_name
 from meshpacs.node.core.home import Home
 from meshpacs.node.erasure.reasons import EraseReason, HoldReason

@@ -4,13 +4,13 @@ from pathlib import Path
 
 import click
 
-from meshpacs.cli.client import FIND_S, Client
-from meshpacs.cli.commands.find import completeness
+from meshpacs.admin_client.completeness import completeness
+from meshpacs.admin_client.transport import FIND_S, Client
+from meshpacs.admin_client.wording import count_studies, day, duration, milliseconds, plural, size
 from meshpacs.cli.commands.restrict import emergency_option, show_emergency
 from meshpacs.cli.node_command import Answer, Output, caller_command
 from meshpacs.cli.options import FOLDER, KEPT, check_keep, keep_option
 from meshpacs.cli.output import Json, Line, Lines, listed, print_lines, progress_bar, warning
-from meshpacs.cli.wording import count_studies, day, duration, milliseconds, plural, size
 from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.node.core.home import Home
 

@@ -9,14 +9,25 @@ from collections.abc import Iterable
 
 import click
 
-from meshpacs.cli.client import FIND_S, Client
+from meshpacs.admin_client.completeness import (
+    completeness,
+    is_covered,
+    losses,
+    missing_answer,
+    not_indexed,
+)
+from meshpacs.admin_client.studies import all_matches
+from meshpacs.admin_client.transport import FIND_S, Client
+from meshpacs.admin_client.wording import (
+    count_studies,
+    iso_day,
+)
 from meshpacs.cli.commands.restrict import emergency_option, show_emergency
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import KEPT, LEVELS, check_keep, keep_option
 from meshpacs.cli.output import Json, Line, Lines, is_for_script, safe, text
 from meshpacs.cli.tables import Table
 from meshpacs.cli.typed_options import KEYS, read_query
-from meshpacs.cli.wording import clock, count_studies, iso_day, labels, milliseconds, plural
 from meshpacs.common import quoting
 from meshpacs.dataset.person_names import person_name
 from meshpacs.node.core.home import Home
@@ -147,8 +158,8 @@ def find(
     first = body if emergency is None else body | {"emergency": emergency}
     found = client.follow("/v1/find", first, show_emergency, answer_s=FIND_S)
     if is_for_script() and found["truncated"] and "limit" not in body and not words:
-        found = _all_matches(client, body)
-    is_lost = not found["matches"] and _lost(found["report"])
+        found = all_matches(client, body)
+    is_lost = not found["matches"] and losses(found["report"])
     if keep and found["report"] and not found["complete"]:
         found["kept"] = client.post(
             "/v1/kept", {"text": words, "keys": body["keys"]}, answer_s=FIND_S
@@ -173,14 +184,6 @@ def reindex(home: Home) -> Output:
     yield f"The text index was emptied; {count_studies(view['pending'])} to index."
 
 
-def _all_matches(client: Client, body: Json) -> Json:
-    """Repeat a search without the limit on rows."""
-    pages: list[Json] = []
-    found = client.follow("/v1/find", body | {"whole": True}, pages.append, answer_s=FIND_S)
-    matches = [match for page in pages for match in page["matches"]]
-    return found | {"matches": sorted(matches, key=_reading_order)}
-
-
 def _advice(keys: Iterable[str]) -> str:
     """Advice for finding a patient whose name was typed in part, or in its displayed form."""
     for key in keys:
@@ -192,21 +195,18 @@ def _advice(keys: Iterable[str]) -> str:
     return ""
 
 
-def _reading_order(match: Json) -> tuple[str, ...]:
-    keywords = ("PatientName", "PatientID", "StudyDate", "StudyTime", "StudyInstanceUID")
-    return tuple(str(match["attributes"].get(keyword, "")).casefold() for keyword in keywords)
-
-
 def _found_lines(found: Json) -> Lines:
     """Yield the matches, and always how complete they are."""
     if found["matches"]:
         yield _matches_table(found)
     members = found["report"]["members"] if found["report"] else ()
-    covered = {_missing(each) for each in members if (each.get("absence") or {}).get("covered")}
+    covered = {
+        missing_answer(each) for each in members if (each.get("absence") or {}).get("covered")
+    }
     for number, sentence in enumerate(completeness(found["report"])):
         yield Line(sentence, "bold" if number == 0 else "" if sentence in covered else "yellow")
     if found.get("unindexed"):
-        yield Line(_unindexed("This clinic", found["unindexed"]), "yellow")
+        yield Line(not_indexed("This clinic", found["unindexed"]), "yellow")
     if found["unresolved"]:
         yield Line(
             "Clinics have different parts of a study, and not all could say which: "
@@ -214,7 +214,7 @@ def _found_lines(found: Json) -> Lines:
             "yellow",
         )
     if conclusion := _conclusion(found):
-        style = "green" if _is_covered(found) and not _lost(found["report"]) else "bold yellow"
+        style = "green" if is_covered(found) and not losses(found["report"]) else "bold yellow"
         yield Line(conclusion, style)
 
 
@@ -260,109 +260,15 @@ def _time(match: Json, date_keyword: str) -> str:
     return f" {found[1]}:{found[2]}" if found and date_keyword == "StudyDate" else ""
 
 
-def completeness(report: Json | None) -> list[str]:
-    """Say how many clinics answered, then why each of the others did not answer in full."""
-    if report is None:
-        return ["Only this clinic's archive was searched."]
-    asked = [member for member in report["members"] if member["status"] != "outside"]
-    answered = [member for member in asked if member["status"] in ("answered", "truncated")]
-    hops = max((member["hops"] for member in answered), default=0)
-    distance = f", over at most {plural(hops, 'hop')}" if hops else ""
-    clinics, took = plural(len(asked), "clinic"), milliseconds(report["took_us"])
-    sentences = [f"{len(answered)} of {clinics} answered in {took}{distance}."]
-    sentences += [_missing(member) for member in asked if member["status"] != "answered"]
-    sentences += [_unindexed(m["name"], m["unindexed"]) for m in asked if m.get("unindexed")]
-    sentences += _lost(report)
-    sentences += _limits(report)
-    outside = sorted(m["name"] for m in report["members"] if m["status"] == "outside")
-    if outside and report.get("no_path"):
-        names = ", ".join(outside)
-        sentences.append(f"No path leads to {names}, whatever the TTL: search without a TTL.")
-    elif outside:
-        sentences.append(f"{plural(len(outside), 'clinic')} further away: not asked.")
-    if report["doubtful"]:
-        sentences.append("A connection failed, so some of these may be near enough after all.")
-    if report["cancelled"]:
-        sentences.append("The search was cancelled before it finished.")
-    return sentences
-
-
-def _limits(report: Json) -> Iterable[str]:
-    """Name the clinics that do not let this one browse."""
-    for member in report.get("blocked_by", ()):
-        yield f"{member['name']} has blocked this clinic, so its studies are not shown."
-    if names := sorted(member["name"] for member in report.get("named_only", ())):
-        who = f"{', '.join(names)} {'answer' if names[1:] else 'answers'} only for a named patient"
-        if report["named"]:
-            yield f"{who}. If a study is missing, check that you have typed the full name."
-        elif value := report.get("placeholder"):
-            yield f"{who}, and this {value.replace('_', ' ')} counts as a placeholder."
-            yield (
-                "Ask the other clinic to send the study. In an emergency, ask for its UID, and run "
-                "`meshpacs fetch STUDY_UID --emergency REASON`."
-            )
-        else:
-            yield f"{who}. Complete the search: meshpacs find FAMILY GIVEN BIRTH_DATE"
-
-
-def _unindexed(name: str, count: int) -> str:
-    return f"{name} has not indexed {count_studies(count)} for this search yet."
-
-
-def _lost(report: Json | None) -> list[str]:
-    """Name the clinics that have lost studies which the search might have found."""
-    return [
-        f"{member['name']} has lost images of {count_studies(member['lost'])} that may match."
-        for member in (report["members"] if report else ())
-        if member.get("lost")
-    ]
-
-
-def _is_covered(found: Json) -> bool:
-    return bool(found["complete"] or found.get("covered"))  # an older node may still be running
-
-
-def _missing(member: Json) -> str:
-    """Why a member has not answered in full, and what that hides."""
-    if not (absence := member.get("absence")):
-        return _reason(member)
-    return str(absence["what"]) if absence["covered"] else f"{_reason(member)} {absence['what']}"
-
-
-def _reason(member: Json) -> str:
-    name, absence = str(member["name"]), member.get("absence") or {}
-    has_stopped = absence.get("percent") is not None and not absence["received_since_us"]
-    match member["status"]:
-        case "unreachable" if member["since_us"] and has_stopped:
-            return f"{name} has been off since {clock(member['since_us'])}."
-        case "unreachable" if member["since_us"]:
-            return f"{name} has not been heard from since {clock(member['since_us'])}."
-        case "unreachable":
-            return f"This node has never heard from {name}."
-        case "skewed":
-            minutes = abs(member["skew_us"]) / 60e6
-            direction = "ahead of" if member["skew_us"] > 0 else "behind"
-            return (
-                f"The clock of {name} is {minutes:.0f} min {direction} ours; it cannot answer. "
-                "Either may be wrong: synchronize both with NTP."
-            )
-        case "truncated":
-            return (
-                f"{name} has more rows than it returned; narrow the search, or use --json for all."
-            )
-        case status:
-            return labels("studies").get(status, f"{{name}}: {status}").format(name=name)
-
-
 def _conclusion(found: Json) -> str:
     """The closing sentence of a search: whether nothing was found, and whether that is certain."""
     noun = NOUNS[found["level"]]
     nothing = not found["matches"]
     if found["report"] is None and not found.get("unindexed"):
         return f"No such {noun} here; the other clinics were not asked." if nothing else ""
-    if nothing and _lost(found["report"]):
+    if nothing and losses(found["report"]):
         return f"No such {noun} was found, but it may be lost."
-    if not _is_covered(found):
+    if not is_covered(found):
         subject = f"No such {noun} was found, but this" if nothing else "This"
         return f"{subject} answer is not complete."
     return f"No such {noun} was found at the clinics that were asked." if nothing else ""

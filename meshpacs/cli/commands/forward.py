@@ -5,11 +5,11 @@ from urllib.parse import urlencode
 
 import click
 
-from meshpacs.cli.client import Client
+from meshpacs.admin_client.transport import Client
+from meshpacs.admin_client.wording import clock, count_studies
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.output import Json, indented
 from meshpacs.cli.typed_options import KEYS
-from meshpacs.cli.wording import clock, count_studies
 from meshpacs.node.core.home import Home
 
 COMMANDS = {"Modalities and users": {"forward": "Send new studies to an AE or a webhook."}}

@@ -2,7 +2,7 @@
 
 import click
 
-from meshpacs.cli.client import Client
+from meshpacs.admin_client.transport import Client
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.output import ask_secret, warning
 from meshpacs.common.typed_keys import plain_key

@@ -2,10 +2,10 @@
 
 import click
 
-from meshpacs.cli.client import FIND_S, Client
+from meshpacs.admin_client.transport import FIND_S, Client
+from meshpacs.admin_client.wording import day
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.output import Json, Lines
-from meshpacs.cli.wording import day
 from meshpacs.node.core.home import Home
 
 COMMANDS = {"Mesh": {"handover": "Give the studies of a former clinic to another one."}}

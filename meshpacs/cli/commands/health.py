@@ -4,7 +4,7 @@ from textwrap import indent
 
 import click
 
-from meshpacs.cli.client import FIND_S, Client
+from meshpacs.admin_client.transport import FIND_S, Client
 from meshpacs.cli.clinic_health import clinics_lines
 from meshpacs.cli.commands.status import EXIT_CODES, problem_lines
 from meshpacs.cli.node_command import Answer, Output, node_command

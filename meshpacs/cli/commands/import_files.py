@@ -9,10 +9,10 @@ from urllib.parse import urlencode
 
 import click
 
-from meshpacs.cli.client import Client, NodeNotRunning
+from meshpacs.admin_client.transport import Client, NodeNotRunning
+from meshpacs.admin_client.wording import plural, size
 from meshpacs.cli.node_command import Answer, Output, caller_command
 from meshpacs.cli.output import Json, Line, Lines, listed, progress_text, warning
-from meshpacs.cli.wording import plural, size
 from meshpacs.common.errors import LocalFault, MeshError, Refused
 from meshpacs.node.core.home import Home
 

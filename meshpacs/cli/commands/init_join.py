@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from meshpacs.admin_client.wording import plural, size
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import (
     Command,
@@ -15,7 +16,6 @@ from meshpacs.cli.options import (
     if_missing_option,
 )
 from meshpacs.cli.output import Json, Lines, print_lines, warning
-from meshpacs.cli.wording import plural, size
 from meshpacs.common.addresses import is_loopback, parse_address
 from meshpacs.common.limits import GIB
 from meshpacs.common.members import Role
@@ -237,7 +237,7 @@ def join(
 def _update_roster(home: Home, invite: str) -> Output:
     import trio
 
-    from meshpacs.cli.client import Client, NodeNotRunning
+    from meshpacs.admin_client.transport import Client, NodeNotRunning
     from meshpacs.node.core.view_json import to_json
     from meshpacs.node.membership.roster_update import update_stopped_node
 

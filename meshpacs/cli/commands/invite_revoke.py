@@ -2,13 +2,13 @@
 
 import click
 
-from meshpacs.cli.client import FIND_S, Client
+from meshpacs.admin_client.transport import FIND_S, Client
+from meshpacs.admin_client.wording import clock
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import yes_option
 from meshpacs.cli.output import Json, Lines, ask, listed, warning
 from meshpacs.cli.restore_warning import restore_warning
 from meshpacs.cli.typed_options import DURATION
-from meshpacs.cli.wording import clock
 from meshpacs.common import quoting
 from meshpacs.common.addresses import is_private, parse_address
 from meshpacs.node.core.home import Home

@@ -2,11 +2,11 @@
 
 import click
 
-from meshpacs.cli.client import Client
+from meshpacs.admin_client.transport import Client
+from meshpacs.admin_client.wording import clock, count_studies, labels
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.output import Json
 from meshpacs.cli.tables import Table
-from meshpacs.cli.wording import clock, count_studies, labels
 from meshpacs.node.core.home import Home
 
 COMMANDS = {"Studies": {"kept": "List the searches that wait for an absent clinic."}}

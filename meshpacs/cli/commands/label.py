@@ -5,11 +5,11 @@ from pathlib import Path
 
 import click
 
-from meshpacs.cli.client import Client
+from meshpacs.admin_client.transport import Client
+from meshpacs.admin_client.wording import plural
 from meshpacs.cli.node_command import Answer, Output, caller_command
 from meshpacs.cli.output import print_lines, warning
 from meshpacs.cli.typed_options import LIST
-from meshpacs.cli.wording import plural
 from meshpacs.node.core.home import Home
 
 COMMANDS = {"Research and teaching": {"label": "Label the series of a collection."}}

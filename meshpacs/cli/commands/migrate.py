@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from meshpacs.cli.client import Client
+from meshpacs.admin_client.transport import Client
+from meshpacs.admin_client.wording import clock, count_studies, duration, labels, plural, size
 from meshpacs.cli.node_command import Answer, Output, caller_command
 from meshpacs.cli.output import (
     Json,
@@ -24,7 +25,6 @@ from meshpacs.cli.output import (
     warning,
 )
 from meshpacs.cli.typed_options import HOURS, LIST, SPEED
-from meshpacs.cli.wording import clock, count_studies, duration, labels, plural, size
 from meshpacs.common import quoting
 from meshpacs.common.disk import disk_faults, remove_file, replace_file
 from meshpacs.common.errors import LocalFault

@@ -5,25 +5,21 @@ from typing import Any
 
 import click
 
-from meshpacs.cli.client import FIND_S, Client
+from meshpacs.admin_client.completeness import UNSOUGHT
+from meshpacs.admin_client.run_as_service import caller_name
+from meshpacs.admin_client.transport import FIND_S, Client
+from meshpacs.admin_client.wording import count_studies, day, iso_day, plural
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import yes_option
 from meshpacs.cli.output import Json, ask, indented
 from meshpacs.cli.restore_warning import restore_warning
-from meshpacs.cli.run_as_service import caller_name
 from meshpacs.cli.tables import Table
 from meshpacs.cli.typed_options import DAY
-from meshpacs.cli.wording import count_studies, day, iso_day, plural
 from meshpacs.dataset.person_names import person_name
 from meshpacs.node.core.home import Home
 
 COMMANDS = {"Patients and corrections": {"patient": "List priors, and confirm or reject matches."}}
 
-UNSOUGHT = {
-    "no_consent": "No other clinic was asked, because the patient's consent is not recorded.",
-    "placeholder": "The patient was not named to separate practices, because strangers could have "
-    "this name and birth date. Complete them with `meshpacs correct STUDY_UID`.",
-}
 
 RELATIONS = {
     "same": "The studies belong to one person.",

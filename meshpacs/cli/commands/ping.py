@@ -2,11 +2,11 @@
 
 import click
 
-from meshpacs.cli.client import Client
+from meshpacs.admin_client.transport import Client
+from meshpacs.admin_client.wording import labels
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.output import Json, Line, Lines, text
 from meshpacs.cli.tables import Table
-from meshpacs.cli.wording import labels
 from meshpacs.node.core.home import Home
 
 COMMANDS = {"Mesh": {"ping": "Check the path to one clinic, step by step."}}

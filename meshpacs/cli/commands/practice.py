@@ -2,11 +2,11 @@
 
 import click
 
-from meshpacs.cli.client import Client
+from meshpacs.admin_client.transport import Client
+from meshpacs.admin_client.wording import clock, plural
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.output import Json, listed
 from meshpacs.cli.typed_options import MODALITY, WORDS
-from meshpacs.cli.wording import clock, plural
 from meshpacs.node.core.home import Home
 
 COMMANDS = {"Modalities and users": {"practice": "Handle messages of practice software."}}

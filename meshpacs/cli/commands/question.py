@@ -2,12 +2,12 @@
 
 import click
 
-from meshpacs.cli.client import Client
+from meshpacs.admin_client.transport import Client
+from meshpacs.admin_client.wording import clock
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.output import Json, Lines, listed
 from meshpacs.cli.tables import Table
 from meshpacs.cli.typed_options import LIST
-from meshpacs.cli.wording import clock
 from meshpacs.dataset.person_names import person_name
 from meshpacs.node.core.home import Home
 

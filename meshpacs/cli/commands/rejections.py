@@ -2,10 +2,10 @@
 
 import click
 
-from meshpacs.cli.client import Client
+from meshpacs.admin_client.transport import Client
+from meshpacs.admin_client.wording import clock, plural
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.output import Json, Lines, listed
-from meshpacs.cli.wording import clock, plural
 from meshpacs.node.core.home import Home
 
 COMMANDS = {

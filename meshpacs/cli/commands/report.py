@@ -4,11 +4,11 @@ from pathlib import Path
 
 import click
 
-from meshpacs.cli.client import Client
+from meshpacs.admin_client.transport import Client
+from meshpacs.admin_client.wording import clock, labels
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.output import Json
 from meshpacs.cli.typed_options import LIST
-from meshpacs.cli.wording import clock, labels
 from meshpacs.common.text_files import read_text
 from meshpacs.node.core.home import Home
 

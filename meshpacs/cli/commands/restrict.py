@@ -5,11 +5,11 @@ from typing import TYPE_CHECKING
 
 import click
 
-from meshpacs.cli.client import FIND_S, Client
+from meshpacs.admin_client.transport import FIND_S, Client
+from meshpacs.admin_client.wording import clock, count_studies, day, plural
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.output import Json, indented, print_lines
 from meshpacs.cli.restore_warning import restore_warning
-from meshpacs.cli.wording import clock, count_studies, day, plural
 from meshpacs.dataset.person_names import person_name
 from meshpacs.node.core.home import Home
 

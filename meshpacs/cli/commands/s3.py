@@ -5,7 +5,8 @@ import time
 
 import click
 
-from meshpacs.cli.client import Client, NodeNotRunning
+from meshpacs.admin_client.transport import Client, NodeNotRunning
+from meshpacs.admin_client.wording import plural, size
 from meshpacs.cli.commands.backup import paper_key
 from meshpacs.cli.node_command import Answer, Output, home_command, node_command
 from meshpacs.cli.options import home_option
@@ -18,7 +19,6 @@ from meshpacs.cli.output import (
     warning,
 )
 from meshpacs.cli.typed_options import amount
-from meshpacs.cli.wording import plural, size
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.typed_keys import visible
 from meshpacs.node.core.home import Home

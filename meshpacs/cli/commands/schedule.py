@@ -7,13 +7,13 @@ from urllib.parse import quote
 
 import click
 
-from meshpacs.cli.client import FIND_S, Client, NodeNotRunning
+from meshpacs.admin_client.transport import FIND_S, Client, NodeNotRunning
+from meshpacs.admin_client.wording import iso_day, labels, plural
 from meshpacs.cli.node_command import Answer, Output, home_command, node_command
 from meshpacs.cli.options import Command, add_options
 from meshpacs.cli.output import Lines, print_lines, warning
 from meshpacs.cli.tables import Table
 from meshpacs.cli.typed_options import BIRTH_DATE, DAY, DAY_AHEAD, MODALITY, TIME
-from meshpacs.cli.wording import iso_day, labels, plural
 from meshpacs.common.errors import LocalFault
 from meshpacs.dataset.person_names import person_name
 from meshpacs.node.core.home import Home

@@ -14,12 +14,12 @@ from pathlib import Path
 
 import click
 
+from meshpacs.admin_client.run_as_service import SERVICE_USER, program
+from meshpacs.admin_client.transport import Client
 from meshpacs.cli import windows_service
-from meshpacs.cli.client import Client
 from meshpacs.cli.node_command import Answer, Output, json_command
 from meshpacs.cli.options import home_option_of_caller
 from meshpacs.cli.output import Json, print_json, print_lines
-from meshpacs.cli.run_as_service import SERVICE_USER, program
 from meshpacs.cli.systemd_unit import system_unit, user_unit
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.node.core.home import SERVICE_HOME, Home

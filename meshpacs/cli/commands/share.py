@@ -2,12 +2,12 @@
 
 import click
 
-from meshpacs.cli.client import Client
+from meshpacs.admin_client.transport import Client
+from meshpacs.admin_client.wording import clock, plural
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import CommandWithOthers
 from meshpacs.cli.tables import Table
 from meshpacs.cli.typed_options import DURATION, LIST
-from meshpacs.cli.wording import clock, plural
 from meshpacs.node.core.home import Home, typable
 from meshpacs.typed.times import seconds_of
 

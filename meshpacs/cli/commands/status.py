@@ -2,11 +2,19 @@
 
 from collections.abc import Iterator
 
-from meshpacs.cli.client import Client
+from meshpacs.admin_client.transport import Client
+from meshpacs.admin_client.wording import (
+    clock,
+    count_studies,
+    duration,
+    labels,
+    milliseconds,
+    plural,
+    size,
+)
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.output import LEVEL_COLOURS, Json, Line, Lines, read_tally, text
 from meshpacs.cli.tables import Table
-from meshpacs.cli.wording import clock, count_studies, duration, labels, milliseconds, plural, size
 from meshpacs.common.addresses import is_loopback, parse_address
 from meshpacs.node.core.home import Home
 

@@ -2,11 +2,11 @@
 
 import click
 
+from meshpacs.admin_client.wording import day
 from meshpacs.cli.node_command import Answer, Output, home_command
 from meshpacs.cli.options import if_missing_option
 from meshpacs.cli.output import warning
 from meshpacs.cli.tables import Table
-from meshpacs.cli.wording import day
 from meshpacs.node.core.home import Home
 
 COMMANDS = {"Modalities and users": {"token": "Manage the tokens of DICOMweb clients."}}

@@ -4,11 +4,11 @@ from urllib.parse import quote
 
 import click
 
-from meshpacs.cli.client import Client
+from meshpacs.admin_client.transport import Client
+from meshpacs.admin_client.wording import clock, milliseconds
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.output import Json, Lines, text
 from meshpacs.cli.tables import Table
-from meshpacs.cli.wording import clock, milliseconds
 from meshpacs.node.core.home import Home
 
 COMMANDS = {

@@ -9,13 +9,13 @@ from typing import Any
 
 import click
 
-from meshpacs.cli.client import Client, NodeNotRunning
+from meshpacs.admin_client.transport import Client, NodeNotRunning
+from meshpacs.admin_client.wording import count_studies
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.node_imports import import_node
 from meshpacs.cli.options import address_options, config_fields, home_option
 from meshpacs.cli.output import Json, Line
 from meshpacs.cli.typed_options import say_readings
-from meshpacs.cli.wording import count_studies
 from meshpacs.common.errors import LocalFault, MeshError, Unavailable
 from meshpacs.common.ids import NodeId
 from meshpacs.node.core.home import Home

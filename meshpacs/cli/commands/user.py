@@ -4,11 +4,11 @@ from typing import TYPE_CHECKING
 
 import click
 
+from meshpacs.admin_client.wording import day
 from meshpacs.cli.node_command import Answer, Output, home_command
 from meshpacs.cli.options import if_missing_option
 from meshpacs.cli.output import ask_secret
 from meshpacs.cli.tables import Table
-from meshpacs.cli.wording import day
 from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.home import Home
 

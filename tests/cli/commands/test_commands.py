@@ -530,7 +530,7 @@ def test_down_stops_a_release_that_cannot_wait_for_copies(
         node.home.running_file.unlink()
         return {"stopping": True}
 
-    monkeypatch.setattr("meshpacs.cli.client.Client.post", post)
+    monkeypatch.setattr("meshpacs.admin_client.transport.Client.post", post)
     assert node.run("down").stdout == "Stopped.\n"
 
 

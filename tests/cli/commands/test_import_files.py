@@ -12,7 +12,7 @@ from typing import NoReturn
 import pydicom
 import pytest
 
-from meshpacs.cli import client
+from meshpacs.admin_client import transport
 from meshpacs.cli.commands import import_files
 from meshpacs.cli.commands.import_files import import_paths
 from meshpacs.cli.imported_decisions import ImportedDecisions
@@ -70,7 +70,7 @@ def test_a_missing_path_is_refused_before_the_import_starts(node: Served) -> Non
 def test_an_import_without_a_running_node_locks_the_home(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(client, "START_S", 0.0)
+    monkeypatch.setattr(transport, "START_S", 0.0)
     home = create_home(tmp_path / "home")
     source = Path(pydicom.__file__).parent / "data" / "test_files"
     files = [source / "CT_small.dcm", source / "MR_small.dcm", source / "README.txt"]

@@ -8,8 +8,8 @@ from meshpacs.common.ids import SECOND
 from meshpacs.dataset.attributes import PATIENT_NAME
 from meshpacs.features.prefetch import kept_searches, prefetcher
 from meshpacs.features.prefetch.kept_searches import can_be_kept
+from tests.admin_client.test_run_as_service import serve_commands
 from tests.cli.served_node import run
-from tests.cli.test_run_as_service import serve_commands
 from tests.node.erasure.test_patient_traces import file
 from tests.node.replication.test_absences import stop_cleanly, three_clinics
 from tests.node.whole_nodes import local_mesh
@@ -121,7 +121,7 @@ async def test_a_covered_clinic_is_awaited_for_the_study_that_it_imports_while_i
     tmp_path, monkeypatch, words
 ):
     monkeypatch.setattr(prefetcher, "LOOK_S", 0.05)
-    monkeypatch.setattr("meshpacs.cli.client.START_S", 0.0)
+    monkeypatch.setattr("meshpacs.admin_client.transport.START_S", 0.0)
     async with local_mesh(tmp_path) as mesh, trio.open_nursery() as nursery:
         north, east, south = await three_clinics(mesh)
         back_us = (south.context.clock.wall_s() + 40 * kept_searches.DAY_S) * SECOND

@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from meshpacs.cli.client import Client
+from meshpacs.admin_client.transport import Client
 from meshpacs.cli.clinic_health import clinics_table, other_problem_lines
 from meshpacs.common.ids import NodeId
 from meshpacs.common.problem_kinds import ProblemKind

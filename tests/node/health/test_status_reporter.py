@@ -9,11 +9,11 @@ import pytest
 import structlog.testing
 import trio
 
+from meshpacs.admin_client.transport import ANSWER_S
 from meshpacs.archive import disk_monitor
 from meshpacs.archive.archive import Archive
 from meshpacs.archive.contents import Contents
 from meshpacs.archive.disk_monitor import DiskState
-from meshpacs.cli.client import ANSWER_S
 from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.common.ids import short
 from meshpacs.common.problems import Health

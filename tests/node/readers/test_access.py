@@ -11,8 +11,8 @@ import pytest
 import trio
 from pydicom import dcmread
 
+from meshpacs.admin_client.completeness import completeness
 from meshpacs.archive.index import writer as index_writer
-from meshpacs.cli.commands.find import completeness
 from meshpacs.common.errors import Damaged, LocalFault, MeshError
 from meshpacs.common.members import Member
 from meshpacs.common.patient_id import PatientId

@@ -5,7 +5,7 @@ import json
 import pytest
 import trio
 
-from meshpacs.cli.commands.find import _missing
+from meshpacs.admin_client.completeness import missing_answer
 from meshpacs.common.ids import SECOND
 from meshpacs.common.members import Member
 from meshpacs.dataset.attributes import PATIENT_NAME, Level
@@ -65,7 +65,9 @@ async def absence(asker, name="South", query=ALL_STUDIES):
 
 def printed(found, name):
     """What `meshpacs find` says about a member."""
-    return _missing(next(m for m in query_json(found)["report"]["members"] if m["name"] == name))
+    return missing_answer(
+        next(m for m in query_json(found)["report"]["members"] if m["name"] == name)
+    )
 
 
 async def test_a_holder_is_asked_once_and_before_the_search_has_ended(mesh, monkeypatch):

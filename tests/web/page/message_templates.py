@@ -19,7 +19,7 @@ ROOT = Path(meshpacs.__file__).parent
 
 NOT_ON_THE_PAGE = (
     # Commands, and the parts of a node that only commands use.
-    "cli/*", "daemon.py", "web/admin_*", "*/admin_routes.py",
+    "cli/*", "admin_client/*", "client/*", "daemon.py", "web/admin_*", "*/admin_routes.py",
     "archive/export.py", "archive/file_import/o*", "*/backup/old_home*", "*/backup/decryption.py",
     "*/export/archive_*", "node/replication/disk*", "node/s3/setup.py", "*/datasets/folder.py",
     "*/datasets/lists.py", "deidentification/folders.py",

@@ -4,10 +4,10 @@ from pathlib import Path
 
 import click
 
-from meshpacs.cli.client import Client
+from meshpacs.admin_client.transport import Client
+from meshpacs.admin_client.wording import plural
 from meshpacs.cli.commands.dicom.remote_ae import TypedAe, find_remote_ae, remote_ae_options
 from meshpacs.cli.node_command import Answer, Output, node_command
-from meshpacs.cli.wording import plural
 from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.home import Home
 

@@ -5,11 +5,11 @@ from typing import TYPE_CHECKING
 
 import click
 
-from meshpacs.cli.client import Client
+from meshpacs.admin_client.transport import Client
+from meshpacs.admin_client.wording import milliseconds
 from meshpacs.cli.commands.dicom import remote_ae
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.output import Json
-from meshpacs.cli.wording import milliseconds
 from meshpacs.node.core.home import Home
 
 if TYPE_CHECKING:

@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, TypeVar
 
 import click
 
+from meshpacs.admin_client.wording import plural
 from meshpacs.cli.commands.dicom import remote_ae
 from meshpacs.cli.main import INTERRUPTED
 from meshpacs.cli.node_command import Answer, Output, home_command, node_command
 from meshpacs.cli.options import FOLDER, LEVELS, Command, add_options
 from meshpacs.cli.output import Json, Lines, listed, print_lines, progress_text, warning
 from meshpacs.cli.typed_options import AE_KEYS
-from meshpacs.cli.wording import plural
 from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.home import Home
 

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
-from meshpacs.cli.client import Client, NodeNotRunning
+from meshpacs.admin_client.transport import Client, NodeNotRunning
 from meshpacs.cli.node_command import Function, Output
 from meshpacs.cli.options import add_options
 from meshpacs.cli.output import errors_only

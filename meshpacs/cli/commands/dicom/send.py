@@ -2,11 +2,11 @@
 
 import click
 
-from meshpacs.cli.client import Client
+from meshpacs.admin_client.transport import Client
+from meshpacs.admin_client.wording import plural
 from meshpacs.cli.node_command import Answer, Output, node_command
-from meshpacs.cli.output import Json, listed
+from meshpacs.cli.output import Json, listed, progress_events
 from meshpacs.cli.typed_options import LIST
-from meshpacs.cli.wording import plural
 from meshpacs.node.core.home import Home
 
 
@@ -26,7 +26,8 @@ def send(title: str, studies: tuple[str, ...], home: Home) -> Output:
         return f"sent {progress['sent']} of {progress['total']}" if progress["total"] else ""
 
     body = {"title": title, "studies": studies}
-    done = Client(home).watch("/v1/dicom/send", body, "searching", describe)
+    with progress_events("searching", describe) as report:
+        done = Client(home).follow("/v1/dicom/send", body, report)
     yield Answer(done, incomplete=done["failed"])
     yield f"{title} has received {plural(done['sent'], 'instance')}."
     if done["failed"]:

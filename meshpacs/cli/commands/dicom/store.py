@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING
 
 import click
 
+from meshpacs.admin_client.wording import plural
 from meshpacs.cli.commands.dicom.remote_ae import TypedAe, find_remote_ae, remote_ae_options
 from meshpacs.cli.main import INTERRUPTED
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.output import Json, Lines, listed, progress_text, warning
-from meshpacs.cli.wording import plural
 from meshpacs.node.core.home import Home
 
 if TYPE_CHECKING:

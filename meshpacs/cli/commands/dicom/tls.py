@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING
 
 import click
 
+from meshpacs.admin_client.wording import clock
 from meshpacs.cli.node_command import Answer, Output, home_command
 from meshpacs.cli.options import FOLDER
 from meshpacs.cli.output import Json, Lines
 from meshpacs.cli.typed_options import WORDS
-from meshpacs.cli.wording import clock
 from meshpacs.common.disk import make_folder, sync_folder, write_durably, write_secret
 from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.home import Home

@@ -1,14 +1,13 @@
-"""HTTP client of the admin API: sends a command's request to the running node."""
+"""HTTP client of the admin API: sends requests to the running node."""
 
 import json
 import time
 from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
-from typing import TYPE_CHECKING, BinaryIO
+from typing import TYPE_CHECKING, Any, BinaryIO
 from urllib.parse import quote
 
-from meshpacs.cli.output import Json, progress_text
-from meshpacs.cli.run_as_service import access_as, caller_name, other_owner
+from meshpacs.admin_client.run_as_service import access_as, caller_name, other_owner
 from meshpacs.common.addresses import parse_address
 from meshpacs.common.errors import LocalFault, MeshError, Unavailable
 from meshpacs.common.limits import MAX_ADMIN_BODY_BYTES
@@ -16,6 +15,8 @@ from meshpacs.node.core.home import Home
 
 if TYPE_CHECKING:  # it is slow to import, and `--help` does not need it
     from http.client import HTTPConnection, HTTPResponse
+
+Json = dict[str, Any]
 
 ANSWER_S = 15.0
 """Seconds to wait for a response."""
@@ -51,8 +52,10 @@ def _http_error() -> type[Exception]:
 class Client:
     """Sends requests to the node that is running in a home."""
 
-    def __init__(self, home: Home) -> None:
+    def __init__(self, home: Home, *, may_prompt: bool = True) -> None:
         """Read the node's address and token; wait if it is just starting, as after `up &`.
+
+        `may_prompt` lets sudo ask for a password, if the node is this host's service.
 
         Raises:
             NodeNotRunning: no node is running.
@@ -60,7 +63,7 @@ class Client:
         """
         self._home = home
         if (owner := other_owner(home.folder)) is not None:
-            access = access_as(owner, home.folder)
+            access = access_as(owner, home.folder, may_prompt=may_prompt)
             self._host, self._port = parse_address(access["http"])
             self._token = access["token"]
             return
@@ -135,19 +138,6 @@ class Client:
                 on_event(event)
         del event["event"]
         return event
-
-    def watch(self, path: str, body: Json, first: str, describe: Callable[[Json], str]) -> Json:
-        """Like `follow`, with a progress display.
-
-        It shows the text `first`, and then the description of each progress event.
-        """
-        with progress_text(first) as show:
-
-            def report(event: Json) -> None:
-                if event["event"] == "progress":
-                    show(describe(event) or first)
-
-            return self.follow(path, body, report)
 
     def _events(self, connection: "HTTPConnection") -> Generator[Json, None, None]:
         with closing(connection):

@@ -84,21 +84,22 @@ def continue_as(owner: str, folder: Path, arguments: Sequence[str]) -> None:
     os.execvpe(line[0], line, _environment(owner))  # noqa: S606 - no shell is wanted
 
 
-def access_as(owner: str, folder: Path) -> dict[str, str]:
+def access_as(owner: str, folder: Path, *, may_prompt: bool) -> dict[str, str]:
     """Get the running node's address and token by running `service access` as its owner.
 
     Raises:
         LocalFault: no node runs, or this person may not use it.
     """
     line = _command_line(owner, folder, ["service", "access"])
+    remedy = f"It belongs to the user {owner}. An administrator can allow it with `sudo`."
+    if line[0] == "sudo" and not may_prompt:
+        line.insert(1, "--non-interactive")
+        remedy += " Without a terminal, the rule in sudoers needs NOPASSWD."
     answer = subprocess.run(line, stdout=subprocess.PIPE, env=_environment(owner), check=False)
     try:
         document = json.loads(answer.stdout)
     except ValueError:
-        raise LocalFault(
-            f"{caller_name()} may not use the node of this host.",
-            f"It belongs to the user {owner}. An administrator can allow it with `sudo`.",
-        ) from None
+        raise LocalFault(f"{caller_name()} may not use the node of this host.", remedy) from None
     if "error" in document:
         raise LocalFault(document["error"]["what"], document["error"]["mend"])
     return {key: str(document[key]) for key in ("http", "token")}

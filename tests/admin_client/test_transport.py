@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from meshpacs.cli import client as client_module
-from meshpacs.cli.client import Client, NodeNotRunning
+from meshpacs.admin_client import transport
+from meshpacs.admin_client.transport import Client, NodeNotRunning
 from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.node.core.home import Home
 from tests.cli.served_node import Served, create_home, served
@@ -100,7 +100,7 @@ def test_a_stream_is_whole_only_if_it_ends_with_the_event_that_it_declares(
 def test_a_node_that_does_not_answer_is_given_up(
     home: Home, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(client_module, "ANSWER_S", 0.05)
+    monkeypatch.setattr(transport, "ANSWER_S", 0.05)
     given_up = threading.Event()
 
     def wait(connection: socket.socket) -> None:
@@ -143,7 +143,7 @@ def test_a_command_waits_for_a_node_that_is_starting(
 def test_a_process_that_accepts_no_commands_is_named_and_a_dead_one_ignored(
     home: Home, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(client_module, "START_S", 0.0)
+    monkeypatch.setattr(transport, "START_S", 0.0)
     with home.lock():
         home.write_running({"pid": 77})
         with pytest.raises(LocalFault, match="Process 77 uses"):

@@ -8,9 +8,9 @@ import pydicom
 import pytest
 import trio
 
+from meshpacs.admin_client import run_as_service as service_user
+from meshpacs.admin_client.run_as_service import caller_name, continue_as, other_owner
 from meshpacs.cli import options
-from meshpacs.cli import run_as_service as service_user
-from meshpacs.cli.run_as_service import caller_name, continue_as, other_owner
 from meshpacs.node.core import home as home_module
 from meshpacs.node.core.home import Home, locate
 from meshpacs.web.admin_api import admin_app

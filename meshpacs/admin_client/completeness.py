@@ -1,0 +1,107 @@
+"""Says in sentences how complete the answer to a search is."""
+
+from collections.abc import Iterable
+
+from meshpacs.admin_client.transport import Json
+from meshpacs.admin_client.wording import clock, count_studies, labels, milliseconds, plural
+
+UNSOUGHT = {
+    "no_consent": "No other clinic was asked, because the patient's consent is not recorded.",
+    "placeholder": "The patient was not named to separate practices, because strangers could have "
+    "this name and birth date. Complete them with `meshpacs correct STUDY_UID`.",
+}
+"""Why a patient's priors were not sought at other clinics."""
+
+
+def completeness(report: Json | None) -> list[str]:
+    """Say how many clinics answered, then why each of the others did not answer in full."""
+    if report is None:
+        return ["Only this clinic's archive was searched."]
+    asked = [member for member in report["members"] if member["status"] != "outside"]
+    answered = [member for member in asked if member["status"] in ("answered", "truncated")]
+    hops = max((member["hops"] for member in answered), default=0)
+    distance = f", over at most {plural(hops, 'hop')}" if hops else ""
+    clinics, took = plural(len(asked), "clinic"), milliseconds(report["took_us"])
+    sentences = [f"{len(answered)} of {clinics} answered in {took}{distance}."]
+    sentences += [missing_answer(member) for member in asked if member["status"] != "answered"]
+    sentences += [not_indexed(m["name"], m["unindexed"]) for m in asked if m.get("unindexed")]
+    sentences += losses(report)
+    sentences += _limits(report)
+    outside = sorted(m["name"] for m in report["members"] if m["status"] == "outside")
+    if outside and report.get("no_path"):
+        names = ", ".join(outside)
+        sentences.append(f"No path leads to {names}, whatever the TTL: search without a TTL.")
+    elif outside:
+        sentences.append(f"{plural(len(outside), 'clinic')} further away: not asked.")
+    if report["doubtful"]:
+        sentences.append("A connection failed, so some of these may be near enough after all.")
+    if report["cancelled"]:
+        sentences.append("The search was cancelled before it finished.")
+    return sentences
+
+
+def _limits(report: Json) -> Iterable[str]:
+    """Name the clinics that do not let this one browse."""
+    for member in report.get("blocked_by", ()):
+        yield f"{member['name']} has blocked this clinic, so its studies are not shown."
+    if names := sorted(member["name"] for member in report.get("named_only", ())):
+        who = f"{', '.join(names)} {'answer' if names[1:] else 'answers'} only for a named patient"
+        if report["named"]:
+            yield f"{who}. If a study is missing, check that you have typed the full name."
+        elif value := report.get("placeholder"):
+            yield f"{who}, and this {value.replace('_', ' ')} counts as a placeholder."
+            yield (
+                "Ask the other clinic to send the study. In an emergency, ask for its UID, and run "
+                "`meshpacs fetch STUDY_UID --emergency REASON`."
+            )
+        else:
+            yield f"{who}. Complete the search: meshpacs find FAMILY GIVEN BIRTH_DATE"
+
+
+def not_indexed(name: str, count: int) -> str:
+    return f"{name} has not indexed {count_studies(count)} for this search yet."
+
+
+def losses(report: Json | None) -> list[str]:
+    """Name the clinics that have lost studies which the search might have found."""
+    return [
+        f"{member['name']} has lost images of {count_studies(member['lost'])} that may match."
+        for member in (report["members"] if report else ())
+        if member.get("lost")
+    ]
+
+
+def is_covered(found: Json) -> bool:
+    return bool(found["complete"] or found.get("covered"))  # an older node may still be running
+
+
+def missing_answer(member: Json) -> str:
+    """Why a member has not answered in full, and what that hides."""
+    if not (absence := member.get("absence")):
+        return _reason(member)
+    return str(absence["what"]) if absence["covered"] else f"{_reason(member)} {absence['what']}"
+
+
+def _reason(member: Json) -> str:
+    name, absence = str(member["name"]), member.get("absence") or {}
+    has_stopped = absence.get("percent") is not None and not absence["received_since_us"]
+    match member["status"]:
+        case "unreachable" if member["since_us"] and has_stopped:
+            return f"{name} has been off since {clock(member['since_us'])}."
+        case "unreachable" if member["since_us"]:
+            return f"{name} has not been heard from since {clock(member['since_us'])}."
+        case "unreachable":
+            return f"This node has never heard from {name}."
+        case "skewed":
+            minutes = abs(member["skew_us"]) / 60e6
+            direction = "ahead of" if member["skew_us"] > 0 else "behind"
+            return (
+                f"The clock of {name} is {minutes:.0f} min {direction} ours; it cannot answer. "
+                "Either may be wrong: synchronize both with NTP."
+            )
+        case "truncated":
+            return (
+                f"{name} has more rows than it returned; narrow the search, or use --json for all."
+            )
+        case status:
+            return labels("studies").get(status, f"{{name}}: {status}").format(name=name)

@@ -1,0 +1,49 @@
+"""Searches for studies, and reads their files from the node."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import IO
+
+from meshpacs.admin_client.transport import FIND_S, Client, Json
+from meshpacs.common.errors import Unavailable
+
+
+def all_matches(client: Client, body: Json) -> Json:
+    """Search without the limit on rows."""
+    pages: list[Json] = []
+    found = client.follow("/v1/find", body | {"whole": True}, pages.append, answer_s=FIND_S)
+    matches = [match for page in pages for match in page["matches"]]
+    return found | {"matches": sorted(matches, key=_reading_order)}
+
+
+def _reading_order(match: Json) -> tuple[str, ...]:
+    keywords = ("PatientName", "PatientID", "StudyDate", "StudyTime", "StudyInstanceUID")
+    return tuple(str(match["attributes"].get(keyword, "")).casefold() for keyword in keywords)
+
+
+@contextmanager
+def study_files(client: Client, study_uid: str) -> Iterator[Iterator[tuple[str, IO[bytes]]]]:
+    """Read the name and content of each file that the node has of a study.
+
+    Raises (also while the files are read in the context):
+        Unavailable: the node stopped before the end.
+    """
+    import tarfile
+
+    def contents(files: tarfile.TarFile) -> Iterator[tuple[str, IO[bytes]]]:
+        for member in files:
+            content = files.extractfile(member)
+            assert content is not None, "the node sends only files"
+            yield member.name, content
+
+    try:
+        with (
+            client.file("/v1/export", {"study_uid": study_uid}) as packed,
+            tarfile.open(fileobj=packed, mode="r|") as files,
+        ):
+            yield contents(files)
+    except (tarfile.TarError, ConnectionError) as error:
+        raise Unavailable(
+            "The node stopped before it had sent all files of the study.",
+            "`meshpacs status` may say why. Then fetch it again.",
+        ) from error
