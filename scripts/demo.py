@@ -197,8 +197,8 @@ def trace(clinics: Clinics, found: Json) -> FloodTrace:
 # ---------------------------------------------------------------- the story
 
 
-def show_flood(clinics: Clinics) -> FloodTrace:
-    """Search twice for a patient, and return the first search's flood."""
+def show_flood(clinics: Clinics) -> None:
+    """Search twice for a patient, and print the first search's flood."""
     say(f"\n1. {HARBOUR} searches for a patient: the query floods the overlay", "bold")
     keys = f"PatientName={CURRENT.name}", f"PatientBirthDate={CURRENT.born}"
     named = find(clinics[HARBOUR], *keys)
@@ -226,7 +226,6 @@ def show_flood(clinics: Clinics) -> FloodTrace:
         say("  This host is busy: a node answered late, so a query was flooded twice.")
     elif len(second.sent) != simulated[1][0]:
         say("  Pruning depends on timing: on a busy host, a detour can be the faster path.")
-    return first
 
 
 def print_paths(flood: FloodTrace) -> None:

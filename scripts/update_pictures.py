@@ -1,4 +1,4 @@
-"""Makes the pictures of a flood and of the web page in docs/pictures, from the demo's clinics.
+"""Makes the pictures of the web page in docs/pictures, from the demo's clinics.
 
 Needs Chromium.
 """
@@ -14,7 +14,6 @@ from pydicom.uid import generate_uid
 
 import demo
 from testbed.demo_studies import CURRENT, HARBOUR, NOW, PRIOR, TUMOUR_MM
-from testbed.flood_picture import flood_svg
 from testbed.nodes import NodeProcess, script_folder
 
 PICTURES = Path(__file__).parent.parent / "docs" / "pictures"
@@ -67,6 +66,14 @@ def write_further_study(file: Path, **attributes: str) -> Path:
     return file
 
 
+def take_query(page: Page) -> None:
+    """The drawing of a test query."""
+    page.set_viewport_size({"width": 1100, "height": 900})
+    page.goto("/mesh")
+    page.get_by_role("button", name="Query").click()
+    take(page, "page-query", "#drawing", margin_px=2)
+
+
 def take_doctors_views(page: Page) -> None:
     """The viewer with a prior, and the draft of a report."""
     panes = page.locator(".picture canvas:visible")
@@ -104,14 +111,13 @@ def take_receptions_views(page: Page, node: NodeProcess, folder: Path) -> None:
 
 
 def main() -> None:
-    """Start the clinics, draw their first query, and sign in at the first."""
+    """Start the clinics, and sign in at the first."""
     with (
         script_folder("pictures") as folder,
         demo.running_clinics(folder) as clinics,
         sync_playwright() as driver,
     ):
         first = clinics[HARBOUR]
-        (PICTURES / "flood.svg").write_text(flood_svg(demo.show_flood(clinics)), encoding="utf-8")
         demo.schedule(first)
         demo.show_popular(clinics)
         browser = driver.chromium.launch(
@@ -120,6 +126,7 @@ def main() -> None:
         )
         page = sign_in(browser, first)
         take(page, "page-studies")
+        take_query(page)
         first.run("patient", "confirm", "--yes", CURRENT.uid, PRIOR.uid)
         take_doctors_views(page)
         take_receptions_views(page, first, folder)

@@ -11,7 +11,6 @@ from demo import COLUMNS, NEIGHBOURS
 from meshpacs.cli import clinic_health
 from meshpacs_sim.graphs.graph import Graph, everyone, graph
 from testbed.demo_studies import CLINICS, HARBOUR, LAKESIDE, LINKS, STUDIES
-from testbed.flood_picture import BLUE, RED, flood_svg
 from testbed.flood_trace import join_traces, simulate_searches
 from testbed.nodes import Json
 
@@ -69,13 +68,6 @@ def test_a_second_flood_is_noticed_and_does_not_change_the_paths() -> None:
     flood = join_traces("A", SQUARE | again)
     assert flood.was_repeated
     assert ("A", "B", "D") in flood.paths()
-
-
-def test_the_picture_has_an_arrow_for_each_message_and_two_in_its_legend() -> None:
-    picture = flood_svg(join_traces("A", SQUARE))
-    arrows = re.findall(r'stroke="(#\w+)" stroke-width', picture)
-    assert (arrows.count(BLUE), arrows.count(RED)) == (3 + 1, 2 + 1)
-    assert "2 duplicates are dropped" in picture
 
 
 def test_the_first_simulated_search_takes_all_links_and_the_second_only_a_tree() -> None:

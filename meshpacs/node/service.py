@@ -234,9 +234,9 @@ class NodeService(NodeParts):
         return member is not None and member.role is Role.RESEARCHER
 
     def member_count(self) -> int:
-        """Number of current members, including this node, without researchers."""
+        """Number of current members, including this node, without researchers and relays."""
         members = self.context.roster.members().values()
-        return sum(member.role is not Role.RESEARCHER for member in members)
+        return sum(member.role not in (Role.RESEARCHER, Role.RELAY) for member in members)
 
     async def reload(self) -> ConfigView:
         """Read the configuration file again, and publish a changed name or address.

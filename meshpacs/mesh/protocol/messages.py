@@ -135,6 +135,8 @@ class Trace(Message, tag=171):
     parents: tuple[NodeId, ...]
     """The senders of the accepted copies, in the order of arrival."""
     neighbours: tuple[NodeId, ...]
+    duplicates: tuple[NodeId, ...] | None = None
+    """The senders of the dropped copies; None if unknown, as from a release before 0.8.0."""
 
 
 class Graft(Message, tag=139):

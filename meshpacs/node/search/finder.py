@@ -437,14 +437,14 @@ def located_at(
     )
 
 
-async def ask_everyone(context: NodeContext, query: Query) -> Answers:
-    """Ask all members; return the rows of each, and the report.
+async def ask_everyone(context: NodeContext, query: Query, scope: Scope | None = None) -> Answers:
+    """Ask all members, or all in `scope`; return the rows of each, and the report.
 
     Raises:
         Unavailable: too many queries, or the node is stopping.
     """
     pending = PendingQuery(query, 0, no_holdings, context.names, context.outdated_members)
-    async with _sent_to_mesh(context, pending, Everyone(), None):
+    async with _sent_to_mesh(context, pending, scope or Everyone(), None):
         return await pending.answers()
 
 

@@ -1,7 +1,7 @@
 """The page's texts in several languages.
 
 `text/` has a catalogue for each language: a folder with a file for each section. A text that
-depends on a number has the forms `one` and `other`.
+depends on a number has the forms `one` and `other`, and may have `two`.
 """
 
 import re
@@ -26,6 +26,8 @@ POINTS = {"en": ".", "de": ","}
 DAYS = {"en": "{0}-{1}-{2}", "de": "{2}.{1}.{0}"}
 """The format of a date, from year, month and day."""
 
+_FORMS: Mapping[object, str] = {1: "one", 2: "two"}
+
 _DATE, _TIME = re.compile(r"(\d{4})[-.]?(\d{2})[-.]?(\d{2})"), re.compile(r"(\d\d):?(\d\d)?")
 
 
@@ -40,7 +42,7 @@ class Texts(Frozen):
         section, _, name = key.partition(".")
         text = self._texts[section][name]
         if not isinstance(text, str):
-            text = text["one" if values["n"] == 1 else "other"]
+            text = text.get(_FORMS.get(values["n"], "other"), text["other"])
         for each, value in values.items():
             if isinstance(value, int):
                 values[each] = self.number(value)

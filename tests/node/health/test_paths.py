@@ -68,7 +68,8 @@ async def test_a_healthy_path_passes_all_steps_in_the_command_and_on_the_page(cl
     assert list(ping_lines(to_json(view)))[-1][0] == "The path to East works."
     browser = Browser(north.service, tmp_path)
     await browser.sign_in()
-    assert "Check the connection" in (await browser.get("/mesh")).body.decode()
+    details = await browser.get(f"/mesh?clinic={east.context.node.hex()}")
+    assert "Check the connection" in details.body.decode()
     page = await browser.post("/mesh/ping", {"node": east.context.node.hex()})
     assert "The path to East works." in unescape(page.body.decode())
     with pytest.raises(LocalFault, match="this node itself"):

@@ -53,7 +53,7 @@ async def _assert_all_agree(browser, verdict, level):
         assert peer.usual_hours[0] in hours
         assert wording.clock(peer.expected_back_us) in hours
         assert peer.finding.mend.startswith("It is expected back by ")
-        page = (await browser.get("/mesh")).body.decode()
+        page = (await browser.get(f"/mesh?clinic={peer.node.hex()}")).body.decode()
         assert peer.finding.mend in page
         assert peer.usual_hours[0] in page
     of_status = Health.DEGRADED if verdict is Verdict.CLOSED else level
@@ -61,7 +61,8 @@ async def _assert_all_agree(browser, verdict, level):
         assert (view.level, [each.verdict for each in view.members]) == (its, [verdict])
         assert [each.identity for each in view.troubles] == [peer.finding.identity] * its
         assert ("degraded" in next(problem_lines(to_json(view))).text) == (level is Health.DEGRADED)
-    assert f"<title>Sued: {words}" in unescape((await browser.get("/mesh")).body.decode())
+    page = unescape((await browser.get("/mesh")).body.decode())
+    assert f"Sued</bdi></a></td> <td>{words}" in " ".join(page.split())
     metrics = (await browser.get("/metrics")).body.decode()
     assert f'meshpacs_member_verdict{{name="Sued",verdict="{verdict}"}} 1.0' in metrics
     assert f"meshpacs_health {level:.1f}" in metrics

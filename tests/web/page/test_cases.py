@@ -49,7 +49,7 @@ async def test_a_case_is_published_found_quizzed_edited_and_withdrawn(tmp_path):
         case = (await doctor.post(review)).headers["location"]
 
         found = await page(pupil, f"/cases?text=bulla&study={ROOT}.2&image={ROOT}.2.1.1")
-        for expected in (case, "Bulla &lt;zz&gt;", "63 years", "All 2 clinics have answered"):
+        for expected in (case, "Bulla &lt;zz&gt;", "63 years", "Both clinics have answered"):
             assert expected in found
         for path in ("/cases?quiz=1", f"{case}?quiz=1"):
             assert "Bulla" not in await page(pupil, path)

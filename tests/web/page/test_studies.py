@@ -29,7 +29,7 @@ def _search(page, text):
     page.get_by_role("searchbox").fill(text)
     page.keyboard.press("Enter")
     page.wait_for_url("**/studies?search=*")
-    page.get_by_text("All 2 clinics have answered.").wait_for()
+    page.get_by_text("Both clinics have answered.").wait_for()
 
 
 def test_a_search_lists_the_studies_of_all_clinics_and_has_no_patient_in_its_address(

@@ -9,17 +9,16 @@ import trio
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
-from meshpacs.common.limits import MAX_MONITORED_MEMBERS
-from meshpacs.common.phrases import joined
-from meshpacs.common.problems import Health
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.limits import MAX_MONITORED_MEMBERS, MAX_TTL
 from meshpacs.node.health.clinic_views import ClinicsView
-from meshpacs.node.health.history_views import MemberHistoryView
-from meshpacs.node.health.views import PeerState, PeerView, StatusView, Verdict
-from meshpacs.node.replication.views import CopiesView, CopyMemberView
+from meshpacs.web.page.mesh.clinics import other_clinic, own_clinic
+from meshpacs.web.page.mesh.copies_drawing import draw_copies
+from meshpacs.web.page.mesh.links_drawing import Ring, draw_links
 from meshpacs.web.page.mesh.members import EXPIRY_S
-from meshpacs.web.page.mesh.mesh_drawing import Clinic, draw
+from meshpacs.web.page.mesh.mesh_drawing import Figure
 from meshpacs.web.page.mesh.mesh_summary import summary, with_health
-from meshpacs.web.page.texts import Texts
+from meshpacs.web.page.mesh.query_drawing import draw_query, flood_of
 from meshpacs.web.page.view_base import (
     HEADERS,
     PageWriter,
@@ -38,8 +37,7 @@ COUNT_S = 30.0
 OVERLAY_S, OVERLAY_WAIT_S = 120.0, 2.0
 """Seconds for which the members' answers are kept, and that the view waits for their neighbours."""
 
-BUSY_BYTES_PER_S = 2_000
-"""The rate above which a link carries more than its maintenance traffic."""
+TTLS = range(1, MAX_TTL + 1)
 
 
 class MeshViews(Views):
@@ -49,16 +47,17 @@ class MeshViews(Views):
         super().__init__(writer)
         self._count, self._counted_s = 0, -COUNT_S
         self._asked_s = -inf
+        self._ring = Ring()
 
     @get("/mesh")
     async def show(self, request: Request) -> Response:
         """Show the whole view "Mesh"."""
-        return self._writer.page(request, "mesh.html", **await self._values(request))
+        return self._writer.page(request, "mesh.html", **await self._chosen_view(request))
 
     @get("/mesh/state")
     async def state(self, request: Request) -> Response:
         """The part of the view that refreshes itself."""
-        return self._writer.page(request, "mesh_state.html", **await self._values(request))
+        return self._writer.page(request, "mesh_state.html", **await self._chosen_view(request))
 
     @get("/mesh/popular")
     async def popular(self, request: Request) -> Response:
@@ -82,11 +81,19 @@ class MeshViews(Views):
 
     @post("/mesh/test")
     async def test_query(self, request: Request) -> Response:
-        """Send a query for no study, and show its path."""
-        path = await self._node.query_path.test()
+        """Send a query for no study, and show its path. With a TTL, no link is pruned."""
+        asked = (await read_form(request)).get("ttl", str(MAX_TTL))
+        if asked not in map(str, TTLS):
+            raise LocalFault("Choose a TTL from 1 to {most}.").format(most=MAX_TTL)
+        ttl = int(asked)
+        query = await self._node.query_path.with_ttl(ttl)
         values = await self._values(request)
-        values["drawing"] = draw(values["members"], path)
-        return self._writer.page(request, "mesh_test.html", query=path, **values)
+        texts = texts_of(request)
+        flood = flood_of(texts, values["members"], query, ttl)
+        return self._writer.page(
+            request, "mesh.html", shown="query", flood=flood, figure=draw_query(texts, flood),
+            ttl=ttl, ttls=TTLS, **values,
+        )  # fmt: skip
 
     @post("/mesh/ping", UserRole.ADMINISTRATOR)
     async def ping(self, request: Request) -> Response:
@@ -100,6 +107,26 @@ class MeshViews(Views):
             self._asked_s = trio.current_time()
             return await self._node.clinics.ask()
         return await self._node.clinics.last_known()
+
+    async def _chosen_view(self, request: Request) -> dict[str, Any]:
+        """The values for the view "Copies", or for "Links" with the details of one clinic."""
+        values = await self._values(request)
+        texts = texts_of(request)
+        members = values["members"]
+        if request.query_params.get("view") == "copies":
+            figure = draw_copies(texts, members, values["copies"])
+            return values | {"shown": "copies", "figure": figure, "refresh": "view=copies"}
+        asked = request.query_params.get("clinic")
+        chosen = next((member for member in members if member.node.hex() == asked), members[0])
+        overlay = values["overlay"]
+        listed = overlay.members if overlay else ()
+        return values | {
+            "shown": "links",
+            "figure": draw_links(texts, members, overlay, self._ring) if overlay else Figure(),
+            "refresh": f"clinic={chosen.node.hex()}",
+            "chosen": chosen,
+            "neighbours": {member.node: member.neighbours for member in listed},
+        }
 
     async def _values(self, request: Request) -> dict[str, Any]:
         node, texts = self._node, texts_of(request)
@@ -135,75 +162,11 @@ class MeshViews(Views):
             "history": history,
             "seen": seen,
             "members": clinics,
-            "names": names,
-            "named": lambda nodes: ", ".join(names[each] for each in nodes),
+            "named": lambda nodes: ", ".join(names[node] for node in nodes if node in names),
             "overlay": overlay,
-            "drawing": overlay and draw(clinics, overlay),
         }
 
 
 def _sees_all_clinics(request: Request) -> bool:
     """Whether the user may see other clinics' health, which they share for the technician."""
     return caller_of(request).role.includes(UserRole.ADMINISTRATOR)
-
-
-def own_clinic(texts: Texts, status: StatusView, copies: CopiesView) -> Clinic:
-    """This node's clinic."""
-    archive = status.archive
-    facts = [
-        (texts("mesh.studies"), texts.number(archive.studies)),
-        (texts("mesh.held_for_others"), texts.number(copies.held)),
-        (texts("mesh.free"), texts.size(archive.disk_free_bytes)),
-    ]
-    reached, reach = status.reached, "mesh.this"
-    if reached.dialled:
-        reach = "mesh.this_direct"
-    elif reached.relays:
-        reach = "mesh.this_relayed"
-    words = texts(reach, relays=", ".join(reached.relays))
-    return Clinic(status.node, status.name, "own", words, tuple(facts))
-
-
-def other_clinic(
-    texts: Texts, peer: PeerView, member: CopyMemberView | None, history: MemberHistoryView | None
-) -> Clinic:
-    """Describe another member, in words that need no knowledge of networks."""
-    words = verdict = texts(f"verdicts.{peer.verdict}")
-    if peer.since_us and peer.verdict not in (Verdict.AWAY, Verdict.RELAYED, Verdict.TOO_OLD):
-        words = texts("mesh.since", verdict=verdict, time=texts.moment(peer.since_us))
-    is_off = peer.state in (PeerState.UNREACHABLE, PeerState.SUSPENDED)
-    if peer.finding.level is not Health.FINE:
-        state = "off" if is_off else "slow"
-    else:
-        state = "idle" if is_off or peer.verdict is Verdict.UNKNOWN else "on"
-    if peer.state is PeerState.LINKED and peer.round_trip_us:
-        facts = [(texts("mesh.ping"), f"{texts.number(max(1, peer.round_trip_us // 1000))} ms")]
-    else:
-        facts = [(texts("mesh.last_seen"), texts.moment(peer.last_seen_us))]
-    if peer.connection is not None:
-        facts.append((texts("mesh.connection"), texts(f"mesh.connection_{peer.connection}")))
-    rates = ""
-    if history and max(history.bytes_in_per_s, history.bytes_out_per_s) >= BUSY_BYTES_PER_S:
-        received, sent = texts.size(history.bytes_in_per_s), texts.size(history.bytes_out_per_s)
-        rates = texts("mesh.rates", received=received, sent=sent)
-        facts.append((texts("mesh.transfer"), rates))
-    if member is not None and member.takes_part:
-        free = max(0, member.offered_bytes - member.used_bytes)
-        facts += [
-            (texts("mesh.holds_ours"), texts.number(member.holds - member.additions)),
-            (texts("mesh.held_here"), texts.number(member.held_for_it)),
-        ]
-        if member.online:
-            facts.append((texts("mesh.space"), texts.size(free)))
-    return Clinic(
-        peer.node, peer.name, state, words, tuple(facts), rates, peer.relays,
-        "" if peer.verdict is Verdict.ONLINE else verdict, _note(peer), peer.usual_hours,
-    )  # fmt: skip
-
-
-def _note(peer: PeerView) -> str:
-    """The part of a finding that neither the verdict nor the list of problems already shows."""
-    finding = peer.finding
-    if peer.verdict is Verdict.ONLINE or finding.level is not Health.FINE:
-        return ""
-    return finding.mend if peer.verdict is Verdict.CLOSED else joined(finding.what, finding.mend)

@@ -1,125 +1,146 @@
-"""Places the clinics and their links for the drawing of the mesh.
+"""The parts of all drawings of the mesh: cards, the lines between them, and headings.
 
-Coordinates are percentages, so that the drawing fits any screen and its text keeps its size. All
-clinics lie on one ellipse: then no link passes through a third one.
+Coordinates are pixels. Each drawing is laid out twice, for a laptop and for a phone, since text
+that was scaled down to a phone's width could not be read. Cards lie in rows that are as high as
+the highest card, so that no label touches another.
 """
 
-from collections.abc import Mapping, Sequence
-from math import asin, copysign, cos, sin, sqrt, tau
+import textwrap
+from collections.abc import Iterable
+from typing import NamedTuple
 
-from meshpacs.common.ids import NodeId
 from meshpacs.common.structs import Frozen
-from meshpacs.node.health.history_views import QueryPathView
-from meshpacs.node.health.views import OverlayView
 
-MOST_LABELLED, MOST_NAMED, MOST_DRAWN = 8, 40, 200
-"""The maximum clinics for labelled links, for named clinics, and for any drawing."""
+MOST_DRAWN = 40
+MOST_ON_PHONE = 8
+"""With more clinics than these, a table takes the place of the drawing."""
 
-NAME_CHARACTERS = 20
+MOST_SPACIOUS_ROWS = 8
+"""A drawing with more rows is compact: its cards are low, and have brief texts."""
 
+PHONE_WIDTH = 340
+HEADING_HEIGHT = 30
 
-class Clinic(Frozen):
-    """One member as the page shows it."""
-
-    node: NodeId
-    name: str
-    state: str
-    """The CSS class of its dot: `own`, `on`, `unknown` (its health), `slow`, `idle` or `off`."""
-    words: str
-    """The member's state in words."""
-    facts: tuple[tuple[str, str], ...]
-    """Details about the member, as pairs of label and value."""
-    rates: str = ""
-    """The speed of a running transfer with this node."""
-    relays: tuple[str, ...] = ()
-    """The names of the members through which it is reached."""
-    verdict: str = ""
-    note: str = ""
-    """The explanation of a verdict that is not a problem."""
-    usual_hours: tuple[str, ...] = ()
-
-    @property
-    def is_online(self) -> bool:
-        return self.state not in ("idle", "off")
+_USUAL_HEIGHT = 320
+_COMPACT_ROW = 30
+_HIGHEST_ROW = 104
+_LINE_HEIGHT = 17
+_CARD_PADDING = 24
+_NAME_CHARACTER = 8.2
+_DETAIL_CHARACTER = 6.6
 
 
-class Spot(Frozen):
-    """A clinic in the drawing."""
-
-    clinic: Clinic
+class Point(NamedTuple):
     x: float
     y: float
-    label: str
-    side: str
-    """Where the label is: `above`, `below`, `left` or `right`."""
+
+    def __str__(self) -> str:
+        return f"{self.x:.0f},{self.y:.0f}"
+
+
+class Label(Frozen):
+    """The contents of a card."""
+
+    name: str
+    state: str
+    """The card's CSS class."""
+    detail: str = ""
+    warning: str = ""
+    brief: str = ""
+    """Replaces `detail` in a compact drawing."""
+    brief_warning: str = ""
+    node: str = ""
+    """The id of the member whose details the card opens, in hexadecimal."""
+
+    def height(self, width: float) -> int:
+        """Estimate the height of a card of this width. The browser wraps the text."""
+        space = width - _CARD_PADDING
+        lines = textwrap.wrap(self.name, int(space / _NAME_CHARACTER))
+        for text in (self.detail, self.warning):
+            lines += textwrap.wrap(text, int(space / _DETAIL_CHARACTER))
+        return _LINE_HEIGHT * (len(lines) + 1)
+
+
+class Card(Frozen):
+    """A label in its place. `x` is its left edge, and `y` its middle."""
+
+    label: Label
+    x: float
+    y: float
+    width: float
+    dot: Point | None = None
+    """Where its links end, if they have no direction."""
+
+    def left(self, down: float = 0) -> Point:
+        return Point(self.x, self.y + down)
+
+    def right(self, down: float = 0) -> Point:
+        return Point(self.x + self.width, self.y + down)
 
 
 class Line(Frozen):
-    """A link. `kind` is its CSS class."""
+    """A cubic Bézier curve. `kind` is its CSS class, and names its entry in the legend."""
 
-    start: Spot
-    end: Spot
     kind: str
-    label: str = ""
+    points: tuple[Point, Point, Point, Point]
+    nodes: tuple[str, ...] = ()
+    """The members whose choice highlights the line."""
 
-    def at(self, share: float) -> tuple[float, float]:
-        """The point at this share of the way between the line's ends."""
-        a, b = self.start, self.end
-        return round(a.x + share * (b.x - a.x), 1), round(a.y + share * (b.y - a.y), 1)
+    @property
+    def path(self) -> str:
+        return "M{}C{} {} {}".format(*self.points)
 
 
-class Drawing(Frozen):
-    spots: tuple[Spot, ...]
+class Heading(Frozen):
+    """The title of a column or section. `y` is its top edge."""
+
+    text: str
+    x: float
+    y: float = 0
+
+
+class Drawing(Frozen, kw_only=True):
+    width: float
+    row_height: float
+    cards: tuple[Card, ...]
     lines: tuple[Line, ...]
+    headings: tuple[Heading, ...] = ()
+
+    @property
+    def height(self) -> float:
+        return max(card.y for card in self.cards) + self.row_height / 2
+
+    @property
+    def is_compact(self) -> bool:
+        return self.row_height == _COMPACT_ROW
 
 
-def draw(clinics: Sequence[Clinic], view: OverlayView | QueryPathView) -> Drawing | None:
-    """Lay out the overlay, or the path of a query over it. The first clinic is this node's."""
-    if not 1 < len(clinics) <= MOST_DRAWN:
-        return None
-    spots = {each.node: _spot(each, place, len(clinics)) for place, each in enumerate(clinics)}
-    lines = _links(spots, view) if isinstance(view, OverlayView) else _query_links(spots, view)
-    return Drawing(tuple(spots.values()), tuple(lines))
+class Figure(Frozen):
+    """One drawing for both kinds of screen; None where a table takes its place."""
+
+    laptop: Drawing | None = None
+    phone: Drawing | None = None
 
 
-def _spot(clinic: Clinic, place: int, count: int) -> Spot:
-    angle = tau * (place / count + (0.5 if count == 2 else 0.75))  # this clinic: left, or on top
-    name = clinic.name if count <= MOST_NAMED or not place else ""
-    label = name if len(name) <= NAME_CHARACTERS else f"{name[: NAME_CHARACTERS - 1]}…"
-    x, y = cos(angle), sin(angle)
-    side, width, height = "above" if y < -0.2 else "below", 36, 36
-    if count > MOST_LABELLED:
-        # Nearly equal steps in height give each name a line of its own, beside the ellipse.
-        y = 0.7 * asin(y) / (tau / 4) + 0.3 * y
-        x, width, height = copysign(sqrt(1 - y * y), x), 28, 43
-        if abs(x) > 0.01:
-            side = "right" if x > 0 else "left"
-    return Spot(clinic, round(50 + width * x, 1), round(50 + height * y, 1), label, side)
+def tight_row(labels: Iterable[Label], width: float) -> float:
+    """The least height of a row for cards of this width."""
+    return max(label.height(width) for label in labels) + 2
 
 
-def _links(spots: Mapping[NodeId, Spot], overlay: OverlayView) -> list[Line]:
-    own, *others = spots.values()
-    by_name = {spot.clinic.name: node for node, spot in spots.items()}
-    kinds = {frozenset(pair): "direct" for pair in overlay.links}
-    kinds |= {frozenset(pair): "one_sided" for pair in overlay.one_sided}
-    for clinic in (spot.clinic for spot in others if spot.clinic.is_online):
-        relay = next(filter(None, map(by_name.get, clinic.relays)), clinic.node)
-        if relay != clinic.node:
-            kinds[frozenset((relay, clinic.node))] = "relayed"
-    lines = [Line(spots[min(pair)], spots[max(pair)], kind) for pair, kind in kinds.items()]
-    return lines + [
-        Line(own, spot, "busy", spot.clinic.rates if len(spots) <= MOST_LABELLED else "")
-        for spot in others
-        if spot.clinic.rates
-    ]
+def spread_row(labels: Iterable[Label], width: float, *, rows: int) -> float:
+    """The height of a row with which the drawing fills its usual space."""
+    if rows > MOST_SPACIOUS_ROWS:
+        return _COMPACT_ROW
+    return max(tight_row(labels, width), min(_HIGHEST_ROW, _USUAL_HEIGHT // rows))
 
 
-def _query_links(spots: Mapping[NodeId, Spot], path: QueryPathView) -> list[Line]:
-    hops = [hop for hop in path.members if hop.node in spots]
-    used = [(hop.parent, hop) for hop in hops if hop.parent is not None and hop.parent in spots]
-    links = {(min(hop.node, n), max(hop.node, n)) for hop in hops for n in hop.neighbours}
-    unused = [Line(spots[a], spots[b], "unused") for a, b in sorted(links) if {a, b} <= set(spots)]
-    return unused + [
-        Line(spots[parent], spots[hop.node], f"query hop-{min(hop.hops, 4)}")
-        for parent, hop in used
-    ]
+def arrow(kind: str, start: Point, end: Point) -> Line:
+    """An arrow between two columns, which begins and ends horizontally."""
+    middle = (start.x + end.x) / 2
+    return Line(kind, (start, Point(middle, start.y), Point(middle, end.y), end))
+
+
+def branch(kind: str, parent: Card, child: Card) -> Line:
+    """An arrow from a card down to an indented one."""
+    corner = Point(parent.x + 8, child.y)
+    return Line(kind, (Point(corner.x, parent.y), corner, corner, child.left()))

@@ -5,7 +5,7 @@ from collections.abc import Iterator, Sequence
 from meshpacs.common.problems import Health
 from meshpacs.common.structs import replace
 from meshpacs.node.health.clinic_views import ClinicsView
-from meshpacs.web.page.mesh.mesh_drawing import Clinic
+from meshpacs.web.page.mesh.clinics import Clinic
 from meshpacs.web.page.texts import Texts
 
 
@@ -27,13 +27,14 @@ def summary(
 
     `reports` is None for a user who may not see the health of other clinics.
     """
+    clinics = [clinic for clinic in clinics if not clinic.is_relay]
     online = sum(clinic.is_online for clinic in clinics)
     if online == 1 and any(clinic.state == "off" for clinic in clinics):
         presence = texts("mesh.none_answers")  # the one that is offline may be this clinic
     elif online < len(clinics):
         presence = texts("mesh.some_online", n=online, clinics=len(clinics))
     else:
-        presence = texts("mesh.both_online" if online == 2 else "mesh.all_online", n=online)
+        presence = texts("mesh.all_online", n=online)
     if problems:
         return texts("mesh.with_problems", presence=presence, n=problems)
     if reports is None:

@@ -36,6 +36,7 @@ from meshpacs.query.order import moment_of
 from meshpacs.query.query import Query
 from meshpacs.query.reported_images import REPORT_MODALITIES, late_images
 from meshpacs.web.admin_json import EventStream
+from meshpacs.web.page.mesh.copies_drawing import draw_holders
 from meshpacs.web.page.study_rows import issuer_name
 from meshpacs.web.page.texts import Texts
 from meshpacs.web.page.view_base import (
@@ -96,7 +97,8 @@ class Images(Views):
     async def copies(self, request: Request) -> Response:
         """The state of a study: its owners and holders, and the decisions about it."""
         state = await self._node.study_states.of(check_uid(request.path_params["study"]))
-        return self._writer.page(request, "study_copies.html", state=state)
+        figure = draw_holders(texts_of(request), state.copies, state.unheard)
+        return self._writer.page(request, "study_copies.html", state=state, figure=figure)
 
     @get("/images/{study}")
     async def show(self, request: Request) -> Response:
