@@ -6,8 +6,8 @@ from html import unescape
 import pytest
 import trio
 
+from meshpacs.admin_client import wording
 from meshpacs.archive.archive import Archive
-from meshpacs.cli import wording
 from meshpacs.cli.commands.peers import peer_lines
 from meshpacs.cli.commands.status import problem_lines
 from meshpacs.common.disk import DiskFull, DiskReadOnly

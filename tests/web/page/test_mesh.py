@@ -4,6 +4,7 @@ import re
 
 import pytest
 
+from meshpacs.common.members import Role
 from meshpacs.common.problem_kinds import ProblemKind
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import replace
@@ -70,9 +71,22 @@ def test_the_first_sentence_claims_only_what_is_known(states, complete, problems
     assert summary(texts_in("en"), clinics, reports, problems=problems) == words
 
 
-def test_a_relay_is_not_counted_as_a_clinic():
-    members = [_clinic("A"), _clinic("B"), _clinic("R", is_relay=True)]
-    assert summary(texts_in("en"), members, None, problems=0).startswith("Both clinics are online")
+@pytest.mark.expensive
+async def test_a_relay_is_drawn_but_not_counted_as_a_clinic(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        north = await mesh.founder("North")
+        await mesh.member("South", north)
+        relay = mesh.new_node("Relay")
+        await relay.join(north.service.membership.invite(role=Role.RELAY, local=True).text)
+        await relay.start()
+        await has_verdict(north, "Relay", Verdict.ONLINE)
+        browser = Browser(north.service, tmp_path, UserRole.STAFF)
+        await browser.sign_in()
+        page = (await browser.get("/mesh")).body.decode()
+        for expected in ("Both clinics are online", "one of 2 clinics", '"member hub"'):
+            assert expected in page
+        assert "is split" not in page
+        assert b"Both clinics answered" in (await browser.post("/mesh/test")).body
 
 
 async def _shown(node, folder, role=UserRole.ADMINISTRATOR):
