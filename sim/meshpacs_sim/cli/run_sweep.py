@@ -74,7 +74,7 @@ def run(
         return 0
     noun = "days" if wanted.copies.days else "leaves" if wanted.viewers.count else "queries"
     with progress_of(noun) as progress:
-        finished = runner.run(wanted, progress=progress)
+        finished = runner.run(wanted, progress=progress, quiet=True)
     files = finished.files(form)
     others = write_files(files, folder)
     _print_run(finished)

@@ -6,12 +6,13 @@ manifest: which program made them, where and when.
 
 import hashlib
 import json
+import logging
 import os
 import platform
 import subprocess
 import time
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from functools import cache
@@ -70,13 +71,24 @@ class Run:
         return files | {MANIFEST_FILE: manifest.encode()}
 
 
+def log_warnings(warnings: Iterable[str]) -> None:
+    """Show warnings to the user of a script or notebook, by default on standard error."""
+    for warning in warnings:
+        logging.getLogger("meshpacs_sim").warning(warning)
+
+
 def run(
-    scenario: Scenario, *, progress: Progress = lambda *_: None, history: CopyHistory | None = None
+    scenario: Scenario,
+    *,
+    progress: Progress = lambda *_: None,
+    history: CopyHistory | None = None,
+    quiet: bool = False,
 ) -> Run:
     """Run one scenario in this process.
 
     `progress` counts queries, the days with `[copies]`, or the chunks that `[viewers]` have.
     `history` is for sweeps, which pass the same one to all runs of one of their `history_groups`.
+    Warnings are kept in the manifest, and also logged unless `quiet` is set.
 
     An interrupt (Ctrl-C) ends the run early. The results then have the queries answered until then,
     and the manifest says `interrupted`.
@@ -107,6 +119,8 @@ def run(
         warnings.append(f"No copy was made. Does {place.__qualname__}() return a candidate?")
     if scenario.inputs != files:
         warnings.append("A file of the scenario changed during the run: run it again with --anew.")
+    if not quiet:
+        log_warnings([*unused_keys([scenario]), *warnings])
     manifest = {
         "name": scenario.name,
         "digest": digest,

@@ -257,7 +257,9 @@ def sweep(
         runs = Grid.of(scenario, toml_tables.read(SweepTable, table, "sweep", ""))
     else:
         runs = Grid.load(scenario, as_tables(Scenario, grid), table)
-    return run_grid(runs, out=out, jobs=jobs, dask=dask, form=form, progress=progress)
+    finished = run_grid(runs, out=out, jobs=jobs, dask=dask, form=form, progress=progress)
+    runner.log_warnings(finished.warnings)
+    return finished
 
 
 def run_grid(
@@ -424,7 +426,7 @@ def _run_each(group: RunGroup, form: Format) -> Iterator[tuple[int, Outcome]]:
 def _run_one(tree: dict[str, Any], form: Format, history: CopyHistory | None) -> Outcome:
     """Run one scenario, in whichever process this is called."""
     try:
-        finished = run(Scenario.of(tree), history=history)
+        finished = run(Scenario.of(tree), history=history, quiet=True)
     except MeshError as error:
         return str(error)
     except Exception as error:  # noqa: BLE001 - a fault of one strategy must not end the sweep

@@ -88,7 +88,9 @@ def residue(k: int, *, blind: bool, sites: int = SITES, updates: int = UPDATES) 
         "measure": {"queries": updates},
         "search": {"strategy": f"{__name__}:RumourMongering", "k": k, "blind": blind},
     }
-    infected = run(Scenario.of(tables)).results.queries["own_infected_per_query"].to_numpy()
+    infected = (
+        run(Scenario.of(tables), quiet=True).results.queries["own_infected_per_query"].to_numpy()
+    )
     return mean_of(1 - infected / sites)
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from meshpacs.common.errors import LocalFault
 from meshpacs_sim.cli import main
-from meshpacs_sim.lab import Scenario, load, run
+from meshpacs_sim.lab import Scenario, load, run, sweep
 from meshpacs_sim.lab.run_folders import write_files
 from meshpacs_sim.lab.run_inputs import RunInputs
 
@@ -89,3 +89,11 @@ def test_written_edges_and_records_keep_the_numbers_of_the_file():
 def test_a_record_of_churn_that_counts_from_1_gets_a_warning(nodes, warnings):
     scenario = Scenario.of({"mesh": {"size": 3}, "churn": record(*nodes)})
     assert len(RunInputs(scenario).warnings(0)) == warnings
+
+
+def test_a_notebook_shows_the_warning_once_for_a_run_or_a_sweep(caplog):
+    run(star("consecutive"))
+    assert caplog.text.count("its node 2 is node 0") == 1
+    caplog.clear()
+    sweep(star("consecutive"), out="out", seeds=2, jobs=1)
+    assert caplog.text.count("its node 2 is node 0") == 1
