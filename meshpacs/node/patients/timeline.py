@@ -1,7 +1,7 @@
 """The timeline of a patient: the studies at all clinics that are, or may be, this person's."""
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import partial
 
 import trio
@@ -181,11 +181,29 @@ async def _find_timelines(
         timeline = Timeline(person, studies, tuple(sorted(missing)), withholding, why, absences)
         if may_match:
             priors = matching_priors(patients, person, found=candidates, scheduled=scheduled)
+            priors += await _matched_by(patients, timeline, found=candidates, scheduled=scheduled)
             certain = map(study_uid_of, timeline.of(Relation.SAME))
             matching = frozenset(map(study_uid_of, priors)).difference(certain)
             timeline = replace(timeline, matching=matching)
         timelines.append(timeline)
     return timelines
+
+
+async def _matched_by(
+    patients: Patients, timeline: Timeline, *, found: Collection[Match], scheduled: Sequence[Match]
+) -> list[Match]:
+    """If a timeline was opened from a matching prior: the studies of the local patient."""
+    opened = study_uid_of(timeline.person.study)
+    matched = []
+    for studies in timeline.by_patient(Relation.POSSIBLE):
+        person = patients.person(studies[0])
+        if person.patient.issuer != patients.own_issuer:
+            continue
+        priors = matching_priors(patients, person, found=found, scheduled=scheduled)
+        is_match = opened in map(study_uid_of, priors)
+        if is_match and not await patients.not_asked_about(study_uid_of(person.study)):
+            matched += [study for study in studies if not patients.is_mixed(study.patients)]
+    return matched
 
 
 async def with_birth_dates_of(

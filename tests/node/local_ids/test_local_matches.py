@@ -46,8 +46,10 @@ async def listed(clinics):
     return {first_text(row, STUDY_INSTANCE_UID) for row in await clinics.find("PatientID=7")}
 
 
-async def assert_no_match(clinics):
+async def assert_no_match(clinics, *, is_mixed=False):
     assert not (await find_timeline(clinics.nord.service.patients, OWN)).matching
+    if not is_mixed:  # a mixed study has no timeline
+        assert not (await find_timeline(clinics.nord.service.patients, PRIOR)).matching
     assert await listed(clinics) == {OWN}
     assert await clinics.ids_in_prior() == {"K-8"}
 
@@ -102,7 +104,7 @@ async def test_a_scheduled_namesake_ends_the_match(clinics):
 
 async def test_a_mixed_study_does_not_match(clinics):
     await send(clinics.sued, image(PRIOR, 2, PatientID="K-8", PatientName="Roth^Ida"))
-    await assert_no_match(clinics)
+    await assert_no_match(clinics, is_mixed=True)
 
 
 async def test_nothing_matches_without_the_setting(clinics):
@@ -173,3 +175,19 @@ async def test_exports_restrictions_and_erasures_leave_a_match_alone(clinics):
     await node.erasures.erase(OWN, "requested", confirmed=True)
     assert not node.context.archive.study_entries(OWN)
     assert node.context.archive.study_entries(PRIOR)
+
+
+async def test_a_match_also_shows_when_the_prior_is_opened_first(clinics, tmp_path):
+    await send(clinics.sued, image("1.3", PatientID="W-1", IssuerOfPatientID="WEST"))
+    assert (await find_timeline(clinics.nord.service.patients, PRIOR)).matching == {OWN}
+    staff = await browser(clinics.nord.service, tmp_path)
+    assert MARK in (await staff.get(f"/timeline/{PRIOR}")).body.decode()
+
+
+async def test_the_export_page_says_that_a_match_needs_a_confirmation(clinics, tmp_path):
+    staff = await browser(clinics.nord.service, tmp_path)
+    page = (await staff.get(f"/export/{OWN}")).body.decode()
+    assert (page.count(MARK), page.count('name="study"')) == (1, 1)
+    await clinics.nord.service.patients.decide(OWN, PRIOR, "dora", same=True)
+    page = (await staff.get(f"/export/{OWN}")).body.decode()
+    assert (page.count(MARK), page.count('name="study"')) == (0, 2)
