@@ -98,6 +98,25 @@ def test_a_zip_bomb_is_refused_as_by_an_import(nodes, open_page, tmp_path):
     page.get_by_text("liar.zip: 1: The zip file cannot be read here").wait_for()
 
 
+def test_zip64_is_read_and_a_bad_zip_file_keeps_no_other_out(
+    nodes, open_page, tmp_path, monkeypatch
+):
+    monkeypatch.setattr(zipfile, "ZIP64_LIMIT", 1)  # for sizes, offsets and the directory
+    with zipfile.ZipFile(tmp_path / "64.zip", "w", zipfile.ZIP_DEFLATED) as file:
+        for number in (6, 7):
+            file.writestr(str(number), instance(number, study=HERE))
+    packed = bytearray((tmp_path / "64.zip").read_bytes())
+    packed[-6:-2] = b"\xff" * 4  # the directory's offset, as `zip -fz` writes it
+    (tmp_path / "64.zip").write_bytes(packed)
+    (tmp_path / "cut.zip").write_bytes(packed[:100])
+    page = open_page(nodes[0], "/upload", role="staff")
+    page.locator("input[multiple]").set_input_files([tmp_path / "cut.zip", tmp_path / "64.zip"])
+    page.get_by_label("A patient of this clinic").check()
+    page.get_by_role("button", name="Store the images").click()
+    page.get_by_text("2 images are stored. 1 file was refused.").wait_for()
+    assert page.get_by_text("cut.zip: The zip file cannot be read here").is_visible()
+
+
 def test_viewers_only_look(nodes, open_page):
     page = open_page(nodes[0], "/studies", role="viewer")
     page.get_by_role("checkbox").first.check()

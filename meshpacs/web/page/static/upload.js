@@ -1,5 +1,7 @@
 // The view "Upload": sends the DICOM files of folders, zip files and CDs.
 
+import { members, unpack, ZipBomb } from "./zip.js";
+
 const drop = document.getElementById("drop");
 const state = document.getElementById("state");
 const problems = document.getElementById("problems");
@@ -26,7 +28,7 @@ function words(name, values) {
 
 for (const input of drop.querySelectorAll("input")) {
   input.addEventListener("change", async () => {
-    await upload([...input.files].map((file) => [file.webkitRelativePath || file.name, file]));
+    await upload([...input.files].map((file) => [file.webkitRelativePath || file.name, async () => file]));
     input.value = "";
   });
 }
@@ -48,7 +50,7 @@ addEventListener("drop", async (event) => {
 /** Add all files of a dropped folder. */
 async function collect(entry, files) {
   if (entry.isFile) {
-    files.push([entry.fullPath.slice(1), await new Promise((done, fail) => entry.file(done, fail))]);
+    files.push([entry.fullPath.slice(1), () => new Promise((done, fail) => entry.file(done, fail))]);
     return;
   }
   const reader = entry.createReader();
@@ -58,46 +60,20 @@ async function collect(entry, files) {
   }
 }
 
-/** The members of a zip file, each with a function that unpacks it (APPNOTE.TXT 4.3). */
-async function members(zip) {
-  const tail = new DataView(await zip.slice(-65557).arrayBuffer());
-  let end = tail.byteLength - 22;
-  while (end >= 0 && tail.getUint32(end, true) !== 0x06054b50) end -= 1;
-  const start = end < 0 ? 0xffffffff : tail.getUint32(end + 16, true);
-  if (start === 0xffffffff || tail.getUint32(end + 12, true) > limits.directory) throw new Error(texts.bad_zip);
-  const list = new DataView(await zip.slice(start, start + tail.getUint32(end + 12, true)).arrayBuffer());
-  const found = [];
-  let total = 0; // members may overlap, so each being within the limit is not enough
-  for (let at = 0; at + 46 <= list.byteLength; ) {
-    const [size, unpacked, place] = [20, 24, 42].map((offset) => list.getUint32(at + offset, true));
-    const member = { method: list.getUint16(at + 10, true), size, unpacked, place };
-    if (!isBomb(size, unpacked)) total += unpacked;
-    const nameEnd = at + 46 + list.getUint16(at + 28, true);
-    const name = new TextDecoder().decode(list.buffer.slice(at + 46, nameEnd));
-    if (!name.endsWith("/")) found.push([name, () => unpack(zip, member)]);
-    at = nameEnd + list.getUint16(at + 30, true) + list.getUint16(at + 32, true);
+/** The files in a chosen one, as [name, open]. A bad zip file fails only when it is opened, like any other bad file. */
+async function filesIn(name, open) {
+  if (!/\.zip$/i.test(name)) return [[name, open]];
+  try {
+    const zip = await open();
+    const found = await members(zip, limits);
+    return found.map((member) => [`${name}: ${member.name}`, () => unpack(zip, member, limits).catch(refuseZip)]);
+  } catch (error) {
+    return [[name, () => refuseZip(error)]];
   }
-  if (isBomb(zip.size, total)) throw new Error(words("zip_bomb", { n: limits.ratio }));
-  return found;
 }
 
-function isBomb(size, unpacked) {
-  return unpacked > Math.max(limits.any, limits.ratio * size);
-}
-
-async function unpack(zip, { method, size, unpacked, place }) {
-  if (isBomb(size, unpacked)) throw new Error(words("zip_bomb", { n: limits.ratio }));
-  const head = new DataView(await zip.slice(place, place + 30).arrayBuffer());
-  const start = place + 30 + head.getUint16(26, true) + head.getUint16(28, true);
-  const data = zip.slice(start, start + size);
-  if (method === 0) return data;
-  if (method !== 8 || head.getUint16(6, true) & 1) throw new Error(texts.bad_zip);
-  let left = unpacked;
-  const asDeclared = new TransformStream({
-    transform: (piece, out) => ((left -= piece.length) < 0 ? out.error() : out.enqueue(piece)),
-  });
-  const inflated = data.stream().pipeThrough(new DecompressionStream("deflate-raw")).pipeThrough(asDeclared);
-  return new Response(inflated).blob().catch(() => Promise.reject(new Error(texts.bad_zip)));
+async function refuseZip(error) {
+  throw new Error(error instanceof ZipBomb ? words("zip_bomb", { n: limits.ratio }) : texts.bad_zip);
 }
 
 // ---------------------------------------------------------------- sending
@@ -110,9 +86,8 @@ async function upload(files) {
   const sent = { done: 0, cancelled: false, question: Promise.resolve(), answers: [], links: [], studies: new Map(), stored: 0, unchanged: 0, conflict: 0, refused: 0, skipped: 0 };
   try {
     const all = [];
-    for (const [name, file] of files) {
-      if (!/\.zip$/i.test(name)) all.push([name, async () => file]);
-      else for (const [inner, open] of await members(file)) all.push([`${name}: ${inner}`, open]);
+    for (const [name, open] of files) {
+      for (const file of await filesIn(name, open)) all.push(file);
     }
     await noteMissing(all);
     const waiting = all.values();
