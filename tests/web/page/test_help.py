@@ -54,3 +54,12 @@ def test_every_link_picture_and_guide_exists():
 def test_a_message_links_to_the_page_that_it_cites():
     html = advice_html("en", "See `meshpacs help disks`.", lambda path: f"/pacs{path}")
     assert '<a href="/pacs/help/disks"' in html
+
+
+@pytest.mark.expensive
+async def test_a_search_leads_to_the_section_that_has_all_words(browser):
+    page = (await browser.get("/help?q=Upload+imag")).body.decode()
+    assert re.search(r'<li>\s*<a href="(.*?)"', page)[1] == "/help/viewer#upload-images"
+    page = (await browser.get("/help?q=upload+%22%3E%3Cxyzzy%3E(")).body.decode()
+    assert "0 results" in page
+    assert "<xyzzy>" not in page

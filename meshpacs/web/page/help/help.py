@@ -11,7 +11,10 @@ from meshpacs import __version__
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.manual import INDEX, manual_pages, manual_pictures, page_name
 from meshpacs.web.page.help.articles import read_article
+from meshpacs.web.page.help.search import MAX_QUERY_CHARACTERS, search_manual
 from meshpacs.web.page.view_base import Views, get, media_type_of, redirect
+
+HITS_SHOWN = 30
 
 
 class HelpViews(Views):
@@ -19,8 +22,19 @@ class HelpViews(Views):
 
     @get("/help", role=None)
     async def index(self, request: Request) -> Response:
-        """Lead to the list of all pages."""
-        return redirect(request, f"/help/{INDEX}")
+        """Search the manual for `q`. Without a query, lead to the list of all pages."""
+        query = request.query_params.get("q", "").strip()[:MAX_QUERY_CHARACTERS]
+        if not query:
+            return redirect(request, f"/help/{INDEX}")
+        hits = await trio.to_thread.run_sync(search_manual, query)
+        return self._writer.page(
+            request,
+            "help_search.html",
+            query=query,
+            hits=hits[:HITS_SHOWN],
+            count=len(hits),
+            version=__version__,
+        )
 
     @get("/help/{name}", role=None)
     async def show(self, request: Request) -> Response:
