@@ -465,7 +465,7 @@ class FakeNodeService:
     @cached_property
     def patients(self) -> Patients:
         patients = Patients(
-            PatientLinks(self.links_file), self._search, lambda: "NORD", self.revision.now
+            PatientLinks(self.links_file), self.find_quickly, lambda: "NORD", self.revision.now
         )
         patients.not_asked_about = AsyncMock(return_value=None)
         return patients
@@ -478,7 +478,7 @@ class FakeNodeService:
     def former_ids(self) -> FormerIds:
         return FormerIds(self.patients.decisions.survivors, lambda _: ())
 
-    async def _search(self, query: Query, *, local_only: bool = False, **_) -> QueryResult:
+    async def find_quickly(self, query: Query, *, local_only: bool = False, **_) -> QueryResult:
         async with self.find(query, None, local_only=local_only) as finding:
             return await finding.result()
 

@@ -78,7 +78,7 @@ def add(*, anyway: bool, home: Home, **fields: str | None) -> Output:
 
     entry = Entry(**_given(fields))
     if not anyway:
-        _check_unused(home, entry)
+        yield from _check_unused(home, entry)
     yield from _answer("Scheduled", save_entry(home, entry))
 
 
@@ -93,7 +93,7 @@ def change(accession_number: str, *, anyway: bool, home: Home, **fields: str | N
     stored = entry_of(find_entry(home, accession_number))
     changed = replace(stored, **_given(fields))
     if not anyway and _given(fields).keys() & IDENTIFYING:
-        _check_unused(home, changed, stored)
+        yield from _check_unused(home, changed, stored)
     yield from _answer("Changed", save_entry(home, changed, accession_number))
 
 
@@ -213,10 +213,10 @@ def _prefetched(priors: dict[str, Any] | None) -> str:
     return ", ".join(parts)
 
 
-def _check_unused(home: Home, typed: "Entry", stored: "Entry | None" = None) -> None:
+def _check_unused(home: Home, typed: "Entry", stored: "Entry | None" = None) -> Output:
     """Refuse a Patient ID or accession number that belongs to another patient.
 
-    This can be checked only while the node is running.
+    A differing name or birth date gets only a warning. Both checks need a running node.
     """
     from meshpacs.dicom.scp.worklist_entries import checked_entry
 
@@ -227,8 +227,15 @@ def _check_unused(home: Home, typed: "Entry", stored: "Entry | None" = None) -> 
         print_lines(warning("The node is off, so the Patient ID is not compared with the archive."))
         return
     body = {name: getattr(entry, name) for name in IDENTIFYING}
-    if doubt := client.post("/v1/patients/check", body, answer_s=FIND_S)["warning"]:
-        raise LocalFault(doubt, "If they are right, add --anyway.")
+    checked = client.post("/v1/patients/check", body, answer_s=FIND_S)
+    if checked["warning"]:
+        raise LocalFault(checked["warning"], "If they are right, add --anyway.")
+    known = checked.get("differing", {})  # a running node may be older than the command
+    words = labels("scheduled")
+    if name := known.get("patient_name"):
+        yield warning(words["known_name"].format(name=person_name(name)))
+    if born := known.get("birth_date"):
+        yield warning(words["known_birth_date"].format(day=iso_day(born)))
 
 
 def _given(fields: dict[str, str | None]) -> dict[str, str]:

@@ -50,7 +50,7 @@ from meshpacs.node.patients.views import (
 from meshpacs.query.delivery import is_uid
 from meshpacs.query.merge import Match, QueryResult
 from meshpacs.query.mixed_studies import is_mixed
-from meshpacs.query.order import ACCESSION, STUDY_DATE, STUDY_TIME
+from meshpacs.query.order import ACCESSION, STUDY_DATE, STUDY_TIME, moment_of
 from meshpacs.query.query import NamedPatient, Query, Status
 from meshpacs.query.same_person import Demographics, Ids, Reason, compare
 
@@ -364,6 +364,17 @@ class Patients(Component):
         """The member with this Issuer of Patient ID; None if there is none, or several."""
         members = [node for node, each in self.issuers().items() if each == issuer]
         return members[0] if len(members) == 1 else None
+
+    async def studies_with_own_id(self, patient_id: str) -> list[Match]:
+        """This archive's studies with a Patient ID that this clinic has issued, newest first."""
+        if not patient_id or {"*", "?"} & set(patient_id):
+            return []
+        own = PatientId(patient_id, self.own_issuer)
+        found = await self.search(_query((PATIENT_ID, (patient_id,))), local_only=True)
+        studies = [match for match in found.matches if patient_id_in(match.record) == own]
+        if not own.issuer:  # a copy may have the same ID from another clinic without an issuer
+            studies = [match for match in studies if match.origin in match.holders]
+        return sorted(studies, key=lambda match: moment_of(match.record), reverse=True)
 
     async def patients_with(self, patient_id: PatientId) -> tuple[PatientView, ...]:
         """The patients with this ID: normally one.

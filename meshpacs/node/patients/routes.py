@@ -3,6 +3,7 @@
 from meshpacs.common.ids import short
 from meshpacs.node.core.routes import Routes
 from meshpacs.node.core.view_json import Names
+from meshpacs.node.patients.known_patient import differing_values
 from meshpacs.node.patients.patients import InUse, Patients, parse_patient_id
 from meshpacs.node.patients.timeline import find_timeline
 from meshpacs.node.patients.views import StudyPatient
@@ -19,13 +20,16 @@ async def _check(
     birth_date: str = "",
     accession: str = "",
 ) -> object:
-    """Returns a `warning` if the Patient ID or accession number is another patient's."""
+    """Returns a `warning` if the Patient ID or accession number is another patient's.
+
+    Otherwise `differing` has the archive's name and birth date, where the given ones differ.
+    """
     patient = StudyPatient(patient_id, "", patient_name, birth_date)
     try:
         await patients.check_unused(patient, accession)
     except InUse as fault:
         return {"warning": str(fault)}
-    return {"warning": ""}
+    return {"warning": "", "differing": await differing_values(patients, patient)}
 
 
 @ROUTES.add("POST /v1/patients/priors")

@@ -5,14 +5,20 @@ from collections.abc import Mapping
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Frozen, replace
-from meshpacs.dataset.attributes import PATIENT_NAME, stripped_text, tag_of
+from meshpacs.dataset.attributes import (
+    PATIENT_NAME,
+    STUDY_INSTANCE_UID,
+    Level,
+    stripped_text,
+    tag_of,
+)
 from meshpacs.dataset.person_names import person_name, readable_names
 from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.patients.timeline import Timeline
 from meshpacs.node.patients.views import Comparison, Relation
 from meshpacs.query.merge import Match
-from meshpacs.query.query import Snippet
+from meshpacs.query.query import Query, Snippet
 from meshpacs.query.reported_images import NO_IMAGES
 
 
@@ -135,3 +141,10 @@ def issuer_name(
     else:
         clinic = node.patients.clinic_with(patient_id.issuer)
     return patient_id.issuer if clinic is None else names.get(clinic) or short(clinic)
+
+
+async def find_study(node: WholeNode, study_uid: str) -> tuple[Match, ...]:
+    """A study's matches, one for each patient. Other clinics are asked only if it is not here."""
+    query = Query(Level.STUDY, ((STUDY_INSTANCE_UID, (study_uid,)),))
+    here = await node.finder.find_quickly(query, local_only=True)
+    return here.matches or (await node.finder.find_quickly(query)).matches

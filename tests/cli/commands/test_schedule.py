@@ -101,6 +101,10 @@ def test_the_patient_id_of_somebody_else_needs_anyway_and_an_erasure_names_entri
         assert not run(*add, "--name", "Anders, Bela", "--anyway").exit_code
         assert not run(*add, "--name", "Muster, Anna", "--accession", "NEXT").exit_code
         assert run("schedule", "change", "NEXT", "--name", "Anders, Bela").exit_code
+        mistyped = run("schedule", "change", "NEXT", "--birth-date", "1970-01-02")
+        assert not mistyped.exit_code
+        assert "has the birth date 1970-01-01" in mistyped.output
+        assert "Changed:" in mistyped.output
         erased = run("erase", "1.1", "--reason", "requested", "--yes")
     assert "The name stays in the worklist: NEXT." in erased.output
 

@@ -262,3 +262,10 @@ async def test_a_nickname_stops_only_the_link_that_lacks_the_name(tmp_path):
         assert (await follow("&patientName=Muster%5EAnna")).headers["location"] == "/patients/1.1"
         refusal = (await follow("")).body.decode()
         assert all(each in refusal for each in ("Muster, Anna", "Muster, Nani", "confirm"))
+
+
+async def test_copies_names_the_patient_and_study_here_and_elsewhere(nord, tmp_path):
+    person = await browser(nord, tmp_path)
+    for study, day in (("1.1", "2024-01-01"), ("1.3", "2026-01-01")):
+        page = (await person.get(f"/images/{study}/copies")).body.decode()
+        assert all(text in page for text in ("Muster, Anna", "1970-01-01", day))

@@ -28,7 +28,7 @@ ROUTES = {
         POST /studies/filters  POST /studies/emergency  GET /display/{name}
         GET /images/{study}  GET /images/{study}/contents  GET /images/{study}/copies
         POST /images/{study}/prepare  GET /images/{study}/count  GET /images/{study}/reports
-        GET /images/{study}/next
+        GET /images/{study}/next  GET /images/{study}/reports/prior
         GET /images/{study}/others  GET /attribute-names  GET /viewer  GET /viewer/{path:path}
         GET /cases  GET /cases/{name}/{study}
         GET /timeline/{study}  GET /patients/{study}  GET /scheduled
@@ -59,7 +59,7 @@ ROUTES = {
         GET /publish  POST /publish  GET /publish/{name}  POST /publish/{name}
         POST /patients/{study}/find  POST /patients/{study}/link  POST /patients/{study}/unlink
         GET /scheduled/{entry}  POST /scheduled/{entry}  POST /scheduled/{entry}/cancel
-        POST /scheduled/{entry}/match
+        POST /scheduled/{entry}/match  POST /scheduled/new/patient
         POST /privacy/consent  GET /todo  GET /todo/count
         GET /patients/{study}/correct  POST /patients/{study}/correct
         POST /privacy/study/{study}/move

@@ -147,6 +147,59 @@ async def test_the_patient_id_of_somebody_else_is_scheduled_only_after_a_warning
     assert (await person.post("/scheduled/new", other | {"patient_id": "K-8"})).status == 303
 
 
+@pytest.mark.parametrize(
+    ("typed", "known"),
+    [
+        ({"birth_date": "1970-01-02"}, "birth date 1970-01-01"),
+        ({"family": "Neu"}, "name Muster, Anna"),
+    ],
+)
+async def test_a_differing_name_or_birth_date_is_saved_only_after_a_warning(
+    nord, tmp_path, typed, known
+):
+    person = await browser(nord.service, tmp_path)
+    warned = (await person.post("/scheduled/new", FORM | typed)).body.decode()
+    assert re.findall("The archive has the (.*?) for", warned) == [known]
+    assert 'name="anyway"' in warned
+    assert not read_entries(nord.home)
+    assert (await person.post("/scheduled/new", FORM | typed | {"anyway": "on"})).status == 303
+
+
+async def test_capitals_and_an_omitted_birth_date_get_no_warning(nord, tmp_path):
+    person = await browser(nord.service, tmp_path)
+    typed = FORM | {"family": "MUSTER", "birth_date": ""}
+    assert (await person.post("/scheduled/new", typed)).status == 303
+
+
+async def filled_in(person, patient_id):
+    reply = await person.post("/scheduled/new/patient", {"patient_id": patient_id})
+    return [value for value in json.loads(reply.body)["fields"].values() if value]
+
+
+async def test_a_patient_id_fills_in_only_the_undisputed_values_of_one_person(nord, tmp_path):
+    person = await browser(nord.service, tmp_path)
+    assert await filled_in(person, "4711") == ["Muster", "Anna", "1970-01-01"]
+    assert not await filled_in(person, "47*")
+    mistyped = file("1.3", "4711", ANNA | {"PatientBirthDate": "19700102"})
+    await nord.take_in(tmp_path / "3", {"3": mistyped})
+    assert await filled_in(person, "4711") == ["Muster", "Anna"]
+    await nord.take_in(tmp_path / "4", {"4": file("1.4", "4711", BELA)})
+    assert not await filled_in(person, "4711")
+
+
+@pytest.mark.parametrize("issuers", [("NORD", "SUED"), ("", "")])
+async def test_the_patient_id_of_another_clinics_copy_fills_in_nothing(tmp_path, issuers):
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        nord = await mesh.founder(issuer=issuers[0], **COPYING)
+        sued = await mesh.member("Sued", nord, issuer=issuers[1], **COPYING)
+        await nord.take_in(tmp_path / "n", {"1": file("1.1", "4711", ANNA)})
+        await sued.take_in(tmp_path / "s", {"2": file("1.2", "8", BELA)})
+        await until(lambda: nord.service.context.archive.study_patients(["1.2"]))
+        person = await browser(nord.service, tmp_path)
+        assert await filled_in(person, "4711")
+        assert not await filled_in(person, "8")
+
+
 NEW = FORM | {"family": "Neu", "given": "Ida", "patient_id": "9", "birth_date": "1980-02-02"}
 
 

@@ -68,3 +68,11 @@ addEventListener("submit", (event) => {
   const question = event.target.dataset.confirm;
   if (question && !confirm(question)) event.preventDefault();
 });
+
+// On a phone the menu scrolls sideways. The current view stays in sight when counts widen the links.
+const currentView = document.querySelector("header nav [aria-current]");
+if (currentView) {
+  const menu = currentView.parentElement;
+  const observer = new ResizeObserver(() => menu.scrollTo({ left: currentView.offsetLeft - innerWidth / 2 }));
+  for (const link of menu.children) observer.observe(link);
+}

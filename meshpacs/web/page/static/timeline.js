@@ -2,6 +2,7 @@
 
 import { firstPicture, follow, viewer } from "./images/main.js";
 import { offer } from "./images/placing.js";
+import { fold } from "./timeline_folding.js";
 
 const YIELD_MS = 1000;
 
@@ -38,7 +39,7 @@ async function load(focused, headers = {}) {
     });
     if (card.dataset.uid === focused && document.activeElement === document.body) card.focus();
   }
-  [...timeline.querySelectorAll("[aria-current]")].at(-1)?.scrollIntoView({ block: "nearest", inline: "nearest" });
+  fold(timeline);
 }
 
 /** Show a study in a pane. A prior that no pane shows any more is closed. */
@@ -68,9 +69,13 @@ function change(card, work) {
   history.replaceState(null, "", `${location.pathname}${query() && "?"}${query()}${location.hash}`);
   const full = document.querySelector("[data-part=full_viewer]");
   if (full) full.search = `StudyInstanceUIDs=${viewer.studies.map(({ uid }) => uid)}`;
+  timeline.classList.remove("unfolded");
   showChecking();
   load(card.dataset.uid);
 }
+
+// Folding may change the height, which an observer must not do in its own frame.
+new ResizeObserver(() => requestAnimationFrame(() => fold(timeline))).observe(timeline);
 
 const loadInBackground = () => load(document.activeElement?.dataset.uid, { "X-Background": "1" });
 for (const name of ["revision-changed", "series-changed"]) viewer.view.addEventListener(name, loadInBackground);

@@ -37,7 +37,7 @@ from meshpacs.query.query import Query
 from meshpacs.query.reported_images import REPORT_MODALITIES, late_images
 from meshpacs.web.admin_json import EventStream
 from meshpacs.web.page.mesh.copies_drawing import draw_holders
-from meshpacs.web.page.study_rows import issuer_name
+from meshpacs.web.page.study_rows import find_study, issuer_name, study_row
 from meshpacs.web.page.texts import Texts
 from meshpacs.web.page.view_base import (
     HEADERS,
@@ -98,7 +98,11 @@ class Images(Views):
         """The state of a study: its owners and holders, and the decisions about it."""
         state = await self._node.study_states.of(check_uid(request.path_params["study"]))
         figure = draw_holders(texts_of(request), state.copies, state.unheard)
-        return self._writer.page(request, "study_copies.html", state=state, figure=figure)
+        found = await find_study(self._node, state.study_uid)
+        rows = [study_row(self._node, match, self._node.names()) for match in found]
+        return self._writer.page(
+            request, "study_copies.html", rows=rows, state=state, figure=figure
+        )
 
     @get("/images/{study}")
     async def show(self, request: Request) -> Response:

@@ -24,7 +24,7 @@ from meshpacs.node.core.view_json import to_json
 from meshpacs.query.order import NEWEST_FIRST
 from meshpacs.query.query import Query
 from meshpacs.query.reported_images import NO_IMAGES
-from meshpacs.web.page.study_rows import study_row
+from meshpacs.web.page.study_rows import find_study, study_row
 from meshpacs.web.page.view_base import (
     HEADERS,
     Views,
@@ -81,6 +81,12 @@ class ReportViews(Views):
             "signer": user.signs_as if user and user.may_report else "",
         }
         return JSONResponse(document, headers=HEADERS)
+
+    @get("/images/{study}/reports/prior")
+    async def of_prior(self, request: Request) -> Response:
+        """A study's signed reports as HTML, for the panel of the study that it is compared with."""
+        html = self._writer.write(request, "prior_reports.html", **await self._values(request))
+        return JSONResponse({"html": html}, headers=HEADERS)
 
     @post("/images/{study}/reports/draft", UserRole.STAFF)
     async def save(self, request: Request) -> Response:
@@ -146,9 +152,7 @@ class ReportViews(Views):
     async def _values(self, request: Request) -> dict[str, Any]:
         node, study = self._node, check_uid(request.path_params["study"])
         reports = await node.reports.of_study(study)
-        query = Query(Level.STUDY, ((STUDY_INSTANCE_UID, (study,)),))
-        found = (await node.finder.find_quickly(query, local_only=True)).matches
-        found = found or (await node.finder.find_quickly(query)).matches
+        found = await find_study(node, study)
         rows = [study_row(node, each, node.names()) for each in found]
         modalities = {str(each) for match in found for each in match.record.get(MODALITIES, ())}
         known = node.reports.submissions.archived.entries

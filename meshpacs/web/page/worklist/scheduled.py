@@ -7,7 +7,7 @@ from functools import cached_property
 
 import trio
 from starlette.requests import Request
-from starlette.responses import Response
+from starlette.responses import JSONResponse, Response
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import short
@@ -40,6 +40,7 @@ from meshpacs.features.prefetch.views import PriorsView
 from meshpacs.features.prefetch.worklist import prefetched_priors
 from meshpacs.features.reports.report_states import ReportStates
 from meshpacs.features.reports.views import ReportState
+from meshpacs.node.patients.known_patient import KnownValues, differing_values, known_patient
 from meshpacs.node.patients.patients import InUse
 from meshpacs.node.patients.person import patient_in, study_uid_of
 from meshpacs.node.patients.timeline import Timeline
@@ -52,6 +53,7 @@ from meshpacs.web.page.rejected_match import after_rejection
 from meshpacs.web.page.study_rows import Candidate, StudyRow, candidates, study_row
 from meshpacs.web.page.texts import Texts
 from meshpacs.web.page.view_base import (
+    HEADERS,
     Views,
     caller_of,
     day_in,
@@ -265,12 +267,33 @@ class ScheduledViews(Views):
             )
             if "anyway" not in form and not is_same:
                 await self._node.patients.check_unused(entry.patient, entry.accession)
+                known = await differing_values(self._node.patients, entry.patient)
+                if known.patient_name or known.birth_date:
+                    return await self._form(request, typed, known=known, agrees="consent" in form)
             if "consent" in form:  # first, as sending the form again repeats it without harm
                 await self._node.consents.give(entry.patient_id)
             entry = await trio.to_thread.run_sync(save_entry, home, typed, old)
         except LocalFault as fault:
             return await self._form(request, typed, fault, agrees="consent" in form)
         return redirect(request, f"/scheduled?day={_iso_day(entry.date)}")
+
+    @post("/scheduled/new/patient", UserRole.STAFF)
+    async def look_up(self, request: Request) -> Response:
+        """The form's values for a Patient ID. It is posted, to keep the ID out of addresses."""
+        form = await read_form(request)
+        texts = texts_of(request)
+        known = await known_patient(self._node.patients, form.get("patient_id", "").strip())
+        family, _, given = known.patient_name.partition("^")
+        fields = {
+            "family": family,
+            "given": given.rstrip("^"),
+            "birth_date": _iso_day(known.birth_date),
+            "sex": known.sex,
+        }
+        parts = person_name(known.patient_name), texts.day(known.birth_date)
+        patient = " · ".join(filter(None, parts))
+        note = texts("scheduled.known", patient=patient) if patient else ""
+        return JSONResponse({"fields": fields, "note": note}, headers=HEADERS)
 
     @post("/scheduled/{entry}/cancel", UserRole.STAFF)
     async def cancel(self, request: Request) -> Response:
@@ -284,10 +307,12 @@ class ScheduledViews(Views):
         entry: Entry,
         error: LocalFault | None = None,
         *,
+        known: KnownValues | None = None,
         agrees: bool = False,
     ) -> Response:
         family, _, given = entry.patient_name.partition("^")
         code = entry.modality.strip().upper()
+        is_unusual = codes_of(code) == (code,) and unusual_modality(code)
         usual = sorted(await self._node.finder.modalities())
         return self._writer.page(
             request,
@@ -299,10 +324,12 @@ class ScheduledViews(Views):
             modalities=list(dict.fromkeys((*usual, *MODALITIES))),
             stations=await trio.to_thread.run_sync(self._stations),
             error=error,
+            known=known,
+            status=400 if error or known else 200,
             asks_consent=self._node.consents.is_required,
             agrees=agrees,
-            unusual=code if error and codes_of(code) == (code,) and unusual_modality(code) else "",
-            doubtful=isinstance(error, InUse),
+            unusual=code if (error or known) and is_unusual else "",
+            doubtful=known is not None or isinstance(error, InUse),
             iso_day=_iso_day,
         )
 

@@ -32,6 +32,13 @@ export function items(document, tag) {
 /** The meaning of a code. */
 export const meaning = (item) => text(item, "00080104") || text(item, "00080100");
 
+/** The texts in an image's own Graphic Annotation Sequence, where some devices put the side marker. */
+export function markerText(document) {
+  const objects = items(document, "00700001").flatMap((annotation) => items(annotation, "00700008"));
+  const texts = objects.map((object) => text(object, "00700006").replace(/\s+/g, " "));
+  return [...new Set(texts)].filter(Boolean).join(" · ");
+}
+
 export const isPrivate = (tag) => parseInt(tag.slice(0, 4), 16) % 2 === 1;
 
 /** The images that an entry of a report names: {uid, frames}; no frames: all. */

@@ -1,6 +1,6 @@
 /** Writes the texts on a picture: whose image it is, what it shows and how. */
 
-import { bValue, edgeLetters, number, sideAndView, turnedEdges } from "./attributes.js";
+import { bValue, edgeLetters, markerText, number, sideAndView, turnedEdges } from "./attributes.js";
 import { sliceLocation } from "./planes.js";
 
 const short = (number) => String(Math.round(number * 10) / 10);
@@ -96,6 +96,9 @@ export class Labels {
     for (const side of ["left", "right", "top", "bottom"]) this.#set(side, edges?.[side] ?? "");
     const side = document ? sideAndView(document) : "";
     this.#set("side", side);
+    const marker = document ? markerText(document) : "";
+    const annotation = marker && `${texts.own_annotation} ${isolate(marker)}`;
+    this.#set("marker", annotation);
     const notes = drawnFrame ? series.study.notesOn(drawnFrame) : [];
     const marked = notes.map(({ title, isRejection }) => (isRejection ? `⚠ ${title}` : joined(": ", `★ ${texts.key_image}`, title)));
     this.#set("key", [...new Set(marked)].join("\n"));
@@ -114,7 +117,7 @@ export class Labels {
     const lossy = isLossy && joined(" ", texts.lossy, ratio > 1 && `${Math.round(ratio)}:1`);
     this.#set("slice", document ? this.#slice(document).join("\n") : "");
     this.#set("look", joined("\n", lossy, turned, values, enlarged));
-    const label = joined(", ", series?.modality, title, side, place);
+    const label = joined(", ", series?.modality, title, side, annotation, place);
     this.#element.querySelector("canvas").setAttribute("aria-label", label || texts.title);
   }
 

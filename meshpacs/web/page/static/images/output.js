@@ -51,7 +51,7 @@ async function pictureFile(picture, texts) {
   const state = partOf(element, "state"); // while an image loads, the one before has its number
   if (!picture.drawnImage || !state.hidden) throw new Error(state.textContent);
   const [left, top, width, height] = boundsOf(picture, element);
-  const above = ["who", "side"].flatMap((name) => linesOf(element, name));
+  const above = ["who", "side", "marker"].flatMap((name) => linesOf(element, name));
   const labels = ["key", "place", "slice", "look"].map((name) => linesOf(element, name).join(" · "));
   const below = [...labels, picture.measurements.caveat, texts.not_for_diagnosis].filter(Boolean);
   const edges = ["left", "right", "top", "bottom"].map((side) => partOf(element, side).textContent);

@@ -3,6 +3,7 @@
 import { drawingOf } from "./annotations.js";
 import { patientOf, patientsIn, sum } from "./labels.js";
 import { marksOf, token } from "./measurements.js";
+import { PriorReports } from "./prior_reports.js";
 import { loadStyle, showKeyImages } from "./report.js";
 import { request } from "./source.js";
 
@@ -23,6 +24,7 @@ export class ReportPanel {
   #viewer;
   #reloadStudy;
   #measurementList; // a promise
+  #priorReports;
   #texts = JSON.parse(part("panel").dataset.texts);
   #editor = token();
   #draft = newDraft();
@@ -34,13 +36,19 @@ export class ReportPanel {
 
   constructor(viewer, reloadStudy, measurementList) {
     [this.#viewer, this.#reloadStudy, this.#measurementList] = [viewer, reloadStudy, measurementList];
+    this.#priorReports = new PriorReports(viewer, {
+      place: part("priors"),
+      failed: this.#texts.prior_failed,
+      showImage: this.#showImage.bind(this),
+      showDocument: this.#showDocument.bind(this),
+    });
     part("text").oninput = ({ target }) => this.#change({ text: target.value });
     part("mark").onclick = () => this.#mark();
     part("sign").onclick = () => this.#sign();
     part("next").onclick = () => this.#sign(part("next").dataset.address);
     part("discard").onclick = () => confirm(this.#texts.discard_sure) && this.#change(EMPTY);
     part("list").onclick = ({ target: { dataset } }) => {
-      if (dataset.document) this.#showDocument(dataset.document);
+      if (dataset.document) this.#showDocument(viewer.studies[0], dataset.document);
     };
     document.addEventListener("visibilitychange", () => (document.hidden ? this.#save() : this.#refresh()));
     viewer.view.addEventListener("study-changed", ({ detail: former }) => {
@@ -99,12 +107,13 @@ export class ReportPanel {
   }
 
   async #load(headers) {
+    this.#priorReports.refresh();
     const turn = ++this.#loads;
     const state = await this.#ask("", {}, headers);
     if (turn !== this.#loads) return;
     if (state.html !== this.#state?.html) {
       part("list").innerHTML = state.html;
-      showKeyImages(part("list"), this.#viewer.studies[0].uid, this.#viewer.frames, (...image) => this.#showImage(...image));
+      showKeyImages(part("list"), this.#viewer.studies[0].uid, this.#viewer.frames, (...image) => this.#showImage(this.#viewer.studies[0], ...image));
     }
     if (!this.#state) this.#edit(state.drafts.at(-1) ?? this.#draft);
     this.#state = state;
@@ -143,18 +152,18 @@ export class ReportPanel {
     part("images").replaceChildren(...images.map((image, i) => {
       const [pair, name] = [element("span", { className: "modes" }), this.#texts.key_image.replace("{n}", i + 1)];
       const remove = () => this.#change({ key_images: images.toSpliced(i, 1), key_views: views.toSpliced(i, 1) });
-      pair.append(button(name, () => this.#showImage(...image, views[i])), button("×", remove, { ariaLabel: `${this.#texts.remove}: ${name}` }));
+      pair.append(button(name, () => this.#showImage(this.#viewer.studies[0], ...image, views[i])), button("×", remove, { ariaLabel: `${this.#texts.remove}: ${name}` }));
       return pair;
     }));
   }
 
-  #showImage(uid, frame, view) {
-    const picture = this.#choose(this.#viewer.studies[0].find(uid, frame));
+  #showImage(study, uid, frame, view) {
+    const picture = this.#choose(study.find(uid, frame));
     if (view) picture?.showKeyImage(view);
   }
 
-  #showDocument(uid) {
-    const series = this.#viewer.studies[0].series.find(({ instances }) => instances.some((each) => each.uid === uid));
+  #showDocument(study, uid) {
+    const series = study.series.find(({ instances }) => instances.some((each) => each.uid === uid));
     this.#choose(series && { series });
   }
 
