@@ -69,6 +69,7 @@ nav:
           - restrictions.md
           - erasure.md
       - Research and teach:
+          - python.md
           - deidentification.md
           - research.md
           - counts.md

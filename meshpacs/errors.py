@@ -1,7 +1,8 @@
-"""The exceptions of `meshpacs.common.errors`, under the module name of releases 0.2.0 and 0.3.0."""
+"""The exceptions of `meshpacs.common.errors`, under their public names."""
 
 from meshpacs.common.errors import (
     Damaged,
+    IncompleteWarning,
     LocalFault,
     MeshError,
     PeerFault,
@@ -10,4 +11,13 @@ from meshpacs.common.errors import (
     Unavailable,
 )
 
-__all__ = ["Damaged", "LocalFault", "MeshError", "PeerFault", "Reason", "Refused", "Unavailable"]
+__all__ = [
+    "Damaged",
+    "IncompleteWarning",
+    "LocalFault",
+    "MeshError",
+    "PeerFault",
+    "Reason",
+    "Refused",
+    "Unavailable",
+]

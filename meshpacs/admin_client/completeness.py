@@ -1,9 +1,10 @@
-"""Says in sentences how complete the answer to a search is."""
+"""Says in sentences how complete the result of a search or a fetch is."""
 
 from collections.abc import Iterable
 
 from meshpacs.admin_client.transport import Json
 from meshpacs.admin_client.wording import clock, count_studies, labels, milliseconds, plural
+from meshpacs.common.errors import Unavailable
 
 UNSOUGHT = {
     "no_consent": "No other clinic was asked, because the patient's consent is not recorded.",
@@ -13,12 +14,55 @@ UNSOUGHT = {
 """Why a patient's priors were not sought at other clinics."""
 
 
+UNRESOLVED = "Clinics have different parts of a study, and not all could say which"
+
+
+def search_gaps(found: Json) -> list[str]:
+    """Say why matches can be missing; nothing if copies cover all absent clinics."""
+    if is_covered(found):
+        return losses(found["report"])
+    _count, *reasons = completeness(found["report"])
+    if found["unresolved"]:
+        reasons.append(f"{UNRESOLVED}: counts may be too low.")
+    return ["This answer is not complete.", *reasons]
+
+
+def prior_gaps(found: Json) -> list[str]:
+    """Say why priors can be missing."""
+    uncovered = found["uncovered" if "uncovered" in found else "missing"]  # 0.5.0 lacks the key
+    gaps = [f"There may be more at {', '.join(uncovered)}."] if uncovered else []
+    if why := UNSOUGHT.get(found.get("unsought") or ""):
+        gaps.append(why)
+    return gaps
+
+
+def fetch_gaps(done: Json) -> list[str]:
+    """Say which unheard clinics may have more of a fetched study."""
+    if not done["unheard"] or done.get("covered"):
+        return []
+    names = ", ".join(member["name"] for member in done["unheard"])
+    return [f"No answer from {names}. Other clinics may have more of this study."]
+
+
+def missing_instances(done: Json) -> Unavailable:
+    """The error for a partial fetch."""
+    return Unavailable(
+        f"{plural(done['missing_total'], 'instance')} could not be fetched: no clinic that "
+        "answers has a copy.",
+        "Fetch again when more clinics are running.",
+    )
+
+
+def has_answered(member: Json) -> bool:
+    return member["status"] in ("answered", "truncated")
+
+
 def completeness(report: Json | None) -> list[str]:
     """Say how many clinics answered, then why each of the others did not answer in full."""
     if report is None:
         return ["Only this clinic's archive was searched."]
     asked = [member for member in report["members"] if member["status"] != "outside"]
-    answered = [member for member in asked if member["status"] in ("answered", "truncated")]
+    answered = [member for member in asked if has_answered(member)]
     hops = max((member["hops"] for member in answered), default=0)
     distance = f", over at most {plural(hops, 'hop')}" if hops else ""
     clinics, took = plural(len(asked), "clinic"), milliseconds(report["took_us"])

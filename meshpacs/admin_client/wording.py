@@ -79,3 +79,11 @@ def verdict_words(member: dict[str, Any]) -> tuple[str, str]:
     fine = "green" if member["verdict"] in ("online", "relayed") else ""
     colour = fine if member["finding"]["level"] == "fine" else "red"
     return labels("verdicts")[member["verdict"]], colour
+
+
+def safe(value: object) -> str:
+    """Replace control characters, so that untrusted text cannot move the cursor or change colours.
+
+    Such text comes from files or from other members.
+    """
+    return "".join(c if c.isprintable() or c == "\n" else "\ufffd" for c in str(value))

@@ -19,7 +19,6 @@ GUESSES = {
     "away": "holiday vacation",
     "status": "info",
     "health": "check doctor",
-    "audit": "log logs",
     "schedule": "worklist",
     "deidentify": "anonymise anonymize pseudonymise pseudonymize",
     "dicom ae": "ae modality modalities",
@@ -39,6 +38,13 @@ GUESSES = {
 """For a command, the names that other programs have for it. An entry applies in every group that
 has its first word as a command or option."""
 
+ADVICE = {
+    ("log", "logs"): "The node logs to the standard error of `meshpacs up`; for the service, run "
+    "`journalctl -u meshpacs`. `meshpacs audit` shows who has accessed a study.",
+    ("config get", "config show", "config list"): "`meshpacs config check` shows all settings.",
+}
+"""Hints for guessed commands that need more than another name."""
+
 SIMILAR = 0.7
 """The similarity from which a name is suggested; `fnid` and `find` have 0.75."""
 
@@ -46,6 +52,10 @@ SIMILAR = 0.7
 def unknown_command(ctx: click.Context, group: click.Group, typed: str) -> click.UsageError:
     """The error for a name that `group` does not have, with up to three suggestions."""
     names, word = group.list_commands(ctx), typed.casefold()
+    guess = " ".join([*ctx.command_path.split()[1:], word])
+    for guesses, advice in ADVICE.items():
+        if guess in guesses:
+            return click.UsageError(f"No such command {typed!r}. {advice}", ctx)
     known = {*names, *(flag for option in group.get_params(ctx) for flag in option.opts)}
     meant = (
         [

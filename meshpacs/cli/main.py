@@ -43,6 +43,9 @@ GROUPS = (
 )
 """The order of groups in `meshpacs --help`. Any other group follows these."""
 
+FIRST_STEPS = ("setup", "status", "find", "fetch", "invite", "join")
+"""The commands that a newcomer needs. `meshpacs --help` lists them before the groups."""
+
 HOME_HELP = (
     "The node's data directory. Default: $MESHPACS_HOME, a folder in your user "
     "data, or that of this host's service."
@@ -118,11 +121,15 @@ class LazyGroup(click.Group):
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the groups of commands without importing any."""
         del ctx
-        groups = command_groups()
-        width = max(len(name) for commands in groups.values() for name, _ in commands)
-        for group, commands in groups.items():
-            with formatter.section(group):
-                formatter.write_dl([(name.ljust(width), summary) for name, summary in commands])
+        sections = {"First steps": list(FIRST_STEPS)}
+        summaries: dict[str, str] = {}
+        for group, commands in command_groups().items():
+            sections[group] = [name for name, _ in commands if name not in FIRST_STEPS]
+            summaries.update(commands)
+        width = max(map(len, summaries))
+        for title, names in sections.items():
+            with formatter.section(title):
+                formatter.write_dl([(name.ljust(width), summaries[name]) for name in names])
 
 
 def command_groups() -> dict[str, list[tuple[str, str]]]:

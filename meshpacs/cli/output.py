@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 import click
 
+from meshpacs.admin_client.wording import safe
 from meshpacs.node.core.home import typable
 
 if TYPE_CHECKING:
@@ -133,14 +134,6 @@ def console(*, to_stderr: bool = False) -> "Console":
     stream = sys.stderr if to_stderr else sys.stdout
     width = None if stream.isatty() else PIPED_COLUMNS
     return Console(file=stream, width=width, highlight=False, emoji=False)
-
-
-def safe(value: object) -> str:
-    """Replace control characters, so that untrusted text cannot move the cursor or change colours.
-
-    Such text comes from files or from other members.
-    """
-    return "".join(c if c.isprintable() or c == "\n" else "\ufffd" for c in str(value))
 
 
 def text(value: object, style: str = "") -> "Text":

@@ -88,6 +88,10 @@ class Damaged(MeshError):
     """Stored data can no longer be read as it was written."""
 
 
+class IncompleteWarning(UserWarning):
+    """A result of the Python client can lack something, or not all instances were stored."""
+
+
 def fault_within(group: BaseExceptionGroup[BaseException]) -> MeshError | None:
     """The cause of an exception group from a nursery; None unless it has only `MeshError`s.
 

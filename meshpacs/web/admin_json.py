@@ -15,7 +15,7 @@ from meshpacs.common.fetch_results import FetchDone
 from meshpacs.common.ids import NodeId
 from meshpacs.common.limits import MAX_HTTP_BODY_BYTES
 from meshpacs.common.logger import log
-from meshpacs.dataset.dicom_json import readable
+from meshpacs.dataset.dicom_json import dicom_json, readable
 from meshpacs.dicom.protocol.storage_commitment import CommitmentReport
 from meshpacs.features.export.packing import Write
 from meshpacs.node.core.routes import SendEvents
@@ -57,7 +57,7 @@ def commitment_json(title: str, uid: str, report: CommitmentReport | None) -> Js
     }
 
 
-def query_json(result: QueryResult) -> Json:
+def query_json(result: QueryResult, *, with_dicom_json: bool = False) -> Json:
     """Return a query's matches, and how complete they are."""
     return {
         "complete": result.complete,
@@ -65,14 +65,18 @@ def query_json(result: QueryResult) -> Json:
         "truncated": result.truncated,
         "unresolved": result.unresolved,
         **({"unindexed": result.unindexed} if result.unindexed else {}),
-        "matches": [_match_json(match, result.names) for match in result.matches],
+        "matches": [
+            _match_json(match, result.names, with_dicom_json=with_dicom_json)
+            for match in result.matches
+        ],
         "report": None if result.report is None else _report_json(result.report, result.names),
     }
 
 
-def _match_json(match: Match, names: Mapping[NodeId, str]) -> Json:
+def _match_json(match: Match, names: Mapping[NodeId, str], *, with_dicom_json: bool) -> Json:
     return {
         "attributes": readable(match.record),
+        **({"dicom_json": dicom_json(match.record)} if with_dicom_json else {}),
         "holders": [member_json(node, names) for node in match.holders],
         "differing": match.differing,
         "unresolved": match.unresolved,

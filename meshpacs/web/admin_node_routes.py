@@ -73,6 +73,7 @@ class FindBody(Body):
 
     `limit` then has no effect.
     """
+    dicom_json: bool = False
     budget_s: float | None = None
     emergency: str | None = None
     """The reason for emergency (break-glass) access to this patient's restricted studies."""
@@ -82,7 +83,8 @@ class FindBody(Body):
 async def _find(node: WholeNode, send: SendEvents, body: FindBody) -> object:
     """`keys` are `KEY=VALUE`, `text` is as in the page's search field, and `all_text` is a
     [text query](text-search.md). `ball` is the TTL, `limit` the rows of each clinic, `emergency` a
-    reason. With `whole` and without `text`, all matches come in `matches` events.
+    reason. With `whole` and without `text`, all matches come in `matches` events. With
+    `dicom_json`, each match has that key, with its attributes in the DICOM JSON model.
     """
     _check_limits(body)
     query = parse_query(body.keys, body.level, limit=body.limit)
@@ -97,13 +99,13 @@ async def _find(node: WholeNode, send: SendEvents, body: FindBody) -> object:
         result = await find_text(
             node.finder, typed, query, scope, local_only=local, budget_us=budget_us
         )
-        return level | query_json(result)
+        return level | query_json(result, with_dicom_json=body.dicom_json)
     await _open_restricted(node, [query], body.emergency, send)
     query, selects = node.finder.former_ids.in_query(query, is_typed=True)
 
     def selected(found: QueryResult) -> Json:
         matches = (each for each in found.matches if not selects or selects(each.record))
-        return query_json(replace(found, matches=tuple(matches)))
+        return query_json(replace(found, matches=tuple(matches)), with_dicom_json=body.dicom_json)
 
     if body.whole:
         last: Json = {}

@@ -14,11 +14,10 @@ import click
 import pytest
 
 from meshpacs.admin_client.transport import Client
-from meshpacs.admin_client.wording import clock, duration, milliseconds, plural, size
+from meshpacs.admin_client.wording import clock, duration, milliseconds, plural, safe, size
 from meshpacs.cli import main as program
 from meshpacs.cli.commands.dicom.group import dicom
 from meshpacs.cli.main import FAILED, INTERRUPTED, declared_commands, run
-from meshpacs.cli.output import safe
 from meshpacs.common.errors import LocalFault
 from meshpacs.daemon import notify_systemd
 from tests.cli.served_node import create_home

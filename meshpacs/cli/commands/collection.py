@@ -7,6 +7,7 @@ import click
 
 from meshpacs.admin_client.transport import FIND_S, Client
 from meshpacs.admin_client.wording import count_studies, plural
+from meshpacs.cli import completion
 from meshpacs.cli.datasets import export, verify
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import yes_option
@@ -97,8 +98,21 @@ collection.add_command(verify)
 @node_command(collection)
 @click.argument("name")
 @click.argument("query", required=False, default="")
-@click.option("--from", "sources", multiple=True, metavar="CLINIC", help="Ask this clinic.")
-@click.option("--community", multiple=True, metavar="CLINIC", help="Form a community with it.")
+@click.option(
+    "--from",
+    "sources",
+    multiple=True,
+    metavar="CLINIC",
+    shell_complete=completion.clinics,
+    help="Ask this clinic.",
+)
+@click.option(
+    "--community",
+    multiple=True,
+    metavar="CLINIC",
+    shell_complete=completion.clinics,
+    help="Form a community with it.",
+)
 @click.option("--purpose", default="", help="What the studies are for.")
 @click.option("--permit", default="", help="The ethics approval or other legal basis.")
 @click.option(

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from meshpacs.cli import completion
 from meshpacs.cli.node_command import Answer, Output, home_command, node_command
 from meshpacs.cli.tables import Table
 from meshpacs.cli.typed_options import say_reading
@@ -61,7 +62,9 @@ def check(file: Path | None, home: Home) -> Output:
 
 
 @home_command(config, "set")
-@click.argument("settings", nargs=-1, required=True, metavar="KEY=VALUE...")
+@click.argument(
+    "settings", nargs=-1, required=True, metavar="KEY=VALUE...", shell_complete=completion.settings
+)
 @click.option("--restart", is_flag=True, help="Restart the node if a setting needs that.")
 def set_(settings: tuple[str, ...], *, restart: bool, home: Home) -> Output:
     """Change settings in config.toml, either all of them or none. Comments are kept.

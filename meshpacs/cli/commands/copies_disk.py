@@ -6,6 +6,7 @@ import click
 
 from meshpacs.admin_client.transport import Client
 from meshpacs.admin_client.wording import count_studies, size
+from meshpacs.cli import completion
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import FOLDER
 from meshpacs.cli.output import Json, Line, Lines, progress_events, tally_lines, warning
@@ -18,6 +19,7 @@ from meshpacs.node.core.home import Home
     "--for",
     "member",
     metavar="CLINIC",
+    shell_complete=completion.clinics,
     required=True,
     help="The clinic that gets the disk: its name or id.",
 )

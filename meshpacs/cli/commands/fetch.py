@@ -4,7 +4,7 @@ from pathlib import Path
 
 import click
 
-from meshpacs.admin_client.completeness import completeness
+from meshpacs.admin_client.completeness import completeness, fetch_gaps, missing_instances
 from meshpacs.admin_client.transport import FIND_S, Client
 from meshpacs.admin_client.wording import count_studies, day, duration, milliseconds, plural, size
 from meshpacs.cli.commands.restrict import emergency_option, show_emergency
@@ -173,14 +173,9 @@ def _result_lines(done: Json) -> Lines:
             "green",
         )
     if done["partial"]:
-        yield Line(
-            f"{plural(done['missing_total'], 'instance')} could not be fetched: no clinic that "
-            "answers has a copy. Fetch again when more clinics are running.",
-            "yellow",
-        )
-    if done["unheard"] and not done.get("covered"):
-        names = ", ".join(member["name"] for member in done["unheard"])
-        yield Line(f"No answer from {names}. Other clinics may have more of this study.", "yellow")
+        yield Line(str(missing_instances(done)), "yellow")
+    for gap in fetch_gaps(done):
+        yield Line(gap, "yellow")
     yield from done.get("absences", ())
     if done["conflicts"]:
         yield Line(

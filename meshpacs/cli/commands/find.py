@@ -10,6 +10,7 @@ from collections.abc import Iterable
 import click
 
 from meshpacs.admin_client.completeness import (
+    UNRESOLVED,
     completeness,
     is_covered,
     losses,
@@ -21,11 +22,12 @@ from meshpacs.admin_client.transport import FIND_S, Client
 from meshpacs.admin_client.wording import (
     count_studies,
     iso_day,
+    safe,
 )
 from meshpacs.cli.commands.restrict import emergency_option, show_emergency
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import KEPT, LEVELS, check_keep, keep_option
-from meshpacs.cli.output import Json, Line, Lines, is_for_script, safe, text
+from meshpacs.cli.output import Json, Line, Lines, is_for_script, text
 from meshpacs.cli.tables import Table
 from meshpacs.cli.typed_options import KEYS, read_query
 from meshpacs.common import quoting
@@ -208,11 +210,7 @@ def _found_lines(found: Json) -> Lines:
     if found.get("unindexed"):
         yield Line(not_indexed("This clinic", found["unindexed"]), "yellow")
     if found["unresolved"]:
-        yield Line(
-            "Clinics have different parts of a study, and not all could say which: "
-            "counts with ≥ may be too low.",
-            "yellow",
-        )
+        yield Line(f"{UNRESOLVED}: counts with ≥ may be too low.", "yellow")
     if conclusion := _conclusion(found):
         style = "green" if is_covered(found) and not losses(found["report"]) else "bold yellow"
         yield Line(conclusion, style)

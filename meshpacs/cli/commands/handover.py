@@ -4,6 +4,7 @@ import click
 
 from meshpacs.admin_client.transport import FIND_S, Client
 from meshpacs.admin_client.wording import day
+from meshpacs.cli import completion
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.output import Json, Lines
 from meshpacs.node.core.home import Home
@@ -13,7 +14,12 @@ COMMANDS = {"Mesh": {"handover": "Give the studies of a former clinic to another
 
 @node_command()
 @click.argument("old", required=False)
-@click.option("--to", metavar="NEW", help="At a founder: offer the studies to this clinic.")
+@click.option(
+    "--to",
+    metavar="NEW",
+    shell_complete=completion.clinics,
+    help="At a founder: offer the studies to this clinic.",
+)
 @click.option("--accept", is_flag=True, help="At that clinic: become their owner.")
 @click.option("--stop", is_flag=True, help="Stop it, until seven days after it was accepted.")
 @click.option("--list", "list_all", is_flag=True, help="List all handovers.")

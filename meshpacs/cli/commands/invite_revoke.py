@@ -4,6 +4,7 @@ import click
 
 from meshpacs.admin_client.transport import FIND_S, Client
 from meshpacs.admin_client.wording import clock
+from meshpacs.cli import completion
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import yes_option
 from meshpacs.cli.output import Json, Lines, ask, listed, warning
@@ -73,7 +74,7 @@ def invite(role: str, expires: str, withdraw: str | None, *, local: bool, home: 
 
 
 @node_command()
-@click.argument("who")
+@click.argument("who", shell_complete=completion.clinics)
 @yes_option
 @click.option(
     "--except-restricted",
@@ -137,7 +138,7 @@ def _only_there_lines(document: Json) -> Lines:
 
 
 @node_command()
-@click.argument("who")
+@click.argument("who", shell_complete=completion.clinics)
 @yes_option
 def revoke(who: str, *, yes: bool, home: Home) -> Output:
     """Remove a clinic from the mesh permanently.

@@ -1,5 +1,6 @@
 """`meshpacs help`: shows the manual in the terminal, also if the node does not start."""
 
+import re
 from difflib import get_close_matches
 
 import click
@@ -39,10 +40,13 @@ def help_(words: tuple[str, ...]) -> None:
 
 
 def _list_pages() -> None:
+    """List the pages in the order of the manual's index, and then those that it lacks."""
+    pages = manual_pages()
+    links = re.findall(r"\]\((.*?)\)", pages.pop(INDEX).read_text(encoding="utf-8"))
     rows = []
-    for name, file in sorted(manual_pages().items()):
-        if name != INDEX:
-            lines = file.read_text(encoding="utf-8").splitlines()
+    for name in dict.fromkeys([*map(page_name, links), *pages]):
+        if name in pages:
+            lines = pages[name].read_text(encoding="utf-8").splitlines()
             title = next(line for line in lines if line.startswith("# "))
             rows.append((name, title.removeprefix("# ")))
     formatter = click.HelpFormatter()

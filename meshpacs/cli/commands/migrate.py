@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from meshpacs.admin_client.transport import Client
-from meshpacs.admin_client.wording import clock, count_studies, duration, labels, plural, size
+from meshpacs.admin_client.wording import clock, count_studies, duration, labels, plural, safe, size
 from meshpacs.cli.node_command import Answer, Output, caller_command
 from meshpacs.cli.output import (
     Json,
@@ -20,7 +20,6 @@ from meshpacs.cli.output import (
     is_for_script,
     print_lines,
     progress_bar,
-    safe,
     tally_lines,
     warning,
 )

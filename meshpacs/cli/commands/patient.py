@@ -5,7 +5,7 @@ from typing import Any
 
 import click
 
-from meshpacs.admin_client.completeness import UNSOUGHT
+from meshpacs.admin_client.completeness import prior_gaps
 from meshpacs.admin_client.run_as_service import caller_name
 from meshpacs.admin_client.transport import FIND_S, Client
 from meshpacs.admin_client.wording import count_studies, day, iso_day, plural
@@ -58,14 +58,10 @@ def priors(study_uid: str, home: Home) -> Output:
     yield table or "No other study of this patient was found."
     if any(each["relation"] in ("possible", "similar") for each in others):
         yield f"Decide with `meshpacs patient confirm {study_uid} UID`, or reject."
-    uncovered = found["uncovered" if "uncovered" in found else "missing"]  # 0.5.0 lacks the key
-    if uncovered:
-        yield f"There may be more at {', '.join(uncovered)}."
+    yield from prior_gaps(found)
     for name in found["missing"]:
-        if name not in uncovered:
+        if "uncovered" in found and name not in found["uncovered"]:
             yield f"{name} is off; its studies were searched at other clinics."
-    if why := UNSOUGHT.get(found.get("unsought") or ""):
-        yield why
 
 
 def _certainty(prior: dict[str, Any]) -> str:

@@ -4,6 +4,7 @@ import click
 
 from meshpacs.admin_client.transport import Client
 from meshpacs.admin_client.wording import labels
+from meshpacs.cli import completion
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.output import Json, Line, Lines, text
 from meshpacs.cli.tables import Table
@@ -15,7 +16,7 @@ COLOURS = {"ok": "green", "failed": "red", "skipped": "dim"}
 
 
 @node_command()
-@click.argument("clinic")
+@click.argument("clinic", shell_complete=completion.clinics)
 def ping(clinic: str, home: Home) -> Output:
     """Check the path to CLINIC in both directions, and name the first step that fails.
 

@@ -4,6 +4,7 @@ import click
 
 from meshpacs.admin_client.transport import Client
 from meshpacs.admin_client.wording import clock
+from meshpacs.cli import completion
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.output import Json, Lines, listed
 from meshpacs.cli.tables import Table
@@ -29,7 +30,13 @@ def question() -> None:
 
 @node_command(question)
 @click.argument("studies", metavar="STUDY_UID...", nargs=-1, required=True, callback=LIST)
-@click.option("--to", required=True, metavar="CLINIC", help="Its name, or the start of its id.")
+@click.option(
+    "--to",
+    required=True,
+    metavar="CLINIC",
+    shell_complete=completion.clinics,
+    help="Its name, or the start of its id.",
+)
 @click.option("--text", required=True, help="The question.")
 @click.option("--urgent", is_flag=True, help="The question is listed and fetched first.")
 @click.option("--consent", is_flag=True, help="With opt-in: the patient agrees to this question.")

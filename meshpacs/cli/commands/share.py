@@ -4,6 +4,7 @@ import click
 
 from meshpacs.admin_client.transport import Client
 from meshpacs.admin_client.wording import clock, plural
+from meshpacs.cli import completion
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import CommandWithOthers
 from meshpacs.cli.tables import Table
@@ -66,7 +67,13 @@ def revoke_share(which: str, home: Home) -> Output:
     "--marks", is_flag=True, help="Visitors of the link may store annotations with the study."
 )
 @click.option("--download", is_flag=True, help="Visitors may download, save and print the images.")
-@click.option("--through", metavar="CLINIC", default="", help="The meeting place to use.")
+@click.option(
+    "--through",
+    metavar="CLINIC",
+    shell_complete=completion.clinics,
+    default="",
+    help="The meeting place to use.",
+)
 def share(study: str, uses: int | None, duration: str, home: Home, **options: object) -> Output:
     """Make a link that opens one STUDY in any browser, without meshpacs.
 

@@ -4,6 +4,8 @@ Each change of the roster goes to the engine in the same step. Other nodes hear 
 founder's entries only once they are durable.
 """
 
+from difflib import get_close_matches
+
 import trio
 
 from meshpacs import __version__
@@ -248,13 +250,17 @@ class Membership:
                 "Set mesh.advertise in config.toml, or start it with --advertise HOST:PORT.",
             )
         if only_loopback(addresses) and not local:
+            _, port = parse_address((context.listening or addresses)[0])
+            settings = f"mesh.listen=0.0.0.0:{port}"
+            if context.config.config.advertise:
+                settings += " mesh.advertise="
             raise LocalFault(
                 "This node is reached from this host only ({addresses}), so the invite would be "
                 "useless on another one.",
-                "Set mesh.listen and mesh.advertise in config.toml (or --mesh-listen and "
-                "--advertise) and start it again. With --local the invite is for other nodes on "
-                "this host.",
-            ).format(addresses=", ".join(addresses))
+                "Run `meshpacs config set {settings} --restart`. Or on the page, under Settings, "
+                "Network, Other clinics, choose 'Other computers, too'. With --local the invite is "
+                "for other nodes on this host.",
+            ).format(addresses=", ".join(addresses), settings=settings)
         addresses += self._addresses_of_others(local=local)
         invite = make_invite(
             founder,
@@ -435,8 +441,13 @@ class Membership:
         if not found and len(wanted) >= SHORTEST_ID:
             found = [node for node in nodes if node.hex().startswith(wanted.lower())]
         if len(found) != 1:
-            known = ", ".join(f"{names.get(node, '?')} ({short(node)})" for node in found or nodes)
             count = phrase("more than one member") if found else phrase("no member")
+            spellings = {names[node].casefold(): names[node] for node in nodes if node in names}
+            if not found and (near := get_close_matches(wanted.casefold(), spellings, n=1)):
+                raise LocalFault("{who!r} matches {count}.", "Did you mean {name}?").format(
+                    who=who, count=count, name=spellings[near[0]]
+                )
+            known = ", ".join(f"{names.get(node, '?')} ({short(node)})" for node in found or nodes)
             raise LocalFault(
                 "{who!r} matches {count}.", "Use the beginning of an id: {known}."
             ).format(who=who, count=count, known=known)

@@ -41,6 +41,7 @@ async def _priors(patients: Patients, names: Names, *, study_uid: str) -> object
     gaps = {*timeline.uncovered, *timeline.withholding}
     return {
         "studies": list(timeline.views(known)),
+        "answered": sorted(known.get(member) or short(member) for member in timeline.answered),
         "missing": missing,
         "uncovered": [known.get(member) or short(member) for member in members if member in gaps],
         "unsought": unsought,

@@ -46,6 +46,8 @@ class Timeline(Frozen):
     """What the absence of members in `missing` hides, as far as that is known."""
     matching: frozenset[str] = frozenset()
     """The UIDs of the possible priors that are used for reading without a confirmation."""
+    answered: frozenset[NodeId] = frozenset()
+    """The members that have answered all queries in full; none if no query was sent."""
 
     @property
     def uncovered(self) -> list[NodeId]:
@@ -167,6 +169,8 @@ async def _find_timelines(
     answers = [m for each in reports for m in each.asked if m.status is not Status.ANSWERED]
     missing = {m.node: m.absence for m in sorted(answers, key=lambda m: not m.is_covered)}
     absences = {node: each for node, each in missing.items() if each is not None}
+    asked = frozenset(member.node for report in reports for member in report.asked)
+    answered = asked.difference(missing, withholding)
     may_match = patients.is_matching_on() and not local_only
     scheduled = await patients.scheduled() if may_match else ()
     timelines = []
@@ -178,7 +182,9 @@ async def _find_timelines(
         judged = ((match, person.relation(match)) for match in newest_first)
         studies = tuple(each for each in judged if each[1] is not Relation.OTHER)
         why = not_asked.why if not_asked else _placeholder(person)
-        timeline = Timeline(person, studies, tuple(sorted(missing)), withholding, why, absences)
+        timeline = Timeline(
+            person, studies, tuple(sorted(missing)), withholding, why, absences, answered=answered
+        )
         if may_match:
             priors = matching_priors(patients, person, found=candidates, scheduled=scheduled)
             priors += await _matched_by(patients, timeline, found=candidates, scheduled=scheduled)
