@@ -212,7 +212,7 @@ async def test_store_refuses_an_export_whose_restrictions_it_would_drop(mesh, tm
     node = await client_of(north)
     await call(node.store, dataset(1))
     await command(north, "restrict", "7")
-    await command(north, "export", "--all", "--to", str(tmp_path / "export"))
+    await command(north, "export", "--all", str(tmp_path / "export"))
     with pytest.raises(LocalFault, match="meshpacs import"):
         await call(node.store, tmp_path / "export")
 

@@ -19,7 +19,6 @@ from meshpacs.cli.output import Json, Lines, print_lines, warning
 from meshpacs.common.addresses import is_loopback, parse_address
 from meshpacs.common.limits import GIB
 from meshpacs.common.members import Role
-from meshpacs.common.structs import replace
 from meshpacs.node.core.home import Home
 
 if TYPE_CHECKING:
@@ -278,6 +277,7 @@ def _warn_of_replaced_values(home: Home, prepared: Mapping[str, object]) -> None
 
 def _warn_of_addresses(home: Home, *, is_tunnelled: bool = False) -> None:
     """Warn of ports in use. That is not an error: the old PACS, say, may be stopped later."""
+    from meshpacs.common.structs import replace
     from meshpacs.node.core.config_file import load_config
     from meshpacs.web.listeners import unusable_addresses
 

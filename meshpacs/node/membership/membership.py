@@ -251,16 +251,14 @@ class Membership:
             )
         if only_loopback(addresses) and not local:
             _, port = parse_address((context.listening or addresses)[0])
-            settings = f"mesh.listen=0.0.0.0:{port}"
-            if context.config.config.advertise:
-                settings += " mesh.advertise="
             raise LocalFault(
                 "This node is reached from this host only ({addresses}), so the invite would be "
                 "useless on another one.",
-                "Run `meshpacs config set {settings} --restart`. Or on the page, under Settings, "
-                "Network, Other clinics, choose 'Other computers, too'. With --local the invite is "
-                "for other nodes on this host.",
-            ).format(addresses=", ".join(addresses), settings=settings)
+                "Run `meshpacs config set mesh.listen=0.0.0.0:{port} --restart`. Or on the "
+                "page, under Settings, Network, Other clinics, choose 'Other computers, too'. If "
+                "you use mesh.advertise or --advertise, correct that, too. With --local the invite "
+                "is for other nodes on this host.",
+            ).format(addresses=", ".join(addresses), port=port)
         addresses += self._addresses_of_others(local=local)
         invite = make_invite(
             founder,
