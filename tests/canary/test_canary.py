@@ -6,6 +6,7 @@ without further ado. If the canary cannot reach it, the test fails until `except
 """
 
 import os
+import re
 import shutil
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -293,7 +294,9 @@ def test_the_previous_release_refuses_the_home_or_keeps_its_decisions(tmp_path):
         north = canary.north
         wait_until(lambda: canary.decisions() == DECIDED)
         config = north.home / "config.toml"  # that of an updated home lacks the newer keys
-        config.write_text(config.read_text().replace("moves = true\n", ""))
+        config.write_text(
+            re.sub(r"(?m)^(hole_punching = .*|matching = .*|\[priors\])$", "", config.read_text())
+        )
         for release in (previous, None):
             north.end()
             north.release = release
