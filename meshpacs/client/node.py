@@ -1,5 +1,6 @@
 """`connect` and `Node`: the methods of the Python client, each a use of the admin API."""
 
+import re
 import sys
 import warnings
 from collections.abc import Generator, Iterable, Sequence
@@ -11,6 +12,7 @@ from typing import Literal, get_args
 
 from pydicom import Dataset, dcmread
 from pydicom.config import disable_value_validation
+from pydicom.datadict import tag_for_keyword
 from pydicom.valuerep import PersonName
 
 from meshpacs.admin_client import completeness
@@ -19,13 +21,16 @@ from meshpacs.admin_client.transport import FIND_S, Client, Json
 from meshpacs.admin_client.wording import plural
 from meshpacs.client.results import Health, Match, Peer, Prior, Results, StoreReport
 from meshpacs.client.upload import Source, Upload
-from meshpacs.common.errors import IncompleteWarning, LocalFault
+from meshpacs.common.errors import IncompleteWarning, LocalFault, Unavailable
+from meshpacs.dataset.attributes import ATTRIBUTES
 from meshpacs.node.core.home import Home, locate
 from meshpacs.query.parser import clean_key
 
 Level = Literal["patient", "study", "series", "image"]
 
-KeyValue = str | int | date | PersonName | Sequence[str]
+KeyValue = str | int | date | PersonName | Sequence[str | int | date]
+
+_SEARCH_KEYS = frozenset(attribute.keyword for attribute in ATTRIBUTES)
 
 
 def connect(home: str | PathLike[str] | None = None) -> "Node":
@@ -72,7 +77,10 @@ class Node:
             "ball": ttl,
             "dicom_json": True,
         }
-        found = all_matches(self._client, body)
+        try:
+            found = all_matches(self._client, body)
+        except LocalFault as error:
+            raise LocalFault(error.what, _in_python_syntax(error.mend)) from None
         members = found["report"]["members"]
         results = Results(
             map(_match, found["matches"]),
@@ -86,8 +94,9 @@ class Node:
     def fetch(self, study: str | Dataset) -> Generator[Dataset, None, None]:
         """Have the node fetch a study, and then yield its instances one at a time.
 
-        `study` is a Study Instance UID, or a data set that has one. Warns if a clinic that has not
-        answered may have more of the study.
+        `study` is a Study Instance UID, or a data set that has one. A match of a series or an
+        image yields only that part. Warns if a clinic that has not answered may have more of the
+        study.
 
         Raises:
             Unavailable: no clinic shows the study, or some of its instances cannot be fetched.
@@ -97,12 +106,21 @@ class Node:
         if done["partial"]:
             raise completeness.missing_instances(done)
         _warn(completeness.fetch_gaps(done))
-        return self._instances(study_uid)
+        return self._instances(study_uid, _part_uids(study))
 
-    def _instances(self, study_uid: str) -> Generator[Dataset, None, None]:
+    def _instances(self, study_uid: str, part: dict[str, str]) -> Generator[Dataset, None, None]:
+        is_found = False
         with study_files(self._client, study_uid) as files:
             for _, content in files:
-                yield dcmread(BytesIO(content.read()))
+                instance = dcmread(BytesIO(content.read()))
+                if all(instance.get(keyword) == uid for keyword, uid in part.items()):
+                    is_found = True
+                    yield instance
+        if part and not is_found:
+            raise Unavailable(
+                f"This series or image of the study {study_uid} is no longer available.",
+                "Repeat the search.",
+            )
 
     def store(self, instances: Source | Iterable[Source]) -> StoreReport:
         """Store a data set, a file, a folder or a zip file, or several. Warns if any is refused.
@@ -177,29 +195,54 @@ def _warn(sentences: Sequence[str]) -> None:
         warnings.warn(" ".join(sentences), IncompleteWarning, stacklevel=3)
 
 
+def _in_python_syntax(remedy: str) -> str:
+    """Replace the options of `meshpacs find` in a remedy by the arguments of `Node.find`."""
+    return re.sub(r"--level (\w+)", lambda option: f'level="{option[1].lower()}"', remedy)
+
+
 def _key(keyword: str, value: object) -> str:
     """Write a key as `meshpacs find` sends it."""
+    if keyword not in _SEARCH_KEYS and tag_for_keyword(keyword) is not None:
+        raise LocalFault(
+            f"{keyword} is not a search key.",
+            "Read it from the fetched instances. `meshpacs help conformance` lists the keys.",
+        )
     match value:
         case None | []:  # as an empty key, it would match all patients
             raise LocalFault(
                 f"{keyword} has no value.", 'Give one, or "" to request the attribute.'
             )
+        case tuple([date(), date()]):
+            raise LocalFault(
+                f"The pair of dates for {keyword} is ambiguous.",
+                'Write a range as "20240101-20241231", or alternatives as a list.',
+            )
         case str() | PersonName():
             text = str(value)
-        case date():
-            text = f"{value:%Y%m%d}"
         case Sequence():
-            text = "\\".join(map(str, value))
+            text = "\\".join(map(_text, value))
         case Iterable():
             return _key(keyword, list(value))
         case _:
-            text = str(value)
+            text = _text(value)
     return clean_key(f"{keyword}={text}", datetime.now().astimezone().date())
+
+
+def _text(value: object) -> str:
+    return f"{value:%Y%m%d}" if isinstance(value, date) else str(value)
+
+
+def _part_uids(study: str | Dataset) -> dict[str, str]:
+    """The UIDs, by keyword, with which a match names a series or an image of its study."""
+    if not isinstance(study, Match):
+        return {}
+    keywords = ("SeriesInstanceUID", "SOPInstanceUID")
+    return {keyword: uid for keyword in keywords if (uid := study.get(keyword))}
 
 
 def _study_uid(study: str | Dataset) -> str:
     uid = study.get("StudyInstanceUID") if isinstance(study, Dataset) else study
-    if not uid or not isinstance(uid, str):
+    if not isinstance(uid, str) or not uid:
         raise LocalFault(
             "No study is named.", "Give one Study Instance UID, or one data set that has it."
         )

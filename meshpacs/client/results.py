@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal, SupportsIndex, TypeVar, overload
 
 from pydicom import Dataset
 from pydicom.multival import MultiValue
@@ -55,6 +55,18 @@ class Results(list[M]):
         self.answered = tuple(sorted(answered))
         self.unheard = tuple(sorted(unheard))
         self.gaps = tuple(gaps)
+
+    @overload
+    def __getitem__(self, index: SupportsIndex) -> M: ...
+
+    @overload
+    def __getitem__(self, index: slice) -> "Results[M]": ...
+
+    def __getitem__(self, index: SupportsIndex | slice) -> "M | Results[M]":
+        if not isinstance(index, slice):
+            return super().__getitem__(index)
+        matches = super().__getitem__(index)
+        return Results(matches, answered=self.answered, unheard=self.unheard, gaps=self.gaps)
 
     def rows(self) -> list[dict[str, Any]]:
         """Return a dictionary of plain values for each match: `pandas.DataFrame(found.rows())`."""

@@ -8,6 +8,7 @@ from functools import partial
 from io import BytesIO
 from pathlib import Path
 
+import numpy as np
 import pydicom
 import pytest
 import trio
@@ -123,6 +124,23 @@ async def test_matches_have_typed_values_and_make_a_table(mesh):
     assert (row["NumberOfStudyRelatedInstances"], row["holders"]) == (1, ("North",))
     assert re.search(r"20240131 +CT .*North\n1 match. Answered: North.$", repr(found))
     assert await call(node.find, PatientID="nobody") == []
+    assert repr(found[:1]) == repr(found)
+    assert len(await call(node.find, StudyDate=[date(2024, 1, 30), date(2024, 1, 31)])) == 1
+
+
+async def test_fetching_a_match_yields_only_its_series_or_image(mesh):
+    node = await client_of(await mesh.founder())
+    await call(node.store, SAMPLES / "98892001")
+
+    def count(match):
+        return len(list(node.fetch(match)))
+
+    for level, expected in [("study", [7]), ("series", [2, 5]), ("image", [1] * 7)]:
+        found = await call(node.find, level=level)
+        assert sorted([await call(count, match) for match in found]) == expected
+    found[0].SOPInstanceUID = "1.2.3"
+    with pytest.raises(Unavailable, match="no longer available"):
+        await call(count, found[0])
 
 
 async def test_errors_name_their_cause(mesh, tmp_path):
@@ -136,12 +154,17 @@ async def test_errors_name_their_cause(mesh, tmp_path):
         ({"PatientID": None}, "has no value"),
         ({"StudyInstanceUID": []}, "has no value"),
         ({"level": "studies"}, "no level"),
+        ({"Modality": "CT"}, 'ask with level="series"'),
+        ({"SliceThickness": 1}, "Read it from the fetched instances"),
+        ({"StudyDate": (date(2024, 1, 1), date(2024, 2, 1))}, "Write a range as"),
         ({"ttl": 0}, "TTL of 0"),
     ]:
         with pytest.raises(LocalFault, match=cause):
             await call(node.find, **keys)
     with pytest.raises(Unavailable, match=STUDY):
         await call(node.fetch, STUDY)
+    with pytest.raises(LocalFault, match="No study is named"):
+        node.fetch(np.array([STUDY, STUDY]))
 
 
 @pytest.mark.journey
